@@ -22,6 +22,9 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("tables", bitacora_storage::fuzzing::fuzz_tables),
     ("snapshots", bitacora_consensus::fuzzing::fuzz_data_files),
     ("backups", bitacora_backups::fuzzing::fuzz_backups),
-    ("etcd_snapshots", bitacora_etcd_snapshot::fuzzing::fuzz_database),
+    (
+        "etcd_snapshots",
+        bitacora_etcd_snapshot::fuzzing::fuzz_database,
+    ),
     ("http_inputs", api::fuzzing::fuzz_http_inputs),
 ];

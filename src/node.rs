@@ -78,9 +78,18 @@ pub async fn run(
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
     let mut stop = std::pin::pin!(stop);
-    telemetry.metrics.state.max.set(config.limits.state_max_bytes);
+    telemetry
+        .metrics
+        .state
+        .max
+        .set(config.limits.state_max_bytes);
     loop {
-        let node = Node::new(config.clone(), os.clone(), environment.clone(), telemetry.clone());
+        let node = Node::new(
+            config.clone(),
+            os.clone(),
+            environment.clone(),
+            telemetry.clone(),
+        );
         let tasks = node.tasks.clone();
         let memory = node.admission.process_memory().clone();
         let health = node.health.clone();
@@ -156,9 +165,18 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
         NodeError::Consensus(_) | NodeError::Task(_) => node.handle_failure(raft, error),
         error => Err(error),
     });
-    let drain_max =
-        if matches!(exit, Ok(ExitReason::Restart)) { RESTART_DRAIN_MAX } else { Duration::MAX };
-    running.stop(&node, matches!(exit, Ok(ExitReason::ShutdownRequested)), drain_max).await;
+    let drain_max = if matches!(exit, Ok(ExitReason::Restart)) {
+        RESTART_DRAIN_MAX
+    } else {
+        Duration::MAX
+    };
+    running
+        .stop(
+            &node,
+            matches!(exit, Ok(ExitReason::ShutdownRequested)),
+            drain_max,
+        )
+        .await;
     exit
 }
 
@@ -209,12 +227,18 @@ impl Node {
         let Telemetry { metrics, traces } = telemetry;
         let faults = || Faults::new(os.clock.clone(), os.random.clone());
         // An eighth of the files is for idle connections to other nodes.
-        let sockets = (process::open_files_limit() / 8 * 7).saturating_sub(RESERVED_FILES).max(8);
-        let capacity = Capacity { memory_bytes: config.limits.requests_max_bytes, sockets };
+        let sockets = (process::open_files_limit() / 8 * 7)
+            .saturating_sub(RESERVED_FILES)
+            .max(8);
+        let capacity = Capacity {
+            memory_bytes: config.limits.requests_max_bytes,
+            sockets,
+        };
         let tasks = Tasks::new();
         let measured = environment.clone();
-        let memory =
-            ProcessMemory::new(config.limits.memory_max_bytes, move || measured.memory_bytes());
+        let memory = ProcessMemory::new(config.limits.memory_max_bytes, move || {
+            measured.memory_bytes()
+        });
         Self {
             admission: Admission::new(capacity, memory, metrics.clone(), tasks.clone()),
             faults: config.enable_faults.then(faults),
@@ -244,7 +268,11 @@ impl Node {
     fn handle_failure(&self, raft: &Raft, error: NodeError) -> Result<ExitReason, NodeError> {
         match self.health.failure() {
             Some(Failure::Corruption(error, entry @ Some(_))) if *entry <= self.covered_index() => {
-                tracing::warn!(event = "log_damaged", error, "the node restarts from its snapshot");
+                tracing::warn!(
+                    event = "log_damaged",
+                    error,
+                    "the node restarts from its snapshot"
+                );
                 Ok(ExitReason::Restart)
             }
             None if raft.is_unblocked_by_restart() => {
@@ -254,9 +282,9 @@ impl Node {
                 );
                 Ok(ExitReason::Restart)
             }
-            None if raft.has_unloaded_snapshot() => {
-                Ok(restart_for_memory("the leader's snapshot does not fit beside the old state"))
-            }
+            None if raft.has_unloaded_snapshot() => Ok(restart_for_memory(
+                "the leader's snapshot does not fit beside the old state",
+            )),
             _ => Err(self.root_cause(error)),
         }
     }
@@ -272,9 +300,9 @@ impl Node {
             RemovalReason::DuplicateIdentity { at } => {
                 Err(NodeError::DuplicateIdentity { at, dir })
             }
-            RemovalReason::Rejoin(plan) => {
-                self.schedule_quarantine(&plan, tables).map(|()| ExitReason::Restart)
-            }
+            RemovalReason::Rejoin(plan) => self
+                .schedule_quarantine(&plan, tables)
+                .map(|()| ExitReason::Restart),
             RemovalReason::ElectedWithLostEntries => Ok(ExitReason::Restart),
         }
     }
@@ -289,7 +317,11 @@ impl Node {
 
     fn fault_injector(&self) -> Option<FaultInjector> {
         let faults = self.faults.clone()?;
-        Some(FaultInjector::new(faults, self.metrics.fault_metrics(), self.os.clock.clone()))
+        Some(FaultInjector::new(
+            faults,
+            self.metrics.fault_metrics(),
+            self.os.clock.clone(),
+        ))
     }
 
     /// The disk for the log. Fault injection can make it slow.
@@ -338,7 +370,9 @@ impl Node {
         quarantine::finish(&self.os, &self.config.node.data_dir).map_err(BootstrapError::from)?;
         let (consensus, driver) = match self.recover(&identity, &bootstrapper, transport).await {
             Err(error) if error.has_lost_data() => {
-                return self.rejoin_after_data_loss(&bootstrapper, &identity, error).await;
+                return self
+                    .rejoin_after_data_loss(&bootstrapper, &identity, error)
+                    .await;
             }
             read => read?,
         };
@@ -349,7 +383,10 @@ impl Node {
         let is_repeat = move || !quarantine::dir_names(&*files, &dir).is_empty();
         consensus.cluster.spawn_replica_checker(is_repeat);
         let store = supervised_store.get_or_init(|| self.start_store(&consensus, credentials));
-        let address = NodeIdentity { cluster: identity.cluster, node: identity.node };
+        let address = NodeIdentity {
+            cluster: identity.cluster,
+            node: identity.node,
+        };
         let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
         let inbox = inbox.with_faults(LinkFaults::new(self.faults.clone()));
         drop(routes.send_replace(self.routes(&consensus.raft, store.clone(), inbox, auth_policy)));
@@ -361,8 +398,13 @@ impl Node {
             memory_max_bytes = self.config.limits.memory_max_bytes,
             "the node is ready"
         );
-        if let (true, Bootstrap::Join(urls) | Bootstrap::Static { join_urls: urls, .. }) =
-            (has_identity, &self.config.node.bootstrap)
+        if let (
+            true,
+            Bootstrap::Join(urls)
+            | Bootstrap::Static {
+                join_urls: urls, ..
+            },
+        ) = (has_identity, &self.config.node.bootstrap)
             && !urls.is_empty()
         {
             consensus.cluster.warn_join_ignored(urls);
@@ -372,7 +414,11 @@ impl Node {
             started = consensus.initialize() => started?,
             reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
-        Ok(Some(RunningNode { consensus, store: store.clone(), log: driver }))
+        Ok(Some(RunningNode {
+            consensus,
+            store: store.clone(),
+            log: driver,
+        }))
     }
 
     /// Reports the state of this node from now on. Returns the cell for its store.
@@ -380,15 +426,32 @@ impl Node {
         let progress = bootstrapper.progress_text();
         let store = Arc::<OnceLock<_>>::default();
         if self.environment.is_supervised() {
-            systemd::Notifier { progress, has_data, store: store.clone() }.spawn(&self.tasks);
+            systemd::Notifier {
+                progress,
+                has_data,
+                store: store.clone(),
+            }
+            .spawn(&self.tasks);
         }
         store
     }
 
     /// Creates the store, and starts its background tasks.
     fn start_store(&self, consensus: &Consensus, credentials: Credentials) -> Store {
-        let Self { os, config, metrics, tasks, .. } = self;
-        let store = Store::new(consensus.clone(), os.clone(), config, metrics, tasks.clone());
+        let Self {
+            os,
+            config,
+            metrics,
+            tasks,
+            ..
+        } = self;
+        let store = Store::new(
+            consensus.clone(),
+            os.clone(),
+            config,
+            metrics,
+            tasks.clone(),
+        );
         self.environment.observe_store(&store);
         store.spawn_subscription_task(&self.tasks);
         store.spawn_lease_expiry_task(&self.tasks);
@@ -427,7 +490,11 @@ impl Node {
 
     fn load_credentials(&self) -> Result<Credentials, NodeError> {
         let load = |path| Credentials::load(&*self.os.disk, path).map_err(NodeError::Credentials);
-        self.config.security.credentials_file.as_deref().map_or(Ok(Credentials::default()), load)
+        self.config
+            .security
+            .credentials_file
+            .as_deref()
+            .map_or(Ok(Credentials::default()), load)
     }
 
     async fn recover(
@@ -440,7 +507,11 @@ impl Node {
         let spans = ReplicationSpans::new(self.traces.clone());
         let (log, driver) = self.open_log(identity, spans.clone()).await?;
         bootstrapper.report_step("starting: reading the newest snapshot and applying the log");
-        Ok((self.start_consensus(identity.clone(), log, transport, spans).await?, driver))
+        Ok((
+            self.start_consensus(identity.clone(), log, transport, spans)
+                .await?,
+            driver,
+        ))
     }
 
     /// Waits until the cluster works without this node, and decides to quarantine its data.
@@ -451,7 +522,10 @@ impl Node {
         corruption: NodeError,
     ) -> Result<Option<RunningNode>, NodeError> {
         self.metrics.wal.lost_entries.set(1);
-        match bootstrapper.wait_for_rejoin(identity, &corruption.to_string()).await {
+        match bootstrapper
+            .wait_for_rejoin(identity, &corruption.to_string())
+            .await
+        {
             None => Err(corruption),
             Some(reason) => self.handle_removal(reason, Tables::Reused).map(|_| None),
         }
@@ -461,7 +535,9 @@ impl Node {
     fn schedule_quarantine(&self, plan: &RejoinPlan, tables: Tables) -> Result<(), NodeError> {
         let disk = &*self.os.disk;
         let dir = &self.config.node.data_dir;
-        let Some(identity) = self.load_identity()? else { return Ok(()) };
+        let Some(identity) = self.load_identity()? else {
+            return Ok(());
+        };
         let times = quarantine::dir_names(disk, dir).len();
         if times >= QUARANTINES_MAX {
             let dir = dir.join(quarantine::DIRECTORY).display().to_string();
@@ -516,7 +592,13 @@ impl Node {
             listeners.push(etcd_listener);
         }
         let data_dir = &self.config.node.data_dir;
-        sampler::start(&self.tasks, &self.os, data_dir, &self.metrics, threads.for_clients());
+        sampler::start(
+            &self.tasks,
+            &self.os,
+            data_dir,
+            &self.metrics,
+            threads.for_clients(),
+        );
         let server = Server::new(
             routes,
             (self.config.limits.clone(), self.admission.clone()),
@@ -527,7 +609,11 @@ impl Node {
         let server = server.with_threads_and_auth(threads, auth_policy);
         let peer_disconnects = server.peer_disconnects();
         let stop = self.tasks.stop_token();
-        self.tasks.spawn("http-accept", OnError::StopNode, server.run(listeners, stop));
+        self.tasks.spawn(
+            "http-accept",
+            OnError::StopNode,
+            server.run(listeners, stop),
+        );
         peer_disconnects
     }
 
@@ -556,7 +642,9 @@ impl Node {
 
     fn routes(&self, raft: &Raft, store: Store, inbox: Inbox, auth_policy: AuthPolicy) -> Routes {
         let election_timeout = self.config.timing.election_timeout_min;
-        let forwarder = self.environment.forwarder(auth_policy.keyring(), election_timeout);
+        let forwarder = self
+            .environment
+            .forwarder(auth_policy.keyring(), election_timeout);
         let proxy = Proxy::new(forwarder, LinkFaults::new(self.faults.clone()));
         leader_probe::spawn(raft.clone(), proxy.clone(), &self.tasks);
         Routes::new(App::new(api::AppParts {

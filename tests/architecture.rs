@@ -69,9 +69,15 @@ const REQUIRED_PACKAGES: [(&str, &str); 9] = [
     ("serde", "crates/api/src/receipt.rs"),
     ("opentelemetry", "crates/telemetry/src/traces/otlp.rs"),
     ("opentelemetry-otlp", "crates/telemetry/src/traces/otlp.rs"),
-    ("tracing-opentelemetry", "crates/telemetry/src/traces/requests.rs"),
+    (
+        "tracing-opentelemetry",
+        "crates/telemetry/src/traces/requests.rs",
+    ),
     ("metrics", "crates/telemetry/src/recorder.rs"),
-    ("metrics-exporter-prometheus", "crates/telemetry/src/recorder.rs"),
+    (
+        "metrics-exporter-prometheus",
+        "crates/telemetry/src/recorder.rs",
+    ),
 ];
 
 /// Path prefixes, each with the words that must not appear in the files below it.
@@ -91,7 +97,10 @@ const BANNED: &[(&str, &[&str])] = &[
         ],
     ),
     ("src/api/", &["bitacora_consensus", "bitacora_wal"]),
-    ("src/api/common/", &["api::server", "api::http", "api::etcd"]),
+    (
+        "src/api/common/",
+        &["api::server", "api::http", "api::etcd"],
+    ),
     ("src/api/http/", &["api::server", "api::etcd"]),
     ("src/api/etcd/", &["api::server", "api::http"]),
     ("", &["std::process::exit", "task::spawn_local"]),
@@ -135,7 +144,10 @@ fn collect_files(dir: &Path, wanted_extension: &str, paths: &mut Vec<String>) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             collect_files(&path, wanted_extension, paths);
-        } else if path.extension().is_some_and(|extension| extension == wanted_extension) {
+        } else if path
+            .extension()
+            .is_some_and(|extension| extension == wanted_extension)
+        {
             paths.push(path.to_str().unwrap().to_owned());
         }
     }
@@ -148,10 +160,15 @@ fn assert_no_problems(problems: &[String]) {
 /// The code before an inline test module (`#[cfg(test)] mod …`), which is always the last item in a
 /// file.
 fn shipped_code(text: &str) -> String {
-    let mut kept: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap()).collect();
+    let mut kept: Vec<&str> = text
+        .lines()
+        .map(|line| line.split("//").next().unwrap())
+        .collect();
     let is_mark = |line: &&str| line.trim_start().starts_with("#[cfg(test)]");
     let cut = kept.iter().enumerate().position(|(number, line)| {
-        let next = kept.get(number + 1).is_some_and(|next| next.trim_start().starts_with("mod "));
+        let next = kept
+            .get(number + 1)
+            .is_some_and(|next| next.trim_start().starts_with("mod "));
         is_mark(line) && next
     });
     kept.truncate(cut.unwrap_or(kept.len()));
@@ -166,14 +183,21 @@ fn is_word_char(character: char) -> bool {
 fn lines_with(code: &str, word: &str) -> Vec<usize> {
     let has_whole_word = |line: &str| {
         line.match_indices(word).any(|(start, _)| {
-            let before = line.get(..start).and_then(|before| before.chars().next_back());
-            let after = line.get(start + word.len()..).and_then(|after| after.chars().next());
+            let before = line
+                .get(..start)
+                .and_then(|before| before.chars().next_back());
+            let after = line
+                .get(start + word.len()..)
+                .and_then(|after| after.chars().next());
             let glued_before = word.starts_with(is_word_char) && before.is_some_and(is_word_char);
             let glued_after = word.ends_with(is_word_char) && after.is_some_and(is_word_char);
             !glued_before && !glued_after
         })
     };
-    let lines = code.lines().enumerate().filter(|(_, line)| has_whole_word(line));
+    let lines = code
+        .lines()
+        .enumerate()
+        .filter(|(_, line)| has_whole_word(line));
     lines.map(|(number, _)| number + 1).collect()
 }
 
@@ -182,7 +206,11 @@ fn lines_with(code: &str, word: &str) -> Vec<usize> {
 fn imports(code: &str, from: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for (start, mark) in code.match_indices(from) {
-        if code.get(..start).unwrap_or_default().ends_with(is_word_char) {
+        if code
+            .get(..start)
+            .unwrap_or_default()
+            .ends_with(is_word_char)
+        {
             continue;
         }
         let line = code.get(..start).unwrap_or_default().matches('\n').count() + 1;
@@ -196,7 +224,9 @@ fn imports(code: &str, from: &str) -> Vec<(usize, String)> {
 }
 
 fn leading_word(text: &str) -> String {
-    text.chars().take_while(|character| is_word_char(*character)).collect()
+    text.chars()
+        .take_while(|character| is_word_char(*character))
+        .collect()
 }
 
 /// The first part of every path in `{a::b, c::{d, e}}`. `text` begins after the first brace.
@@ -230,7 +260,10 @@ fn libraries_and_system_apis_are_used_only_in_their_files() {
             }
             for line in lines_with(&source.code, name) {
                 let allowed = allowed.join(", ");
-                problems.push(format!("{}:{line}: {name} belongs in {allowed}", source.path));
+                problems.push(format!(
+                    "{}:{line}: {name} belongs in {allowed}",
+                    source.path
+                ));
             }
         }
     }
@@ -241,7 +274,9 @@ fn libraries_and_system_apis_are_used_only_in_their_files() {
 fn banned_words_are_not_used() {
     let mut problems = Vec::new();
     for source in sources().iter().filter(|source| !source.is_test()) {
-        let rules = BANNED.iter().filter(|(prefix, _)| source.path.starts_with(prefix));
+        let rules = BANNED
+            .iter()
+            .filter(|(prefix, _)| source.path.starts_with(prefix));
         for (prefix, word) in
             rules.flat_map(|(prefix, words)| words.iter().map(move |w| (prefix, w)))
         {
@@ -261,9 +296,15 @@ fn every_file_has_a_module_doc_and_is_within_the_size_limits() {
         if !source.text.starts_with("//! ") {
             problems.push(format!("{path}:1: expected //! and what the file is for"));
         }
-        let lines = source.code.lines().filter(|line| !line.trim().is_empty()).count();
+        let lines = source
+            .code
+            .lines()
+            .filter(|line| !line.trim().is_empty())
+            .count();
         if lines > FILE_LINES_MAX && !source.is_test() {
-            problems.push(format!("{path}: {lines} lines of code, at most {FILE_LINES_MAX}"));
+            problems.push(format!(
+                "{path}: {lines} lines of code, at most {FILE_LINES_MAX}"
+            ));
         }
     }
     assert_no_problems(&problems);
@@ -272,15 +313,23 @@ fn every_file_has_a_module_doc_and_is_within_the_size_limits() {
 #[test]
 fn modules_import_only_lower_layers() {
     let mut problems = Vec::new();
-    for source in sources().iter().filter(|source| !source.path.ends_with("fuzzing.rs")) {
-        for (root, layers) in [("src/", NODE_LAYERS), ("crates/consensus/src/", CONSENSUS_LAYERS)] {
+    for source in sources()
+        .iter()
+        .filter(|source| !source.path.ends_with("fuzzing.rs"))
+    {
+        for (root, layers) in [
+            ("src/", NODE_LAYERS),
+            ("crates/consensus/src/", CONSENSUS_LAYERS),
+        ] {
             let level = |name: &str| layers.iter().position(|layer| *layer == name);
             let module = leading_word(source.path.strip_prefix(root).unwrap_or_default());
             let Some(own) = level(&module) else { continue };
             for (line, name) in imports(&source.code, "crate::") {
                 if level(&name).is_none_or(|other| other > own) {
-                    problems
-                        .push(format!("{}:{line}: {module} must not import {name}", source.path));
+                    problems.push(format!(
+                        "{}:{line}: {module} must not import {name}",
+                        source.path
+                    ));
                 }
             }
         }
@@ -298,9 +347,14 @@ fn developer_docs_reference_only_existing_files() {
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
         let text = fs::read_to_string(page).unwrap();
         let is_rust = |word: &str| Path::new(word).extension().is_some_and(|end| end == "rs");
-        let named = text.split('`').filter(|word| is_rust(word) && !word.contains(' '));
+        let named = text
+            .split('`')
+            .filter(|word| is_rust(word) && !word.contains(' '));
         for name in named {
-            if !paths.iter().any(|path| *path == name || path.ends_with(&format!("/{name}"))) {
+            if !paths
+                .iter()
+                .any(|path| *path == name || path.ends_with(&format!("/{name}")))
+            {
                 problems.push(format!("{page} names {name}, which does not exist"));
             }
         }
@@ -312,14 +366,24 @@ fn developer_docs_reference_only_existing_files() {
 fn docs_have_no_broken_relative_links() {
     let mut pages = Vec::new();
     collect_files(Path::new("docs"), "md", &mut pages);
-    let top = ["README", "ARCHITECTURE", "CONTRIBUTING", "SECURITY", "CHANGELOG"];
+    let top = [
+        "README",
+        "ARCHITECTURE",
+        "CONTRIBUTING",
+        "SECURITY",
+        "CHANGELOG",
+    ];
     pages.extend(top.map(|name| format!("{name}.md")));
     let mut problems = Vec::new();
     for page in &pages {
         let text = fs::read_to_string(page).unwrap();
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        let files =
-            links.filter(|link| !link.contains(':')).filter_map(|link| link.split('#').next());
+        let links = text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split(')').next());
+        let files = links
+            .filter(|link| !link.contains(':'))
+            .filter_map(|link| link.split('#').next());
         let is_missing = |file: &&str| !Path::new(page).with_file_name(file).exists();
         let missing = files.filter(|file| !file.is_empty()).filter(is_missing);
         problems
@@ -335,7 +399,10 @@ fn the_tested_binary_has_the_same_features_as_the_released_one() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
     let is_ours = |line: &&str| line.starts_with("bitacora ") || line.starts_with("bitacora=");
     let itself = manifest.lines().find(is_ours);
-    assert_eq!(itself, None, "this also enables features in the tested binary");
+    assert_eq!(
+        itself, None,
+        "this also enables features in the tested binary"
+    );
     let is_fuzzed = cfg!(feature = "fuzzing");
     assert!(!is_fuzzed, "built with --features or --all-features");
 }
@@ -344,15 +411,29 @@ fn the_tested_binary_has_the_same_features_as_the_released_one() {
 #[test]
 fn the_release_build_is_optimised_and_unwinds() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
-    let profile =
-        manifest.split("\n[").find(|table| table.starts_with("profile.release]")).unwrap();
-    assert!(!profile.contains("opt-level") && !profile.contains("panic"), "{profile}");
-    assert!(!manifest.contains("[profile.release.package."), "list packages in the one table");
-    let packages =
-        manifest.split("\n[").find(|table| table.starts_with("profile.release.package]"));
+    let profile = manifest
+        .split("\n[")
+        .find(|table| table.starts_with("profile.release]"))
+        .unwrap();
+    assert!(
+        !profile.contains("opt-level") && !profile.contains("panic"),
+        "{profile}"
+    );
+    assert!(
+        !manifest.contains("[profile.release.package."),
+        "list packages in the one table"
+    );
+    let packages = manifest
+        .split("\n[")
+        .find(|table| table.starts_with("profile.release.package]"));
     let lines = packages.unwrap().lines();
-    let reduced: Vec<_> = lines.filter_map(|line| Some(line.split_once(".opt-level")?.0)).collect();
-    let ours: Vec<_> = reduced.iter().filter_map(|name| name.strip_prefix("bitacora")).collect();
+    let reduced: Vec<_> = lines
+        .filter_map(|line| Some(line.split_once(".opt-level")?.0))
+        .collect();
+    let ours: Vec<_> = reduced
+        .iter()
+        .filter_map(|name| name.strip_prefix("bitacora"))
+        .collect();
     assert_eq!(
         ours,
         ["-cli", "-client", "-verify", "-config", "-backups"],
@@ -363,25 +444,44 @@ fn the_release_build_is_optimised_and_unwinds() {
 #[test]
 fn every_required_package_is_a_dependency_and_is_used() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
-    let dependencies =
-        manifest.split("\n[").find(|it| it.starts_with("workspace.dependencies]")).unwrap();
+    let dependencies = manifest
+        .split("\n[")
+        .find(|it| it.starts_with("workspace.dependencies]"))
+        .unwrap();
     let contributing = fs::read_to_string("CONTRIBUTING.md").unwrap();
     let sources = sources();
     for (package, used_in) in REQUIRED_PACKAGES {
-        assert!(dependencies.contains(&format!("\n{package} = ")), "{package} is no dependency");
-        assert!(contributing.contains(&format!("`{package}`")), "{package}: CONTRIBUTING.md");
+        assert!(
+            dependencies.contains(&format!("\n{package} = ")),
+            "{package} is no dependency"
+        );
+        assert!(
+            contributing.contains(&format!("`{package}`")),
+            "{package}: CONTRIBUTING.md"
+        );
         let import = format!("use {}::", package.replace('-', "_"));
-        let source = sources.iter().find(|source| source.path == used_in).unwrap();
-        assert!(source.code.contains(&import), "{used_in} does not use {package}");
+        let source = sources
+            .iter()
+            .find(|source| source.path == used_in)
+            .unwrap();
+        assert!(
+            source.code.contains(&import),
+            "{used_in} does not use {package}"
+        );
     }
 }
 
 #[test]
 fn the_source_scanner_finds_imports_and_skips_comments_and_tests() {
     let code = "use crate::{wal::{A, b::C}, state as s};\nlet x = crate::peer::y();\n// crate::no";
-    let names: Vec<_> =
-        imports(&shipped_code(code), "crate::").into_iter().map(|(_, name)| name).collect();
+    let names: Vec<_> = imports(&shipped_code(code), "crate::")
+        .into_iter()
+        .map(|(_, name)| name)
+        .collect();
     assert_eq!(names, ["wal", "state", "peer"]);
     assert_eq!(lines_with("operand\nrand::x\nuse rand;", "rand"), [2, 3]);
-    assert_eq!(shipped_code("fn a() {}\n#[cfg(test)]\nmod tests {\n tokio\n}"), "fn a() {}");
+    assert_eq!(
+        shipped_code("fn a() {}\n#[cfg(test)]\nmod tests {\n tokio\n}"),
+        "fn a() {}"
+    );
 }

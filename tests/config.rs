@@ -1,7 +1,11 @@
 //! Options from the file, the environment, flags and the legacy Python program's variables. Also
 //! the example file and the configuration reference.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test stops at the first surprise")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test stops at the first surprise"
+)]
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,12 +21,17 @@ use clap::{ArgMatches, Args, FromArgMatches};
 type Variables<'a> = &'a [(&'a str, &'a str)];
 
 fn owned(variables: Variables<'_>) -> Vec<(String, String)> {
-    variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    variables
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect()
 }
 
 fn matches(line: &str) -> ArgMatches {
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
-    command.try_get_matches_from(["serve"].into_iter().chain(line.split(' '))).unwrap()
+    command
+        .try_get_matches_from(["serve"].into_iter().chain(line.split(' ')))
+        .unwrap()
 }
 
 fn parse_flags(line: &str) -> ServeArgs {
@@ -34,7 +43,9 @@ fn from_environment(variables: Variables<'_>) -> Config {
 }
 
 fn load_error(variables: Variables<'_>) -> String {
-    load(&ServeArgs::default(), owned(variables)).unwrap_err().to_string()
+    load(&ServeArgs::default(), owned(variables))
+        .unwrap_err()
+        .to_string()
 }
 
 fn with_config_file(text: &str, check: impl Fn(&ServeArgs)) {
@@ -72,9 +83,15 @@ fn the_example_and_the_reference_table_are_generated_from_the_options() {
 fn the_reference_states_once_per_option_whether_it_may_differ_between_nodes() {
     let page = std::fs::read_to_string(REFERENCE_PATH).unwrap();
     let (_, table) = page.split_once("| option | on other nodes |").unwrap();
-    let rows = table.lines().skip(2).map_while(|line| line.strip_prefix("| ")?.split_once(" | "));
+    let rows = table
+        .lines()
+        .skip(2)
+        .map_while(|line| line.strip_prefix("| ")?.split_once(" | "));
     let mut documented: Vec<_> = rows.flat_map(|(names, _)| names.split(", ")).collect();
-    let mut all: Vec<_> = OPTIONS.iter().map(|row| format!("`{}`", row.name)).collect();
+    let mut all: Vec<_> = OPTIONS
+        .iter()
+        .map(|row| format!("`{}`", row.name))
+        .collect();
     all.push("`MIN_CONFIRMACIONES_REQUERIDAS`".to_owned());
     documented.sort_unstable();
     all.sort_unstable();
@@ -90,7 +107,9 @@ fn the_example_uncommented_is_the_default_and_has_every_option() {
     assert_eq!(defaults.limits, LimitsConfig::default());
     assert_eq!(defaults.telemetry, TelemetryConfig::default());
     let option = |line: &str| {
-        line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).map(str::to_owned)
+        line.strip_prefix('#')
+            .filter(|rest| !rest.starts_with(' '))
+            .map(str::to_owned)
     };
     let uncommented: Vec<String> = docgen::example_toml().lines().filter_map(option).collect();
     assert_eq!(uncommented.len(), OPTIONS.len());
@@ -106,22 +125,36 @@ fn the_example_uncommented_is_the_default_and_has_every_option() {
 fn flag_and_variable_names_derive_from_the_option_name() {
     for row in OPTIONS {
         assert_eq!(row.flag(), row.name.replace('_', "-"));
-        assert_eq!(row.env_var(), format!("BITACORA_{}", row.name.to_uppercase()));
+        assert_eq!(
+            row.env_var(),
+            format!("BITACORA_{}", row.name.to_uppercase())
+        );
     }
 }
 
 #[test]
 fn flags_override_the_environment_which_overrides_the_file() {
-    with_config_file("log_level = \"error\"\nbackups_kept = 7\nhttp_threads = 9", |args| {
-        let variables = owned(&[("BITACORA_LOG_LEVEL", "debug"), ("BITACORA_BACKUPS_KEPT", "8")]);
-        let mut args = args.clone();
-        args.update_from_arg_matches(&matches("--log-level trace")).unwrap();
-        let config = load(&args, variables).unwrap();
-        assert_eq!(config.telemetry.log_level, "trace");
-        assert_eq!(config.backups.kept, 8);
-        assert_eq!(config.http_threads, 9);
-    });
-    let config = load(&parse_flags("--log-format text --request-timeout 250ms"), []).unwrap();
+    with_config_file(
+        "log_level = \"error\"\nbackups_kept = 7\nhttp_threads = 9",
+        |args| {
+            let variables = owned(&[
+                ("BITACORA_LOG_LEVEL", "debug"),
+                ("BITACORA_BACKUPS_KEPT", "8"),
+            ]);
+            let mut args = args.clone();
+            args.update_from_arg_matches(&matches("--log-level trace"))
+                .unwrap();
+            let config = load(&args, variables).unwrap();
+            assert_eq!(config.telemetry.log_level, "trace");
+            assert_eq!(config.backups.kept, 8);
+            assert_eq!(config.http_threads, 9);
+        },
+    );
+    let config = load(
+        &parse_flags("--log-format text --request-timeout 250ms"),
+        [],
+    )
+    .unwrap();
     assert_eq!(config.telemetry.log_format, LogFormat::Text);
     assert_eq!(config.limits.request_timeout, Duration::from_millis(250));
 }
@@ -132,30 +165,49 @@ fn a_boolean_option_accepts_only_a_bare_flag_true_or_false() {
     assert!(is_on("--enable-faults") && is_on("--enable-faults=true"));
     assert!(!is_on("--enable-faults=false") && !is_on("--log-format text"));
     assert!(from_environment(&[("BITACORA_ENABLE_FAULTS", "true")]).enable_faults);
-    with_config_file("enable_faults = true", |args| assert!(load(args, []).unwrap().enable_faults));
+    with_config_file("enable_faults = true", |args| {
+        assert!(load(args, []).unwrap().enable_faults)
+    });
     let error = load_error(&[("BITACORA_ENABLE_FAULTS", "1")]);
-    assert!(error.contains("expected true|false, found \"1\""), "{error}");
+    assert!(
+        error.contains("expected true|false, found \"1\""),
+        "{error}"
+    );
     with_config_file("enable_faults = \"true\"", |args| {
         let error = load(args, []).unwrap_err().to_string();
-        assert!(error.contains("enable_faults: expected true|false without quotes"), "{error}");
+        assert!(
+            error.contains("enable_faults: expected true|false without quotes"),
+            "{error}"
+        );
     });
 }
 
 #[test]
 fn unknown_names_are_errors_that_suggest_the_nearest() {
-    with_config_file("\nlog_levle = \"info\"\nbananas = 1\nconfig = \"x\"", |args| {
-        let error = load(args, owned(&[("BITACORA_PEER", "")])).unwrap_err().to_string();
-        assert!(
-            error.contains("line 2, log_levle: unknown option; did you mean log_level?"),
-            "{error}"
-        );
-        assert!(error.contains("line 3, bananas: unknown option\n"), "{error}");
-        assert!(error.contains("not allowed in a configuration file"), "{error}");
-        assert!(
-            error.contains("BITACORA_PEER: unknown option; did you mean BITACORA_PEERS?"),
-            "{error}"
-        );
-    });
+    with_config_file(
+        "\nlog_levle = \"info\"\nbananas = 1\nconfig = \"x\"",
+        |args| {
+            let error = load(args, owned(&[("BITACORA_PEER", "")]))
+                .unwrap_err()
+                .to_string();
+            assert!(
+                error.contains("line 2, log_levle: unknown option; did you mean log_level?"),
+                "{error}"
+            );
+            assert!(
+                error.contains("line 3, bananas: unknown option\n"),
+                "{error}"
+            );
+            assert!(
+                error.contains("not allowed in a configuration file"),
+                "{error}"
+            );
+            assert!(
+                error.contains("BITACORA_PEER: unknown option; did you mean BITACORA_PEERS?"),
+                "{error}"
+            );
+        },
+    );
 }
 
 #[test]
@@ -208,13 +260,27 @@ fn a_broken_file_is_reported_with_its_line() {
         let error = load(args, []).unwrap_err().to_string();
         assert!(error.contains("bitacora.toml line 2: "), "{error}");
     });
-    with_config_file("log_level = 3\nbackups_kept = \"3\"\nlisten = \"[::1]:5003\"", |args| {
-        let error = load(args, []).unwrap_err().to_string();
-        assert!(error.contains("expected a quoted string (LEVEL), found integer"), "{error}");
-        assert!(error.contains("expected a whole number of generations, found string"), "{error}");
-    });
-    let missing = load(&parse_flags("--config /nonexistent/x.toml"), []).unwrap_err().to_string();
-    assert!(missing.contains("file /nonexistent/x.toml: expected a readable"), "{missing}");
+    with_config_file(
+        "log_level = 3\nbackups_kept = \"3\"\nlisten = \"[::1]:5003\"",
+        |args| {
+            let error = load(args, []).unwrap_err().to_string();
+            assert!(
+                error.contains("expected a quoted string (LEVEL), found integer"),
+                "{error}"
+            );
+            assert!(
+                error.contains("expected a whole number of generations, found string"),
+                "{error}"
+            );
+        },
+    );
+    let missing = load(&parse_flags("--config /nonexistent/x.toml"), [])
+        .unwrap_err()
+        .to_string();
+    assert!(
+        missing.contains("file /nonexistent/x.toml: expected a readable"),
+        "{missing}"
+    );
 }
 
 const PEERS: &str = "node2=http://b:5000, node1=http://a:5000/,node3=http://c:5000";
@@ -238,7 +304,10 @@ fn with_peers_a_node_finds_its_own_url_among_them() {
 #[test]
 fn peers_must_list_this_node_exactly_once() {
     let no_name = load_error(&[("BITACORA_PEERS", PEERS)]);
-    assert!(no_name.contains("expected node_id, the name of this node in peers"), "{no_name}");
+    assert!(
+        no_name.contains("expected node_id, the name of this node in peers"),
+        "{no_name}"
+    );
     let non_member = load_error(&[("BITACORA_PEERS", PEERS), ("BITACORA_NODE_ID", "node4")]);
     assert!(
         non_member.contains("expected this node among the peers node1, node2, node3"),
@@ -255,9 +324,15 @@ fn peers_must_list_this_node_exactly_once() {
     let twice = load_error(&[("BITACORA_PEERS", "a=http://x:1,b=http://x:1")]);
     assert!(twice.contains("expected every URL once"), "{twice}");
     let same_name = load_error(&[("BITACORA_PEERS", "a=http://x:1,a=http://x:2")]);
-    assert!(same_name.contains("expected every name once"), "{same_name}");
+    assert!(
+        same_name.contains("expected every name once"),
+        "{same_name}"
+    );
     let no_sign = load_error(&[("BITACORA_PEERS", "http://x:1")]);
-    assert!(no_sign.contains("expected name=http://host:port"), "{no_sign}");
+    assert!(
+        no_sign.contains("expected name=http://host:port"),
+        "{no_sign}"
+    );
 }
 
 #[test]
@@ -277,16 +352,20 @@ fn on_all_interfaces<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)>
 fn a_reachable_node_requires_a_secret_or_insecure_all() {
     for more in [&[][..], &[("BITACORA_INSECURE", "clients")]] {
         let error = load_error(&on_all_interfaces(more));
-        for remedy in
-            ["bitacora secret new --file cluster.secret", "--cluster-secret-file", "--insecure all"]
-        {
+        for remedy in [
+            "bitacora secret new --file cluster.secret",
+            "--cluster-secret-file",
+            "--insecure all",
+        ] {
             assert!(error.contains(remedy), "{remedy}\nis not in\n{error}");
         }
     }
     let secret = ("BITACORA_CLUSTER_SECRET_FILE", "cluster.secret");
-    for (insecure, expected) in
-        [("", InsecureMode::Off), ("clients", InsecureMode::Clients), ("all", InsecureMode::All)]
-    {
+    for (insecure, expected) in [
+        ("", InsecureMode::Off),
+        ("clients", InsecureMode::Clients),
+        ("all", InsecureMode::All),
+    ] {
         let set = on_all_interfaces(&[secret, ("BITACORA_INSECURE", insecure)]);
         let security = from_environment(&set).security;
         assert_eq!(security.insecure, expected);
@@ -305,7 +384,9 @@ fn inconsistent_security_options_are_refused() {
     for some in [[secret, certificate], [secret, key], [certificate, key]] {
         assert!(load_error(&some).contains("expected all three"), "{some:?}");
     }
-    let own = from_environment(&[secret, certificate, key]).security.custom_certificate;
+    let own = from_environment(&[secret, certificate, key])
+        .security
+        .custom_certificate;
     assert_eq!(own, Some(("a.pem".into(), "a.key".into())));
 }
 
@@ -314,12 +395,18 @@ fn legacy_variables_configure_a_leader_and_its_followers() {
     let leader = from_environment(&[
         ("NODE_ID", "node_1"),
         ("ES_LIDER", "1"),
-        ("SEGUIDORES", "[\"http://localhost:5001\", \"http://localhost:5002/\"]"),
+        (
+            "SEGUIDORES",
+            "[\"http://localhost:5001\", \"http://localhost:5002/\"]",
+        ),
         ("PUERTO", "5000"),
     ]);
     let followers =
         ["http://localhost:5001", "http://localhost:5002"].map(|url| url.parse().unwrap());
-    assert_eq!(leader.node.bootstrap, Bootstrap::LegacyLeader(followers.to_vec()));
+    assert_eq!(
+        leader.node.bootstrap,
+        Bootstrap::LegacyLeader(followers.to_vec())
+    );
     assert_eq!(leader.node.name.as_str(), "node_1");
     assert_eq!(leader.node.listen.to_string(), "127.0.0.1:5000");
     assert_eq!(leader.node.advertise.as_str(), "http://127.0.0.1:5000");
@@ -361,10 +448,19 @@ fn legacy_variables_set_confirmations_heartbeats_and_the_journal() {
         ("HEARTBEAT_TIMEOUT", "2"),
     ]);
     assert_eq!(short.timing.election_timeout_min, Duration::from_secs(15));
-    assert_eq!((short.node.name.as_str(), short.journal), ("node_5001", None));
-    assert_eq!(from_environment(&[("ARCHIVO_LOG", "a")]).journal, Some("a".into()));
+    assert_eq!(
+        (short.node.name.as_str(), short.journal),
+        ("node_5001", None)
+    );
+    assert_eq!(
+        from_environment(&[("ARCHIVO_LOG", "a")]).journal,
+        Some("a".into())
+    );
     let only_timeout = from_environment(&[("PUERTO", "5001"), ("HEARTBEAT_TIMEOUT", "0.06")]);
-    assert_eq!(only_timeout.timing.heartbeat_interval, Duration::from_millis(20));
+    assert_eq!(
+        only_timeout.timing.heartbeat_interval,
+        Duration::from_millis(20)
+    );
 }
 
 #[test]
@@ -379,7 +475,10 @@ fn new_options_override_legacy_variables_which_apply_only_in_legacy_mode() {
     assert_eq!(config.node.data_dir, PathBuf::from("/var/lib/bitacora"));
     assert_eq!(config.node.bootstrap, Bootstrap::SingleNode);
     let two_ports = load_error(&[("PUERTO", "5001"), ("BITACORA_LISTEN", "0.0.0.0:5000")]);
-    assert!(two_ports.contains("expected the port of BITACORA_LISTEN"), "{two_ports}");
+    assert!(
+        two_ports.contains("expected the port of BITACORA_LISTEN"),
+        "{two_ports}"
+    );
     let ignored = from_environment(&[("HEARTBEAT_INTERVAL", "many"), ("URL_LIDER", "?")]);
     assert_eq!(ignored, from_environment(&[]));
 }
@@ -402,27 +501,46 @@ fn invalid_legacy_variables_are_reported_by_name() {
         "MIN_CONFIRMACIONES_REQUERIDAS",
         "HEARTBEAT_INTERVAL",
     ] {
-        assert!(error.contains(&format!("environment {name}: ")), "{name}\n{error}");
+        assert!(
+            error.contains(&format!("environment {name}: ")),
+            "{name}\n{error}"
+        );
     }
     let no_leader = load_error(&[("ES_LIDER", "0")]);
-    assert!(no_leader.contains("environment URL_LIDER: expected the leader's URL"), "{no_leader}");
+    assert!(
+        no_leader.contains("environment URL_LIDER: expected the leader's URL"),
+        "{no_leader}"
+    );
     let too_many = load_error(&[
         ("ES_LIDER", "1"),
         ("SEGUIDORES", "[\"http://localhost:5001\"]"),
         ("MIN_CONFIRMACIONES_REQUERIDAS", "2"),
     ]);
-    assert!(too_many.contains("expected at most the 1 SEGUIDORES, found 2"), "{too_many}");
+    assert!(
+        too_many.contains("expected at most the 1 SEGUIDORES, found 2"),
+        "{too_many}"
+    );
 }
 
 #[test]
 fn sizes_and_durations_have_units() {
-    let config = load(&parse_flags("--memory-max-bytes 4GiB --backup-interval 2h"), []).unwrap();
+    let config = load(
+        &parse_flags("--memory-max-bytes 4GiB --backup-interval 2h"),
+        [],
+    )
+    .unwrap();
     assert_eq!(
-        (config.limits.memory_max_bytes, config.backups.interval.as_secs()),
+        (
+            config.limits.memory_max_bytes,
+            config.backups.interval.as_secs()
+        ),
         (4 << 30, 7200)
     );
     let error = load(&parse_flags("--drain-timeout 500 --log-keep-bytes 4x"), []).unwrap_err();
-    for part in ["(ms, s, m, h, d) from 1ms to 1h", "a size (B, KiB, MiB, GiB), found"] {
+    for part in [
+        "(ms, s, m, h, d) from 1ms to 1h",
+        "a size (B, KiB, MiB, GiB), found",
+    ] {
         assert!(error.to_string().contains(part), "{error}");
     }
 }
@@ -430,17 +548,34 @@ fn sizes_and_durations_have_units() {
 #[test]
 fn join_takes_an_address_without_a_scheme() {
     let join = |url| load(&parse_flags(&format!("--node-id node4 --join {url}")), []);
-    assert_eq!(join("127.0.0.1:5001").unwrap(), join("http://127.0.0.1:5001").unwrap());
+    assert_eq!(
+        join("127.0.0.1:5001").unwrap(),
+        join("http://127.0.0.1:5001").unwrap()
+    );
     assert!(join("host1").is_err());
 }
 
 #[test]
 fn an_https_url_is_accepted_only_with_a_secret() {
     let flags = "--node-id node4 --join https://host1:5000";
-    assert!(load(&parse_flags(flags), []).unwrap_err().to_string().contains("expected the secret"));
-    load(&parse_flags(&format!("{flags} --cluster-secret-file s")), []).unwrap();
+    assert!(
+        load(&parse_flags(flags), [])
+            .unwrap_err()
+            .to_string()
+            .contains("expected the secret")
+    );
+    load(
+        &parse_flags(&format!("{flags} --cluster-secret-file s")),
+        [],
+    )
+    .unwrap();
     let flags = "--advertise-client https://db --cluster-secret-file s --insecure clients";
-    assert!(load(&parse_flags(flags), []).unwrap_err().to_string().contains("expected http://"));
+    assert!(
+        load(&parse_flags(flags), [])
+            .unwrap_err()
+            .to_string()
+            .contains("expected http://")
+    );
 }
 
 #[test]

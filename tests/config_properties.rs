@@ -24,21 +24,47 @@ fn config_toml(config: &Config) -> String {
     let node = &config.node;
     text("node_id", node.name.as_str());
     text("listen", &node.listen.to_string());
-    text("etcd_listen", &config.etcd_listen.map_or(String::new(), |listen| listen.to_string()));
+    text(
+        "etcd_listen",
+        &config
+            .etcd_listen
+            .map_or(String::new(), |listen| listen.to_string()),
+    );
     if node.is_advertised {
         text("advertise", node.advertise.as_str());
     }
-    text("advertise_client", node.advertise_client.as_ref().map_or("", |url| url.as_str()));
+    text(
+        "advertise_client",
+        node.advertise_client
+            .as_ref()
+            .map_or("", |url| url.as_str()),
+    );
     text("data_dir", node.data_dir.to_str().unwrap());
-    text("join_as", if node.join_as == JoinAs::Voter { "voter" } else { "learner" });
+    text(
+        "join_as",
+        if node.join_as == JoinAs::Voter {
+            "voter"
+        } else {
+            "learner"
+        },
+    );
     let listed = |urls: &[bitacora_types::NodeUrl]| {
-        urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+        urls.iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(",")
     };
     match &node.bootstrap {
         Bootstrap::SingleNode => {}
-        Bootstrap::Static { members, join_urls: ask } => {
+        Bootstrap::Static {
+            members,
+            join_urls: ask,
+        } => {
             let member = |member: &bitacora_config::Peer| format!("{}={}", member.name, member.url);
-            text("peers", &members.iter().map(member).collect::<Vec<_>>().join(","));
+            text(
+                "peers",
+                &members.iter().map(member).collect::<Vec<_>>().join(","),
+            );
             text("join", &listed(ask));
         }
         Bootstrap::Join(urls) => text("join", &listed(urls)),
@@ -53,15 +79,25 @@ fn config_toml(config: &Config) -> String {
     text("tls_cert", &path(own.map(|(certificate, _)| certificate)));
     text("tls_key", &path(own.map(|(_, key)| key)));
     text("client_ca", &path(config.security.client_ca.as_ref()));
-    text("credentials_file", &path(security.credentials_file.as_ref()));
+    text(
+        "credentials_file",
+        &path(security.credentials_file.as_ref()),
+    );
     text("insecure", security.insecure.as_str());
     let location =
         |it: Option<&bitacora_config::Location>| it.map_or(String::new(), ToString::to_string);
     text("backup_dir", &location(config.backups.dir.as_ref()));
-    text("restore_from", &location(config.backups.restore_from.as_ref()));
+    text(
+        "restore_from",
+        &location(config.backups.restore_from.as_ref()),
+    );
     text(
         "restore_to",
-        &config.backups.restore_to.map(|point| point.to_string()).unwrap_or_default(),
+        &config
+            .backups
+            .restore_to
+            .map(|point| point.to_string())
+            .unwrap_or_default(),
     );
     text("log_level", &config.telemetry.log_level);
     let format = match config.telemetry.log_format {
@@ -71,8 +107,9 @@ fn config_toml(config: &Config) -> String {
     };
     text("log_format", format);
     for (name, number) in numeric_options(config) {
-        let is_time =
-            OPTIONS.iter().any(|it| it.name == name && matches!(it.kind, OptionKind::Time(..)));
+        let is_time = OPTIONS
+            .iter()
+            .any(|it| it.name == name && matches!(it.kind, OptionKind::Time(..)));
         file += &as_file(&[(name, format!("{number}{}", if is_time { "ms" } else { "" }))]);
     }
     writeln!(file, "preferred_leader = {}", config.is_preferred_leader).unwrap();
@@ -86,14 +123,23 @@ fn numeric_options(config: &Config) -> [(&'static str, u128); 18] {
     let limits = &config.limits;
     [
         ("heartbeat_interval", timing.heartbeat_interval.as_millis()),
-        ("election_timeout_min", timing.election_timeout_min.as_millis()),
-        ("election_timeout_max", timing.election_timeout_max.as_millis()),
+        (
+            "election_timeout_min",
+            timing.election_timeout_min.as_millis(),
+        ),
+        (
+            "election_timeout_max",
+            timing.election_timeout_max.as_millis(),
+        ),
         ("segment_size_bytes", log.segment_size_bytes.into()),
         ("snapshot_entries", log.snapshot_entries.into()),
         ("snapshot_log_bytes", log.snapshot_log_bytes.into()),
         ("log_keep_bytes", log.keep_bytes.into()),
         ("history_max_bytes", log.history_max_bytes.into()),
-        ("history_max_age", log.history_max_age.unwrap_or_default().as_millis()),
+        (
+            "history_max_age",
+            log.history_max_age.unwrap_or_default().as_millis(),
+        ),
         ("disk_reserve_bytes", log.disk_reserve_bytes.into()),
         ("body_max_bytes", limits.body_max_bytes.into()),
         ("memory_max_bytes", limits.memory_max_bytes.into()),
@@ -109,7 +155,11 @@ fn numeric_options(config: &Config) -> [(&'static str, u128); 18] {
 /// A value for an option. Most values are valid, some are not.
 fn any_value(name: &'static str) -> BoxedStrategy<String> {
     let row = OPTIONS.iter().find(|row| row.name == name).unwrap();
-    let unit = if matches!(row.kind, OptionKind::Time(..)) { "ms" } else { "" };
+    let unit = if matches!(row.kind, OptionKind::Time(..)) {
+        "ms"
+    } else {
+        ""
+    };
     let url = "http://(host[1-4]|10\\.0\\.0\\.[1-9]|\\[::1\\]):[1-9][0-9]{3}";
     match row.kind {
         OptionKind::Number(min, max, _)
@@ -133,13 +183,18 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
             "peers" => vec(url, 1..4)
                 .prop_map(|urls| {
                     let peer = |(at, url): (usize, &String)| format!("node{}={url}", at + 1);
-                    urls.iter().enumerate().map(peer).collect::<Vec<_>>().join(",")
+                    urls.iter()
+                        .enumerate()
+                        .map(peer)
+                        .collect::<Vec<_>>()
+                        .join(",")
                 })
                 .boxed(),
-            "join" => {
-                prop_oneof![vec(url, 1..4).prop_map(|urls| urls.join(", ")), Just(String::new()),]
-                    .boxed()
-            }
+            "join" => prop_oneof![
+                vec(url, 1..4).prop_map(|urls| urls.join(", ")),
+                Just(String::new()),
+            ]
+            .boxed(),
             "join_as" => "voter|learner".boxed(),
             "cluster_secret_file" | "tls_cert" | "tls_key" | "client_ca" | "credentials_file" => {
                 "[a-z/]{0,4}".boxed()
@@ -181,13 +236,18 @@ fn as_file(options: &[(&'static str, String)]) -> String {
 
 fn as_variables(options: &[(&'static str, String)]) -> Vec<(String, String)> {
     let variable = |name: &str| format!("BITACORA_{}", name.to_uppercase());
-    options.iter().map(|(name, value)| (variable(name), value.clone())).collect()
+    options
+        .iter()
+        .map(|(name, value)| (variable(name), value.clone()))
+        .collect()
 }
 
 fn as_flags(options: &[(&'static str, String)]) -> ServeArgs {
     let flag =
         |(name, value): &(&'static str, String)| format!("--{}={value}", name.replace('_', "-"));
-    let words = ["serve".to_owned()].into_iter().chain(options.iter().map(flag));
+    let words = ["serve".to_owned()]
+        .into_iter()
+        .chain(options.iter().map(flag));
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
     ServeArgs::from_arg_matches(&command.try_get_matches_from(words).unwrap()).unwrap()
 }

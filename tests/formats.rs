@@ -4,7 +4,11 @@
 //! and snapshots, and needs a new `Format` (docs/internals/formats.md).
 //! `UPDATE_GENERATED=1 cargo test --test formats` writes golden files that do not exist yet.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test stops at the first surprise")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test stops at the first surprise"
+)]
 
 use std::path::PathBuf;
 
@@ -59,20 +63,32 @@ fn put(precondition: Precondition) -> Proposal {
 }
 
 fn delete(precondition: Precondition) -> Proposal {
-    proposal(Command::Delete { key: key("clave"), precondition })
+    proposal(Command::Delete {
+        key: key("clave"),
+        precondition,
+    })
 }
 
 fn golden_proposals() -> Vec<(&'static str, Proposal)> {
     let pairs = vec![(key("clave"), value(b"valor")), (key("vacía"), value(b""))];
     vec![
         ("proposal-write.bin", proposal(Command::put_all(pairs))),
-        ("proposal-write-empty.bin", proposal(Command::put_all(Vec::new()))),
+        (
+            "proposal-write-empty.bin",
+            proposal(Command::put_all(Vec::new())),
+        ),
         ("proposal-put.bin", put(Precondition::None)),
         ("proposal-put-absent.bin", put(Precondition::Absent)),
         ("proposal-put-present.bin", put(Precondition::Present)),
-        ("proposal-put-modified-at.bin", put(Precondition::ModifiedAt(Index::new(42)))),
+        (
+            "proposal-put-modified-at.bin",
+            put(Precondition::ModifiedAt(Index::new(42))),
+        ),
         ("proposal-delete.bin", delete(Precondition::None)),
-        ("proposal-delete-modified-at.bin", delete(Precondition::ModifiedAt(Index::new(42)))),
+        (
+            "proposal-delete-modified-at.bin",
+            delete(Precondition::ModifiedAt(Index::new(42))),
+        ),
     ]
 }
 
@@ -89,8 +105,14 @@ fn golden_batches() -> Vec<(&'static str, Proposal)> {
             equals("vieja", Field::ModifyIndex, 42),
         ],
         then: vec![
-            TxnOp::Put { key: key("clave"), value: value(b"valor"), expiry: Expiry::Never },
-            TxnOp::Delete { keys: (&key("vieja")).into() },
+            TxnOp::Put {
+                key: key("clave"),
+                value: value(b"valor"),
+                expiry: Expiry::Never,
+            },
+            TxnOp::Delete {
+                keys: (&key("vieja")).into(),
+            },
         ],
         ..Txn::default()
     };
@@ -100,12 +122,23 @@ fn golden_batches() -> Vec<(&'static str, Proposal)> {
 /// Covers all kinds of conditions and operations.
 fn golden_txns() -> Vec<(&'static str, Proposal)> {
     let one = || KeyRange::from(&key("clave"));
-    let condition = |keys, relation, operand| Condition { keys, relation, operand };
-    let inner = Txn { then: vec![TxnOp::Get { key: key("clave") }], ..Txn::default() };
+    let condition = |keys, relation, operand| Condition {
+        keys,
+        relation,
+        operand,
+    };
+    let inner = Txn {
+        then: vec![TxnOp::Get { key: key("clave") }],
+        ..Txn::default()
+    };
     let txn = Txn {
         conditions: vec![
             condition(one(), Relation::Equal, Operand::Value(value(b"valor"))),
-            condition(one(), Relation::NotEqual, Operand::Number(Field::Version, 1)),
+            condition(
+                one(),
+                Relation::NotEqual,
+                Operand::Number(Field::Version, 1),
+            ),
             condition(
                 KeyRange::prefix(b"a/".to_vec()),
                 Relation::Less,
@@ -124,12 +157,30 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
                 value: value(b"nuevo"),
                 expiry: LeaseId::new(7).into(),
             },
-            TxnOp::Put { key: key("otra"), value: value(b""), expiry: Expiry::Never },
-            TxnOp::Grant { lease: LeaseId::new(7), ttl_ms: 10_000 },
-            TxnOp::Revoke { lease: LeaseId::new(7).unwrap(), granted: Some(Index::new(42)) },
-            TxnOp::Add { key: key("cuenta"), amount: -5 },
-            TxnOp::Delete { keys: KeyRange::prefix(b"viejo/".to_vec()) },
-            TxnOp::List { keys: one(), limit: 10 },
+            TxnOp::Put {
+                key: key("otra"),
+                value: value(b""),
+                expiry: Expiry::Never,
+            },
+            TxnOp::Grant {
+                lease: LeaseId::new(7),
+                ttl_ms: 10_000,
+            },
+            TxnOp::Revoke {
+                lease: LeaseId::new(7).unwrap(),
+                granted: Some(Index::new(42)),
+            },
+            TxnOp::Add {
+                key: key("cuenta"),
+                amount: -5,
+            },
+            TxnOp::Delete {
+                keys: KeyRange::prefix(b"viejo/".to_vec()),
+            },
+            TxnOp::List {
+                keys: one(),
+                limit: 10,
+            },
         ],
         otherwise: vec![TxnOp::Txn(inner)],
         ..Txn::default()
@@ -148,14 +199,27 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
         precondition: Precondition::None,
         expiry: Expiry::Never,
     };
-    let once = Command::Idempotent { id: "pago-1".parse().unwrap(), command };
+    let once = Command::Idempotent {
+        id: "pago-1".parse().unwrap(),
+        command,
+    };
     vec![
         ("proposal-txn.bin", proposal(Command::Txn(txn))),
         ("proposal-put-ttl.bin", proposal(put_with_ttl)),
         ("proposal-put-page.bin", proposal(put_page)),
-        ("proposal-upgrade.bin", proposal(Command::Upgrade { format: Format::OLDEST })),
+        (
+            "proposal-upgrade.bin",
+            proposal(Command::Upgrade {
+                format: Format::OLDEST,
+            }),
+        ),
         ("proposal-once.bin", proposal(once)),
-        ("proposal-cancel.bin", proposal(Command::Cancel { id: "pago-2".parse().unwrap() })),
+        (
+            "proposal-cancel.bin",
+            proposal(Command::Cancel {
+                id: "pago-2".parse().unwrap(),
+            }),
+        ),
     ]
 }
 
@@ -173,33 +237,83 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
     };
     let name = principal.name.as_str().parse().unwrap();
     let hash = [7; 32];
-    let expiry = TokenExpiry { ttl_ms: 7_776_000_000, unix_ms: 1_773_776_000_123 };
-    let new = NewToken { id, name, hash, rights, expiry };
-    let successor = Box::new(NewToken { id: TokenId::new(2), ..new.clone() });
-    let rotate = TokenChange::Rotate { old: id, old_expiry: expiry, new: successor };
-    let expire = TokenChange::Expire { id: TokenId::new(1), expires_unix_ms: expiry.unix_ms };
+    let expiry = TokenExpiry {
+        ttl_ms: 7_776_000_000,
+        unix_ms: 1_773_776_000_123,
+    };
+    let new = NewToken {
+        id,
+        name,
+        hash,
+        rights,
+        expiry,
+    };
+    let successor = Box::new(NewToken {
+        id: TokenId::new(2),
+        ..new.clone()
+    });
+    let rotate = TokenChange::Rotate {
+        old: id,
+        old_expiry: expiry,
+        new: successor,
+    };
+    let expire = TokenChange::Expire {
+        id: TokenId::new(1),
+        expires_unix_ms: expiry.unix_ms,
+    };
     let change = |change| proposal(Command::Token(change));
     vec![
-        ("proposal-create-token.bin", change(TokenChange::Create(new))),
-        ("proposal-renew-token.bin", change(TokenChange::Renew { id, expiry })),
+        (
+            "proposal-create-token.bin",
+            change(TokenChange::Create(new)),
+        ),
+        (
+            "proposal-renew-token.bin",
+            change(TokenChange::Renew { id, expiry }),
+        ),
         ("proposal-rotate-token.bin", change(rotate)),
-        ("proposal-revoke-token.bin", change(TokenChange::Revoke { name: "old".parse().unwrap() })),
+        (
+            "proposal-revoke-token.bin",
+            change(TokenChange::Revoke {
+                name: "old".parse().unwrap(),
+            }),
+        ),
         ("proposal-expire-token.bin", change(expire)),
         (
             "proposal-by-token.bin",
-            Proposal { principal: Some(principal), ..put(Precondition::None) },
+            Proposal {
+                principal: Some(principal),
+                ..put(Precondition::None)
+            },
         ),
     ]
 }
 
 fn golden_compaction() -> Vec<(&'static str, Proposal)> {
     let then = vec![
-        TxnOp::Put { key: key("clave"), value: value(b"vieja"), expiry: Expiry::Never },
-        TxnOp::Update { key: key("clave"), value: Some(value(b"nueva")), lease: None },
-        TxnOp::Update { key: key("clave"), value: None, lease: Some(None) },
-        TxnOp::Compact { before: Index::new(5) },
+        TxnOp::Put {
+            key: key("clave"),
+            value: value(b"vieja"),
+            expiry: Expiry::Never,
+        },
+        TxnOp::Update {
+            key: key("clave"),
+            value: Some(value(b"nueva")),
+            lease: None,
+        },
+        TxnOp::Update {
+            key: key("clave"),
+            value: None,
+            lease: Some(None),
+        },
+        TxnOp::Compact {
+            before: Index::new(5),
+        },
     ];
-    let cutoff = Cutoff { index: Index::new(4), unix_ms: 1_766_000_000_000 };
+    let cutoff = Cutoff {
+        index: Index::new(4),
+        unix_ms: 1_766_000_000_000,
+    };
     vec![
         ("proposal-compact.bin", proposal(Command::Txn(then.into()))),
         ("proposal-discard.bin", proposal(Command::Discard(cutoff))),
@@ -208,9 +322,16 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
 
 /// The changes are not in the order of their keys.
 fn golden_branches() -> Vec<(&'static str, Proposal)> {
-    let put = |name| TxnOp::Put { key: key(name), value: value(b"valor"), expiry: Expiry::Never };
+    let put = |name| TxnOp::Put {
+        key: key(name),
+        value: value(b"valor"),
+        expiry: Expiry::Never,
+    };
     let then = vec![put("z"), TxnOp::Branch(vec![put("a")].into())];
-    let undo = Txn { kind: TxnKind::Undo(Index::new(7)), ..Txn::default() };
+    let undo = Txn {
+        kind: TxnKind::Undo(Index::new(7)),
+        ..Txn::default()
+    };
     vec![
         ("proposal-branch.bin", proposal(Command::Txn(then.into()))),
         ("proposal-undo.bin", proposal(Command::Txn(undo))),
@@ -222,35 +343,80 @@ fn golden_declarations() -> Vec<(&'static str, Proposal)> {
     let certificate = NewToken::for_certificate("cert:ci".parse().unwrap(), Rights::default());
     let id = TokenId::declared(28);
     let name = "old".parse().unwrap();
-    let token = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, ..certificate.clone() };
-    let old_expiry = TokenExpiry { ttl_ms: 86_400_000, unix_ms: 1_773_776_000_123 };
+    let token = NewToken {
+        id,
+        name,
+        hash: [7; 32],
+        rights: Rights::ADMIN,
+        ..certificate.clone()
+    };
+    let old_expiry = TokenExpiry {
+        ttl_ms: 86_400_000,
+        unix_ms: 1_773_776_000_123,
+    };
     let change = |change| proposal(Command::Token(change));
-    let declare = |new| change(TokenChange::Declare { old_expiry, new: Box::new(new) });
+    let declare = |new| {
+        change(TokenChange::Declare {
+            old_expiry,
+            new: Box::new(new),
+        })
+    };
     vec![
         ("proposal-declare-certificate.bin", declare(certificate)),
         ("proposal-declare-token.bin", declare(token)),
-        ("proposal-revoke-token.bin", change(TokenChange::Revoke { name: "old".parse().unwrap() })),
+        (
+            "proposal-revoke-token.bin",
+            change(TokenChange::Revoke {
+                name: "old".parse().unwrap(),
+            }),
+        ),
     ]
 }
 
 /// Format 14.
 fn golden_retention() -> (&'static str, Proposal) {
-    let cutoff = Cutoff { index: Index::new(1), unix_ms: 1_766_000_000_000 };
-    let retention = Retention { cutoff, changes_end: Index::new(0), limit: HistoryLimit::Age };
-    ("proposal-retention.bin", proposal(Command::Retention(retention)))
+    let cutoff = Cutoff {
+        index: Index::new(1),
+        unix_ms: 1_766_000_000_000,
+    };
+    let retention = Retention {
+        cutoff,
+        changes_end: Index::new(0),
+        limit: HistoryLimit::Age,
+    };
+    (
+        "proposal-retention.bin",
+        proposal(Command::Retention(retention)),
+    )
 }
 
 /// Format 14.
 fn golden_ttl_in_txn() -> (&'static str, Proposal) {
     let expiry = Expiry::After { ttl_ms: 30_000 };
-    let put = TxnOp::Put { key: key("sesión"), value: value(b"abierta"), expiry };
-    ("proposal-txn-ttl.bin", proposal(Command::Txn(vec![put].into())))
+    let put = TxnOp::Put {
+        key: key("sesión"),
+        value: value(b"abierta"),
+        expiry,
+    };
+    (
+        "proposal-txn-ttl.bin",
+        proposal(Command::Txn(vec![put].into())),
+    )
 }
 
 /// Format 14.
 fn golden_annotation() -> (&'static str, Proposal) {
-    let annotation = Annotation { author: "ci".parse().ok(), message: "¿por qué?".parse().ok() };
-    ("proposal-annotated.bin", Proposal { annotation, ..put(Precondition::None) })
+    let annotation = Annotation {
+        author: "ci".parse().ok(),
+        message: "¿por qué?".parse().ok(),
+    };
+    (
+        "proposal-annotated.bin",
+        Proposal {
+            annotation,
+            ..put(Precondition::None)
+        },
+    )
 }
 
 fn golden_state() -> State {
@@ -259,7 +425,10 @@ fn golden_state() -> State {
 
 fn state_after(proposals: impl Iterator<Item = (&'static str, Proposal)>) -> State {
     let mut state = State::new();
-    let at = |index| Position { term: Term::new(3), index: Index::new(index) };
+    let at = |index| Position {
+        term: Term::new(3),
+        index: Index::new(index),
+    };
     state.apply(at(0), None).unwrap();
     for (index, (_, proposal)) in (1..).zip(proposals) {
         state.apply(at(index), Some(proposal)).unwrap();
@@ -322,7 +491,11 @@ fn snapshots_match_the_golden_files() {
         assert_eq!(encoded, golden, "{name}: the bytes have changed");
         let (decoded, decoded_extra) = snapshot::decode(&*golden, snapshot::in_turn).unwrap();
         assert_eq!(decoded.current(), state.current(), "{name}");
-        assert_eq!(decoded.current().format(), state.current().format(), "{name}");
+        assert_eq!(
+            decoded.current().format(),
+            state.current().format(),
+            "{name}"
+        );
         assert_eq!(decoded_extra, extra, "{name}");
     }
 }
@@ -333,11 +506,24 @@ fn history_items_match_the_golden_file() {
     let names = |names: &[&str]| names.iter().map(|it| it.parse().unwrap()).collect();
     for action in [
         Action::Leader("node2".parse().ok()),
-        Action::Membership { voters: names(&["node1", "node2"]), learners: names(&["node3"]) },
+        Action::Membership {
+            voters: names(&["node1", "node2"]),
+            learners: names(&["node3"]),
+        },
     ] {
-        let at = Position { term: Term::new(4), index: state.current().next_index() };
+        let at = Position {
+            term: Term::new(4),
+            index: state.current().next_index(),
+        };
         state
-            .apply(at, EntryContent::Event { wall_unix_ms: 9, action, format: Format::OLDEST })
+            .apply(
+                at,
+                EntryContent::Event {
+                    wall_unix_ms: 9,
+                    action,
+                    format: Format::OLDEST,
+                },
+            )
             .unwrap();
     }
     let mut all = Vec::new();
@@ -345,9 +531,19 @@ fn history_items_match_the_golden_file() {
         let mut bytes = Vec::new();
         item.encode(&mut bytes);
         assert_eq!(HistoryItem::decode(&bytes).as_ref(), Some(item));
-        all.extend(u32::try_from(bytes.len()).unwrap().to_le_bytes().into_iter().chain(bytes));
+        all.extend(
+            u32::try_from(bytes.len())
+                .unwrap()
+                .to_le_bytes()
+                .into_iter()
+                .chain(bytes),
+        );
     }
-    assert_eq!(all, golden("history-items.bin", &all), "the bytes have changed");
+    assert_eq!(
+        all,
+        golden("history-items.bin", &all),
+        "the bytes have changed"
+    );
 }
 
 #[test]
@@ -359,15 +555,25 @@ fn the_records_of_format_14_match_their_golden_files() {
         let mut bytes = Vec::new();
         item.encode(&mut bytes);
         let name = format!("history-item-{name}.bin");
-        assert_eq!(bytes, golden(&name, &bytes), "{name}: the bytes have changed");
+        assert_eq!(
+            bytes,
+            golden(&name, &bytes),
+            "{name}: the bytes have changed"
+        );
         assert_eq!(HistoryItem::decode(&bytes), Some(item));
     }
 }
 
 #[test]
 fn the_state_hash_does_not_change() {
-    assert_eq!(State::new().current().hash().to_string(), "4fa5f40173c55821d1ead2293aa76c21");
-    assert_eq!(golden_state().current().hash().to_string(), "d6a02fdab585b2d63603f045a0749125");
+    assert_eq!(
+        State::new().current().hash().to_string(),
+        "4fa5f40173c55821d1ead2293aa76c21"
+    );
+    assert_eq!(
+        golden_state().current().hash().to_string(),
+        "d6a02fdab585b2d63603f045a0749125"
+    );
 }
 
 #[test]
@@ -378,10 +584,19 @@ fn decode_errors_identify_the_invalid_field() {
         change(&mut bytes);
         decode_proposal(&bytes).unwrap_err()
     };
-    assert_eq!(decode(&|bytes| bytes[0] = 7), UnsupportedFormat::TooOld.into());
+    assert_eq!(
+        decode(&|bytes| bytes[0] = 7),
+        UnsupportedFormat::TooOld.into()
+    );
     assert_eq!(decode(&|bytes| bytes[1] = 99), DecodeError::UnknownKind(99));
-    assert_eq!(decode(&|bytes| bytes[17] = 4), DecodeError::UnknownPrecondition(4));
-    assert_eq!(decode(&|bytes| bytes.push(0)), DecodeError::TrailingBytes(1));
+    assert_eq!(
+        decode(&|bytes| bytes[17] = 4),
+        DecodeError::UnknownPrecondition(4)
+    );
+    assert_eq!(
+        decode(&|bytes| bytes.push(0)),
+        DecodeError::TrailingBytes(1)
+    );
     let newer = decode(&|bytes| bytes[0] = 15).to_string();
     assert_eq!(
         newer,
@@ -394,9 +609,20 @@ fn an_upgrade_raises_the_format_and_an_older_release_refuses_its_entry_and_later
     let next = Format::new(Format::NEWEST.get() + 1);
     let too_new = UnsupportedFormat::TooNew(next.get().into());
     let upgrade = proposal(Command::Upgrade { format: next });
-    assert_eq!(decode_proposal(&encode_proposal(&upgrade)), Err(too_new.into()));
+    assert_eq!(
+        decode_proposal(&encode_proposal(&upgrade)),
+        Err(too_new.into())
+    );
     let mut state = State::new();
-    state.apply(Position { term: Term::new(1), index: Index::new(0) }, Some(upgrade)).unwrap();
+    state
+        .apply(
+            Position {
+                term: Term::new(1),
+                index: Index::new(0),
+            },
+            Some(upgrade),
+        )
+        .unwrap();
     assert_eq!(state.current().format(), next);
     let refused = snapshot::decode(&*encode_snapshot(&state, b""), snapshot::in_turn).unwrap_err();
     assert!(matches!(refused, snapshot::SnapshotError::Format(error) if error == too_new));
@@ -409,7 +635,13 @@ fn an_operation_count_larger_than_the_input_is_refused() {
     let offset = bytes.len() - 4;
     bytes[offset..].copy_from_slice(&u32::MAX.to_le_bytes());
     let refused = decode_proposal(&bytes);
-    assert_eq!(refused, Err(DecodeError::TooMany { count: u32::MAX, found: 0 }));
+    assert_eq!(
+        refused,
+        Err(DecodeError::TooMany {
+            count: u32::MAX,
+            found: 0
+        })
+    );
 }
 
 #[test]
@@ -417,7 +649,10 @@ fn every_truncation_of_a_proposal_is_refused() {
     for (name, proposal) in all_proposals() {
         let bytes = encode_proposal(&proposal);
         for length in 0..bytes.len() {
-            assert!(decode_proposal(&bytes[..length]).is_err(), "{name} cut at {length}");
+            assert!(
+                decode_proposal(&bytes[..length]).is_err(),
+                "{name} cut at {length}"
+            );
         }
     }
 }
@@ -448,7 +683,12 @@ fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         vec((any_key(), any_value()), 0..8).prop_map(Command::put_all),
         (any_key(), any_value(), any_precondition()).prop_map(|(key, value, precondition)| {
-            Command::Put { key, value, precondition, expiry: Expiry::Never }
+            Command::Put {
+                key,
+                value,
+                precondition,
+                expiry: Expiry::Never,
+            }
         }),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),

@@ -14,10 +14,18 @@ use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
 use bitacora_types::{ClusterId, NodeName};
 
-const KEY: EndpointInfo =
-    EndpointInfo { method: "GET", route: "/v1/kv/{key}", is_traced: true, is_internal: false };
-const LIVEZ: EndpointInfo =
-    EndpointInfo { method: "GET", route: "/livez", is_traced: false, is_internal: true };
+const KEY: EndpointInfo = EndpointInfo {
+    method: "GET",
+    route: "/v1/kv/{key}",
+    is_traced: true,
+    is_internal: false,
+};
+const LIVEZ: EndpointInfo = EndpointInfo {
+    method: "GET",
+    route: "/livez",
+    is_traced: false,
+    is_internal: true,
+};
 
 #[test]
 fn the_reference_is_generated_from_the_metrics_table() {
@@ -36,7 +44,9 @@ fn every_name_follows_the_rules() {
     let mut names = BTreeSet::new();
     for row in METRICS {
         assert!(names.insert(row.name), "{} is there twice", row.name);
-        let ours = ["bitacora_", "process_"].iter().any(|prefix| row.name.starts_with(prefix));
+        let ours = ["bitacora_", "process_"]
+            .iter()
+            .any(|prefix| row.name.starts_with(prefix));
         assert!(ours, "{}", row.name);
         let is_counter = matches!(row.kind, MetricKind::Counter | MetricKind::SecondsCounter);
         assert_eq!(is_counter, row.name.ends_with("_total"), "{}", row.name);
@@ -52,16 +62,24 @@ fn every_name_follows_the_rules() {
 /// Label names by metric, as rendered.
 fn parse_label_names(text: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut families: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for line in text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
+    for line in text
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.is_empty())
+    {
         let (series, _) = line.rsplit_once(' ').unwrap();
         let (name, labels) = series.split_once('{').unwrap_or((series, ""));
         let histogram = METRICS.iter().find(|row| {
             let ends = ["_bucket", "_sum", "_count"];
             matches!(row.kind, MetricKind::Histogram(_))
-                && name.strip_prefix(row.name).is_some_and(|rest| ends.contains(&rest))
+                && name
+                    .strip_prefix(row.name)
+                    .is_some_and(|rest| ends.contains(&rest))
         });
         let family = histogram.map_or(name, |row| row.name);
-        let labels = labels.trim_end_matches('}').split(',').filter(|label| !label.is_empty());
+        let labels = labels
+            .trim_end_matches('}')
+            .split(',')
+            .filter(|label| !label.is_empty());
         let names = labels.map(|label| label.split_once('=').unwrap().0.to_owned());
         families.entry(family.to_owned()).or_default().extend(names);
     }
@@ -85,7 +103,11 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is() {
             MetricKind::Gauge => "gauge",
             MetricKind::Histogram(_) => "histogram",
         };
-        assert!(text.contains(&format!("# TYPE {} {kind}\n", row.name)), "{}\n{text}", row.name);
+        assert!(
+            text.contains(&format!("# TYPE {} {kind}\n", row.name)),
+            "{}\n{text}",
+            row.name
+        );
         let mut labels = families.remove(row.name).unwrap();
         labels.remove("le");
         let expected: BTreeSet<String> = row.labels.iter().map(|&name| name.to_owned()).collect();
@@ -111,13 +133,19 @@ fn every_label_combination_exists_from_the_start() {
     metrics.fault_metrics();
     metrics.endpoints(bitacora::api::observed_endpoints());
     let text = metrics.render();
-    assert!(text.contains("bitacora_fault_active{kind=\"slow-disk\"} 0"), "{text}");
+    assert!(
+        text.contains("bitacora_fault_active{kind=\"slow-disk\"} 0"),
+        "{text}"
+    );
 }
 
 #[test]
 fn unsampled_process_metrics_are_nan() {
     let text = Metrics::new().render();
-    for row in ["process_resident_memory_bytes", "process_start_time_seconds"] {
+    for row in [
+        "process_resident_memory_bytes",
+        "process_start_time_seconds",
+    ] {
         assert!(text.contains(&format!("\n{row} NaN\n")), "{row}: {text}");
     }
 }
@@ -136,9 +164,15 @@ fn two_nodes_in_one_process_have_separate_metrics() {
 fn a_request_is_counted_by_route_template_and_status() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY].into_iter());
-    endpoints.find("GET", "/v1/kv/{key}").record_response(200, false);
-    endpoints.find("GET", "/v1/kv/{key}").record_response(418, false);
-    endpoints.find("BREW", "/coffee/secret").record_response(405, false);
+    endpoints
+        .find("GET", "/v1/kv/{key}")
+        .record_response(200, false);
+    endpoints
+        .find("GET", "/v1/kv/{key}")
+        .record_response(418, false);
+    endpoints
+        .find("BREW", "/coffee/secret")
+        .record_response(405, false);
     let text = metrics.render();
     let line = |method, route, code| {
         let labels = format!("method=\"{method}\",route=\"{route}\",code=\"{code}\"");
@@ -157,11 +191,18 @@ fn peer_metrics_are_exported_only_by_the_leader() {
     let node22 = "node22".parse().unwrap();
     let peer = metrics.peer(&node2);
     metrics.peer(&node22);
-    assert!(!metrics.render().contains("peer=\""), "a candidate has peers too");
+    assert!(
+        !metrics.render().contains("peer=\""),
+        "a candidate has peers too"
+    );
     metrics.set_visible_peers(&[&node2, &node22]);
     peer.acks.increment(AckResult::Success);
     peer.lag_entries.set(7);
-    assert!(metrics.render().contains("bitacora_replication_lag_entries{peer=\"node2\"} 7\n"));
+    assert!(
+        metrics
+            .render()
+            .contains("bitacora_replication_lag_entries{peer=\"node2\"} 7\n")
+    );
     metrics.set_visible_peers(&[&node22]);
     let text = metrics.render();
     assert!(!text.contains("peer=\"node2\""), "{text}");
@@ -180,9 +221,15 @@ fn probes_and_forwarded_requests_are_not_counted_as_requests_of_clients() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY, LIVEZ].into_iter());
     endpoints.find("GET", "/livez").record_response(200, false);
-    endpoints.find("GET", "/v1/kv/{key}").record_response(200, true);
+    endpoints
+        .find("GET", "/v1/kv/{key}")
+        .record_response(200, true);
     let text = metrics.render();
-    let count = |name| text.lines().filter(|it| it.starts_with(name) && it.ends_with(" 1")).count();
+    let count = |name| {
+        text.lines()
+            .filter(|it| it.starts_with(name) && it.ends_with(" 1"))
+            .count()
+    };
     assert_eq!(count("bitacora_http_requests_total"), 0);
     assert_eq!(count("bitacora_http_internal_requests_total"), 2);
 }
@@ -190,11 +237,16 @@ fn probes_and_forwarded_requests_are_not_counted_as_requests_of_clients() {
 #[test]
 fn duration_gauges_and_counters_are_exported_in_seconds() {
     let metrics = Metrics::new();
-    metrics.follower.set_timing_options(&TimingConfig::default());
+    metrics
+        .follower
+        .set_timing_options(&TimingConfig::default());
     metrics.machine.cpu.set(Duration::from_millis(1500));
     // A value that another thread read earlier does not decrease it.
     metrics.machine.cpu.set(Duration::from_millis(1400));
-    metrics.state.snapshot_timestamp.set_unix_ms(1_700_000_000_250);
+    metrics
+        .state
+        .snapshot_timestamp
+        .set_unix_ms(1_700_000_000_250);
     let text = metrics.render();
     for line in [
         "bitacora_config_heartbeat_interval_seconds 0.1",
@@ -212,7 +264,10 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes() {
     let metrics = &Metrics::new();
     let record = |micros| {
         for _ in 0..20_000 {
-            metrics.wal.fsync_duration.observe(Duration::from_micros(micros));
+            metrics
+                .wal
+                .fsync_duration
+                .observe(Duration::from_micros(micros));
             metrics.api.http_in_flight.increment();
         }
     };
@@ -221,7 +276,11 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes() {
         while threads.iter().any(|thread| !thread.is_finished()) {
             (0..20).for_each(|_| metrics.run_upkeep());
             let text = metrics.render();
-            let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+            let value = |name: &str| {
+                text.lines()
+                    .find_map(|line| line.strip_prefix(name))
+                    .unwrap()
+            };
             let all = value("bitacora_wal_fsync_duration_seconds_bucket{le=\"+Inf\"}");
             assert_eq!(all, value("bitacora_wal_fsync_duration_seconds_count"));
         }
@@ -236,22 +295,42 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes() {
         assert!(text.contains(&format!("\n{line}\n")), "{line}\n{text}");
     }
     // The sum is a float. One lost observation would change it by 0.00005 or more.
-    let sum =
-        text.lines().find_map(|it| it.strip_prefix("bitacora_wal_fsync_duration_seconds_sum "));
-    assert!((sum.unwrap().parse::<f64>().unwrap() - 180_011.0).abs() < 0.000_01, "{sum:?}");
+    let sum = text
+        .lines()
+        .find_map(|it| it.strip_prefix("bitacora_wal_fsync_duration_seconds_sum "));
+    assert!(
+        (sum.unwrap().parse::<f64>().unwrap() - 180_011.0).abs() < 0.000_01,
+        "{sum:?}"
+    );
 }
 
 #[test]
 fn a_gauge_guard_decrements_on_drop() {
     let metrics = Metrics::new();
     let held = metrics.api.http_in_flight.increment_scoped();
-    assert!(metrics.render().contains("bitacora_http_requests_in_flight 1\n"));
+    assert!(
+        metrics
+            .render()
+            .contains("bitacora_http_requests_in_flight 1\n")
+    );
     drop(held);
-    assert!(metrics.render().contains("bitacora_http_requests_in_flight 0\n"));
+    assert!(
+        metrics
+            .render()
+            .contains("bitacora_http_requests_in_flight 0\n")
+    );
 }
 
 #[test]
 fn the_build_info_names_the_profile_of_this_build() {
-    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
-    assert!(Metrics::new().render().contains(&format!(",profile=\"{profile}\"}} 1\n")));
+    let profile = if cfg!(debug_assertions) {
+        "debug"
+    } else {
+        "release"
+    };
+    assert!(
+        Metrics::new()
+            .render()
+            .contains(&format!(",profile=\"{profile}\"}} 1\n"))
+    );
 }

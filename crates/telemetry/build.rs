@@ -16,8 +16,14 @@ fn main() {
     // The output is like `rustc 1.95.0 (59807616e 2026-04-14)`. Take the second word.
     let version = version.and_then(|output| String::from_utf8(output.stdout).ok());
     let version = version.and_then(|text| Some(text.split_whitespace().nth(1)?.to_owned()));
-    println!("cargo::rustc-env=BITACORA_RUSTC={}", version.unwrap_or_else(unknown));
-    println!("cargo::rustc-env=BITACORA_PROFILE={}", var("PROFILE").unwrap_or_else(|_| unknown()));
+    println!(
+        "cargo::rustc-env=BITACORA_RUSTC={}",
+        version.unwrap_or_else(unknown)
+    );
+    println!(
+        "cargo::rustc-env=BITACORA_PROFILE={}",
+        var("PROFILE").unwrap_or_else(|_| unknown())
+    );
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed=RUSTC");
 }

@@ -22,8 +22,13 @@ const FACTOR: usize = 64;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let target = target();
-    let room = bytes.len().saturating_mul(FACTOR).saturating_add(BASE_BYTES);
-    ALLOCATOR.set_limit(ALLOCATOR.allocated().saturating_add(room)).expect("a limit above");
+    let room = bytes
+        .len()
+        .saturating_mul(FACTOR)
+        .saturating_add(BASE_BYTES);
+    ALLOCATOR
+        .set_limit(ALLOCATOR.allocated().saturating_add(room))
+        .expect("a limit above");
     target(bytes);
     ALLOCATOR.set_limit(usize::MAX).expect("no limit");
 });
@@ -40,6 +45,8 @@ fn target() -> Target {
         let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
         let found = TARGETS.iter().find(|(known, _)| *known == name);
         let known: Vec<_> = TARGETS.iter().map(|(known, _)| *known).collect();
-        found.unwrap_or_else(|| panic!("FUZZ_TARGET is one of {known:?}, found {name:?}")).1
+        found
+            .unwrap_or_else(|| panic!("FUZZ_TARGET is one of {known:?}, found {name:?}"))
+            .1
     })
 }

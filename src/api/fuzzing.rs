@@ -70,16 +70,28 @@ fn forwarded_writes(body: &Bytes) {
 
 fn frame(bytes: &[u8]) {
     let mut once = bytes.to_vec();
-    let Some(length) = h2_authority::rewrite_frame(&mut once) else { return };
-    assert_eq!(once.get(length..), bytes.get(length..), "the next frame has changed");
+    let Some(length) = h2_authority::rewrite_frame(&mut once) else {
+        return;
+    };
+    assert_eq!(
+        once.get(length..),
+        bytes.get(length..),
+        "the next frame has changed"
+    );
     let mut twice = once.clone();
-    assert_eq!(h2_authority::rewrite_frame(&mut twice), Some(length), "the length has changed");
+    assert_eq!(
+        h2_authority::rewrite_frame(&mut twice),
+        Some(length),
+        "the length has changed"
+    );
     assert_eq!(once, twice, "the new authority is invalid too");
 }
 
 fn transaction(bytes: &[u8]) {
     let Ok(read) = txn::parse(bytes) else { return };
-    let (Ok(origin), command) = ("fuzz".parse(), Command::Txn(read)) else { return };
+    let (Ok(origin), command) = ("fuzz".parse(), Command::Txn(read)) else {
+        return;
+    };
     let proposal = Proposal {
         wall_unix_ms: 0,
         origin,
@@ -87,27 +99,51 @@ fn transaction(bytes: &[u8]) {
         annotation: Annotation::default(),
         command,
     };
-    assert_eq!(decode_proposal(&encode_proposal(&proposal)), Ok(proposal), "a transaction");
+    assert_eq!(
+        decode_proposal(&encode_proposal(&proposal)),
+        Ok(proposal),
+        "a transaction"
+    );
 }
 
 fn query(bytes: &[u8]) {
-    let Ok(uri) = Uri::try_from([b"/v1/kv?", bytes].concat()) else { return };
+    let Ok(uri) = Uri::try_from([b"/v1/kv?", bytes].concat()) else {
+        return;
+    };
     let parse = || Params::parse(&uri);
     let Ok(mut params) = parse() else { return };
     let timeout = params.timeout(Duration::from_secs(5));
     let within =
         |timeout: &Duration| (Duration::from_millis(1)..=params::TIMEOUT_MAX).contains(timeout);
-    assert!(timeout.as_ref().is_ok_and(within) || timeout.is_err(), "{timeout:?}");
+    assert!(
+        timeout.as_ref().is_ok_and(within) || timeout.is_err(),
+        "{timeout:?}"
+    );
     let limit = params.number("limit", 1, 1000);
     let within = |limit: &Option<u64>| limit.is_none_or(|limit| (1..=1000).contains(&limit));
-    assert!(limit.as_ref().is_ok_and(within) || limit.is_err(), "{limit:?}");
-    let _ = (params.acks(), params.consistency(), params.flag("keys_only", false));
+    assert!(
+        limit.as_ref().is_ok_and(within) || limit.is_err(),
+        "{limit:?}"
+    );
+    let _ = (
+        params.acks(),
+        params.consistency(),
+        params.flag("keys_only", false),
+    );
     let _ = (params.bytes("start"), params.text("prefix"));
     let is_known = params.refuse_unknown(&[]).is_ok();
     let names = "timeout limit acks consistency keys_only start prefix";
-    let given = uri.query().unwrap_or_default().split(['&', '=']).next().unwrap_or_default();
+    let given = uri
+        .query()
+        .unwrap_or_default()
+        .split(['&', '='])
+        .next()
+        .unwrap_or_default();
     if is_known && !given.is_empty() && !given.contains('%') {
-        assert!(names.split(' ').any(|name| name == given), "{given} is unknown, but was accepted");
+        assert!(
+            names.split(' ').any(|name| name == given),
+            "{given} is unknown, but was accepted"
+        );
     }
 }
 
@@ -118,36 +154,68 @@ fn path(bytes: &[u8]) {
     // The percent-encoded path of any key must give the same key, on the leader and forwarded.
     let Ok(key) = Key::new(bytes) else { return };
     let encoded = format!("{KV_PREFIX}{}", percent_encode(bytes, NON_ALPHANUMERIC));
-    let Ok(uri) = encoded.parse::<Uri>() else { return };
+    let Ok(uri) = encoded.parse::<Uri>() else {
+        return;
+    };
     let is_dot_segment = matches!(bytes, b"." | b"..");
     let read = params::path_key(&uri)
         .ok()
         .map(super::common::auth::access::RequestedKeys::unchecked_for_command);
-    assert_eq!(read, Some(key).filter(|_| !is_dot_segment), "a key in a path");
+    assert_eq!(
+        read,
+        Some(key).filter(|_| !is_dot_segment),
+        "a key in a path"
+    );
 }
 
 fn headers(bytes: &[u8]) {
-    const NAMES: [&str; 6] =
-        ["if-match", "if-none-match", "prefer", "accept", "traceparent", "last-event-id"];
+    const NAMES: [&str; 6] = [
+        "if-match",
+        "if-none-match",
+        "prefer",
+        "accept",
+        "traceparent",
+        "last-event-id",
+    ];
     let mut headers = HeaderMap::new();
     for line in bytes.split(|byte| *byte == b'\n') {
-        let Some((which, value)) = line.split_first() else { continue };
-        let name = NAMES.iter().cycle().nth(usize::from(*which)).copied().unwrap_or("accept");
+        let Some((which, value)) = line.split_first() else {
+            continue;
+        };
+        let name = NAMES
+            .iter()
+            .cycle()
+            .nth(usize::from(*which))
+            .copied()
+            .unwrap_or("accept");
         if let Ok(value) = HeaderValue::from_bytes(value) {
             headers.append(name, value);
         }
     }
     let _ = params::precondition(&headers);
-    let _ = (params::prefers_minimal(&headers), params::accepts(&headers, "text/event-stream"));
-    let one = headers.get("traceparent").and_then(|value| value.to_str().ok());
+    let _ = (
+        params::prefers_minimal(&headers),
+        params::accepts(&headers, "text/event-stream"),
+    );
+    let one = headers
+        .get("traceparent")
+        .and_then(|value| value.to_str().ok());
     if let Some(context) = one.and_then(TraceContext::parse) {
-        assert_eq!(TraceContext::parse(&context.header()), Some(context), "a trace");
+        assert_eq!(
+            TraceContext::parse(&context.header()),
+            Some(context),
+            "a trace"
+        );
     }
 }
 
 fn body(bytes: &Bytes) {
-    let Ok(pairs) = put::parse_pairs(bytes) else { return };
-    let sizes = pairs.iter().map(|(key, value)| key.as_bytes().len() + value.as_bytes().len());
+    let Ok(pairs) = put::parse_pairs(bytes) else {
+        return;
+    };
+    let sizes = pairs
+        .iter()
+        .map(|(key, value)| key.as_bytes().len() + value.as_bytes().len());
     assert!(sizes.sum::<usize>() <= bytes.len(), "larger than the body");
     let keys: BTreeSet<_> = pairs.iter().map(|(key, _)| key).collect();
     assert_eq!(keys.len(), pairs.len(), "a key twice");
@@ -155,7 +223,9 @@ fn body(bytes: &Bytes) {
 }
 
 fn fault(bytes: &[u8]) {
-    let Ok(request) = serde_json::from_slice(bytes) else { return };
+    let Ok(request) = serde_json::from_slice(bytes) else {
+        return;
+    };
     if let Ok((_, duration)) = parse_fault(&request, &[]) {
         assert!(duration > Duration::ZERO, "a fault must have a duration");
     }
@@ -181,5 +251,8 @@ fn scalar_values(text: &str) {
 fn assert_round_trip<T: FromStr + ToString + PartialEq>(text: &str) {
     let Ok(read) = text.parse::<T>() else { return };
     let printed = read.to_string();
-    assert!(printed.parse::<T>().is_ok_and(|reparsed| reparsed == read), "{printed:?}");
+    assert!(
+        printed.parse::<T>().is_ok_and(|reparsed| reparsed == read),
+        "{printed:?}"
+    );
 }

@@ -26,7 +26,10 @@ pub(super) async fn run_blocking(
     let tasks = Tasks::new();
     let stop = tasks.stop_token();
     let done = tasks.spawn_blocking("command", move || command(&stop));
-    let done = async { done.await.map_err(|failure| CliError::Other(failure.to_string()))? };
+    let done = async {
+        done.await
+            .map_err(|failure| CliError::Other(failure.to_string()))?
+    };
     let exit = run_until_signal(done).await;
     tasks.shutdown(CLEANUP_TIMEOUT).await;
     exit
@@ -49,10 +52,20 @@ pub(super) fn open(
 
 /// What a snapshot of etcd has, and what an import leaves out.
 pub(super) fn describe_import(import: &Import) -> (String, Json) {
-    let Import { state, revision, old_revisions, users, roles } = import;
+    let Import {
+        state,
+        revision,
+        old_revisions,
+        users,
+        roles,
+    } = import;
     let keys = state.current().len();
     let leases = state.current().leases_len();
-    let advice = if *users > 0 { "; give their clients certificates or tokens" } else { "" };
+    let advice = if *users > 0 {
+        "; give their clients certificates or tokens"
+    } else {
+        ""
+    };
     let text = format!(
         "snapshot   of etcd at revision {revision}: {keys} keys, {leases} leases\n\
          left out   members, alarms, {old_revisions} old revisions, {users} users and {roles} \
@@ -67,20 +80,36 @@ pub(super) fn describe_import(import: &Import) -> (String, Json) {
 
 /// What a full backup says about its history.
 pub(super) fn describe_history(history: Option<HistorySummary>) -> (String, Json) {
-    let Some(HistorySummary { records, first_index, is_damaged }) = history else {
+    let Some(HistorySummary {
+        records,
+        first_index,
+        is_damaged,
+    }) = history
+    else {
         return ("none".to_owned(), Json::Null);
     };
     let first_index = first_index.map(Index::get);
-    let from = first_index.map(|index| format!(", from index {index}")).unwrap_or_default();
-    let damage =
-        if is_damaged { "; older ones were damaged on the node, and are missing" } else { "" };
+    let from = first_index
+        .map(|index| format!(", from index {index}"))
+        .unwrap_or_default();
+    let damage = if is_damaged {
+        "; older ones were damaged on the node, and are missing"
+    } else {
+        ""
+    };
     let document = json!({"records": records, "first_index": first_index, "damaged": is_damaged});
     (format!("{records} records{from}{damage}"), document)
 }
 
 /// What follows a full backup.
 pub(super) fn describe_segments(replayed: &Replayed) -> (String, Json) {
-    let Replayed { generation, segments, entries, last, last_unix_ms } = *replayed;
+    let Replayed {
+        generation,
+        segments,
+        entries,
+        last,
+        last_unix_ms,
+    } = *replayed;
     let time = last_unix_ms.map(|unix_ms| format!(" at {}", output::format_utc(unix_ms)));
     let text = format!(
         "{entries} more records from {segments} segments, up to index {last}{}",

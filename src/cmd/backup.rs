@@ -116,7 +116,9 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let target = (!file.is_stdio()).then(|| open_target(args, file, stop)).transpose()?;
+    let target = (!file.is_stdio())
+        .then(|| open_target(args, file, stop))
+        .transpose()?;
     // The values are read while the backup is written.
     let _lock = args.data_dir.as_deref().map(lock_data_dir).transpose()?;
     let mut source = match &args.data_dir {
@@ -136,8 +138,9 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
         );
     }
     let Some((folder, name)) = target else {
-        let (mut stdout, failed) =
-            (io::stdout().lock(), |it| CliError::io("cannot write stdout", it));
+        let (mut stdout, failed) = (io::stdout().lock(), |it| {
+            CliError::io("cannot write stdout", it)
+        });
         chunks.try_for_each(|chunk| stdout.write_all(&chunk?).map_err(failed))?;
         return stdout.flush().map(|()| Exit::Ok).map_err(failed);
     };
@@ -166,14 +169,22 @@ fn open_target<'a>(
     stop: &StopToken,
 ) -> Result<(Folder, &'a str), CliError> {
     let is_special = matches!(file, Location::Local(path) if path.exists() && !path.is_file());
-    let not_a_file =
-        || CliError::Usage(format!("{file} is not a regular file: name one, or - for stdout"));
-    let (parent, name) = file.split().filter(|_| !is_special).ok_or_else(not_a_file)?;
+    let not_a_file = || {
+        CliError::Usage(format!(
+            "{file} is not a regular file: name one, or - for stdout"
+        ))
+    };
+    let (parent, name) = file
+        .split()
+        .filter(|_| !is_special)
+        .ok_or_else(not_a_file)?;
     if let (Location::Local(path), Some(dir)) = (file, &args.data_dir)
         && is_inside(path, dir)
     {
         let dir = dir.display();
-        return Err(CliError::Usage(format!("{file} belongs to the node: write outside {dir}")));
+        return Err(CliError::Usage(format!(
+            "{file} belongs to the node: write outside {dir}"
+        )));
     }
     // A bucket allows an object with the name of a folder, but a restore would not find it.
     let os = Os::system();
@@ -183,7 +194,9 @@ fn open_target<'a>(
     }
     let folder = Folder::open(&parent, &os, stop).map_err(cli_error)?;
     if !args.force && folder.find(name).map_err(cli_error)?.is_some() {
-        return Err(CliError::Other(format!("{file} already exists; --force replaces it")));
+        return Err(CliError::Other(format!(
+            "{file} already exists; --force replaces it"
+        )));
     }
     Ok((folder, name))
 }
@@ -203,7 +216,11 @@ fn wait<T>(
 }
 
 async fn start_download(args: &BackupArgs, request: &Request) -> Result<Download, Error> {
-    let opened = args.client.client()?.download(request, args.client.timeout).await;
+    let opened = args
+        .client
+        .client()?
+        .download(request, args.client.timeout)
+        .await;
     if !args.stale
         && let Err(Error::Refused { problem, .. }) = &opened
         && matches!(problem.code.as_str(), "no_leader" | "no_quorum" | "timeout")
@@ -217,13 +234,23 @@ async fn start_download(args: &BackupArgs, request: &Request) -> Result<Download
 
 /// Whether `file` exists below `dir`.
 fn is_inside(file: &Path, dir: &Path) -> bool {
-    let (Ok(file), Ok(dir)) = (file.canonicalize(), dir.canonicalize()) else { return false };
+    let (Ok(file), Ok(dir)) = (file.canonicalize(), dir.canonicalize()) else {
+        return false;
+    };
     file.starts_with(dir)
 }
 
-fn print_salvage(Salvage { lost_keys, first_uncertain }: &Salvage) {
+fn print_salvage(
+    Salvage {
+        lost_keys,
+        first_uncertain,
+    }: &Salvage,
+) {
     for key in lost_keys {
-        output::print_stderr(&format!("skipped the damaged key {:?}", key.to_string_lossy()));
+        output::print_stderr(&format!(
+            "skipped the damaged key {:?}",
+            key.to_string_lossy()
+        ));
     }
     if let Some(index) = first_uncertain {
         output::print_stderr(&format!(
@@ -238,11 +265,15 @@ fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
     let mut salvage = skip_damaged.then(Salvage::default);
     let name = dir.display();
     let failed = |error: &dyn std::fmt::Display| {
-        CliError::Other(format!("cannot read {name}: {error}. `bitacora check {name}` shows more"))
+        CliError::Other(format!(
+            "cannot read {name}: {error}. `bitacora check {name}` shows more"
+        ))
     };
     let empty = || CliError::Other(format!("{name} has no data: its node never had an entry"));
     let identity = identity::load(&*os.disk, dir).map_err(|error| failed(&error))?;
-    let identity = identity.filter(|identity| identity.has_log).ok_or_else(empty)?;
+    let identity = identity
+        .filter(|identity| identity.has_log)
+        .ok_or_else(empty)?;
     output::print_stderr(&format!("reading the snapshot and the log in {name}"));
     let copy = StateCopy::of_files(&os, &identity, dir, &dir.join(LOG_DIR), salvage.as_mut());
     salvage.iter().for_each(print_salvage);
@@ -286,7 +317,11 @@ impl Origin {
         };
         match self {
             Self::Node(download) => Box::new(std::iter::from_fn(move || {
-                wait(async { download.next_chunk().await.inspect_err(advise) }, stop).transpose()
+                wait(
+                    async { download.next_chunk().await.inspect_err(advise) },
+                    stop,
+                )
+                .transpose()
             })),
             Self::Files(backup) => Box::new(backup.chunks().map(move |it| it.map_err(damaged))),
         }
@@ -315,7 +350,10 @@ fn print_summary(
         if let Some(fields) = document.as_object_mut() {
             fields.insert("file".to_owned(), name.into());
             fields.insert("bytes".to_owned(), contents.bytes.into());
-            fields.insert("state_hash".to_owned(), contents.state_hash.to_string().into());
+            fields.insert(
+                "state_hash".to_owned(),
+                contents.state_hash.to_string().into(),
+            );
             fields.insert("history".to_owned(), history);
             fields.extend(segments.map(|segments| ("replay".to_owned(), segments)));
         }
@@ -344,6 +382,8 @@ fn print_summary(
         head.index,
         head.term,
         contents.state_hash,
-        segments_text.map(|text| format!("\nthen       {text}")).unwrap_or_default(),
+        segments_text
+            .map(|text| format!("\nthen       {text}"))
+            .unwrap_or_default(),
     ));
 }

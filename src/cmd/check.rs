@@ -49,12 +49,20 @@ struct CheckResult {
 
 impl CheckResult {
     fn intact(text: impl Into<String>, json: Json) -> Self {
-        Self { text: text.into(), json, is_intact: true }
+        Self {
+            text: text.into(),
+            json,
+            is_intact: true,
+        }
     }
 
     fn corrupt(name: &str, error: &dyn std::fmt::Display) -> Self {
         let text = format!("{name:<10} {error}");
-        Self { text, json: json!({ "error": error.to_string() }), is_intact: false }
+        Self {
+            text,
+            json: json!({ "error": error.to_string() }),
+            is_intact: false,
+        }
     }
 }
 
@@ -76,9 +84,9 @@ pub(super) fn lock_data_dir(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, 
     }
     match SystemDisk.lock(&dir.join(LOCK_FILE)) {
         Ok(lock) => Ok(Some(lock)),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            Err(CliError::Other("a running node uses this directory; stop it first".to_owned()))
-        }
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(CliError::Other(
+            "a running node uses this directory; stop it first".to_owned(),
+        )),
         // On a disk that is mounted read-only, nothing can change the files.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(None),
         Err(error) => Err(CliError::io("cannot lock the data directory", error)),
@@ -93,17 +101,27 @@ pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     let had_log = matches!(&identity, Ok(Some(identity)) if identity.has_log);
     let identity = check_identity(identity)?;
     let snapshot = verify_snapshot(&args.dir);
-    let covered = snapshot.as_ref().ok().and_then(|found| Some(found.as_ref()?.last));
+    let covered = snapshot
+        .as_ref()
+        .ok()
+        .and_then(|found| Some(found.as_ref()?.last));
     let snapshot = check_snapshot(snapshot);
-    let parts = [identity, snapshot, check_log(&disk, &args.dir.join(LOG_DIR), had_log, covered)];
+    let parts = [
+        identity,
+        snapshot,
+        check_log(&disk, &args.dir.join(LOG_DIR), had_log, covered),
+    ];
     let is_intact = parts.iter().all(|part| part.is_intact);
     match args.output {
         OutputFormat::Table => {
             for part in &parts {
                 output::print_line(&part.text);
             }
-            let end =
-                if is_intact { "ok".to_owned() } else { format!("CORRUPT. {CORRUPTION_ADVICE}") };
+            let end = if is_intact {
+                "ok".to_owned()
+            } else {
+                format!("CORRUPT. {CORRUPTION_ADVICE}")
+            };
             output::print_message(&format!("\n{end}"));
         }
         OutputFormat::Json => {
@@ -141,14 +159,21 @@ fn check_identity(
 }
 
 fn members(identity: &Identity) -> Vec<String> {
-    identity.members.iter().map(|member| member.name.to_string()).collect()
+    identity
+        .members
+        .iter()
+        .map(|member| member.name.to_string())
+        .collect()
 }
 
 fn format_identity(identity: &Identity) -> String {
     let members = members(identity).join(", ");
     let since = match identity.joined {
         None => format!("bootstrapped by {members}"),
-        Some(joined) => format!("joined at index {}; members at that time: {members}", joined.at),
+        Some(joined) => format!(
+            "joined at index {}; members at that time: {members}",
+            joined.at
+        ),
     };
     format!(
         "identity   node {} (raft id {}) of cluster {}, {since}",
@@ -174,7 +199,15 @@ fn verify_snapshot(dir: &Path) -> Result<Option<SnapshotReport>, StartError> {
 }
 
 fn check_snapshot(verified: Result<Option<SnapshotReport>, StartError>) -> CheckResult {
-    let SnapshotReport { file, bytes, keys, last, tables, table_bytes, damaged } = match verified {
+    let SnapshotReport {
+        file,
+        bytes,
+        keys,
+        last,
+        tables,
+        table_bytes,
+        damaged,
+    } = match verified {
         Ok(Some(found)) => found,
         Ok(None) => return CheckResult::intact("snapshot   none", Json::Null),
         Err(error) => return CheckResult::corrupt("snapshot", &error),
@@ -196,7 +229,11 @@ fn check_snapshot(verified: Result<Option<SnapshotReport>, StartError>) -> Check
         "file": file, "keys": keys, "last_index": last.get(), "bytes": bytes,
         "tables": tables, "table_bytes": table_bytes, "damaged_tables": damaged,
     });
-    CheckResult { text, json, is_intact: damaged.is_empty() }
+    CheckResult {
+        text,
+        json,
+        is_intact: damaged.is_empty(),
+    }
 }
 
 fn check_log(
@@ -226,7 +263,8 @@ fn check_log(
     lines.extend(report.segments.iter().map(format_segment));
     let mut json = log_json(&report);
     let mut add = |name: &str, value: Json| {
-        json.as_object_mut().and_then(|fields| fields.insert(name.to_owned(), value))
+        json.as_object_mut()
+            .and_then(|fields| fields.insert(name.to_owned(), value))
     };
     if let Some(damage) = &report.damage {
         add("covered_damage", damage.to_string().into());
@@ -237,8 +275,15 @@ fn check_log(
     }
     let is_intact = match &report.verdict {
         Verdict::Clean => true,
-        Verdict::TornTail(TornTail { segment, offset, bytes }) => {
-            add("torn", json!({ "segment": segment, "offset": offset, "bytes": bytes }));
+        Verdict::TornTail(TornTail {
+            segment,
+            offset,
+            bytes,
+        }) => {
+            add(
+                "torn",
+                json!({ "segment": segment, "offset": offset, "bytes": bytes }),
+            );
             lines.push(format!(
                 "log        the last write, at byte {offset} of segment {segment} ({bytes} bytes), \
                  is incomplete. The next start removes it. Either a crash interrupted the write, \
@@ -254,7 +299,11 @@ fn check_log(
             false
         }
     };
-    CheckResult { text: lines.join("\n"), json, is_intact }
+    CheckResult {
+        text: lines.join("\n"),
+        json,
+        is_intact,
+    }
 }
 
 fn log_json(report: &Report) -> Json {
@@ -331,9 +380,16 @@ mod tests {
             "{}",
             format_identity(&identity)
         );
-        identity.joined = Some(JoinInfo { at: Index::new(42), join_as: JoinAs::Voter });
+        identity.joined = Some(JoinInfo {
+            at: Index::new(42),
+            join_as: JoinAs::Voter,
+        });
         let expected = ", joined at index 42; members at that time: node4";
-        assert!(format_identity(&identity).ends_with(expected), "{}", format_identity(&identity));
+        assert!(
+            format_identity(&identity).ends_with(expected),
+            "{}",
+            format_identity(&identity)
+        );
         assert_eq!(identity_json(&identity)["joined_at"], 42);
     }
 }

@@ -8,10 +8,19 @@ use clap::Command;
 /// Each heading, with its commands.
 pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["up", "serve", "cluster"]),
-    ("Read and write keys", &["put", "get", "del", "list", "write", "txn", "lease", "lock"]),
-    ("Follow and undo changes", &["log", "undo", "rollback", "watch", "discard"]),
+    (
+        "Read and write keys",
+        &["put", "get", "del", "list", "write", "txn", "lease", "lock"],
+    ),
+    (
+        "Follow and undo changes",
+        &["log", "undo", "rollback", "watch", "discard"],
+    ),
     ("Diagnose", &["status", "doctor", "probe", "check"]),
-    ("Back up and restore", &["backup", "restore", "export", "import"]),
+    (
+        "Back up and restore",
+        &["backup", "restore", "export", "import"],
+    ),
     ("Control access", &["login", "logout", "token", "secret"]),
     ("Test a cluster", &["demo", "bench", "verify", "fault"]),
     ("Set up the shell", &["completions", "man"]),
@@ -45,13 +54,19 @@ pub(super) fn with_groups(command: Command) -> Command {
     // Writing to a String cannot fail.
     for (heading, names) in GROUPS {
         let _ = writeln!(page, "\n{header}{heading}:{header:#}");
-        for found in names.iter().filter_map(|name| command.find_subcommand(name)) {
+        for found in names
+            .iter()
+            .filter_map(|name| command.find_subcommand(name))
+        {
             let name = found.get_name();
             let about = found.get_about().unwrap_or_default();
             let _ = writeln!(page, "  {literal}{name:12}{literal:#} {about}");
         }
     }
-    let _ = write!(page, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    let _ = write!(
+        page,
+        "\n{header}Options:{header:#}\n{{options}}{{after-help}}"
+    );
     command
         .help_template(page)
         .after_help("`bitacora help COMMAND` explains a command.")

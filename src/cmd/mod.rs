@@ -114,14 +114,26 @@ pub fn run() -> ExitCode {
         Err(error) => {
             // clap knows which stream to use: stdout for help, stderr for errors.
             output::record_stdout_result(error.print());
-            if error.use_stderr() { Exit::Usage } else { Exit::Ok }
+            if error.use_stderr() {
+                Exit::Usage
+            } else {
+                Exit::Ok
+            }
         }
     };
-    let Some(error) = output::stdout_error() else { return exit.into() };
+    let Some(error) = output::stdout_error() else {
+        return exit.into();
+    };
     let caveat = "this does not undo what the command has changed";
-    output::print_stderr(&format!("bitacora: cannot write to stdout: {error}; {caveat}"));
+    output::print_stderr(&format!(
+        "bitacora: cannot write to stdout: {error}; {caveat}"
+    ));
     // An error keeps its own exit code.
-    if exit == Exit::Ok { Exit::Disk.into() } else { exit.into() }
+    if exit == Exit::Ok {
+        Exit::Disk.into()
+    } else {
+        exit.into()
+    }
 }
 
 /// The output format of the command. Its errors use the same format.
@@ -207,7 +219,9 @@ mod tests {
             if !has_json && !command.has_subcommands() {
                 found.push(command.get_name().to_owned());
             }
-            command.get_subcommands().for_each(|it| without_json(it, found));
+            command
+                .get_subcommands()
+                .for_each(|it| without_json(it, found));
         }
         let mut cli = Cli::command().disable_help_subcommand(true);
         let mut found = Vec::new();
@@ -219,10 +233,17 @@ mod tests {
     #[test]
     fn every_example_in_the_help_is_valid() {
         fn check(command: &clap::Command) {
-            let help = command.get_long_about().map(ToString::to_string).unwrap_or_default();
-            let examples = help.lines().filter_map(|line| line.strip_prefix("Example: "));
+            let help = command
+                .get_long_about()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let examples = help
+                .lines()
+                .filter_map(|line| line.strip_prefix("Example: "));
             for example in examples.flat_map(|line| line.split(" | ")) {
-                let words = example.split(' ').take_while(|word| !["<", ">"].contains(word));
+                let words = example
+                    .split(' ')
+                    .take_while(|word| !["<", ">"].contains(word));
                 let is_plain = !example.contains('$');
                 assert!(!is_plain || Cli::try_parse_from(words).is_ok(), "{example}");
             }
@@ -234,12 +255,22 @@ mod tests {
     #[test]
     fn set_means_put() {
         let set = Cli::try_parse_from(["bitacora", "set", "colour", "blue"]);
-        assert!(matches!(set.unwrap().subcommand, CliCommand::Client(ClientCommand::Put(_))));
+        assert!(matches!(
+            set.unwrap().subcommand,
+            CliCommand::Client(ClientCommand::Put(_))
+        ));
     }
 
     #[test]
     fn urls_may_be_repeated_or_comma_separated() {
-        let line = ["bitacora", "status", "--url", "a:1,b:2", "--url", "http://c:3"];
+        let line = [
+            "bitacora",
+            "status",
+            "--url",
+            "a:1,b:2",
+            "--url",
+            "http://c:3",
+        ];
         let CliCommand::Client(ClientCommand::Status(args)) =
             Cli::try_parse_from(line).unwrap().subcommand
         else {
@@ -270,7 +301,10 @@ mod tests {
     fn each_command_is_in_one_group_of_the_help() {
         let command = Cli::command();
         let groups = help::GROUPS;
-        let mut all: Vec<_> = command.get_subcommands().map(clap::Command::get_name).collect();
+        let mut all: Vec<_> = command
+            .get_subcommands()
+            .map(clap::Command::get_name)
+            .collect();
         let mut grouped = groups.map(|it| it.1).concat();
         all.sort_unstable();
         grouped.sort_unstable();

@@ -74,10 +74,17 @@ fn parse_target(text: &str) -> Result<Target, String> {
     if let Ok(index) = text.parse() {
         return Ok(Target::Index(Index::new(index)));
     }
-    let ago = |age| Os::system().clock.wall_unix_ms().saturating_sub(whole_ms(age));
+    let ago = |age| {
+        Os::system()
+            .clock
+            .wall_unix_ms()
+            .saturating_sub(whole_ms(age))
+    };
     let unix_ms = parse_rfc3339(text).or_else(|| parse_duration(text).ok().map(ago));
     let expected = "expected an index, a time like 2026-12-31T23:59:00Z, or an age like 10m";
-    Ok(Target::Time { unix_ms: unix_ms.ok_or(expected)? })
+    Ok(Target::Time {
+        unix_ms: unix_ms.ok_or(expected)?,
+    })
 }
 
 /// Restores a backup into an empty data directory.
@@ -93,7 +100,10 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
     let os = Os::system();
     let is_new = !args.data_dir.exists();
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
-    let _lock = os.disk.lock(&args.data_dir.join(LOCK_FILE)).map_err(dir_error)?;
+    let _lock = os
+        .disk
+        .lock(&args.data_dir.join(LOCK_FILE))
+        .map_err(dir_error)?;
     let (mut loaded, index) =
         load_source(args, source, &os).inspect_err(|_| remove_files(&args.data_dir, is_new))?;
     let log_dir = args.data_dir.join(LOG_DIR);
@@ -106,10 +116,12 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
     if args.drop_tokens {
         loaded.state.drop_tokens();
     }
-    let written = loaded.write_files(&os, index, &target).and_then(|identity| {
-        identity::save(&*os.disk, &args.data_dir, &identity)?;
-        Ok(identity)
-    });
+    let written = loaded
+        .write_files(&os, index, &target)
+        .and_then(|identity| {
+            identity::save(&*os.disk, &args.data_dir, &identity)?;
+            Ok(identity)
+        });
     let identity = match written {
         Ok(identity) => identity,
         Err(error) => {
@@ -118,7 +130,11 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
             if args.output == OutputFormat::Json {
                 output::print_line(&json!({"code": "failed", "detail": why}).to_string());
             }
-            return Ok(if is_caused_by_disk(&error) { Exit::Disk } else { Exit::Error });
+            return Ok(if is_caused_by_disk(&error) {
+                Exit::Disk
+            } else {
+                Exit::Error
+            });
         }
     };
     print_result(args, &loaded, &found, &identity, index);
@@ -133,7 +149,11 @@ fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, I
         os,
         data_dir: &args.data_dir,
         table_bytes: LogConfig::table_bytes_within(memory_bytes()),
-        hash_check: if args.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required },
+        hash_check: if args.skip_hash_check {
+            HashCheck::Skipped
+        } else {
+            HashCheck::Required
+        },
         progress: &mut |step| match step {
             // This process may not survive the loading.
             Progress::Loading(header) => {
@@ -171,8 +191,12 @@ fn state_max_bytes() -> u64 {
 
 /// The memory limit that a node would have in this environment.
 fn memory_bytes() -> u64 {
-    let option = load::environment().into_iter().find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
-    let option = option.and_then(|(_, value)| parse_size(&value).ok()).unwrap_or_default();
+    let option = load::environment()
+        .into_iter()
+        .find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
+    let option = option
+        .and_then(|(_, value)| parse_size(&value).ok())
+        .unwrap_or_default();
     let cgroup = process::cgroup_memory_limit_bytes();
     let machine = process::machine_memory_bytes();
     memory_max_bytes(option, cgroup, machine)
@@ -248,7 +272,9 @@ fn print_result(
          Set backup_dir on the new nodes again, or they write no backups.\n\
          {}\n{}",
         identity.cluster,
-        (view.estimated_bytes() * MEMORY_PER_STATE_BYTE).max(MEMORY_MIN_BYTES).div_ceil(1 << 20),
+        (view.estimated_bytes() * MEMORY_PER_STATE_BYTE)
+            .max(MEMORY_MIN_BYTES)
+            .div_ceil(1 << 20),
         describe_tokens(view, args.drop_tokens),
         next_steps(args, view.tokens_len() > 0),
     ));
@@ -256,7 +282,9 @@ fn print_result(
 
 /// Without the rights of certificates, which are always restored.
 fn tokens(view: &StateView) -> impl Iterator<Item = &Token> {
-    view.tokens().map(|(_, token)| &**token).filter(|token| !token.name.is_certificate())
+    view.tokens()
+        .map(|(_, token)| &**token)
+        .filter(|token| !token.name.is_certificate())
 }
 
 fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
@@ -268,7 +296,9 @@ fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
         return format!("\nThe {count} tokens of the backup are left out: create new ones.\n");
     }
     let expiry = |token: &Token| output::or_dash(token.expires_unix_ms().map(output::format_utc));
-    let rows: Vec<_> = tokens(view).map(|it| vec![it.name.to_string(), expiry(it)]).collect();
+    let rows: Vec<_> = tokens(view)
+        .map(|it| vec![it.name.to_string(), expiry(it)])
+        .collect();
     format!(
         "\nThese tokens are restored:\n{}\n\
          Warning: a token that was revoked or rotated after the backup is valid again. Revoke it \
@@ -280,7 +310,12 @@ fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
 /// Commands that work as they are printed. A cluster that had tokens must not start without a
 /// secret.
 fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
-    let RestoreArgs { data_dir, node_id: name, advertise: url, .. } = args;
+    let RestoreArgs {
+        data_dir,
+        node_id: name,
+        advertise: url,
+        ..
+    } = args;
     let dir = shell_quote(&data_dir.to_string_lossy());
     let listen = listen_address(url);
     let listen = shell_quote(&listen);
@@ -306,8 +341,12 @@ fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
     let steps = format!("Start this node:\n  {serve}\n{others}");
     let port = url.authority().strip_prefix("127.0.0.1:");
     let is_node1 = name.as_str() == "node1" && data_dir.ends_with("node1");
-    let parent = data_dir.parent().filter(|parent| is_node1 && *parent != Path::new(""));
-    let Some((parent, port)) = parent.zip(port) else { return steps };
+    let parent = data_dir
+        .parent()
+        .filter(|parent| is_node1 && *parent != Path::new(""));
+    let Some((parent, port)) = parent.zip(port) else {
+        return steps;
+    };
     format!(
         "{steps}\nOr start three nodes on this machine:\n  bitacora up --data-dir {} --base-port \
          {port}",

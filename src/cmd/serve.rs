@@ -39,8 +39,9 @@ pub struct ServeCommand {
 }
 
 fn variables_help() -> String {
-    let lines =
-        legacy_env::VARIABLES.map(|(name, text)| format!("  {name:<18}  {text}")).join("\n");
+    let lines = legacy_env::VARIABLES
+        .map(|(name, text)| format!("  {name:<18}  {text}"))
+        .join("\n");
     format!(
         "Variables of the original Python program (guía en español: docs/es/README.md):\n{lines}"
     )
@@ -79,8 +80,15 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     }
     let cgroup = process::cgroup_memory_limit_bytes();
     let machine = process::machine_memory_bytes();
-    config.divide_memory(memory_max_bytes(config.limits.memory_max_bytes, cgroup, machine));
-    if let Some(available) = cgroup.or(machine).filter(|it| *it < config.limits.memory_max_bytes) {
+    config.divide_memory(memory_max_bytes(
+        config.limits.memory_max_bytes,
+        cgroup,
+        machine,
+    ));
+    if let Some(available) = cgroup
+        .or(machine)
+        .filter(|it| *it < config.limits.memory_max_bytes)
+    {
         tracing::warn!(
             event = "little_memory",
             "memory_max_bytes is {} MiB, but this process can get only {} MiB. Under load it may \
@@ -92,7 +100,11 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     let stop = async {
         match signal::wait_for_stop_signal().await {
             Ok(received) => {
-                tracing::info!(event = "signal", signal = received.as_str(), "shutdown requested");
+                tracing::info!(
+                    event = "signal",
+                    signal = received.as_str(),
+                    "shutdown requested"
+                );
             }
             Err(error) => {
                 // Without signals the node cannot be stopped cleanly, but it can serve.
@@ -101,7 +113,9 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
             }
         }
     };
-    let system = Arc::new(SystemEnvironment::new(environment.contains_key("NOTIFY_SOCKET")));
+    let system = Arc::new(SystemEnvironment::new(
+        environment.contains_key("NOTIFY_SOCKET"),
+    ));
     let result = node::run(config, os, system, Telemetry { metrics, traces }, stop).await;
     // The node has ended, so this delays no request.
     if let Some(exporter) = exporter {
@@ -116,9 +130,13 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
 /// The option, or else the limit of the cgroup, or else what leaves room for three nodes.
 pub(super) fn memory_max_bytes(option: u64, cgroup: Option<u64>, machine: Option<u64>) -> u64 {
     let part = machine.unwrap_or(MACHINE_DEFAULT_BYTES) / 10 * 3;
-    let rounded = Some(part - part % MEMORY_STEP_BYTES).filter(|bytes| *bytes > 0).unwrap_or(part);
+    let rounded = Some(part - part % MEMORY_STEP_BYTES)
+        .filter(|bytes| *bytes > 0)
+        .unwrap_or(part);
     if option == 0 {
-        cgroup.unwrap_or(rounded).max(bitacora_config::MEMORY_MIN_BYTES)
+        cgroup
+            .unwrap_or(rounded)
+            .max(bitacora_config::MEMORY_MIN_BYTES)
     } else {
         option
     }
@@ -155,7 +173,11 @@ fn report_node_error(error: &NodeError) -> Exit {
     if matches!(error, NodeError::Removed { .. }) {
         return Exit::Removed;
     }
-    if error.is_disk_failure() { Exit::Disk } else { Exit::Error }
+    if error.is_disk_failure() {
+        Exit::Disk
+    } else {
+        Exit::Error
+    }
 }
 
 #[cfg(test)]

@@ -35,7 +35,10 @@ fn every_kept_input_passes_and_every_target_has_some() {
 
 #[test]
 fn every_directory_belongs_to_a_target() {
-    let mut known: Vec<_> = TARGETS.iter().map(|(name, _)| Path::new(CORPUS).join(name)).collect();
+    let mut known: Vec<_> = TARGETS
+        .iter()
+        .map(|(name, _)| Path::new(CORPUS).join(name))
+        .collect();
     known.sort();
     assert_eq!(sorted_paths(Path::new(CORPUS)), known);
 }
@@ -74,16 +77,33 @@ fn write_seed(target: &str, name: &str, bytes: &[u8]) {
 fn write_wal_seeds() {
     let segment = golden("segment.bin");
     let batches = &segment[4096..4096 + 2048.min(segment.len() - 4096)];
-    for (kind, bytes) in [(0, &batches[40..]), (1, batches), (2, batches), (3, &segment[..88])] {
-        write_seed("wal_records", &format!("segment-{kind}"), &[&[kind], bytes].concat());
+    for (kind, bytes) in [
+        (0, &batches[40..]),
+        (1, batches),
+        (2, batches),
+        (3, &segment[..88]),
+    ] {
+        write_seed(
+            "wal_records",
+            &format!("segment-{kind}"),
+            &[&[kind], bytes].concat(),
+        );
     }
     let workloads: [&[u8]; 6] = [
         &[0, 8, 10, 10, 9, 20, 5, 9, 6, 9],
         &[8, 12, 250, 250, 250, 9, 250, 250, 9, 10, 10, 7, 1, 9, 5, 9],
-        &[16, 20, 250, 250, 250, 250, 250, 9, 250, 250, 9, 4, 2, 10, 9, 27, 0, 9, 8],
-        &[24, 6, 10, 10, 9, 10, 10, 9, 0, 0, 0x10, 0x10, 1, 0, 0x20, 0x10],
-        &[17, 6, 10, 10, 9, 10, 10, 9, 5, 0, 0x1C, 0x10, 7, 5, 0, 0x2C, 0x10, 9],
-        &[1, 6, 10, 10, 9, 10, 10, 9, 2, 0, 0, 0, 4, 1, 2, 0, 6, 0, 0, 0, 13, 0, 0, 0],
+        &[
+            16, 20, 250, 250, 250, 250, 250, 9, 250, 250, 9, 4, 2, 10, 9, 27, 0, 9, 8,
+        ],
+        &[
+            24, 6, 10, 10, 9, 10, 10, 9, 0, 0, 0x10, 0x10, 1, 0, 0x20, 0x10,
+        ],
+        &[
+            17, 6, 10, 10, 9, 10, 10, 9, 5, 0, 0x1C, 0x10, 7, 5, 0, 0x2C, 0x10, 9,
+        ],
+        &[
+            1, 6, 10, 10, 9, 10, 10, 9, 2, 0, 0, 0, 4, 1, 2, 0, 6, 0, 0, 0, 13, 0, 0, 0,
+        ],
     ];
     for (number, workload) in workloads.iter().enumerate() {
         write_seed("wal_recovery", &format!("life-{number}"), workload);
@@ -109,7 +129,11 @@ fn write_message_seeds() {
         };
         write_seed("peer_messages", name, &[&[kind], &bytes[..]].concat());
         if name == "append" {
-            write_seed("peer_messages", "entry", &[&[10], &bytes[bytes.len() - 100..]].concat());
+            write_seed(
+                "peer_messages",
+                "entry",
+                &[&[10], &bytes[bytes.len() - 100..]].concat(),
+            );
         }
     }
     let requests = [
@@ -130,7 +154,11 @@ fn write_message_seeds() {
         );
     }
     let response = r#"{"node":"n","cluster_id":null,"is_initialized":true,"membership":"member"}"#;
-    write_seed("peer_messages", "answer", format!("\x0c{response}").as_bytes());
+    write_seed(
+        "peer_messages",
+        "answer",
+        format!("\x0c{response}").as_bytes(),
+    );
     write_seed("peer_messages", "envelope", b"\x0eBPM\x03");
 }
 
@@ -157,15 +185,31 @@ fn write_snapshot_seeds() {
         let bytes = golden(name);
         write_seed("snapshots", name, &[&[0], &bytes[..]].concat());
         let body = &bytes[..bytes.len() - 4];
-        write_seed("snapshots", &format!("{name}-sealed"), &[&[1], body].concat());
+        write_seed(
+            "snapshots",
+            &format!("{name}-sealed"),
+            &[&[1], body].concat(),
+        );
     }
     let identity = concat!(
         r#"{"version":7,"cluster_id":"07070707070707070707070707070707","node":"n","raft_id":1,"#,
         r#""founder":true,"has_log":false,"members":[{"raft_id":1,"name":"n","url":"http://a:1"}]}"#
     );
-    write_seed("snapshots", "identity", format!("\x04{identity}").as_bytes());
-    write_seed("snapshots", "made", b"\x05\x03\x01a\x04\x02bc\x02\x01d\x01\x00\xe3\x01e");
-    write_seed("snapshots", "made-more", b"\x05\x83\x03abc\x44\x02\x02bc\x02\x01d\x01\x00\x00\x00");
+    write_seed(
+        "snapshots",
+        "identity",
+        format!("\x04{identity}").as_bytes(),
+    );
+    write_seed(
+        "snapshots",
+        "made",
+        b"\x05\x03\x01a\x04\x02bc\x02\x01d\x01\x00\xe3\x01e",
+    );
+    write_seed(
+        "snapshots",
+        "made-more",
+        b"\x05\x83\x03abc\x44\x02\x02bc\x02\x01d\x01\x00\x00\x00",
+    );
     write_seed("snapshots", "made-none", b"\x05");
 }
 
@@ -190,24 +234,54 @@ fn write_http_seeds() {
         "else":[{"op":"txn","txn":{"then":[{"op":"get","key":"a"}]}}]}"#;
     write_seed("http_inputs", "txn", &[&[8], &txn[..]].concat());
     let inputs: [(&str, &[u8]); 20] = [
-        ("query", b"\0acks=2&timeout=250ms&consistency=stale&limit=10"),
+        (
+            "query",
+            b"\0acks=2&timeout=250ms&consistency=stale&limit=10",
+        ),
         ("query-text", b"\0start=a%20b+c&prefix=%ff&keys_only"),
         ("query-unknown", b"\0acks=all&typo=1"),
         ("path", b"\x01a/b%20c%2Fd"),
         ("path-key", b"\x01caf\xc3\xa9 \"%"),
         ("path-dots", b"\x01.."),
-        ("etag", b"\x02\0\"42\"\n\x01*\n\x02return=minimal, x\n\x03text/event-stream;q=1, */*"),
+        (
+            "etag",
+            b"\x02\0\"42\"\n\x01*\n\x02return=minimal, x\n\x03text/event-stream;q=1, */*",
+        ),
         ("star", b"\x02\0*"),
-        ("trace", b"\x02\x0400-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01\n\x0542"),
+        (
+            "trace",
+            b"\x02\x0400-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01\n\x0542",
+        ),
         ("body", b"\x03{\"clave\":\"valor\"}"),
-        ("body-mixed", br#"{"a":"text","b":[1, 2.50, "x y"],"c":{"d":null},"a":1e15}"#),
-        ("body-escapes", br#"{"\u0061\n":"\ud83d\ude00\\","e":"\u0000"}"#),
+        (
+            "body-mixed",
+            br#"{"a":"text","b":[1, 2.50, "x y"],"c":{"d":null},"a":1e15}"#,
+        ),
+        (
+            "body-escapes",
+            br#"{"\u0061\n":"\ud83d\ude00\\","e":"\u0000"}"#,
+        ),
         ("body-none", b"\x03{}"),
-        ("fault", br#"{"kind":"drop","for":"10s","percent":30,"direction":"in"}"#),
-        ("fault-slow", br#"{"kind":"slow-disk","for":"10s","delay":"100ms","peer":null}"#),
-        ("file", b"\x05node_id = \"n1\"\npeers = \"n1=http://a:1,n2=http://b:2\"\nlog_level='x'"),
-        ("file-wrong", b"\x05enable_faults = true\nlisten=\"[::]:0\"\nheader_timeout = 0x10"),
-        ("variables", b"\x06BITACORA_JOIN=http://a:1\nBITACORA_NODE_ID=n\nBITACORA_PEER=x"),
+        (
+            "fault",
+            br#"{"kind":"drop","for":"10s","percent":30,"direction":"in"}"#,
+        ),
+        (
+            "fault-slow",
+            br#"{"kind":"slow-disk","for":"10s","delay":"100ms","peer":null}"#,
+        ),
+        (
+            "file",
+            b"\x05node_id = \"n1\"\npeers = \"n1=http://a:1,n2=http://b:2\"\nlog_level='x'",
+        ),
+        (
+            "file-wrong",
+            b"\x05enable_faults = true\nlisten=\"[::]:0\"\nheader_timeout = 0x10",
+        ),
+        (
+            "variables",
+            b"\x06BITACORA_JOIN=http://a:1\nBITACORA_NODE_ID=n\nBITACORA_PEER=x",
+        ),
         (
             "variables-seed",
             b"\x06PUERTO=5001\nES_LIDER=1\nSEGUIDORES=[\"http://a:1\"]\n\
@@ -223,9 +297,19 @@ fn write_http_seeds() {
         };
         write_seed("http_inputs", name, &[kind, bytes].concat());
     }
-    for (number, word) in
-        ["500ms", "18446744073709551615m", "node_1", "http://0177.1:5/"].into_iter().enumerate()
+    for (number, word) in [
+        "500ms",
+        "18446744073709551615m",
+        "node_1",
+        "http://0177.1:5/",
+    ]
+    .into_iter()
+    .enumerate()
     {
-        write_seed("http_inputs", &format!("word-{number}"), format!("\x07{word}").as_bytes());
+        write_seed(
+            "http_inputs",
+            &format!("word-{number}"),
+            format!("\x07{word}").as_bytes(),
+        );
     }
 }

@@ -113,11 +113,17 @@ impl Node {
         if !identity.has_log {
             // If the log is missing from now on, data was lost. Saved before the first vote; see
             // `identity`.
-            let identity = Identity { has_log: true, ..identity.clone() };
+            let identity = Identity {
+                has_log: true,
+                ..identity.clone()
+            };
             let saved = identity::save(&*self.os.disk, &self.config.node.data_dir, &identity);
             saved.map_err(BootstrapError::from)?;
         }
-        let driven = self.environment.start_log_writer(opened).map_err(StartError::from)?;
+        let driven = self
+            .environment
+            .start_log_writer(opened)
+            .map_err(StartError::from)?;
         Ok(driven)
     }
 }

@@ -87,7 +87,10 @@ pub struct SystemEnvironment {
 impl SystemEnvironment {
     /// `is_supervised`: whether systemd expects notifications.
     pub fn new(is_supervised: bool) -> Self {
-        Self { resolver: Resolver::default(), is_supervised }
+        Self {
+            resolver: Resolver::default(),
+            is_supervised,
+        }
     }
 }
 
@@ -109,7 +112,11 @@ impl Environment for SystemEnvironment {
         keyring: Option<&Keyring>,
         election_timeout: Duration,
     ) -> Arc<dyn Forwarder> {
-        Arc::new(HttpForwarder::new(keyring, self.resolver.clone(), election_timeout))
+        Arc::new(HttpForwarder::new(
+            keyring,
+            self.resolver.clone(),
+            election_timeout,
+        ))
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<io::Result<Listener>> {
@@ -127,7 +134,11 @@ impl Environment for SystemEnvironment {
 
 /// Like `TcpListener::bind`, which lets only 128 clients wait.
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
     socket.set_reuseaddr(true)?;
     enable_keepalive(&socket)?;
     #[cfg(target_os = "linux")]

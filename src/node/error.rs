@@ -33,7 +33,11 @@ pub enum NodeError {
         source: io::Error,
     },
     #[error("the data directory {dir} belongs to node {owner}, not to {name}")]
-    WrongOwner { dir: String, owner: String, name: String },
+    WrongOwner {
+        dir: String,
+        owner: String,
+        name: String,
+    },
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
@@ -94,7 +98,10 @@ impl NodeError {
     pub fn is_disk_failure(&self) -> bool {
         // These errors are mistakes of the operator, not of the disk.
         let is_mistake = |error: &io::Error| {
-            matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound)
+            matches!(
+                error.kind(),
+                io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound
+            )
         };
         match self {
             Self::Disk(_) => true,

@@ -34,12 +34,19 @@ async fn run(raft: &Raft, proxy: &Proxy) {
     let mut failed_before = None;
     for bytes in PROBE_BYTES.into_iter().cycle() {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let bytes = if failed_before.is_some() { JUMBO_BYTES } else { bytes };
+        let bytes = if failed_before.is_some() {
+            JUMBO_BYTES
+        } else {
+            bytes
+        };
         let failure = probe(raft, proxy, bytes).await;
         let leader = failure.as_ref().map(|(leader, _)| *leader);
         let is_repeated = std::mem::replace(&mut failed_before, leader) == leader;
         let failure = failure.filter(|_| is_repeated);
-        if let Some((_, reason)) = failure.as_ref().filter(|it| raft.call_error(it.0).is_none()) {
+        if let Some((_, reason)) = failure
+            .as_ref()
+            .filter(|it| raft.call_error(it.0).is_none())
+        {
             tracing::warn!(event = "leader_unreachable", "{reason}");
         }
         raft.set_call_error(failure);
@@ -49,9 +56,13 @@ async fn run(raft: &Raft, proxy: &Proxy) {
 /// The leader and the reason, if a request fails while the leader's heartbeats arrive.
 async fn probe(raft: &Raft, proxy: &Proxy, bytes: usize) -> Option<(RaftId, String)> {
     let status = raft.status();
-    let leader = raft.active_leader(&status).filter(|_| status.role != Role::Leader)?;
-    let error =
-        proxy.probe(&leader.url, bytes, PROBE_TIMEOUT.max(raft.leader_lease())).await.err()?;
+    let leader = raft
+        .active_leader(&status)
+        .filter(|_| status.role != Role::Leader)?;
+    let error = proxy
+        .probe(&leader.url, bytes, PROBE_TIMEOUT.max(raft.leader_lease()))
+        .await
+        .err()?;
     let reason = format!(
         "this node receives heartbeats from {}, but cannot call it at {} ({error}); check the \
          firewall, DNS and the MTU in that direction",

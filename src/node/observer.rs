@@ -20,7 +20,10 @@ pub(super) struct LogObserver {
 impl bitacora_wal::Observer for LogObserver {
     fn synced(&self, synced: bitacora_wal::SyncEvent) {
         self.metrics.wal.fsync_duration.observe(synced.sync);
-        self.metrics.vitals.syncs.add(self.clock.monotonic(), synced.sync);
+        self.metrics
+            .vitals
+            .syncs
+            .add(self.clock.monotonic(), synced.sync);
         self.metrics.wal.append_bytes.add(synced.bytes);
         self.spans.record_sync(&synced);
     }

@@ -90,7 +90,12 @@ pub(super) fn schedule(
             Tables::Reused => "with only its tables, which it has moved out again",
         }
     );
-    disk::replace_file(disk, &quarantine_dir, &format!("{folder}{NOTE_SUFFIX}"), text.as_bytes())?;
+    disk::replace_file(
+        disk,
+        &quarantine_dir,
+        &format!("{folder}{NOTE_SUFFIX}"),
+        text.as_bytes(),
+    )?;
     let file = RejoinMarker {
         version: VERSION,
         cluster_id: identity.cluster.to_string(),
@@ -109,7 +114,9 @@ fn unused_name(disk: &dyn Disk, quarantine_dir: &Path, name: &str) -> io::Result
     let taken = list_in(disk, quarantine_dir)?;
     let more = (2_u32..).map(|again| format!("{name}-{again}"));
     let mut dir_names = std::iter::once(name.to_owned()).chain(more);
-    Ok(dir_names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.to_owned()))
+    Ok(dir_names
+        .find(|name| !taken.contains(name))
+        .unwrap_or_else(|| name.to_owned()))
 }
 
 /// The names of the quarantined directories. When the operator deletes the text file beside one, it
@@ -122,7 +129,10 @@ pub fn dir_names(disk: &dyn Disk, data_dir: &Path) -> Vec<String> {
 /// The names of all directories that have a text file.
 fn list_in(disk: &dyn Disk, quarantine_dir: &Path) -> io::Result<Vec<String>> {
     let notes = disk.list(quarantine_dir)?;
-    Ok(notes.iter().filter_map(|note| note.strip_suffix(NOTE_SUFFIX).map(str::to_owned)).collect())
+    Ok(notes
+        .iter()
+        .filter_map(|note| note.strip_suffix(NOTE_SUFFIX).map(str::to_owned))
+        .collect())
 }
 
 /// The quarantined log and snapshot directories, relative to the data directory. The operator may
@@ -130,7 +140,10 @@ fn list_in(disk: &dyn Disk, quarantine_dir: &Path) -> io::Result<Vec<String>> {
 pub(super) fn data_dirs(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
     let data_dirs =
         |name: String| [LOG_DIR, STATE_DIR].map(|part| Path::new(DIRECTORY).join(&name).join(part));
-    dir_names(disk, data_dir).into_iter().flat_map(data_dirs).collect()
+    dir_names(disk, data_dir)
+        .into_iter()
+        .flat_map(data_dirs)
+        .collect()
 }
 
 /// Quarantines the data if that is scheduled, and configures the node to rejoin. To be called
@@ -140,7 +153,9 @@ pub(super) fn run_if_scheduled(
     config: &mut NodeConfig,
 ) -> Result<Option<ClusterId>, IdentityError> {
     let dir = &config.data_dir;
-    let Some(file) = load_marker(disk, dir)? else { return Ok(None) };
+    let Some(file) = load_marker(disk, dir)? else {
+        return Ok(None);
+    };
     let known = identity::load(disk, dir)?;
     if known.is_some_and(|known| known.node.get() != file.raft_id) {
         return remove_marker(disk, dir).map(|()| None);
@@ -159,11 +174,17 @@ pub(super) fn run_if_scheduled(
         }
     }
     // The identity is moved last: without it, nothing would say whose data the rest is.
-    if disk.list(dir)?.iter().any(|name| name == identity::FILE_NAME) {
+    if disk
+        .list(dir)?
+        .iter()
+        .any(|name| name == identity::FILE_NAME)
+    {
         move_all(disk, &[identity::FILE_NAME.to_owned()], dir, &target)?;
     }
     let urls = file.urls.iter().map(|url| url.parse::<NodeUrl>());
-    let mut urls: Vec<_> = urls.collect::<Result<_, _>>().map_err(|error| corrupt(&error))?;
+    let mut urls: Vec<_> = urls
+        .collect::<Result<_, _>>()
+        .map_err(|error| corrupt(&error))?;
     // The members may have moved since, so the configured addresses are added.
     urls.extend(
         configured_peer_urls(config)
@@ -171,8 +192,14 @@ pub(super) fn run_if_scheduled(
             .filter(|url| !file.urls.contains(&url.to_string())),
     );
     config.bootstrap = Bootstrap::Join(urls);
-    config.join_as = if file.learner { JoinAs::Learner } else { JoinAs::Voter };
-    Ok(Some(file.cluster_id.parse().map_err(|error| corrupt(&error))?))
+    config.join_as = if file.learner {
+        JoinAs::Learner
+    } else {
+        JoinAs::Voter
+    };
+    Ok(Some(
+        file.cluster_id.parse().map_err(|error| corrupt(&error))?,
+    ))
 }
 
 fn corrupt(error: &dyn std::fmt::Display) -> IdentityError {
@@ -185,7 +212,10 @@ fn load_marker(disk: &dyn Disk, dir: &Path) -> Result<Option<RejoinMarker>, Iden
     };
     let file: RejoinMarker = serde_json::from_str(&line).map_err(|error| corrupt(&error))?;
     if file.version != VERSION {
-        return Err(corrupt(&format!("version {} is not supported", file.version)));
+        return Err(corrupt(&format!(
+            "version {} is not supported",
+            file.version
+        )));
     }
     Ok(Some(file))
 }
@@ -193,7 +223,9 @@ fn load_marker(disk: &dyn Disk, dir: &Path) -> Result<Option<RejoinMarker>, Iden
 /// Takes the tables back if they are reused, and removes the file `return`. Called when the node has
 /// its identity. After a crash in between, it gets all tables from the leader instead.
 pub(super) fn finish(os: &Os, dir: &Path) -> Result<(), IdentityError> {
-    let Some(file) = load_marker(&*os.disk, dir)? else { return Ok(()) };
+    let Some(file) = load_marker(&*os.disk, dir)? else {
+        return Ok(());
+    };
     if file.tables == Tables::Reused {
         match Storage::move_tables(os, &dir.join(DIRECTORY).join(&file.folder), dir) {
             Err(error) if disk::is_full(&error) => {}
@@ -215,7 +247,10 @@ fn remove_marker(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
 /// lost the name, it would lose everything in the directory.
 fn create_dir_durably(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> io::Result<()> {
     disk.create_dir_all(dir)?;
-    let mut above = dir.ancestors().skip(1).take_while(|above| above.starts_with(data_dir));
+    let mut above = dir
+        .ancestors()
+        .skip(1)
+        .take_while(|above| above.starts_with(data_dir));
     above.try_for_each(|above| disk.sync_dir(above))
 }
 
@@ -264,7 +299,11 @@ mod tests {
 
     fn plan() -> RejoinPlan {
         let urls = vec!["http://host1:5000".parse().unwrap()];
-        RejoinPlan { reason: "it lost something".to_owned(), urls, join_as: JoinAs::Voter }
+        RejoinPlan {
+            reason: "it lost something".to_owned(),
+            urls,
+            join_as: JoinAs::Voter,
+        }
     }
 
     /// The disk of a node: two files of a log, and a snapshot.
@@ -311,7 +350,10 @@ mod tests {
                 run_if_scheduled(&left, &mut config).unwrap();
                 if config.bootstrap == Bootstrap::SingleNode {
                     let all = ALL.map(|file| left.open(&Path::new(DIR).join(file), OpenMode::Read));
-                    assert!(all.iter().all(Result::is_ok), "nothing was recorded yet: call {call}");
+                    assert!(
+                        all.iter().all(Result::is_ok),
+                        "nothing was recorded yet: call {call}"
+                    );
                     continue;
                 }
                 decided += 1;
@@ -326,7 +368,14 @@ mod tests {
     #[test]
     fn a_rejoined_node_keeps_its_new_data_and_the_same_id_gets_another_directory() {
         let disk = disk();
-        schedule(&disk, Path::new(DIR), &identity(3), &plan(), Tables::Suspect).unwrap();
+        schedule(
+            &disk,
+            Path::new(DIR),
+            &identity(3),
+            &plan(),
+            Tables::Suspect,
+        )
+        .unwrap();
         run_if_scheduled(&disk, &mut config()).unwrap();
         // The node joined again, and crashed before it removed the file.
         identity::save(&disk, Path::new(DIR), &identity(1 << 40)).unwrap();
@@ -334,10 +383,21 @@ mod tests {
         let mut again = config();
         run_if_scheduled(&disk, &mut again).unwrap();
         assert_eq!(again, config(), "the node has joined already");
-        assert_eq!(disk.file_content(&Path::new(DIR).join("log/1.wal")).unwrap(), b"new");
+        assert_eq!(
+            disk.file_content(&Path::new(DIR).join("log/1.wal"))
+                .unwrap(),
+            b"new"
+        );
         // An operator puts back an older copy of the disk.
         identity::save(&disk, Path::new(DIR), &identity(3)).unwrap();
-        schedule(&disk, Path::new(DIR), &identity(3), &plan(), Tables::Suspect).unwrap();
+        schedule(
+            &disk,
+            Path::new(DIR),
+            &identity(3),
+            &plan(),
+            Tables::Suspect,
+        )
+        .unwrap();
         run_if_scheduled(&disk, &mut config()).unwrap();
         assert_eq!(kept(&disk, "raft-id-3"), ALL);
         assert_eq!(kept(&disk, "raft-id-3-2"), ["identity", "log/1.wal"]);

@@ -34,9 +34,16 @@ impl Node {
         &self,
         bootstrapper: &Bootstrapper,
     ) -> Result<Identity, BootstrapError> {
-        let restore = self.config.backups.restore_from.is_some().then_some::<&dyn Restore>(self);
+        let restore = self
+            .config
+            .backups
+            .restore_from
+            .is_some()
+            .then_some::<&dyn Restore>(self);
         let acquired = bootstrapper.acquire_identity(restore);
-        let Some(shared) = SharedDirectory::of(self) else { return acquired.await };
+        let Some(shared) = SharedDirectory::of(self) else {
+            return acquired.await;
+        };
         // Only the announcement is cancelled, which keeps no state.
         tokio::select! {
             identity = acquired => identity,
@@ -50,7 +57,10 @@ impl Restore for Node {
         &self,
         members: &[InitialMember],
     ) -> BoxFuture<Result<Option<Identity>, String>> {
-        let others = members.iter().map(|it| &it.name).filter(|it| **it != self.config.node.name);
+        let others = members
+            .iter()
+            .map(|it| &it.name)
+            .filter(|it| **it != self.config.node.name);
         let shared = SharedDirectory::of(self);
         let others = others.cloned().collect();
         let config = self.config.clone();
@@ -58,13 +68,22 @@ impl Restore for Node {
         let tasks = self.tasks.clone();
         Box::pin(async move {
             let is_backup_dir = match shared {
-                Some(shared) => shared.check(others).await.map_err(|error| describe(&error))?,
+                Some(shared) => shared
+                    .check(others)
+                    .await
+                    .map_err(|error| describe(&error))?,
                 None => config.backups.restore_from == config.backups.dir,
             };
             let stop = tasks.stop_token();
             let done = tasks.spawn_blocking("restore", move || {
-                let restore = RestoreFrom { config: &config, os: &os, stop: &stop };
-                restore.run(is_backup_dir).map_err(|error| describe(&restore.advise(&*error)))
+                let restore = RestoreFrom {
+                    config: &config,
+                    os: &os,
+                    stop: &stop,
+                };
+                restore
+                    .run(is_backup_dir)
+                    .map_err(|error| describe(&restore.advise(&*error)))
             });
             done.await.map_err(|failure| describe(&failure))?
         })
@@ -94,7 +113,9 @@ pub(super) fn finish(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityErr
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 names => names?,
             };
-            names.iter().try_for_each(|name| disk.remove(&dir.join(name)))?;
+            names
+                .iter()
+                .try_for_each(|name| disk.remove(&dir.join(name)))?;
             disk.sync_dir(&dir)?;
         }
     }
@@ -113,7 +134,9 @@ struct RestoreFrom<'a> {
 impl RestoreFrom<'_> {
     /// `None` if the cluster may start empty.
     fn run(&self, is_backup_dir: bool) -> Result<Option<Identity>, Box<dyn StdError>> {
-        let Some(from) = &self.config.backups.restore_from else { return Ok(None) };
+        let Some(from) = &self.config.backups.restore_from else {
+            return Ok(None);
+        };
         let target = self.target(from)?;
         let source = if is_backup_dir {
             self.open_backup_dir(from, target)?
@@ -125,15 +148,21 @@ impl RestoreFrom<'_> {
 
     /// Checks that `restore_to` is meant for the backups that the folder has now.
     fn target(&self, from: &Location) -> Result<Target, Box<dyn StdError>> {
-        let Some(point) = self.config.backups.restore_to else { return Ok(Target::Latest) };
+        let Some(point) = self.config.backups.restore_to else {
+            return Ok(Target::Latest);
+        };
         let folder = Folder::open(from, self.os, self.stop)?;
         let catalog = folder.catalog()?;
-        let end = folder.end(&catalog)?.ok_or("restore_to needs a folder with generations")?;
+        let end = folder
+            .end(&catalog)?
+            .ok_or("restore_to needs a folder with generations")?;
         if end.get() == point.end {
             return Ok(Target::Index(Index::new(point.index)));
         }
         if is_of_earlier_cluster(point, &catalog) {
-            warn(&format!("restore_to = {point} was for an earlier cluster, and is ignored"));
+            warn(&format!(
+                "restore_to = {point} was for an earlier cluster, and is ignored"
+            ));
             return Ok(Target::Latest);
         }
         if point.index > end.get() {
@@ -184,7 +213,11 @@ impl RestoreFrom<'_> {
         let Self { config, os, .. } = *self;
         let data_dir = config.node.data_dir.as_path();
         let file = source.name.clone();
-        tracing::info!(event = "restoring", bytes = source.length, "restoring {file}");
+        tracing::info!(
+            event = "restoring",
+            bytes = source.length,
+            "restoring {file}"
+        );
         disk::replace_file(&*os.disk, data_dir, MARKER_FILE, b"")?;
         let loader = Loader {
             os,
@@ -228,7 +261,10 @@ impl RestoreFrom<'_> {
 /// Whether `point` fits a cluster in the folder, and a later one has written a full backup since.
 fn is_of_earlier_cluster(point: RestorePoint, catalog: &Catalog) -> bool {
     let generations = &catalog.generations;
-    let Some(newest) = generations.iter().rfind(|generation| generation.full.is_some()) else {
+    let Some(newest) = generations
+        .iter()
+        .rfind(|generation| generation.full.is_some())
+    else {
         return false;
     };
     let clusters_at_point: Vec<&String> = generations
@@ -248,6 +284,11 @@ fn log_progress(progress: Progress<'_>) {
         && replayed.segments.is_multiple_of(SEGMENTS_PER_LOG_LINE)
     {
         let index = replayed.last.get();
-        tracing::info!(event = "restoring", index, "replayed {} segments", replayed.segments);
+        tracing::info!(
+            event = "restoring",
+            index,
+            "replayed {} segments",
+            replayed.segments
+        );
     }
 }

@@ -34,7 +34,11 @@ pub(super) fn start(
 ) {
     let disk = os.disk.clone();
     let clock = os.clock.clone();
-    let sampler = ResourceSampler { disk, data_dir: data_dir.to_owned(), metrics: metrics.clone() };
+    let sampler = ResourceSampler {
+        disk,
+        data_dir: data_dir.to_owned(),
+        metrics: metrics.clone(),
+    };
     let lag = |tick| measure_lag(tick, tasks.clone(), clock.clone(), metrics.clone());
     tasks.spawn("metrics-lag", OnError::Log, lag(LAG_PROBE_INTERVAL));
     // All threads for clients together give as many samples as the main thread.
@@ -42,8 +46,16 @@ pub(super) fn start(
     for thread in clients {
         tasks.spawn_on(thread, "metrics-lag", OnError::Log, lag(tick));
     }
-    tasks.spawn("metrics-sampler", OnError::Log, run_sampler(tasks.clone(), sampler));
-    tasks.spawn("metrics-upkeep", OnError::Log, upkeep(tasks.clone(), metrics.clone()));
+    tasks.spawn(
+        "metrics-sampler",
+        OnError::Log,
+        run_sampler(tasks.clone(), sampler),
+    );
+    tasks.spawn(
+        "metrics-upkeep",
+        OnError::Log,
+        upkeep(tasks.clone(), metrics.clone()),
+    );
 }
 
 /// Bounds the memory of histograms if nobody scrapes. Not a part of `run_sampler`, which can wait
@@ -52,7 +64,9 @@ async fn upkeep(tasks: Tasks, metrics: Arc<Metrics>) -> Result<(), TaskFailure> 
     let stop = tasks.stop_token();
     while stop.sleep(SAMPLE_INTERVAL).await {
         let metrics = metrics.clone();
-        tasks.spawn_blocking("metrics-upkeep", move || metrics.run_upkeep()).await?;
+        tasks
+            .spawn_blocking("metrics-upkeep", move || metrics.run_upkeep())
+            .await?;
     }
     Ok(())
 }
@@ -85,8 +99,13 @@ async fn run_sampler(tasks: Tasks, sampler: ResourceSampler) -> Result<(), Infal
         let started = Instant::now();
         let now = sampler.clone();
         // `tasks` logs a panic, and the next measurement may succeed.
-        let _ = tasks.spawn_blocking("metrics-look", move || now.sample()).await;
-        if !stop.sleep(SAMPLE_INTERVAL.saturating_sub(started.elapsed())).await {
+        let _ = tasks
+            .spawn_blocking("metrics-look", move || now.sample())
+            .await;
+        if !stop
+            .sleep(SAMPLE_INTERVAL.saturating_sub(started.elapsed()))
+            .await
+        {
             return Ok(());
         }
     }
@@ -120,27 +139,44 @@ impl ResourceSampler {
             machine.disk_size.set(space.size);
         }
         if let Ok(log) = self.files(LOG_DIR) {
-            machine.storage.set(StorageComponent::Log, total_bytes(&log));
+            machine
+                .storage
+                .set(StorageComponent::Log, total_bytes(&log));
         }
         let quarantined = quarantine::data_dirs(&*self.disk, &self.data_dir);
         // Leaves out directories that the operator has removed.
         let quarantined = quarantined.iter().filter_map(|part| self.files(part).ok());
         let quarantined_bytes = quarantined.map(|files| total_bytes(&files)).sum();
-        machine.storage.set(StorageComponent::Quarantine, quarantined_bytes);
-        self.metrics.vitals.quarantined_bytes.store(quarantined_bytes, Ordering::Relaxed);
+        machine
+            .storage
+            .set(StorageComponent::Quarantine, quarantined_bytes);
+        self.metrics
+            .vitals
+            .quarantined_bytes
+            .store(quarantined_bytes, Ordering::Relaxed);
         if let Ok(files) = self.files(STATE_DIR) {
             let of_kind = |kind: FileKind| {
-                files.iter().filter(move |(name, _)| name.ends_with(kind.suffix()))
+                files
+                    .iter()
+                    .filter(move |(name, _)| name.ends_with(kind.suffix()))
             };
             let bytes = |kind| of_kind(kind).map(|(_, metadata)| metadata.length).sum();
-            machine.storage.set(StorageComponent::Values, bytes(FileKind::Values));
-            machine.storage.set(StorageComponent::History, bytes(FileKind::History));
-            machine.storage.set(StorageComponent::Checkpoint, bytes(FileKind::Checkpoint));
+            machine
+                .storage
+                .set(StorageComponent::Values, bytes(FileKind::Values));
+            machine
+                .storage
+                .set(StorageComponent::History, bytes(FileKind::History));
+            machine
+                .storage
+                .set(StorageComponent::Checkpoint, bytes(FileKind::Checkpoint));
             // A later one is still being written.
             let newest = of_kind(FileKind::Checkpoint).next();
             let newest = newest.map(|(_, metadata)| *metadata).unwrap_or_default();
             state.snapshot_size.set(newest.length);
-            state.snapshot_timestamp.set_unix_ms(newest.modified_unix_ms);
+            state
+                .snapshot_timestamp
+                .set_unix_ms(newest.modified_unix_ms);
         }
     }
 
@@ -168,7 +204,11 @@ mod tests {
 
     fn sampler(dir: &Path) -> ResourceSampler {
         let metrics = Arc::new(Metrics::new());
-        ResourceSampler { disk: Arc::new(SystemDisk), data_dir: dir.to_owned(), metrics }
+        ResourceSampler {
+            disk: Arc::new(SystemDisk),
+            data_dir: dir.to_owned(),
+            metrics,
+        }
     }
 
     fn value(sampler: &ResourceSampler, series: &str) -> f64 {
@@ -178,7 +218,9 @@ mod tests {
     fn text(sampler: &ResourceSampler, series: &str) -> String {
         let text = sampler.metrics.render();
         let line = text.lines().find_map(|line| line.strip_prefix(series));
-        line.unwrap_or_else(|| panic!("no {series} in {text}")).trim().to_owned()
+        line.unwrap_or_else(|| panic!("no {series} in {text}"))
+            .trim()
+            .to_owned()
     }
 
     #[test]
@@ -186,11 +228,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let sampler = sampler(dir.path());
         sampler.sample();
-        assert!(value(&sampler, "bitacora_snapshot_timestamp_seconds ").abs() < 1.0, "none yet");
+        assert!(
+            value(&sampler, "bitacora_snapshot_timestamp_seconds ").abs() < 1.0,
+            "none yet"
+        );
         let put = |subdir: &str, name: &str, bytes: usize| {
             let dir = dir.path().join(subdir);
             SystemDisk.create_dir_all(&dir).unwrap();
-            let file = SystemDisk.open(&dir.join(name), OpenMode::CreateNew).unwrap();
+            let file = SystemDisk
+                .open(&dir.join(name), OpenMode::CreateNew)
+                .unwrap();
             file.write_all_at(&vec![1; bytes], 0).unwrap();
         };
         put("log", "one", 100);

@@ -32,12 +32,23 @@ pub(super) struct SharedDirectory {
 
 impl SharedDirectory {
     /// `None` unless `restore_from` and `backup_dir` are both local.
-    pub(super) fn of(Node { config, os, tasks, .. }: &Node) -> Option<Self> {
-        let Some(Location::Local(path)) = config.backups.dir.clone() else { return None };
+    pub(super) fn of(
+        Node {
+            config, os, tasks, ..
+        }: &Node,
+    ) -> Option<Self> {
+        let Some(Location::Local(path)) = config.backups.dir.clone() else {
+            return None;
+        };
         let Location::Local(restore_from) = config.backups.restore_from.clone()? else {
             return None;
         };
-        Some(Self { path, restore_from, disk: os.disk.clone(), tasks: tasks.clone() })
+        Some(Self {
+            path,
+            restore_from,
+            disk: os.disk.clone(),
+            tasks: tasks.clone(),
+        })
     }
 
     /// Whether `restore_from` is this directory, also through a link or a bind mount.
@@ -48,7 +59,10 @@ impl SharedDirectory {
             if from.is_file() {
                 return Ok(false);
             }
-            Ok(dir == from || file_id(dir)?.zip(file_id(&from)?).is_some_and(|(a, b)| a == b))
+            Ok(dir == from
+                || file_id(dir)?
+                    .zip(file_id(&from)?)
+                    .is_some_and(|(a, b)| a == b))
         })
         .await
     }
@@ -58,7 +72,9 @@ impl SharedDirectory {
             if self.is_restored().await == Ok(true) {
                 let name = file_name(node);
                 // After an error, the first node reports that this one has not written its file.
-                let _ = self.run(move |disk, dir| disk::replace_file(disk, dir, &name, b"")).await;
+                let _ = self
+                    .run(move |disk, dir| disk::replace_file(disk, dir, &name, b""))
+                    .await;
             }
             sleep(INTERVAL).await;
         }
@@ -70,7 +86,8 @@ impl SharedDirectory {
             return Ok(false);
         }
         for name in others.iter().map(file_name) {
-            self.run(move |disk, dir| disk::remove_if_exists(disk, &dir.join(name))).await?;
+            self.run(move |disk, dir| disk::remove_if_exists(disk, &dir.join(name)))
+                .await?;
         }
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -97,7 +114,10 @@ impl SharedDirectory {
     ) -> Result<T, String> {
         let disk = self.disk.clone();
         let path = self.path.clone();
-        let done = self.tasks.spawn_blocking("shared-directory", move || call(&*disk, &path)).await;
+        let done = self
+            .tasks
+            .spawn_blocking("shared-directory", move || call(&*disk, &path))
+            .await;
         let done = done.map_err(|failure| failure.to_string())?;
         done.map_err(|error| format!("cannot use {}: {error}", self.path.display()))
     }
@@ -108,7 +128,10 @@ fn file_id(path: &Path) -> io::Result<Option<(u64, u64)>> {
     match path.metadata() {
         Ok(metadata) => Ok(Some((metadata.dev(), metadata.ino()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(io::Error::other(format!("cannot stat {}: {error}", path.display()))),
+        Err(error) => Err(io::Error::other(format!(
+            "cannot stat {}: {error}",
+            path.display()
+        ))),
     }
 }
 

@@ -37,7 +37,10 @@ impl RunningNode {
             self.store.refuse_new_writes();
             None
         };
-        let late = node.tasks.shutdown(node.config.limits.drain_timeout.min(drain_max)).await;
+        let late = node
+            .tasks
+            .shutdown(node.config.limits.drain_timeout.min(drain_max))
+            .await;
         if !late.is_empty() {
             tracing::warn!(
                 event = "tasks_late",

@@ -62,14 +62,19 @@ impl Notifier {
 
     fn state(&self) -> (Phase, String) {
         let Some(store) = self.store.get() else {
-            let phase = if self.has_data { Phase::Working } else { Phase::WaitingForOthers };
+            let phase = if self.has_data {
+                Phase::Working
+            } else {
+                Phase::WaitingForOthers
+            };
             return (phase, self.progress.borrow().replace('\n', " "));
         };
         let status = store.status();
         match store.readiness() {
-            Ok(()) => {
-                (Phase::Ready, format!("ready: {} in term {}", status.role.as_str(), status.term))
-            }
+            Ok(()) => (
+                Phase::Ready,
+                format!("ready: {} in term {}", status.role.as_str(), status.term),
+            ),
             Err(reason) if status.applied < status.cluster_committed.max(status.committed) => {
                 (Phase::Working, reason)
             }

@@ -26,7 +26,9 @@ pub(super) fn open(
             "everybody who reaches this node can read and change all data"
         );
     }
-    let Some(secret) = config.security.secret_file.clone() else { return Ok(None) };
+    let Some(secret) = config.security.secret_file.clone() else {
+        return Ok(None);
+    };
     if is_world_accessible(&secret) {
         tracing::warn!(
             event = "open_secret",
@@ -35,20 +37,40 @@ pub(super) fn open(
              everything: chmod o-r"
         );
     }
-    let SecurityConfig { custom_certificate, client_ca, .. } = config.security.clone();
-    let files = KeyFiles { secret, custom_certificate, client_ca };
-    let names =
-        config.node.hosts().chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).collect();
+    let SecurityConfig {
+        custom_certificate,
+        client_ca,
+        ..
+    } = config.security.clone();
+    let files = KeyFiles {
+        secret,
+        custom_certificate,
+        client_ca,
+    };
+    let names = config
+        .node
+        .hosts()
+        .chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned))
+        .collect();
     let keyring = Keyring::open(files, names, insecure == InsecureMode::All, os.clone())?;
     update_expiry_metric(&keyring, metrics);
     Ok(Some(keyring))
 }
 
 fn update_expiry_metric(keyring: &Keyring, metrics: &Metrics) {
-    let Expiries { tls_cert, client_ca } = keyring.expiries();
+    let Expiries {
+        tls_cert,
+        client_ca,
+    } = keyring.expiries();
     let gauge = &metrics.machine.certificate_expires;
-    gauge.set(CertificateOption::TlsCert, tls_cert.unwrap_or_default().as_secs());
-    gauge.set(CertificateOption::ClientCa, client_ca.unwrap_or_default().as_secs());
+    gauge.set(
+        CertificateOption::TlsCert,
+        tls_cert.unwrap_or_default().as_secs(),
+    );
+    gauge.set(
+        CertificateOption::ClientCa,
+        client_ca.unwrap_or_default().as_secs(),
+    );
 }
 
 /// Starts a task that reloads the files periodically.
@@ -59,12 +81,18 @@ pub(super) fn spawn_reloader(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metri
         while stop.sleep(RELOAD_INTERVAL).await {
             let reads = keyring.clone();
             let reported = keyring.reload_errors();
-            let has_new_keys = reader.spawn_blocking("keys-read", move || reads.reload()).await;
+            let has_new_keys = reader
+                .spawn_blocking("keys-read", move || reads.reload())
+                .await;
             update_expiry_metric(&keyring, &metrics);
             if has_new_keys.unwrap_or(false) {
                 tracing::info!(event = "new_keys", "this node uses its new keys");
             }
-            for error in keyring.reload_errors().iter().filter(|it| !reported.contains(it)) {
+            for error in keyring
+                .reload_errors()
+                .iter()
+                .filter(|it| !reported.contains(it))
+            {
                 tracing::error!(event = "bad_keys", error, "this node keeps its old keys");
             }
         }

@@ -43,7 +43,9 @@ impl InFlight<'_> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        let Some(permit) = self.permit.take() else { return };
+        let Some(permit) = self.permit.take() else {
+            return;
+        };
         let store = self.store.clone();
         let tasks = &self.store.inner.tasks;
         let stop = tasks.stop_token();
@@ -77,7 +79,12 @@ impl Store {
     pub(super) async fn admit(
         &self,
         command: &Command,
-        WriteOptions { budget, principal, deadline, .. }: &WriteOptions,
+        WriteOptions {
+            budget,
+            principal,
+            deadline,
+            ..
+        }: &WriteOptions,
     ) -> Result<InFlight<'_>, StoreError> {
         let now = Instant::now();
         let deadline = now + deadline.saturating_duration_since(now) / 2;
@@ -95,7 +102,11 @@ impl Store {
         };
         let check_capacity = || self.check_capacity(principal.as_ref(), command);
         if bytes >= PACED_MIN_BYTES {
-            let paced = self.inner.consensus.disks.pace_write(bytes, || check_capacity().is_err());
+            let paced = self
+                .inner
+                .consensus
+                .disks
+                .pace_write(bytes, || check_capacity().is_err());
             let paced = Box::pin(timeout_at(deadline, paced)).await;
             paced.map_err(|_| StoreError::Overloaded {
                 what: "its disk, or those of a majority, are almost full",
@@ -112,7 +123,11 @@ impl Store {
             return Err(StoreError::ShuttingDown);
         }
         check_capacity()?;
-        Ok(InFlight { store: self, permit: Some(permit), written_bytes: bytes })
+        Ok(InFlight {
+            store: self,
+            permit: Some(permit),
+            written_bytes: bytes,
+        })
     }
 
     /// Refuses all further writes, because the node is shutting down.
@@ -130,7 +145,9 @@ impl Store {
     async fn wait_until_log_applied(&self, deadline: Instant) {
         // A barrier passes through the same queue as proposals, so these are in the log after it.
         let _ = self.inner.consensus.raft.confirm_leadership().await;
-        let _ = self.wait_until_applied(self.status().last.unwrap_or_default(), deadline).await;
+        let _ = self
+            .wait_until_applied(self.status().last.unwrap_or_default(), deadline)
+            .await;
     }
 }
 
@@ -147,5 +164,7 @@ fn write_cost(state: &StateView, principal: Option<&Principal>, command: &Comman
         _ => None,
     };
     let repeated = first.map_or(0, |first| first.outcome.len() as u64 / BYTES_PER_COST_UNIT);
-    state.apply_cost(command, WORK_UNITS_MAX.into()).max(repeated)
+    state
+        .apply_cost(command, WORK_UNITS_MAX.into())
+        .max(repeated)
 }

@@ -22,13 +22,20 @@ impl Store {
     /// The same store, for a thread that may wait for the disk.
     #[must_use]
     pub fn blocking(&self) -> Self {
-        Self { may_block: true, ..self.clone() }
+        Self {
+            may_block: true,
+            ..self.clone()
+        }
     }
 
     /// The current state. It reads from disk only if this store may block.
     pub(super) fn view(&self) -> StateView {
         let view = self.inner.consensus.raft.view();
-        if self.may_block { view.blocking() } else { view }
+        if self.may_block {
+            view.blocking()
+        } else {
+            view
+        }
     }
 
     /// Runs a read outside of the runtime's thread. `read` should take its view itself: while it
@@ -39,7 +46,12 @@ impl Store {
         deadline: Instant,
         read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.run_with_permit(&Arc::new(budget.acquire_scan(deadline).await?), deadline, read).await
+        self.run_with_permit(
+            &Arc::new(budget.acquire_scan(deadline).await?),
+            deadline,
+            read,
+        )
+        .await
     }
 
     /// Like [`Self::run_blocking`], with a permit from [`Budget::acquire_scan`].
@@ -56,12 +68,18 @@ impl Store {
             let _permit = permit;
             read(&store)
         };
-        let running = self.inner.tasks.with_panics_isolated().spawn_blocking("long-read", task);
+        let running = self
+            .inner
+            .tasks
+            .with_panics_isolated()
+            .spawn_blocking("long-read", task);
         let reason = || "there is much to scan, or the disk is slow".to_owned();
         let result = timeout_at(deadline, running)
             .await
             .map_err(|_| StoreError::ReadTimeout { reason: reason() })?;
-        result.map_err(|failure| StoreError::Internal { reason: failure.to_string() })
+        result.map_err(|failure| StoreError::Internal {
+            reason: failure.to_string(),
+        })
     }
 
     /// Runs a short read here, and again on another thread if it needs the disk.
@@ -86,7 +104,11 @@ impl Store {
         if !self.may_block {
             return self.with_state(|state| item.load(state.values()));
         }
-        item.load(&self.with_state(|state| state.values().clone()).with_blocking(true))
+        item.load(
+            &self
+                .with_state(|state| state.values().clone())
+                .with_blocking(true),
+        )
     }
 
     /// Loads values, and charges them while they come from disk.
@@ -104,8 +126,10 @@ impl Store {
             loaded => return Ok(loaded?),
         }
         let _permit = budget.acquire(item.content_bytes())?;
-        Ok(Box::pin(self.run_blocking(budget, deadline, move |store| store.try_load(&item)))
-            .await??)
+        Ok(
+            Box::pin(self.run_blocking(budget, deadline, move |store| store.try_load(&item)))
+                .await??,
+        )
     }
 
     /// Whether a value is in a table that is known to be damaged, and cannot be read.
@@ -136,9 +160,13 @@ impl Store {
         let budget = budget.clone();
         stream::iter(batches).then(move |batch| {
             let store = store.clone();
-let budget = budget.clone();
-let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-            async move { store.run_cached_first(&budget, deadline, move |it| it.try_load(&batch)).await }
+            let budget = budget.clone();
+            let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+            async move {
+                store
+                    .run_cached_first(&budget, deadline, move |it| it.try_load(&batch))
+                    .await
+            }
         })
     }
 }

@@ -59,7 +59,9 @@ impl Credentials {
         let text = read_text(disk, path).map_err(|error| failed(error.to_string()))?;
         let mut words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
         if words.any(|word| TokenText::parse(word).is_ok()) {
-            return Err(failed("it contains a token; name its file in token_file instead".into()));
+            return Err(failed(
+                "it contains a token; name its file in token_file instead".into(),
+            ));
         }
         let mut loaded = Self::default();
         let dir = path.parent().unwrap_or(path);
@@ -67,7 +69,11 @@ impl Credentials {
         for declaration in credentials::parse(&text).map_err(failed)? {
             match resolve(disk, dir, declaration.clone()) {
                 Ok(token) => by_id.entry(token.id).or_default().push(token),
-                Err(why) => _ = loaded.unusable.insert(declaration.name, (declaration.rights, why)),
+                Err(why) => {
+                    _ = loaded
+                        .unusable
+                        .insert(declaration.name, (declaration.rights, why))
+                }
             }
         }
         for (id, tokens) in by_id {
@@ -87,19 +93,33 @@ impl Credentials {
         use DeclarationStatus::{Applied, Pending};
         let is_refused =
             |it: &&NewToken| !matches!(state.declaration_status(it), Applied | Pending);
-        let refused = self.tokens.values().filter(is_refused).map(|it| (&it.name, &it.rights));
-        let unusable = self.unusable.iter().map(|(name, (rights, _))| (name, rights));
+        let refused = self
+            .tokens
+            .values()
+            .filter(is_refused)
+            .map(|it| (&it.name, &it.rights));
+        let unusable = self
+            .unusable
+            .iter()
+            .map(|(name, (rights, _))| (name, rights));
         let limits: BTreeMap<_, _> = refused.chain(unusable).collect();
         let reduced = state.tokens().filter_map(|(id, token)| {
             let limit = limits.get(&token.name)?;
             let name = token.name.clone();
             let rights = token.rights.limited_to(limit);
-            let reduced = NewToken { id, name, hash: token.hash, rights, expiry: token.expiry };
+            let reduced = NewToken {
+                id,
+                name,
+                hash: token.hash,
+                rights,
+                expiry: token.expiry,
+            };
             token.expires_unix_ms().is_none().then_some(reduced)
         });
         let all = self.tokens.values().cloned().chain(reduced);
-        let mut pending: Vec<_> =
-            all.filter(|it| state.declaration_status(it) == Pending).collect();
+        let mut pending: Vec<_> = all
+            .filter(|it| state.declaration_status(it) == Pending)
+            .collect();
         // `*` comes last. Otherwise a new name would have the new rights of `*` until its own entry.
         pending.sort_by_key(|it| it.name.as_str() == "cert:*");
         pending
@@ -107,7 +127,10 @@ impl Credentials {
 
     fn file_errors(&self) -> impl Iterator<Item = String> {
         let describe = |error| format!("{error}. The node cannot restart until this is corrected");
-        let unusable = self.unusable.iter().map(|(name, (_, why))| format!("{name}: {why}"));
+        let unusable = self
+            .unusable
+            .iter()
+            .map(|(name, (_, why))| format!("{name}: {why}"));
         self.reload_error.iter().map(describe).chain(unusable)
     }
 
@@ -149,18 +172,32 @@ fn read_text(disk: &dyn Disk, path: &Path) -> io::Result<String> {
 }
 
 fn resolve(disk: &dyn Disk, dir: &Path, declaration: Declaration) -> Result<NewToken, String> {
-    let Declaration { name, token_file, rights } = declaration;
+    let Declaration {
+        name,
+        token_file,
+        rights,
+    } = declaration;
     let Some(path) = token_file.map(|file| dir.join(file)) else {
         return Ok(NewToken::for_certificate(name, rights));
     };
     let file = path.display();
     let text = read_text(disk, &path).map_err(|error| format!("cannot read {file}: {error}"))?;
     // An issued token leaves no tombstone, so a declaration could revive it.
-    let text = TokenText::parse(text.trim()).ok().filter(|it| TokenId::new(it.id()).is_declared());
-    let text = text.ok_or(format!("expected the output of `bitacora token generate` in {file}"))?;
+    let text = TokenText::parse(text.trim())
+        .ok()
+        .filter(|it| TokenId::new(it.id()).is_declared());
+    let text = text.ok_or(format!(
+        "expected the output of `bitacora token generate` in {file}"
+    ))?;
     let id = TokenId::new(text.id());
     let hash = text.hash();
-    Ok(NewToken { id, name, hash, rights, expiry: TokenExpiry::NEVER })
+    Ok(NewToken {
+        id,
+        name,
+        hash,
+        rights,
+        expiry: TokenExpiry::NEVER,
+    })
 }
 
 impl Store {
@@ -174,7 +211,9 @@ impl Store {
             Some(token) => TokenLookup::Found(token.clone()),
             None => (self.credentials().tokens.get(&id))
                 .filter(|it| state.declaration_status(it) == DeclarationStatus::Pending)
-                .map_or(TokenLookup::Absent, |it| TokenLookup::Pending(it.rights.clone())),
+                .map_or(TokenLookup::Absent, |it| {
+                    TokenLookup::Pending(it.rights.clone())
+                }),
         })
     }
 
@@ -184,7 +223,9 @@ impl Store {
         self.with_state(|state| {
             let ids = certificate_token_ids(name).into_iter();
             let mut missing = ids.take_while(|id| state.token(*id).is_none());
-            let pending = missing.find_map(|id| credentials.tokens.get(&id)).map(|it| &it.rights);
+            let pending = missing
+                .find_map(|id| credentials.tokens.get(&id))
+                .map(|it| &it.rights);
             match (pending, state.certificate_token(name)) {
                 // The file grants nothing: until it is applied, the rights of `*` are the limit.
                 (Some(next), Some(now)) => TokenLookup::Pending(now.rights.limited_to(next)),
@@ -198,7 +239,10 @@ impl Store {
     pub fn credential_errors(&self) -> Vec<String> {
         let credentials = self.credentials();
         let state = self.inner.consensus.raft.view();
-        credentials.file_errors().chain(credentials.differences(&state)).collect()
+        credentials
+            .file_errors()
+            .chain(credentials.differences(&state))
+            .collect()
     }
 
     /// Starts the task that reloads the file, and declares its content while this node leads.
@@ -230,7 +274,10 @@ impl Store {
         let disk = self.inner.os.disk.clone();
         let before = self.credentials();
         let store = |loaded: Result<Credentials, String>| {
-            let failed = |error| Credentials { reload_error: Some(error), ..(*before).clone() };
+            let failed = |error| Credentials {
+                reload_error: Some(error),
+                ..(*before).clone()
+            };
             *lock(&self.inner.credentials) = Arc::new(loaded.unwrap_or_else(failed));
         };
         let load = move || Credentials::load(&*disk, &path);
@@ -275,11 +322,21 @@ impl Store {
         for new in pending() {
             let name = new.name.clone();
             let old_expiry = self.token_expiry(whole_ms(GRACE_DEFAULT));
-            let change = TokenChange::Declare { old_expiry, new: Box::new(new) };
-            if self.change_token(change, None, Annotation::default(), deadline()).await?.1
+            let change = TokenChange::Declare {
+                old_expiry,
+                new: Box::new(new),
+            };
+            if self
+                .change_token(change, None, Annotation::default(), deadline())
+                .await?
+                .1
                 == TokenOutcome::Applied
             {
-                tracing::info!(event = "declared", token = name.as_str(), "applied a declaration");
+                tracing::info!(
+                    event = "declared",
+                    token = name.as_str(),
+                    "applied a declaration"
+                );
             }
         }
         Ok(())

@@ -100,23 +100,38 @@ const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a
 /// majority.
 pub fn diagnose(cluster: &str, leader: Option<&NodeName>, members: &[MemberReport]) -> Diagnosis {
-    let seen: Option<Vec<MemberStatus>> =
-        members.iter().map(|member_report| member_report.leader_view(cluster)).collect();
-    let health = seen.filter(|_| leader.is_some()).map(|seen| ClusterHealth::from_members(&seen));
+    let seen: Option<Vec<MemberStatus>> = members
+        .iter()
+        .map(|member_report| member_report.leader_view(cluster))
+        .collect();
+    let health = seen
+        .filter(|_| leader.is_some())
+        .map(|seen| ClusterHealth::from_members(&seen));
     let availability = availability(cluster, leader, health.as_ref(), members);
     let accepts_writes = availability.severity != Severity::Critical;
-    let input = DiagnosisInput { cluster, members, accepts_writes };
+    let input = DiagnosisInput {
+        cluster,
+        members,
+        accepts_writes,
+    };
     let mut findings = vec![availability];
     findings.extend(CLUSTER_CHECKS.iter().filter_map(|find| find(&input)));
-    findings
-        .extend(members.iter().flat_map(|member_report| member::findings(&input, member_report)));
+    findings.extend(
+        members
+            .iter()
+            .flat_map(|member_report| member::findings(&input, member_report)),
+    );
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let severities = findings.iter().map(|finding| finding.severity);
-    let worst = severities.filter(|severity| *severity > Severity::Note).max();
+    let worst = severities
+        .filter(|severity| *severity > Severity::Note)
+        .max();
     Diagnosis {
         status: worst.unwrap_or(Severity::Ok),
         accepts_writes,
-        fault_tolerance: health.filter(|_| accepts_writes).map(|health| health.failure_tolerance()),
+        fault_tolerance: health
+            .filter(|_| accepts_writes)
+            .map(|health| health.failure_tolerance()),
         findings,
     }
 }
@@ -144,10 +159,16 @@ fn availability(
     health: Option<&ClusterHealth>,
     members: &[MemberReport],
 ) -> Finding {
-    let voters = || members.iter().filter(|member_report| member_report.member.is_voter);
+    let voters = || {
+        members
+            .iter()
+            .filter(|member_report| member_report.member.is_voter)
+    };
     let all = voters().count();
     let quorum = voters().count() / 2 + 1;
-    let responding = voters().filter(|voter| voter.verified_report(cluster).is_some()).count();
+    let responding = voters()
+        .filter(|voter| voter.verified_report(cluster).is_some())
+        .count();
     if responding < quorum && voters().any(|voter| voter.has_secret_mismatch) {
         // The other nodes may be healthy, so nobody must restore a backup now.
         return security::secret_mismatch(members);
@@ -169,7 +190,10 @@ fn availability(
         return no_leader(cluster, members, [all, responding, quorum]);
     };
     let is_fenced = |it: &MemberReport| it.verified_report(cluster).is_some_and(|it| it.fenced);
-    if members.iter().any(|it| it.member.name == *leader && is_fenced(it)) {
+    if members
+        .iter()
+        .any(|it| it.member.name == *leader && is_fenced(it))
+    {
         let what = format!("no reads or writes: {leader} leads, and its state has diverged");
         return Severity::Critical.finding(
             "not_writable",
@@ -208,9 +232,13 @@ fn no_leader(
     members: &[MemberReport],
     [all, responding, quorum]: [usize; 3],
 ) -> Finding {
-    let voters = members.iter().filter(|member_report| member_report.member.is_voter);
+    let voters = members
+        .iter()
+        .filter(|member_report| member_report.member.is_voter);
     let has_lost = |voter: &&MemberReport| {
-        voter.verified_report(cluster).is_some_and(|report| report.lost_entries.is_some())
+        voter
+            .verified_report(cluster)
+            .is_some_and(|report| report.lost_entries.is_some())
     };
     let lost = voters.filter(has_lost).count();
     if responding.saturating_sub(lost) < quorum {
@@ -250,7 +278,10 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
         .iter()
         .filter_map(|member_report| Some((member_report, member_report.verified_report(cluster)?)));
     let newest = left.max_by_key(|(_, report)| {
-        (report.lost_entries.is_none() && !report.fenced, report.applied_index)
+        (
+            report.lost_entries.is_none() && !report.fenced,
+            report.applied_index,
+        )
     });
     let Some((MemberReport { member, .. }, _)) = newest else {
         return "restore your last backup, as docs/guides/backup.md describes".into();
@@ -268,7 +299,11 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
 
 /// A majority responds, but the cluster accepts no writes.
 fn no_writes(leader: &NodeName, health: &ClusterHealth) -> Finding {
-    let ClusterHealth { healthy_voters: well, quorum, .. } = health;
+    let ClusterHealth {
+        healthy_voters: well,
+        quorum,
+        ..
+    } = health;
     let what = if health.healthy_voters < health.quorum {
         let all = health.voters.len();
         format!(
@@ -323,7 +358,11 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
 }
 
 fn even_voters(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let all = input.members.iter().filter(|member_report| member_report.member.is_voter).count();
+    let all = input
+        .members
+        .iter()
+        .filter(|member_report| member_report.member.is_voter)
+        .count();
     if !input.accepts_writes || all < 2 || !all.is_multiple_of(2) {
         return None;
     }
@@ -403,7 +442,13 @@ mod tests {
             catch_up: None,
         };
         MemberReport {
-            member: Arc::new(Member { node, name, client_url: url.clone(), url, is_voter: true }),
+            member: Arc::new(Member {
+                node,
+                name,
+                client_url: url.clone(),
+                url,
+                is_voter: true,
+            }),
             leader_view: Some(seen),
             report: Ok(report),
             round_trip: Duration::from_millis(2),
@@ -422,12 +467,21 @@ mod tests {
 
     fn diagnosis(members: &[MemberReport]) -> Diagnosis {
         let found = diagnose(CLUSTER, Some(&name("n1")), members);
-        assert!(found.findings.iter().all(|finding| !finding.action.is_empty()), "{found:?}");
+        assert!(
+            found
+                .findings
+                .iter()
+                .all(|finding| !finding.action.is_empty()),
+            "{found:?}"
+        );
         found
     }
 
     fn summarize(found: &[Finding]) -> Vec<(&'static str, Severity)> {
-        found.iter().map(|finding| (&*finding.code.clone().leak(), finding.severity)).collect()
+        found
+            .iter()
+            .map(|finding| (&*finding.code.clone().leak(), finding.severity))
+            .collect()
     }
 
     fn codes(members: &[MemberReport]) -> Vec<(&'static str, Severity)> {
@@ -461,20 +515,40 @@ mod tests {
             for member_report in &mut members {
                 member_report.report.as_mut().unwrap().options = Some(usual.clone());
             }
-            let other =
-                Options { body_max_bytes, heartbeat_interval_ms, election_timeout_min_ms, ..usual };
+            let other = Options {
+                body_max_bytes,
+                heartbeat_interval_ms,
+                election_timeout_min_ms,
+                ..usual
+            };
             members[1].report.as_mut().unwrap().options = Some(other);
             let found = diagnosis(&members).findings;
-            found.into_iter().map(|finding| (finding.code, finding.message)).collect::<Vec<_>>()
+            found
+                .into_iter()
+                .map(|finding| (finding.code, finding.message))
+                .collect::<Vec<_>>()
         };
         let well = "fault_tolerance";
-        assert_eq!(summarize(1000, 20, 150).into_iter().map(|it| it.0).collect::<Vec<_>>(), [well]);
+        assert_eq!(
+            summarize(1000, 20, 150)
+                .into_iter()
+                .map(|it| it.0)
+                .collect::<Vec<_>>(),
+            [well]
+        );
         let large = &summarize(8000, 50, 500)[0];
         assert_eq!(large.0, "body_limit_mismatch");
-        assert!(large.1.starts_with("n2 accepts bodies of up to 8000 bytes from clients, n"));
+        assert!(
+            large
+                .1
+                .starts_with("n2 accepts bodies of up to 8000 bytes from clients, n")
+        );
         let slow = &summarize(1000, 250, 2000)[0];
         assert_eq!(slow.0, "timeout_mismatch");
-        assert!(slow.1.starts_with("n2 sends heartbeats every 250 ms when it leads, but n"));
+        assert!(
+            slow.1
+                .starts_with("n2 sends heartbeats every 250 ms when it leads, but n")
+        );
         assert_eq!(
             summarize(1000, 10, 100)[0].0,
             "timeout_mismatch",
@@ -482,7 +556,12 @@ mod tests {
         );
         let mut members = three();
         for (member_report, limit) in members.iter_mut().zip(["7", "7", "9"]) {
-            let options = member_report.report.as_mut().unwrap().options.get_or_insert_default();
+            let options = member_report
+                .report
+                .as_mut()
+                .unwrap()
+                .options
+                .get_or_insert_default();
             options.election_timeout_min_ms = 500;
             options.leader_options = [("memory_max_bytes".to_owned(), limit.to_owned())].into();
         }
@@ -493,8 +572,15 @@ mod tests {
     #[test]
     fn before_bootstrap_the_doctor_reports_what_is_missing_and_suggests_no_backup() {
         let found = not_bootstrapped("n3 at http://n3:5000 has no identity yet");
-        assert_eq!(summarize(&found.findings), [("not_bootstrapped", Severity::Critical)]);
-        assert!(found.findings[0].message.ends_with("n3 at http://n3:5000 has no identity yet"));
+        assert_eq!(
+            summarize(&found.findings),
+            [("not_bootstrapped", Severity::Critical)]
+        );
+        assert!(
+            found.findings[0]
+                .message
+                .ends_with("n3 at http://n3:5000 has no identity yet")
+        );
         assert!(!found.findings[0].action.contains("backup"));
     }
 
@@ -507,7 +593,10 @@ mod tests {
     fn two_healthy_voters_need_a_third_and_no_repair() {
         let found = diagnosis(&three()[..2]);
         assert_eq!(summarize(&found.findings)[0], UNSAFE_NOW);
-        assert_eq!(found.findings[0].action, "add one more voter to tolerate one failure");
+        assert_eq!(
+            found.findings[0].action,
+            "add one more voter to tolerate one failure"
+        );
     }
 
     #[test]
@@ -522,8 +611,16 @@ mod tests {
         assert!(codes(&members).contains(&lost));
         lose(&mut members[2]);
         let found = diagnose(CLUSTER, None, &members).findings;
-        assert_eq!(summarize(&found), [("no_leader", Severity::Critical), lost, lost]);
-        assert!(found[0].action.starts_with("copy every data directory before"), "{found:?}");
+        assert_eq!(
+            summarize(&found),
+            [("no_leader", Severity::Critical), lost, lost]
+        );
+        assert!(
+            found[0]
+                .action
+                .starts_with("copy every data directory before"),
+            "{found:?}"
+        );
     }
 
     #[test]
@@ -533,14 +630,20 @@ mod tests {
         members[1].report = silent();
         let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(summarize(&found)[0], ("no_leader", Severity::Critical));
-        assert!(found[0].action.starts_with("start the missing nodes"), "{found:?}");
+        assert!(
+            found[0].action.starts_with("start the missing nodes"),
+            "{found:?}"
+        );
     }
 
     #[test]
     fn an_unreachable_node_leaves_no_fault_tolerance_and_two_stop_writes() {
         let mut members = three();
         members[2].report = silent();
-        assert_eq!(codes(&members), [UNSAFE_NOW, ("unreachable", Severity::Warning)]);
+        assert_eq!(
+            codes(&members),
+            [UNSAFE_NOW, ("unreachable", Severity::Warning)]
+        );
         members[1].report = silent();
         assert_eq!(codes(&members)[0], ("no_quorum", Severity::Critical));
     }
@@ -552,10 +655,17 @@ mod tests {
             let seen = members[2].leader_view.as_mut().unwrap();
             seen.liveness = Liveness::Suspect;
             seen.since_last_contact = silence;
-            assert_eq!(codes(&members), [UNSAFE_NOW, ("not_replicating", Severity::Warning)]);
+            assert_eq!(
+                codes(&members),
+                [UNSAFE_NOW, ("not_replicating", Severity::Warning)]
+            );
         }
         let unheard = diagnosis(&members).findings.pop().unwrap();
-        assert!(unheard.message.contains("has acknowledged nothing to the leader for 9000 ms"));
+        assert!(
+            unheard
+                .message
+                .contains("has acknowledged nothing to the leader for 9000 ms")
+        );
     }
 
     #[test]
@@ -576,7 +686,10 @@ mod tests {
             |report| report.raft_id = Some(9),
         ];
         for change in strange {
-            assert_eq!(with_report(change), [("wrong_node", Severity::Critical), UNSAFE_NOW]);
+            assert_eq!(
+                with_report(change),
+                [("wrong_node", Severity::Critical), UNSAFE_NOW]
+            );
         }
         let mut members = three();
         for member_report in &mut members[1..] {
@@ -595,7 +708,10 @@ mod tests {
             })
         };
         let warning = Severity::Warning;
-        assert_eq!(waits("waiting for a cluster"), [UNSAFE_NOW, ("empty_disk", warning)]);
+        assert_eq!(
+            waits("waiting for a cluster"),
+            [UNSAFE_NOW, ("empty_disk", warning)]
+        );
         assert_eq!(waits("starting"), [UNSAFE_NOW, ("starting", warning)]);
     }
 
@@ -610,7 +726,10 @@ mod tests {
         rejoined.report.as_mut().unwrap().raft_id = Some(4);
         members[2].report = rejoined.report.clone();
         members.push(rejoined);
-        assert_eq!(codes(&members), [UNSAFE_NOW, ("rejoining", Severity::Warning)]);
+        assert_eq!(
+            codes(&members),
+            [UNSAFE_NOW, ("rejoining", Severity::Warning)]
+        );
     }
 
     #[test]
@@ -623,14 +742,20 @@ mod tests {
         let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(found[0].code, "secret_mismatch");
         assert!(
-            found.iter().all(|one| !one.action.contains("restore") && !one.action.contains("disk"))
+            found
+                .iter()
+                .all(|one| !one.action.contains("restore") && !one.action.contains("disk"))
         );
     }
 
     #[test]
     fn without_a_majority_nobody_is_told_to_empty_a_directory_or_to_remove_a_member() {
         let advice = |found: &Diagnosis| {
-            let texts: Vec<_> = found.findings.iter().map(|one| one.action.as_str()).collect();
+            let texts: Vec<_> = found
+                .findings
+                .iter()
+                .map(|one| one.action.as_str())
+                .collect();
             texts.join("\n")
         };
         let mut members = three();
@@ -641,7 +766,10 @@ mod tests {
         members[1].report = silent();
         for found in [leaderless, diagnosis(&members)] {
             let advice = advice(&found);
-            assert!(!advice.contains("empty") && !advice.contains("remove"), "{advice}");
+            assert!(
+                !advice.contains("empty") && !advice.contains("remove"),
+                "{advice}"
+            );
             assert!(advice.contains("with its old disk"), "{advice}");
         }
     }
@@ -671,14 +799,21 @@ mod tests {
             change(&mut members[2]);
             let found = diagnosis(&members).findings;
             assert!(summarize(&found).contains(&UNSAFE_NOW), "{found:?}");
-            found.into_iter().find(|finding| finding.code == "lagging").unwrap().message
+            found
+                .into_iter()
+                .find(|finding| finding.code == "lagging")
+                .unwrap()
+                .message
         };
         let disk = cause(&|one| one.report.as_mut().unwrap().fsync_p50_ms = Some(50.0));
         assert!(disk.contains("the disk is slow"), "{disk}");
         let cpu = cause(&|one| one.report.as_mut().unwrap().runtime_lag_p95_ms = Some(50.0));
         assert!(cpu.contains("too little CPU"), "{cpu}");
         let network = cause(&|one| one.round_trip = Duration::from_millis(100));
-        assert!(network.contains("the network is slow: a round trip takes 99 ms"), "{network}");
+        assert!(
+            network.contains("the network is slow: a round trip takes 99 ms"),
+            "{network}"
+        );
         assert!(cause(&|_| ()).contains("the bandwidth was not measured"));
         let unmeasured = cause(&|one| one.report.as_mut().unwrap().fsync_p50_ms = None);
         assert!(unmeasured.contains("the cause is unknown"), "{unmeasured}");
@@ -693,10 +828,18 @@ mod tests {
             members[2].leader_view.as_mut().unwrap().lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
             let total = 4 << 30;
             let upto = 9;
-            let snapshot = SnapshotProgress { upto, total, received, decoded };
+            let snapshot = SnapshotProgress {
+                upto,
+                total,
+                received,
+                decoded,
+            };
             members[2].report.as_mut().unwrap().snapshot = Some(snapshot);
             let found = diagnosis(&members).findings;
-            assert_eq!(summarize(&found), [UNSAFE_NOW, ("snapshot", Severity::Warning)]);
+            assert_eq!(
+                summarize(&found),
+                [UNSAFE_NOW, ("snapshot", Severity::Warning)]
+            );
             found[1].message.clone()
         };
         assert!(what(1 << 30, 0).ends_with("a snapshot: 1024 of 4096 MiB have arrived"));
@@ -714,9 +857,15 @@ mod tests {
         };
         let one = full(&[2]);
         assert_eq!((one.accepts_writes, one.fault_tolerance), (true, Some(0)));
-        assert_eq!(summarize(&one.findings), [("disk_full", Severity::Critical), UNSAFE_NOW]);
+        assert_eq!(
+            summarize(&one.findings),
+            [("disk_full", Severity::Critical), UNSAFE_NOW]
+        );
         for stopped in [full(&[1, 2]), full(&[0])] {
-            assert_eq!((stopped.accepts_writes, stopped.fault_tolerance), (false, None));
+            assert_eq!(
+                (stopped.accepts_writes, stopped.fault_tolerance),
+                (false, None)
+            );
             assert_eq!(stopped.findings[0].code, "not_writable");
         }
     }
@@ -741,7 +890,10 @@ mod tests {
                 .contains(&warned("cpu_starvation"))
         );
         let once = with_report(|said| said.runtime_lag_max_ms = Some(1_000.0));
-        assert!(!once.contains(&warned("cpu_starvation")), "one late timer is no lack of CPU");
+        assert!(
+            !once.contains(&warned("cpu_starvation")),
+            "one late timer is no lack of CPU"
+        );
         assert!(with(|one| one.clock_ahead_ms = Some(-1_500)).contains(&warned("clock_skew")));
         assert!(!with(|one| one.clock_ahead_ms = Some(900)).contains(&warned("clock_skew")));
         assert!(
@@ -751,7 +903,10 @@ mod tests {
             with_report(|said| said.clock_unix_ms = None).contains(&warned("missing_measurement"))
         );
         let lab = with_report(|said| said.faults = Some(Vec::new()));
-        assert!(lab.contains(&("fault_injection", Severity::Note)), "{lab:?}");
+        assert!(
+            lab.contains(&("fault_injection", Severity::Note)),
+            "{lab:?}"
+        );
     }
 
     #[test]
@@ -759,16 +914,32 @@ mod tests {
         let mut members = three();
         members[2].report.as_mut().unwrap().faults = Some(vec!["disconnect".to_owned()]);
         let found = diagnosis(&members).findings;
-        let fault = found.into_iter().find(|finding| finding.code == "fault_active").unwrap();
-        assert!(fault.action.contains("bitacora fault heal n3 (DELETE http://n3:5000/v1/faults)"));
+        let fault = found
+            .into_iter()
+            .find(|finding| finding.code == "fault_active")
+            .unwrap();
+        assert!(
+            fault
+                .action
+                .contains("bitacora fault heal n3 (DELETE http://n3:5000/v1/faults)")
+        );
     }
 
     #[test]
     fn without_a_leader_fault_tolerance_is_not_reported() {
         let found = diagnose(CLUSTER, None, &["n1", "n2", "n3", "n4"].map(member_report));
-        assert_eq!(summarize(&found.findings), [("no_leader", Severity::Critical)]);
-        assert_eq!((found.status, found.fault_tolerance), (Severity::Critical, None));
-        assert_eq!(codes(&[member_report("n1")]), [("single_voter", Severity::Warning)]);
+        assert_eq!(
+            summarize(&found.findings),
+            [("no_leader", Severity::Critical)]
+        );
+        assert_eq!(
+            (found.status, found.fault_tolerance),
+            (Severity::Critical, None)
+        );
+        assert_eq!(
+            codes(&[member_report("n1")]),
+            [("single_voter", Severity::Warning)]
+        );
     }
 
     #[test]
@@ -776,10 +947,16 @@ mod tests {
         let four = diagnosis(&["n1", "n2", "n3", "n4"].map(member_report));
         assert_eq!(four.status, Severity::Ok);
         let even = &four.findings[0];
-        assert_eq!((even.code.as_str(), even.severity), ("even_voters", Severity::Note));
+        assert_eq!(
+            (even.code.as_str(), even.severity),
+            ("even_voters", Severity::Note)
+        );
         assert_eq!(even.message, "4 voters survive 1 failure, as 3 do");
         let two = diagnosis(&["n1", "n2"].map(member_report)).findings;
-        let even = two.iter().find(|finding| finding.code == "even_voters").unwrap();
+        let even = two
+            .iter()
+            .find(|finding| finding.code == "even_voters")
+            .unwrap();
         assert_eq!(even.message, "2 voters survive 0 failures, as 1 does");
     }
 }

@@ -166,7 +166,10 @@ pub enum StoreError {
         list(" These run an older one: ", .old, "; upgrade them, then try again."),
         list(" The release of these is not known yet: ", .unknown, "; start them, then try again."),
     )]
-    NotUpgraded { old: Vec<NodeName>, unknown: Vec<NodeName> },
+    NotUpgraded {
+        old: Vec<NodeName>,
+        unknown: Vec<NodeName>,
+    },
     #[error("{0}. Nothing was written")]
     TxnFailed(TxnError),
     #[error("{0}")]
@@ -191,7 +194,11 @@ pub enum StoreError {
         "acks={wanted} is not possible: the cluster has {voters} voters, so use a number from \
          {quorum} (a majority) to {voters}"
     )]
-    BadAcks { wanted: u64, quorum: usize, voters: usize },
+    BadAcks {
+        wanted: u64,
+        quorum: usize,
+        voters: usize,
+    },
     #[error(
         "the write was proposed, but its outcome was not known in time: {reason}. \
          {UNKNOWN_OUTCOME_ADVICE}"
@@ -215,7 +222,10 @@ pub enum StoreError {
          a longer timeout=",
         .applied.map_or_else(|| "none".to_owned(), |applied| applied.to_string())
     )]
-    Behind { wanted: Index, applied: Option<Index> },
+    Behind {
+        wanted: Index,
+        applied: Option<Index>,
+    },
     #[error(
         "this node is {entries} entries behind the leader; try another node, or use \
          consistency=stale if old data is good enough"
@@ -272,7 +282,10 @@ pub enum StoreError {
          Read from a later index; a watch with state=true sends the current keys first",
         .first_unix_ms.map(|unix_ms| format!(", at {}", rfc3339(unix_ms))).unwrap_or_default()
     )]
-    Compacted { first: Index, first_unix_ms: Option<u64> },
+    Compacted {
+        first: Index,
+        first_unix_ms: Option<u64>,
+    },
     #[error(
         "the entries from index {first} on were lost: the cluster was restored without them, at index \
          {restore}. Read from an index before or after them; a watch with state=true sends the \
@@ -326,7 +339,11 @@ const fn mib(bytes: u64) -> u64 {
 /// The names between two texts; nothing if there are none.
 fn list(before: &str, names: &[NodeName], after: &str) -> String {
     let names: Vec<_> = names.iter().map(NodeName::as_str).collect();
-    if names.is_empty() { String::new() } else { format!("{before}{}{after}", names.join(", ")) }
+    if names.is_empty() {
+        String::new()
+    } else {
+        format!("{before}{}{after}", names.join(", "))
+    }
 }
 
 fn describe_last_change(index: Option<&Index>) -> String {
@@ -339,13 +356,14 @@ fn describe_last_change(index: Option<&Index>) -> String {
 impl From<ProposeError> for StoreError {
     fn from(error: ProposeError) -> Self {
         match error {
-            ProposeError::DiskFull(node, space) => {
-                Self::DiskFull { shortage: DiskShortage([(node, space)].into()) }
-            }
+            ProposeError::DiskFull(node, space) => Self::DiskFull {
+                shortage: DiskShortage([(node, space)].into()),
+            },
             ProposeError::NotProposed(_) => Self::NotLeader,
-            ProposeError::NotUpgraded { outdated: old, unresponsive: unknown } => {
-                Self::NotUpgraded { old, unknown }
-            }
+            ProposeError::NotUpgraded {
+                outdated: old,
+                unresponsive: unknown,
+            } => Self::NotUpgraded { old, unknown },
             ProposeError::Unknown(reason) | ProposeError::Stopped(reason) => {
                 Self::OutcomeUnknown { reason }
             }
@@ -356,16 +374,22 @@ impl From<ProposeError> for StoreError {
 impl From<ReadError> for StoreError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Compacted { complete_from, oldest_unix_ms } => {
-                Self::Compacted { first: complete_from, first_unix_ms: oldest_unix_ms }
-            }
+            ReadError::Compacted {
+                complete_from,
+                oldest_unix_ms,
+            } => Self::Compacted {
+                first: complete_from,
+                first_unix_ms: oldest_unix_ms,
+            },
             ReadError::Lost { first, restore } => Self::Lost { first, restore },
             ReadError::AmbiguousTime { first, last } => Self::AmbiguousTime { first, last },
             ReadError::Damaged(_) => Self::Damaged(error),
-            ReadError::Removed => {
-                Self::Overloaded { what: "it has pruned old values that this read needs" }
-            }
-            ReadError::NotCached => Self::Internal { reason: error.to_string() },
+            ReadError::Removed => Self::Overloaded {
+                what: "it has pruned old values that this read needs",
+            },
+            ReadError::NotCached => Self::Internal {
+                reason: error.to_string(),
+            },
         }
     }
 }

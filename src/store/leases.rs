@@ -90,22 +90,41 @@ impl LeaseDeadlines {
         (self.term, self.leader_time) = (term, self.leader_time.saturating_add(step));
         // After a change of the voters, the response of a majority may be an older one.
         self.quorum_contact = self.quorum_contact.max(quorum_contact);
-        for (id, lease) in view.leases_granted_after(self.newest).take(NEW_LEASES_PER_POLL_MAX) {
+        for (id, lease) in view
+            .leases_granted_after(self.newest)
+            .take(NEW_LEASES_PER_POLL_MAX)
+        {
             self.newest = Some((lease.granted, id));
-            let is_known = self.by_id.get(&id).is_some_and(|it| it.granted == lease.granted);
+            let is_known = self
+                .by_id
+                .get(&id)
+                .is_some_and(|it| it.granted == lease.granted);
             if !is_known && !self.is_expiring(id, lease) {
-                self.set(id, lease.granted, Duration::from_millis(lease.ttl_ms), false);
+                self.set(
+                    id,
+                    lease.granted,
+                    Duration::from_millis(lease.ttl_ms),
+                    false,
+                );
             }
         }
         // Leases that clients have revoked are dropped before their deadline.
         if self.by_id.len()
-            > view.leases_len().saturating_mul(2).saturating_add(NEW_LEASES_PER_POLL_MAX)
+            > view
+                .leases_len()
+                .saturating_mul(2)
+                .saturating_add(NEW_LEASES_PER_POLL_MAX)
         {
             let exists = |id: &LeaseId, deadline: &Deadline| {
-                view.lease(*id).is_some_and(|lease| lease.granted == deadline.granted)
+                view.lease(*id)
+                    .is_some_and(|lease| lease.granted == deadline.granted)
             };
             self.by_id.retain(|id, deadline| exists(id, deadline));
-            self.by_deadline = self.by_id.iter().map(|(id, deadline)| (deadline.at, *id)).collect();
+            self.by_deadline = self
+                .by_id
+                .iter()
+                .map(|(id, deadline)| (deadline.at, *id))
+                .collect();
         }
     }
 
@@ -118,7 +137,11 @@ impl LeaseDeadlines {
     /// Sets the remaining time of a lease.
     fn set(&mut self, id: LeaseId, granted: Index, remaining: Duration, is_renewed: bool) {
         let at = self.leader_time.saturating_add(remaining);
-        let deadline = Deadline { at, granted, is_renewed };
+        let deadline = Deadline {
+            at,
+            granted,
+            is_renewed,
+        };
         if let Some(before) = self.by_id.insert(id, deadline) {
             self.by_deadline.remove(&(before.at, id));
         }
@@ -127,12 +150,21 @@ impl LeaseDeadlines {
 
     /// What is left of the leases from an id on, at the monotonic time `now`.
     fn report(&self, from: LeaseId, now: Duration) -> impl Iterator<Item = RemainingLease> {
-        let elapsed = now.saturating_sub(self.quorum_contact).min(POLL_INTERVAL + CLOCK_STEP_MAX);
-        let running = self.by_id.range(from..).map(move |(id, Deadline { at, granted, .. })| {
-            let remaining = at.saturating_sub(self.leader_time).saturating_sub(elapsed);
-            let remaining_ms = whole_ms(remaining) + u64::from(!remaining.is_zero());
-            RemainingLease { id: *id, granted: *granted, remaining_ms }
-        });
+        let elapsed = now
+            .saturating_sub(self.quorum_contact)
+            .min(POLL_INTERVAL + CLOCK_STEP_MAX);
+        let running = self
+            .by_id
+            .range(from..)
+            .map(move |(id, Deadline { at, granted, .. })| {
+                let remaining = at.saturating_sub(self.leader_time).saturating_sub(elapsed);
+                let remaining_ms = whole_ms(remaining) + u64::from(!remaining.is_zero());
+                RemainingLease {
+                    id: *id,
+                    granted: *granted,
+                    remaining_ms,
+                }
+            });
         let expired = self.expiring.range(from..);
         let expired = expired.map(|(id, granted)| RemainingLease {
             id: *id,
@@ -146,13 +178,26 @@ impl LeaseDeadlines {
     fn inherit(&mut self, view: &StateView, leases: &[RemainingLease], now: Duration) {
         // The clock of the deadlines will still count this time, which the report has counted too.
         let lag = now.saturating_sub(self.quorum_contact);
-        for &RemainingLease { id, granted, remaining_ms } in leases {
-            let Some(lease) = view.lease(id).filter(|it| it.granted == granted) else { continue };
-            let is_renewed = self.by_id.get(&id).is_some_and(|deadline| deadline.is_renewed);
+        for &RemainingLease {
+            id,
+            granted,
+            remaining_ms,
+        } in leases
+        {
+            let Some(lease) = view.lease(id).filter(|it| it.granted == granted) else {
+                continue;
+            };
+            let is_renewed = self
+                .by_id
+                .get(&id)
+                .is_some_and(|deadline| deadline.is_renewed);
             // A lease that has expired already must not get the lag from each leader.
             let remaining = Duration::from_millis(remaining_ms);
-            let remaining =
-                if remaining_ms == 0 { remaining } else { remaining.saturating_add(lag) };
+            let remaining = if remaining_ms == 0 {
+                remaining
+            } else {
+                remaining.saturating_add(lag)
+            };
             if !is_renewed && remaining < self.remaining(id, lease) {
                 self.set(id, granted, remaining, false);
             }
@@ -164,24 +209,34 @@ impl LeaseDeadlines {
         let mut keys = 0_u32;
         while self.expiring.len() < EXPIRY_BATCH_MAX
             && keys < EXPIRY_BATCH_KEYS_MAX
-            && let Some((_, id)) =
-                self.by_deadline.first().filter(|(at, _)| *at <= self.leader_time)
+            && let Some((_, id)) = self
+                .by_deadline
+                .first()
+                .filter(|(at, _)| *at <= self.leader_time)
         {
             let id = *id;
             self.by_deadline.pop_first();
-            let Some(deadline) = self.by_id.remove(&id) else { continue };
+            let Some(deadline) = self.by_id.remove(&id) else {
+                continue;
+            };
             // A client may have revoked it, or its key is gone.
-            let lease = view.lease(id).filter(|lease| lease.granted == deadline.granted);
+            let lease = view
+                .lease(id)
+                .filter(|lease| lease.granted == deadline.granted);
             keys = keys.saturating_add(lease.map_or(0, |lease| lease.key_count));
             self.expiring.extend(lease.map(|lease| (id, lease.granted)));
         }
-        self.expiring.iter().map(|(id, granted)| (*id, *granted)).collect()
+        self.expiring
+            .iter()
+            .map(|(id, granted)| (*id, *granted))
+            .collect()
     }
 
     /// Call this when the revocation of these leases is committed. Until then, they are reported as
     /// expired each time.
     fn confirm_revoked(&mut self, leases: &[(LeaseId, Index)]) {
-        self.expiring.retain(|id, granted| !leases.contains(&(*id, *granted)));
+        self.expiring
+            .retain(|id, granted| !leases.contains(&(*id, *granted)));
     }
 
     fn is_expiring(&self, id: LeaseId, lease: Lease) -> bool {
@@ -194,7 +249,9 @@ impl LeaseDeadlines {
             return Duration::ZERO;
         }
         let full = Duration::from_millis(lease.ttl_ms);
-        self.by_id.get(&id).map_or(full, |deadline| deadline.at.saturating_sub(self.leader_time))
+        self.by_id.get(&id).map_or(full, |deadline| {
+            deadline.at.saturating_sub(self.leader_time)
+        })
     }
 }
 
@@ -217,7 +274,14 @@ pub struct LeaseReport {
 impl LeaseReport {
     fn new(id: LeaseId, lease: Lease, remaining: Duration) -> Self {
         let ttl = Duration::from_millis(lease.ttl_ms);
-        Self { id, ttl, remaining, keys_len: lease.key_count, keys: Vec::new(), owner: lease.owner }
+        Self {
+            id,
+            ttl,
+            remaining,
+            keys_len: lease.key_count,
+            keys: Vec::new(),
+            owner: lease.owner,
+        }
     }
 }
 
@@ -252,7 +316,9 @@ impl Store {
             let mut queried = None;
             while stop.sleep(POLL_INTERVAL).await {
                 let term = store.deadlines().map(|(deadlines, _)| deadlines.term);
-                let Some(term) = term.filter(|term| queried != Some(*term)) else { continue };
+                let Some(term) = term.filter(|term| queried != Some(*term)) else {
+                    continue;
+                };
                 queried = Some(term);
                 let inherit = |leases: &[RemainingLease]| {
                     let current = store.deadlines().filter(|(it, _)| it.term == term);
@@ -272,8 +338,12 @@ impl Store {
 
     async fn revoke_expired_leases(&self, stop: StopToken) {
         loop {
-            let expired = self.deadlines().map(|(mut deadlines, view)| deadlines.expired(&view));
-            let Some(expired) = expired.filter(|expired| !expired.is_empty()) else { return };
+            let expired = self
+                .deadlines()
+                .map(|(mut deadlines, view)| deadlines.expired(&view));
+            let Some(expired) = expired.filter(|expired| !expired.is_empty()) else {
+                return;
+            };
             // After a stop, an error or too long a time, the proposal may still be in the log. The
             // next poll proposes the same again.
             let done = tokio::select! {
@@ -298,11 +368,18 @@ impl Store {
     async fn revoke(&self, leases: &[(LeaseId, Index)]) -> Result<(), ProposeError> {
         let revoke = |(lease, granted): &(LeaseId, Index)| {
             let granted = Some(*granted);
-            TxnOp::Revoke { lease: *lease, granted }
+            TxnOp::Revoke {
+                lease: *lease,
+                granted,
+            }
         };
         let ops: Vec<TxnOp> = leases.iter().map(revoke).collect();
         let proposal = self.build_proposal(None, Annotation::default(), Command::Txn(ops.into()));
-        self.inner.consensus.propose(&proposal, None).await.map(drop)
+        self.inner
+            .consensus
+            .propose(&proposal, None)
+            .await
+            .map(drop)
     }
 
     /// The deadlines, brought up to date, and the state. `None` if this node leads no majority.
@@ -323,7 +400,12 @@ impl Store {
         let quorum_age = raft.followers().time_since_quorum_contact(status.term, now);
         let quorum_age = quorum_age.filter(|quorum_age| *quorum_age < self.leader_lease())?;
         let heartbeat = self.timing().heartbeat_interval;
-        deadlines.advance(&view, status.term, now.saturating_sub(quorum_age), heartbeat);
+        deadlines.advance(
+            &view,
+            status.term,
+            now.saturating_sub(quorum_age),
+            heartbeat,
+        );
         Some((deadlines, view))
     }
 
@@ -350,7 +432,9 @@ impl Store {
     ) -> Result<LeaseReport, StoreError> {
         let (mut deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
         Self::check_lease_rights(&view, principal, id)?;
-        let lease = view.lease(id).filter(|lease| !deadlines.is_expiring(id, *lease));
+        let lease = view
+            .lease(id)
+            .filter(|lease| !deadlines.is_expiring(id, *lease));
         let lease = lease.ok_or(StoreError::NoSuchLease(id))?;
         let remaining = ttl_max.min(Duration::from_millis(lease.ttl_ms));
         deadlines.set(id, lease.granted, remaining, true);
@@ -370,7 +454,10 @@ impl Store {
         let (deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
         let report = |(id, lease): (LeaseId, Lease)| {
             let report = LeaseReport::new(id, lease, deadlines.remaining(id, lease));
-            LeaseReport { keys: view.lease_keys(id).take(keys).cloned().collect(), ..report }
+            LeaseReport {
+                keys: view.lease_keys(id).take(keys).cloned().collect(),
+                ..report
+            }
         };
         Ok(view.leases(from).take(limit).map(report).collect())
     }
@@ -392,7 +479,10 @@ mod tests {
         let id = LeaseId::new(7).unwrap();
         let term = TERM;
         let index = Index::new(1);
-        let grant = TxnOp::Grant { lease: Some(id), ttl_ms: 500 };
+        let grant = TxnOp::Grant {
+            lease: Some(id),
+            ttl_ms: 500,
+        };
         let command = Command::Txn(vec![grant].into());
         let origin = "node1".parse().unwrap();
         let mut state = State::new();
@@ -403,7 +493,9 @@ mod tests {
             annotation: Annotation::default(),
             command,
         };
-        state.apply(Position { term, index }, Some(proposal)).unwrap();
+        state
+            .apply(Position { term, index }, Some(proposal))
+            .unwrap();
         (state.view(), (id, index))
     }
 
@@ -427,7 +519,10 @@ mod tests {
         assert_eq!(advance_to(&mut deadlines, &view, (0..500).step_by(100)), []);
         assert_eq!(advance_to(&mut deadlines, &view, [500]), [lease]);
         assert_eq!(advance_to(&mut deadlines, &view, [600]), [lease]);
-        assert_eq!(deadlines.remaining(lease.0, view.lease(lease.0).unwrap()), Duration::ZERO);
+        assert_eq!(
+            deadlines.remaining(lease.0, view.lease(lease.0).unwrap()),
+            Duration::ZERO
+        );
         deadlines.confirm_revoked(&[lease]);
         assert_eq!(advance_to(&mut deadlines, &view, [700]), []);
     }
@@ -452,7 +547,10 @@ mod tests {
     fn the_lease_clock_pauses_while_the_leader_has_no_majority() {
         let (view, lease) = one_lease();
         let mut deadlines = LeaseDeadlines::default();
-        assert_eq!(advance_to(&mut deadlines, &view, [0, 100, 60_000, 60_100]), []);
+        assert_eq!(
+            advance_to(&mut deadlines, &view, [0, 100, 60_000, 60_100]),
+            []
+        );
         assert_eq!(advance_to(&mut deadlines, &view, [60_200]), [lease]);
     }
 

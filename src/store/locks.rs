@@ -51,8 +51,15 @@ pub struct LockRequest {
 
 impl LockRequest {
     fn key(&self) -> Result<Key, StoreError> {
-        let key = [self.name.as_bytes(), b"/", self.lease.to_string().as_bytes()].concat();
-        Key::new(key).map_err(|why| StoreError::Internal { reason: why.to_string() })
+        let key = [
+            self.name.as_bytes(),
+            b"/",
+            self.lease.to_string().as_bytes(),
+        ]
+        .concat();
+        Key::new(key).map_err(|why| StoreError::Internal {
+            reason: why.to_string(),
+        })
     }
 }
 
@@ -60,7 +67,10 @@ impl Store {
     /// An id for a new lease.
     pub fn new_lease_id(&self) -> LeaseId {
         let random = || LeaseId::new(self.inner.os.random.next_u64() >> 1);
-        std::iter::repeat_with(random).flatten().next().unwrap_or_else(|| unreachable!())
+        std::iter::repeat_with(random)
+            .flatten()
+            .next()
+            .unwrap_or_else(|| unreachable!())
     }
 
     /// The clients that have a lock or wait for it, the oldest first. Other keys below the name do
@@ -110,10 +120,17 @@ impl Store {
             operand: Operand::Number(Field::Version, 0),
         };
         let grant = request.ttl_ms.map(|ttl_ms| TxnOp::Grant { lease, ttl_ms });
-        let put =
-            TxnOp::Put { key: key.clone(), value: request.value.clone(), expiry: lease.into() };
+        let put = TxnOp::Put {
+            key: key.clone(),
+            value: request.value.clone(),
+            expiry: lease.into(),
+        };
         let then = grant.into_iter().chain([put]).collect();
-        let txn = Txn { conditions: vec![is_new], then, ..Txn::default() };
+        let txn = Txn {
+            conditions: vec![is_new],
+            then,
+            ..Txn::default()
+        };
         self.write(&Command::Txn(txn), &options).await?;
         // If the client's node has died meanwhile, nobody calls `wait_for_lock`. Otherwise that
         // reports the errors of these steps, which must not hide the write.
@@ -145,11 +162,16 @@ impl Store {
                 // A busy leader still knows what the client waits for.
                 let is_busy = matches!(error, StoreError::ReadTimeout { .. })
                     && self.is_fresh(Some(self.leader_lease()));
-                let mut lock_queue =
-                    if is_busy { self.lock_queue(request.name.as_bytes())? } else { Vec::new() };
+                let mut lock_queue = if is_busy {
+                    self.lock_queue(request.name.as_bytes())?
+                } else {
+                    Vec::new()
+                };
                 return Err(match queue_position(&lock_queue, &own) {
                     Some(queue_position) if queue_position >= request.slots => {
-                        StoreError::LockHeld { holder: lock_queue.swap_remove(0).0 }
+                        StoreError::LockHeld {
+                            holder: lock_queue.swap_remove(0).0,
+                        }
                     }
                     _ => error,
                 });
@@ -163,9 +185,17 @@ impl Store {
                 return Ok(lock_queue.swap_remove(queue_position));
             }
             let ttl_max = request.ttl_ms.map_or(Duration::MAX, |_| WAITER_TTL);
-            let remaining = self.keep_alive_at_most(principal, lease, ttl_max)?.remaining;
-            let to_leave = queue_position.saturating_sub(request.slots).saturating_add(1);
-            let own = lock_queue.swap_remove(queue_position).1.metadata().create_index;
+            let remaining = self
+                .keep_alive_at_most(principal, lease, ttl_max)?
+                .remaining;
+            let to_leave = queue_position
+                .saturating_sub(request.slots)
+                .saturating_add(1);
+            let own = lock_queue
+                .swap_remove(queue_position)
+                .1
+                .metadata()
+                .create_index;
             let holder = lock_queue.swap_remove(0).0;
             let now = Instant::now();
             if now + RESPONSE_MARGIN >= deadline {
@@ -222,7 +252,9 @@ impl Store {
         let lease = request.lease;
         loop {
             sleep(remaining / 3).await;
-            let Ok(kept) = self.keep_alive_at_most(principal, lease, ttl_max) else { return };
+            let Ok(kept) = self.keep_alive_at_most(principal, lease, ttl_max) else {
+                return;
+            };
             remaining = kept.remaining;
         }
     }
@@ -241,9 +273,16 @@ impl Store {
         let created = |entry: &Option<IndexEntry>| Some(entry.as_ref()?.metadata().create_index);
         while to_leave > 0 {
             subscriber.wait_until_ready().await;
-            let Some((id, from)) = subscriber.take_ready() else { continue };
+            let Some((id, from)) = subscriber.take_ready() else {
+                continue;
+            };
             sleep(subscriber.read_interval(id)).await;
-            let Ok(ChangePage { changes, large: None, next }) = self.changes(from, &keys) else {
+            let Ok(ChangePage {
+                changes,
+                large: None,
+                next,
+            }) = self.changes(from, &keys)
+            else {
                 return sleep(COMPACTED_RETRY_DELAY).await;
             };
             for change in changes {
@@ -271,9 +310,13 @@ pub fn lock_key_range(name: &[u8]) -> KeyRange {
 
 /// The id of a lease at the end of this key.
 fn parse_lease_id(lock_key_range: &KeyRange, key: &Key) -> Option<LeaseId> {
-    let id = key.as_bytes().strip_prefix(lock_key_range.start.as_slice())?;
+    let id = key
+        .as_bytes()
+        .strip_prefix(lock_key_range.start.as_slice())?;
     let id = std::str::from_utf8(id).ok()?;
     // etcd's clients write the id as a signed number.
-    let Some(negative) = id.strip_prefix('-') else { return id.parse().ok() };
+    let Some(negative) = id.strip_prefix('-') else {
+        return id.parse().ok();
+    };
     LeaseId::new(negative.parse::<LeaseId>().ok()?.get().wrapping_neg())
 }

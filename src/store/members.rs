@@ -29,36 +29,61 @@ impl Store {
     ) -> Result<ChangePlan, TransferError> {
         let status = self.status();
         let me = self.identity().node;
-        let name =
-            |node| status.member(node).map_or("an unknown node", |member| member.name.as_str());
+        let name = |node| {
+            status
+                .member(node)
+                .map_or("an unknown node", |member| member.name.as_str())
+        };
         let mut objections = Vec::new();
-        let next =
-            if to == Some(me) { Ok(me) } else { self.inner.consensus.leadership.successor(to) };
+        let next = if to == Some(me) {
+            Ok(me)
+        } else {
+            self.inner.consensus.leadership.successor(to)
+        };
         let change = match (next, to) {
             (Err(TransferError::NotLeader), _) => return Err(TransferError::NotLeader),
             (Ok(next), _) if next == me => format!("{} still leads", name(me)),
             (Ok(next), _) => format!("{} transfers leadership to {}", name(me), name(next)),
             (Err(why), to) => {
                 let to = to.map_or("another voter", name);
-                objections.push(Objection { reason: why.to_string(), may_be_forced: false });
+                objections.push(Objection {
+                    reason: why.to_string(),
+                    may_be_forced: false,
+                });
                 format!("{} transfers leadership to {to}", name(me))
             }
         };
-        let member_statuses =
-            self.inner.consensus.leadership.member_statuses(&status, self.leader_lease());
-        let others = member_statuses.iter().filter(|one| one.is_voter && !one.is_leader);
+        let member_statuses = self
+            .inner
+            .consensus
+            .leadership
+            .member_statuses(&status, self.leader_lease());
+        let others = member_statuses
+            .iter()
+            .filter(|one| one.is_voter && !one.is_leader);
         let notes = others.map(describe_progress).collect();
         let health = ClusterHealth::from_members(&member_statuses);
         let before = health.clone();
         let after = health;
-        Ok(ChangePlan { change, before, after, objections, notes, ..ChangePlan::default() })
+        Ok(ChangePlan {
+            change,
+            before,
+            after,
+            objections,
+            notes,
+            ..ChangePlan::default()
+        })
     }
 
     /// The members as this leader sees them; `None` if this node does not lead. A member counts as
     /// alive if it has acknowledged a message that was sent less than `recent` ago.
     pub fn member_statuses(&self, status: &Status, recent: Duration) -> Option<Vec<MemberStatus>> {
-        (status.role == Role::Leader)
-            .then(|| self.inner.consensus.leadership.member_statuses(status, recent))
+        (status.role == Role::Leader).then(|| {
+            self.inner
+                .consensus
+                .leadership
+                .member_statuses(status, recent)
+        })
     }
 
     /// Transfers leadership to a member, or to the one that is best suited, and waits until it
@@ -77,7 +102,12 @@ impl Store {
 
 /// Describes when a voter last responded to the leader, and how many entries it lacks.
 fn describe_progress(
-    MemberStatus { name, since_last_contact: silence, lag_entries, .. }: &MemberStatus,
+    MemberStatus {
+        name,
+        since_last_contact: silence,
+        lag_entries,
+        ..
+    }: &MemberStatus,
 ) -> String {
     match silence {
         None => format!("{name} has not responded since this leader was elected"),

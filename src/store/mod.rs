@@ -115,7 +115,10 @@ pub struct Leadership {
 
 impl Leadership {
     fn from_status(status: &Status) -> Self {
-        Self { term: status.term, leader: status.leader }
+        Self {
+            term: status.term,
+            leader: status.leader,
+        }
     }
 }
 
@@ -147,7 +150,10 @@ impl Store {
             leases,
             subscriptions: Mutex::default(),
         };
-        Self { inner: Arc::new(inner), may_block: false }
+        Self {
+            inner: Arc::new(inner),
+            may_block: false,
+        }
     }
 
     /// Waits until this node knows a leader. If this node leads, waits until a majority responds.
@@ -156,7 +162,12 @@ impl Store {
     /// [`StoreError::NoLeader`] or [`StoreError::NoQuorum`] at the deadline.
     pub async fn route(&self, deadline: Instant) -> Result<Route, StoreError> {
         let is_decided = |status: &Status| self.route_for(status).is_some();
-        let status = self.inner.consensus.raft.wait_for_status(deadline, is_decided).await;
+        let status = self
+            .inner
+            .consensus
+            .raft
+            .wait_for_status(deadline, is_decided)
+            .await;
         match self.route_for(&status) {
             Some(route) => Ok(route),
             None if status.role == Role::Leader => Err(StoreError::NoQuorum),
@@ -172,9 +183,15 @@ impl Store {
     fn route_for(&self, status: &Status) -> Option<Route> {
         let me = self.inner.consensus.cluster.identity().node;
         let leads = status.role == Role::Leader;
-        let leader = if leads { status.successor } else { status.leader };
+        let leader = if leads {
+            status.successor
+        } else {
+            status.leader
+        };
         if let Some(leader) = leader.filter(|leader| *leader != me) {
-            return status.member(leader).map(|leader| Route::Forward(leader.clone()));
+            return status
+                .member(leader)
+                .map(|leader| Route::Forward(leader.clone()));
         }
         let is_intact =
             self.inner.consensus.cluster.lost_entries().is_none() && !self.divergence().is_fenced();
@@ -216,7 +233,14 @@ impl Store {
             let now = Leadership::from_status(status);
             now.leader.is_some() && now != *before
         };
-        moved(&self.inner.consensus.raft.wait_for_leader(deadline, moved).await)
+        moved(
+            &self
+                .inner
+                .consensus
+                .raft
+                .wait_for_leader(deadline, moved)
+                .await,
+        )
     }
 
     /// The memory that the index of this node takes, roughly.
@@ -242,7 +266,9 @@ impl Store {
     /// Who has written most, in words, if this node leads.
     pub fn largest_writer(&self) -> Option<String> {
         let leads = self.status().role == Role::Leader;
-        lock(&self.inner.writers).describe_largest().filter(|_| leads)
+        lock(&self.inner.writers)
+            .describe_largest()
+            .filter(|_| leads)
     }
 
     /// How much space this node's disk has.
@@ -260,8 +286,14 @@ impl Store {
         let joined_at = self.identity().joined.map(|joined| joined.at);
         let copy = StateCopy::of_running(&self.inner.consensus.raft);
         let copy = copy.filter(|copy| Some(copy.applied.index) >= joined_at);
-        Backup::new(copy.ok_or(StoreError::NoLeader)?, content, self.wall_unix_ms())
-            .map_err(|error| StoreError::Internal { reason: error.to_string() })
+        Backup::new(
+            copy.ok_or(StoreError::NoLeader)?,
+            content,
+            self.wall_unix_ms(),
+        )
+        .map_err(|error| StoreError::Internal {
+            reason: error.to_string(),
+        })
     }
 
     /// The state of the scheduled backups; `None` without `backup_dir`.
@@ -331,7 +363,8 @@ impl Store {
     /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         self.check_not_fenced().map_err(|error| error.to_string())?;
-        self.blocked_apply().map_or(Ok(()), |why| Err(format!("{why}; run bitacora doctor")))?;
+        self.blocked_apply()
+            .map_or(Ok(()), |why| Err(format!("{why}; run bitacora doctor")))?;
         self.check_in_sync()?;
         self.leader_call_error().map_or(Ok(()), Err)
     }
@@ -343,13 +376,21 @@ impl Store {
 
     /// Fails with [`StoreError::Diverged`] if this node must not use its state.
     pub fn check_not_fenced(&self) -> Result<(), StoreError> {
-        if self.divergence().is_fenced() { Err(StoreError::Diverged) } else { Ok(()) }
+        if self.divergence().is_fenced() {
+            Err(StoreError::Diverged)
+        } else {
+            Ok(())
+        }
     }
 
     /// Like [`Store::check_not_fenced`], and fails with [`StoreError::Disputed`] too.
     pub fn check_undisputed(&self) -> Result<(), StoreError> {
         self.check_not_fenced()?;
-        if self.divergence().is_suspect() { Err(StoreError::Disputed) } else { Ok(()) }
+        if self.divergence().is_suspect() {
+            Err(StoreError::Disputed)
+        } else {
+            Ok(())
+        }
     }
 
     /// Why this node cannot call its leader, although heartbeats arrive.
@@ -413,6 +454,10 @@ impl Store {
 
     /// What this node's disk has lost, as a sentence.
     pub fn describe_lost_entries(&self) -> Option<String> {
-        self.inner.consensus.cluster.lost_entries().map(|lost| lost.to_string())
+        self.inner
+            .consensus
+            .cluster
+            .lost_entries()
+            .map(|lost| lost.to_string())
     }
 }

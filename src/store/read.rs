@@ -60,7 +60,11 @@ pub struct ReadOutput<T> {
 impl<T> ReadOutput<T> {
     /// Converts the value, and keeps its index and staleness.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> ReadOutput<U> {
-        ReadOutput { value: convert(self.value), index: self.index, staleness: self.staleness }
+        ReadOutput {
+            value: convert(self.value),
+            index: self.index,
+            staleness: self.staleness,
+        }
     }
 }
 
@@ -116,11 +120,13 @@ pub struct History {
 
 fn read_index(round: Result<Result<Index, BarrierError>, Elapsed>) -> Result<Index, StoreError> {
     let reason = || "no majority confirmed the leader within the timeout".to_owned();
-    round.map_err(|_| StoreError::ReadTimeout { reason: reason() })?.map_err(|error| match error {
-        BarrierError::NotLeader => StoreError::NotLeader,
-        BarrierError::NoQuorum => StoreError::NoQuorum,
-        BarrierError::Stopped(reason) => StoreError::Internal { reason },
-    })
+    round
+        .map_err(|_| StoreError::ReadTimeout { reason: reason() })?
+        .map_err(|error| match error {
+            BarrierError::NotLeader => StoreError::NotLeader,
+            BarrierError::NoQuorum => StoreError::NoQuorum,
+            BarrierError::Stopped(reason) => StoreError::Internal { reason },
+        })
 }
 
 fn page<'a>(
@@ -198,7 +204,11 @@ impl Store {
     pub async fn confirm_leadership(&self, deadline: Instant) -> Result<(), StoreError> {
         let started = Instant::now();
         read_index(timeout_at(deadline, self.inner.consensus.raft.confirm_leadership()).await)?;
-        self.inner.metrics.api.read_barrier_duration.observe(started.elapsed());
+        self.inner
+            .metrics
+            .api
+            .read_barrier_duration
+            .observe(started.elapsed());
         Ok(())
     }
 
@@ -210,10 +220,16 @@ impl Store {
         let index = read_index(timeout_at(deadline, raft.request_read_index(leader)).await)?;
         // The client should keep enough time to try another node.
         let deadline = deadline.min(Instant::now() + self.leader_lease());
-        self.wait_until_applied(index, deadline).await.map_err(|_| StoreError::Lagging {
-            entries: index.next().get().saturating_sub(self.next_index().get()),
-        })?;
-        self.inner.metrics.api.read_barrier_duration.observe(started.elapsed());
+        self.wait_until_applied(index, deadline)
+            .await
+            .map_err(|_| StoreError::Lagging {
+                entries: index.next().get().saturating_sub(self.next_index().get()),
+            })?;
+        self.inner
+            .metrics
+            .api
+            .read_barrier_duration
+            .observe(started.elapsed());
         Ok(())
     }
 
@@ -224,7 +240,9 @@ impl Store {
 
     /// Whether this node's state is at most this old. Without a limit, always true.
     pub fn is_fresh(&self, max_staleness: Option<Duration>) -> bool {
-        let Some(max) = max_staleness else { return true };
+        let Some(max) = max_staleness else {
+            return true;
+        };
         self.staleness().is_some_and(|staleness| staleness <= max)
     }
 
@@ -242,7 +260,10 @@ impl Store {
         if matches!(timeout_at(deadline, grown).await, Ok(Ok(_))) {
             return Ok(());
         }
-        Err(StoreError::Behind { wanted: index, applied: *self.watch_applied().borrow() })
+        Err(StoreError::Behind {
+            wanted: index,
+            applied: *self.watch_applied().borrow(),
+        })
     }
 
     /// Reads a key. Call [`Store::read_barrier`] first.
@@ -250,7 +271,11 @@ impl Store {
         let staleness = self.observe_staleness(consistency);
         let found = |state: &StateView| {
             let index = state.applied().map(|at| at.index);
-            ReadOutput { value: state.get(key).cloned(), index, staleness }
+            ReadOutput {
+                value: state.get(key).cloned(),
+                index,
+                staleness,
+            }
         };
         self.inner.consensus.raft.with_state(found)
     }
@@ -263,13 +288,23 @@ impl Store {
     ) -> Result<ReadOutput<ListPage>, ReadError> {
         let Some(at) = query.at else {
             let read = self.state_view(consistency);
-            let page =
-                page(&read.value, read.value.range(&query.keys).map(borrowed).map(Ok), query)?;
-            return Ok(read.map(|view| ListPage { revision: Some(view.revision()), ..page }));
+            let page = page(
+                &read.value,
+                read.value.range(&query.keys).map(borrowed).map(Ok),
+                query,
+            )?;
+            return Ok(read.map(|view| ListPage {
+                revision: Some(view.revision()),
+                ..page
+            }));
         };
         let view = self.view();
         let value = page(&view, view.range_at(at, &query.keys)?, query)?;
-        Ok(ReadOutput { value, index: Some(at), staleness: None })
+        Ok(ReadOutput {
+            value,
+            index: Some(at),
+            staleness: None,
+        })
     }
 
     /// The time that was this long ago, in milliseconds since 1970.
@@ -304,7 +339,11 @@ impl Store {
     pub fn state_view(&self, consistency: Consistency) -> ReadOutput<StateView> {
         let staleness = self.observe_staleness(consistency);
         let view = self.view();
-        ReadOutput { index: view.applied().map(|at| at.index), value: view, staleness }
+        ReadOutput {
+            index: view.applied().map(|at| at.index),
+            value: view,
+            staleness,
+        }
     }
 
     /// Runs a short closure on the current state. Blocks writes meanwhile.
@@ -314,24 +353,35 @@ impl Store {
 
     /// The index before which clients have compacted the history, if they have.
     pub fn compacted_index(&self) -> Option<Index> {
-        let compacted = self.inner.consensus.raft.with_state(StateView::compacted_index);
+        let compacted = self
+            .inner
+            .consensus
+            .raft
+            .with_state(StateView::compacted_index);
         Some(compacted).filter(|compacted| *compacted != Index::default())
     }
 
     /// The revision, and the index after the last applied entry.
     pub fn revision(&self) -> (Index, Index) {
-        self.inner.consensus.raft.with_state(|state| (state.revision(), state.next_index()))
+        self.inner
+            .consensus
+            .raft
+            .with_state(|state| (state.revision(), state.next_index()))
     }
 
     /// The revision after the entry `at`, which must be applied. If that is no longer known, `at`.
     pub fn revision_at(&self, at: Index) -> Index {
-        self.inner.consensus.raft.with_state(|state| state.revision_at(at))
+        self.inner
+            .consensus
+            .raft
+            .with_state(|state| state.revision_at(at))
     }
 
     /// The entry of a write that has this id, and its outcome.
     pub fn find_write(&self, owner: Owner, id: &WriteId) -> Option<(Position, Outcome)> {
         let view = self.view();
-        view.find_write(owner, id).map(|known| (known.position, known.outcome()))
+        view.find_write(owner, id)
+            .map(|known| (known.position, known.outcome()))
     }
 
     /// Whether `member` has the applied entry at `index` on disk, as far as the leader of `term`
@@ -340,13 +390,22 @@ impl Store {
         // With an acknowledgement to this leader, a member has all earlier entries too, also those
         // of earlier leaders.
         let position = Position { term, index };
-        self.inner.consensus.raft.followers().durable_at(member.node, position).is_some()
+        self.inner
+            .consensus
+            .raft
+            .followers()
+            .durable_at(member.node, position)
+            .is_some()
     }
 
     /// Whether a write with this id is in the log of this node and not applied yet.
     pub async fn is_write_in_flight(&self, owner: Owner, id: &WriteId) -> bool {
         let max_bytes = self.inner.backlog_max_bytes;
-        self.inner.consensus.raft.is_write_pending(owner, id, max_bytes).await
+        self.inner
+            .consensus
+            .raft
+            .is_write_pending(owner, id, max_bytes)
+            .await
     }
 
     /// The index after the last applied entry.
@@ -357,7 +416,8 @@ impl Store {
     /// The changes of a range of keys from the entry `from` on. An empty page does not mean that there
     /// are no more.
     pub fn changes(&self, from: Index, keys: &KeyRange) -> Result<ChangePage, ReadError> {
-        self.view().change_page(from, keys, CHANGES_SCAN_MAX, PAGE_MAX_BYTES)
+        self.view()
+            .change_page(from, keys, CHANGES_SCAN_MAX, PAGE_MAX_BYTES)
     }
 
     /// Like [`Self::changes`] for a stream, which may be so far behind that they are on disk.
@@ -376,7 +436,13 @@ impl Store {
         let charged = budget.clone();
         let read = move |store: &Self| {
             if !charged.has_memory() {
-                return Ok((ChangePage { next: from, ..ChangePage::default() }, None));
+                return Ok((
+                    ChangePage {
+                        next: from,
+                        ..ChangePage::default()
+                    },
+                    None,
+                ));
             }
             let _reading = charged.overdraw(PAGE_MEMORY_BYTES);
             let page = store.changes(from, &keys)?;
@@ -445,7 +511,11 @@ impl Store {
         let view = self.view();
         let end = before.unwrap_or(Index::new(u64::MAX));
         let complete_from = view.history_start();
-        let mut history = History { changes: Vec::new(), next_before: None, complete_from };
+        let mut history = History {
+            changes: Vec::new(),
+            next_before: None,
+            complete_from,
+        };
         let mut bytes = 0_usize;
         for change in view.key_history(key, end) {
             if history.changes.len() >= limit || bytes >= PAGE_MAX_BYTES {
@@ -479,7 +549,10 @@ impl Store {
         judge: impl Fn(&HistoryItem) -> ItemVerdict + Send + 'static,
     ) -> Result<RecordPage, StoreError> {
         budget.wait_for_memory().await?;
-        let behind = self.next_index().get().saturating_sub(scan.indexes.start.get());
+        let behind = self
+            .next_index()
+            .get()
+            .saturating_sub(scan.indexes.start.get());
         match (behind <= INLINE_ENTRIES_MAX).then(|| self.view().select_records(&scan, &judge)) {
             None | Some(Err(ReadError::NotCached)) => {}
             Some(page) => return Ok(page?),
@@ -494,7 +567,9 @@ impl Store {
             Ok::<_, StoreError>((page, permit))
         };
         let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-        Ok(Box::pin(self.run_blocking(budget, deadline, read)).await??.0)
+        Ok(Box::pin(self.run_blocking(budget, deadline, read))
+            .await??
+            .0)
     }
 
     /// Where the history begins without the record `last`, and those before it. It must be
@@ -515,7 +590,10 @@ impl Store {
             // prevent the discard on other nodes.
             Err(_) => 0,
         };
-        Ok(Cutoff { index, unix_ms: self.run_blocking(budget, deadline, find).await? })
+        Ok(Cutoff {
+            index,
+            unix_ms: self.run_blocking(budget, deadline, find).await?,
+        })
     }
 
     /// A receiver that has the last applied index.

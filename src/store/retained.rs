@@ -25,7 +25,13 @@ impl RetainedValues {
     /// For a view that was just taken, after the entry `at`.
     pub fn new(store: &Store, at: Index) -> Self {
         let store = store.blocking();
-        Self { max_bytes: store.state_bytes(), store, at, next: at.next(), bytes: 0 }
+        Self {
+            max_bytes: store.state_bytes(),
+            store,
+            at,
+            next: at.next(),
+            bytes: 0,
+        }
     }
 
     /// The memory of the view's keys that have changed by now. Reads the changes since the last
@@ -44,13 +50,19 @@ impl RetainedValues {
         let page = self.store.changes(self.next, &KeyRange::all())?;
         page.changes.iter().for_each(|change| self.count(change));
         self.next = page.next;
-        let Some(large) = page.large else { return Ok(()) };
+        let Some(large) = page.large else {
+            return Ok(());
+        };
         let view = self.store.view();
-        view.record_changes(large).try_for_each(|change| change.map(|change| self.count(&change)))
+        view.record_changes(large)
+            .try_for_each(|change| change.map(|change| self.count(&change)))
     }
 
     fn count(&mut self, change: &KeyChange) {
-        let old = change.before.as_ref().filter(|old| old.metadata().modify_index <= self.at);
+        let old = change
+            .before
+            .as_ref()
+            .filter(|old| old.metadata().modify_index <= self.at);
         let Some(old) = old else { return };
         self.bytes += (KEY_OVERHEAD_BYTES + change.key.as_bytes().len() + old.memory_len()) as u64;
     }

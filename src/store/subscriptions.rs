@@ -58,7 +58,11 @@ impl From<KeyRange> for Topic {
     fn from(KeyRange { start, end }: KeyRange) -> Self {
         let low = Point::Key(start);
         let high = end.map_or(Point::End, Point::Key);
-        if low < high { Self(Interval::new(low, high)) } else { KeyRange::single(vec![]).into() }
+        if low < high {
+            Self(Interval::new(low, high))
+        } else {
+            KeyRange::single(vec![]).into()
+        }
     }
 }
 
@@ -140,7 +144,10 @@ impl Registry {
     /// Makes the idle subscriptions ready that overlap `changed`. `None` if the steps are used up.
     fn wake(&mut self, changed: &Topic, at: Index, steps: &mut usize) -> Option<()> {
         let found = self.idle.filter_iter(&changed.0).take(*steps + 1);
-        for interval in found.map(|(interval, _)| interval.clone()).collect::<Vec<_>>() {
+        for interval in found
+            .map(|(interval, _)| interval.clone())
+            .collect::<Vec<_>>()
+        {
             let waiters = self.idle.get_mut(&interval)?;
             while let Some(first) = waiters.first_entry() {
                 *steps = steps.checked_sub(1)?;
@@ -187,7 +194,11 @@ impl Subscriber {
     pub fn subscribe(&mut self, id: SubscriptionId, topic: impl Into<Topic>, from: Index) {
         let mut registry = self.store.registry();
         let topic = topic.into();
-        let topic = registry.topics.get(&topic).cloned().unwrap_or_else(|| Arc::new(topic));
+        let topic = registry
+            .topics
+            .get(&topic)
+            .cloned()
+            .unwrap_or_else(|| Arc::new(topic));
         registry.topics.insert(topic.clone());
         drop(registry);
         self.subscriptions.insert(id, (topic, from));
@@ -197,7 +208,9 @@ impl Subscriber {
     /// Ends a subscription, if it exists.
     pub fn unsubscribe(&mut self, id: SubscriptionId) {
         let mut registry = lock(&self.store.inner.subscriptions);
-        let Some((topic, _)) = self.subscriptions.remove(&id) else { return };
+        let Some((topic, _)) = self.subscriptions.remove(&id) else {
+            return;
+        };
         registry.remove((self.number, id), &topic);
         lock(&self.inbox.ready).remove(&id);
     }
@@ -206,20 +219,31 @@ impl Subscriber {
     /// inactive until [`Self::resume`].
     pub fn take_ready(&mut self) -> Option<(SubscriptionId, Index)> {
         let mut ready = lock(&self.inbox.ready);
-        let after = ready.range(self.cursor..).find(|(id, _)| **id != self.cursor);
+        let after = ready
+            .range(self.cursor..)
+            .find(|(id, _)| **id != self.cursor);
         self.cursor = *after.or(ready.first_key_value())?.0;
         ready.remove_entry(&self.cursor)
     }
 
     /// Continues a subscription whose reader has all changes before `from`.
     pub fn resume(&mut self, id: SubscriptionId, from: Index) {
-        let Some((topic, resumed_at)) = self.subscriptions.get_mut(&id) else { return };
+        let Some((topic, resumed_at)) = self.subscriptions.get_mut(&id) else {
+            return;
+        };
         *resumed_at = from;
         let mut registry = self.store.registry();
         if from < registry.end {
             return self.inbox.push(id, from);
         }
-        registry.insert((self.number, id), topic, Waiter { from, inbox: self.inbox.clone() });
+        registry.insert(
+            (self.number, id),
+            topic,
+            Waiter {
+                from,
+                inbox: self.inbox.clone(),
+            },
+        );
     }
 
     /// The index after the last applied entry, if no subscription has unread changes.
@@ -232,7 +256,12 @@ impl Subscriber {
     pub fn position(&self, id: SubscriptionId) -> Option<Index> {
         let registry = self.store.registry();
         let (_, from) = self.subscriptions.get(&id)?;
-        Some(lock(&self.inbox.ready).get(&id).copied().unwrap_or(registry.next.max(*from)))
+        Some(
+            lock(&self.inbox.ready)
+                .get(&id)
+                .copied()
+                .unwrap_or(registry.next.max(*from)),
+        )
     }
 
     /// Waits until a subscription is ready. Cancel-safe.
@@ -245,7 +274,10 @@ impl Subscriber {
     /// How long a reader should wait between two reads. It grows with the number of subscriptions
     /// that have the same topic, because a write wakes them all.
     pub fn read_interval(&self, id: SubscriptionId) -> Duration {
-        let readers = self.subscriptions.get(&id).map_or(0, |(topic, _)| Arc::strong_count(topic));
+        let readers = self
+            .subscriptions
+            .get(&id)
+            .map_or(0, |(topic, _)| Arc::strong_count(topic));
         Duration::from_millis((readers / READS_PER_MS) as u64)
     }
 }
@@ -263,12 +295,15 @@ impl Drop for Subscriber {
             rest.len() > 0
         };
         if remove_some() {
-            self.store.inner.tasks.spawn("unsubscribe", OnError::Log, async move {
-                while remove_some() {
-                    tokio::task::yield_now().await;
-                }
-                Ok::<(), Infallible>(())
-            });
+            self.store
+                .inner
+                .tasks
+                .spawn("unsubscribe", OnError::Log, async move {
+                    while remove_some() {
+                        tokio::task::yield_now().await;
+                    }
+                    Ok::<(), Infallible>(())
+                });
         }
     }
 }

@@ -34,7 +34,10 @@ const EXPIRY_WARNING: Duration = Duration::from_hours(7 * 24);
 impl Store {
     /// A token, if it exists.
     pub fn token(&self, id: TokenId) -> Option<Arc<Token>> {
-        self.inner.consensus.raft.with_state(|state| state.token(id).cloned())
+        self.inner
+            .consensus
+            .raft
+            .with_state(|state| state.token(id).cloned())
     }
 
     /// Refuses a client that may not renew this lease.
@@ -43,8 +46,13 @@ impl Store {
         principal: Option<&Principal>,
         lease: LeaseId,
     ) -> Result<(), StoreError> {
-        let Some(principal) = principal else { return Ok(()) };
-        match state.limiting_token(principal).map_err(StoreError::PermissionDenied)? {
+        let Some(principal) = principal else {
+            return Ok(());
+        };
+        match state
+            .limiting_token(principal)
+            .map_err(StoreError::PermissionDenied)?
+        {
             Some(token) if !state.may_use_lease(&token, lease) => {
                 Err(StoreError::PermissionDenied(Denied::Lease(lease)))
             }
@@ -64,7 +72,8 @@ impl Store {
     /// [`StoreError::NoSuchToken`].
     pub fn newest_token(&self, name: &TokenName) -> Result<(TokenId, Arc<Token>), StoreError> {
         let find = |state: &StateView| state.newest_token(name).map(|(id, it)| (id, it.clone()));
-        self.with_state(find).ok_or_else(|| StoreError::NoSuchToken(name.clone().into()))
+        self.with_state(find)
+            .ok_or_else(|| StoreError::NoSuchToken(name.clone().into()))
     }
 
     /// Like [`Self::newest_token`], for a renewal or a rotation.
@@ -92,7 +101,10 @@ impl Store {
         // A moment after an election, the leader does not know the other clocks yet.
         let agreed_ms = Some(self.quorum_wall_unix_ms()).filter(|agreed_ms| *agreed_ms > 0);
         let now_ms = agreed_ms.unwrap_or_else(|| self.wall_unix_ms());
-        TokenExpiry { ttl_ms, unix_ms: now_ms.saturating_add(ttl_ms) }
+        TokenExpiry {
+            ttl_ms,
+            unix_ms: now_ms.saturating_add(ttl_ms),
+        }
     }
 
     /// Changes or declares a token. Call this on the leader. Needs no admission permit: requests with
@@ -115,7 +127,9 @@ impl Store {
         match committed.outcome {
             Outcome::Token(outcome) => Ok((committed.position.index, outcome)),
             Outcome::Denied(reason) => Err(StoreError::PermissionDenied(reason)),
-            other => Err(StoreError::Internal { reason: format!("unexpected outcome {other:?}") }),
+            other => Err(StoreError::Internal {
+                reason: format!("unexpected outcome {other:?}"),
+            }),
         }
     }
 
@@ -138,22 +152,41 @@ impl Store {
     fn record_next_expiry(&self) {
         let next = |state: &StateView| {
             let tokens = state.tokens().filter(|(_, token)| is_long_lived(token));
-            tokens.map(|(_, token)| token.expiry.unix_ms).min().unwrap_or_default()
+            tokens
+                .map(|(_, token)| token.expiry.unix_ms)
+                .min()
+                .unwrap_or_default()
         };
-        self.inner.metrics.machine.token_expires.set_unix_ms(self.with_state(next));
+        self.inner
+            .metrics
+            .machine
+            .token_expires
+            .set_unix_ms(self.with_state(next));
     }
 
     async fn remove_expired_tokens(&self) {
         let now_ms = self.quorum_wall_unix_ms();
         let has_expired = |(_, token): &(TokenId, &Arc<Token>)| token.expiry.unix_ms <= now_ms;
         let find = |state: &StateView| {
-            state.tokens().filter(has_expired).map(|(id, token)| (id, token.clone())).collect()
+            state
+                .tokens()
+                .filter(has_expired)
+                .map(|(id, token)| (id, token.clone()))
+                .collect()
         };
         let expired: Vec<(TokenId, Arc<Token>)> = self.with_state(find);
         for (id, token) in expired {
-            let change = TokenChange::Expire { id, expires_unix_ms: token.expiry.unix_ms };
+            let change = TokenChange::Expire {
+                id,
+                expires_unix_ms: token.expiry.unix_ms,
+            };
             let removed = self
-                .change_token(change, None, Annotation::default(), Instant::now() + PROPOSE_TIMEOUT)
+                .change_token(
+                    change,
+                    None,
+                    Annotation::default(),
+                    Instant::now() + PROPOSE_TIMEOUT,
+                )
                 .await;
             // After an error, the next poll proposes the same again.
             if matches!(removed, Ok((_, TokenOutcome::Applied))) {
@@ -176,7 +209,10 @@ impl Store {
         // A clock that is not known has reached nothing.
         let mut reached = self.inner.consensus.disks.voter_clocks(&status);
         reached.sort_unstable_by(|one, other| other.cmp(one));
-        reached.get(status.quorum.saturating_sub(1)).copied().unwrap_or_default()
+        reached
+            .get(status.quorum.saturating_sub(1))
+            .copied()
+            .unwrap_or_default()
     }
 }
 

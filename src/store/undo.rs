@@ -32,9 +32,17 @@ pub enum UndoError {
          {rollback}",
         .by.author.as_str(), .key.to_string_lossy(), .by.position.index, rfc3339(.by.wall_unix_ms)
     )]
-    Changed { key: Key, by: Arc<RecordHeader>, rollback: String },
+    Changed {
+        key: Key,
+        by: Arc<RecordHeader>,
+        rollback: String,
+    },
     #[error("{:?} {why}. A rollback skips this key, and can put back others. {rollback}", .key.to_string_lossy())]
-    Leased { key: Key, why: LeaseConflict, rollback: String },
+    Leased {
+        key: Key,
+        why: LeaseConflict,
+        rollback: String,
+    },
     #[error(
         "one transaction has at most {KEYS_MAX} keys and {max_bytes} bytes, but a rollback works in \
          batches. {rollback}"
@@ -62,7 +70,9 @@ fn shell_quote(text: &str) -> String {
 /// The longest beginning of these bytes that is one word, which a terminal shows as it is.
 fn printable_start(bytes: &[u8]) -> &str {
     let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    text.split(|c: char| !c.is_alphanumeric() && !c.is_ascii_graphic()).next().unwrap_or_default()
+    text.split(|c: char| !c.is_alphanumeric() && !c.is_ascii_graphic())
+        .next()
+        .unwrap_or_default()
 }
 
 /// The transaction that reverts a record.
@@ -93,7 +103,10 @@ impl Revert {
     /// The existing lease that the key has after the undo.
     pub fn lease(&self) -> Option<LeaseId> {
         match self.operation {
-            TxnOp::Put { expiry: Expiry::WithLease(lease), .. } => Some(lease),
+            TxnOp::Put {
+                expiry: Expiry::WithLease(lease),
+                ..
+            } => Some(lease),
             TxnOp::Update { .. } => self.current.as_ref()?.metadata().lease,
             _ => None,
         }
@@ -102,14 +115,20 @@ impl Revert {
     /// The TTL of the new lease that the key gets.
     pub const fn ttl_ms(&self) -> Option<u64> {
         match self.operation {
-            TxnOp::Put { expiry: Expiry::After { ttl_ms }, .. } => Some(ttl_ms),
+            TxnOp::Put {
+                expiry: Expiry::After { ttl_ms },
+                ..
+            } => Some(ttl_ms),
             _ => None,
         }
     }
 
     fn is_unchanged(&self) -> Condition {
         // The index of a missing key is 0.
-        let index = self.current.as_ref().map_or(0, |entry| entry.metadata().modify_index.get());
+        let index = self
+            .current
+            .as_ref()
+            .map_or(0, |entry| entry.metadata().modify_index.get());
         Condition {
             keys: (&self.key).into(),
             relation: Relation::Equal,
@@ -121,14 +140,22 @@ impl Revert {
 impl Undo {
     /// One that the log rejects, unless it repeats an earlier attempt.
     pub const fn refused(index: Index) -> Self {
-        Self { index, reverts: Vec::new(), _permit: None }
+        Self {
+            index,
+            reverts: Vec::new(),
+            _permit: None,
+        }
     }
 
     pub fn command(&self) -> Command {
         Command::Txn(Txn {
             kind: TxnKind::Undo(self.index),
             conditions: self.reverts.iter().map(Revert::is_unchanged).collect(),
-            then: self.reverts.iter().map(|revert| revert.operation.clone()).collect(),
+            then: self
+                .reverts
+                .iter()
+                .map(|revert| revert.operation.clone())
+                .collect(),
             otherwise: Vec::new(),
         })
     }
@@ -136,7 +163,10 @@ impl Undo {
     /// About the length of its command.
     pub fn content_bytes(&self) -> usize {
         let value_len = |revert: &Revert| revert.value().map_or(0, |it| it.stored_bytes().len());
-        self.reverts.iter().map(|revert| key_bytes(&revert.key) + value_len(revert)).sum()
+        self.reverts
+            .iter()
+            .map(|revert| key_bytes(&revert.key) + value_len(revert))
+            .sum()
     }
 }
 
@@ -166,7 +196,9 @@ impl Summary {
     fn add(&mut self, item: &HistoryItem, right: Option<Right>) {
         self.has_visible |= right.is_some();
         self.has_hidden |= right.is_none();
-        let Some(change) = item.as_change() else { return };
+        let Some(change) = item.as_change() else {
+            return;
+        };
         if right == Some(Right::Read) {
             self.read_only.get_or_insert_with(|| change.key.clone());
         }
@@ -178,7 +210,13 @@ impl Summary {
         }
         let key = change.key.as_bytes();
         let prefix = self.common_prefix.get_or_insert_with(|| key.to_vec());
-        prefix.truncate(prefix.iter().zip(key).take_while(|(one, other)| one == other).count());
+        prefix.truncate(
+            prefix
+                .iter()
+                .zip(key)
+                .take_while(|(one, other)| one == other)
+                .count(),
+        );
     }
 
     const fn fits(&self, max_bytes: u64) -> bool {
@@ -206,19 +244,38 @@ impl Summary {
             return Ok(());
         }
         let rollback = self.rollback_advice(index);
-        Err(StoreError::Undo(index, UndoError::TooLarge { max_bytes, rollback }))
+        Err(StoreError::Undo(
+            index,
+            UndoError::TooLarge {
+                max_bytes,
+                rollback,
+            },
+        ))
     }
 
     /// A sentence with the command that returns its keys to the state before the record `index`.
     /// A command that selects other keys too says so, and deletes none.
     fn rollback_advice(&self, index: Index) -> String {
-        let command = format!("bitacora rollback --to {}", index.previous().unwrap_or_default());
+        let command = format!(
+            "bitacora rollback --to {}",
+            index.previous().unwrap_or_default()
+        );
         let is_printable = |key: &Key| printable_start(key.as_bytes()).as_bytes() == key.as_bytes();
         if self.keys <= NAMED_KEYS_MAX && self.first_keys.iter().all(is_printable) {
-            let prune = if self.has_created_keys { " --prune" } else { "" };
-            let has_hyphen = self.first_keys.iter().any(|key| key.as_bytes().starts_with(b"-"));
+            let prune = if self.has_created_keys {
+                " --prune"
+            } else {
+                ""
+            };
+            let has_hyphen = self
+                .first_keys
+                .iter()
+                .any(|key| key.as_bytes().starts_with(b"-"));
             let separator = if has_hyphen { " --" } else { "" };
-            let keys = self.first_keys.iter().map(|key| shell_quote(&key.to_string_lossy()));
+            let keys = self
+                .first_keys
+                .iter()
+                .map(|key| shell_quote(&key.to_string_lossy()));
             let keys = keys.collect::<Vec<_>>().join(" ");
             return format!(
                 "A rollback also reverts later writes of its keys: {command}{prune}{separator} {keys}"
@@ -265,13 +322,31 @@ impl Store {
                 item.as_change().is_some() && summary.fits(max_bytes)
             })?;
             summary.check(index, max_bytes)?;
-            let changes: Vec<_> =
-                page.items.into_iter().filter_map(HistoryItem::into_change).collect();
-            let permit = charged
-                .acquire(changes.iter().map(|it| it.memory_len() + command_bytes(it)).sum())?;
-            let planner = Planner { view, rollback: summary.rollback_advice(index), deadline };
-            let reverts = changes.iter().map(|it| planner.revert(it)).collect::<Result<_, _>>()?;
-            Ok(Undo { index, reverts, _permit: Some(permit) })
+            let changes: Vec<_> = page
+                .items
+                .into_iter()
+                .filter_map(HistoryItem::into_change)
+                .collect();
+            let permit = charged.acquire(
+                changes
+                    .iter()
+                    .map(|it| it.memory_len() + command_bytes(it))
+                    .sum(),
+            )?;
+            let planner = Planner {
+                view,
+                rollback: summary.rollback_advice(index),
+                deadline,
+            };
+            let reverts = changes
+                .iter()
+                .map(|it| planner.revert(it))
+                .collect::<Result<_, _>>()?;
+            Ok(Undo {
+                index,
+                reverts,
+                _permit: Some(permit),
+            })
         };
         self.run_blocking(budget, deadline, plan).await?
     }
@@ -290,16 +365,25 @@ impl Planner {
         let old_lease = self.client_lease(&key, change.before.as_ref())?;
         let new_lease = self.client_lease(&key, change.after.as_ref())?;
         self.check_later_changes(change, old_lease)?;
-        let is_lock = old_lease.into_iter().chain(new_lease).any(|it| is_lock_key(&key, it));
+        let is_lock = old_lease
+            .into_iter()
+            .chain(new_lease)
+            .any(|it| is_lock_key(&key, it));
         if is_lock && old_lease != new_lease {
             return Err(self.refuse_lease(change, LeaseConflict::Lock));
         }
         self.check_not_moved(change, new_lease, old_lease)?;
         let operation = match &change.before {
-            None => TxnOp::Delete { keys: (&key).into() },
+            None => TxnOp::Delete {
+                keys: (&key).into(),
+            },
             Some(old) => self.put_back(change, old, old_lease)?,
         };
-        Ok(Revert { current: self.view.get(&key).cloned(), key, operation })
+        Ok(Revert {
+            current: self.view.get(&key).cloned(),
+            key,
+            operation,
+        })
     }
 
     fn put_back(
@@ -311,20 +395,41 @@ impl Planner {
         let key = change.key.clone();
         let metadata = old.metadata();
         // Another lease may have got its id.
-        let is_alive =
-            |id| self.view.lease(id).is_some_and(|it| it.granted <= metadata.modify_index);
+        let is_alive = |id| {
+            self.view
+                .lease(id)
+                .is_some_and(|it| it.granted <= metadata.modify_index)
+        };
         if let Some(lease) = client_lease.filter(|id| !is_alive(*id)) {
             return Err(self.refuse_lease(change, LeaseConflict::Ended(lease)));
         }
         let value = self.view.values().load(&key, old)?.value().clone();
         if metadata.lease == client_lease {
-            return Ok(TxnOp::Put { key, value, expiry: client_lease.into() });
+            return Ok(TxnOp::Put {
+                key,
+                value,
+                expiry: client_lease.into(),
+            });
         }
         // The write has not restarted the TTL, so neither does its undo.
-        if change.after.as_ref().is_some_and(|new| new.metadata().lease == metadata.lease) {
-            return Ok(TxnOp::Update { key, value: Some(value), lease: None });
+        if change
+            .after
+            .as_ref()
+            .is_some_and(|new| new.metadata().lease == metadata.lease)
+        {
+            return Ok(TxnOp::Update {
+                key,
+                value: Some(value),
+                lease: None,
+            });
         }
-        Ok(TxnOp::Put { key, value, expiry: Expiry::After { ttl_ms: change.before_ttl_ms } })
+        Ok(TxnOp::Put {
+            key,
+            value,
+            expiry: Expiry::After {
+                ttl_ms: change.before_ttl_ms,
+            },
+        })
     }
 
     /// Checks that each later change of the key was undone, or is such an undo.
@@ -334,7 +439,11 @@ impl Planner {
         old_lease: Option<LeaseId>,
     ) -> Result<(), StoreError> {
         let KeyChange { key, index, .. } = change;
-        if self.view.get(key).is_some_and(|now| now.metadata().modify_index == *index) {
+        if self
+            .view
+            .get(key)
+            .is_some_and(|now| now.metadata().modify_index == *index)
+        {
             return Ok(());
         }
         // The key is now as it was before this entry.
@@ -366,9 +475,11 @@ impl Planner {
         let why = match by.action {
             Action::Undo(undone) if undone > change.index => return Ok(undone),
             Action::Undo(undone) if undone == change.index => UndoError::Undone(by),
-            _ => {
-                UndoError::Changed { key: change.key.clone(), by, rollback: self.rollback.clone() }
-            }
+            _ => UndoError::Changed {
+                key: change.key.clone(),
+                by,
+                rollback: self.rollback.clone(),
+            },
         };
         Err(StoreError::Undo(change.index, why))
     }
@@ -401,14 +512,21 @@ impl Planner {
     }
 
     fn refuse_lease(&self, change: &KeyChange, why: LeaseConflict) -> StoreError {
-        let error =
-            UndoError::Leased { key: change.key.clone(), why, rollback: self.rollback.clone() };
+        let error = UndoError::Leased {
+            key: change.key.clone(),
+            why,
+            rollback: self.rollback.clone(),
+        };
         StoreError::Undo(change.index, error)
     }
 }
 
 /// In both APIs, a client of a lock is the key `{name}/{lease in hexadecimal}`.
 fn is_lock_key(key: &Key, lease: LeaseId) -> bool {
-    let last = key.as_bytes().rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let last = key
+        .as_bytes()
+        .rsplit(|byte| *byte == b'/')
+        .next()
+        .unwrap_or_default();
     str::from_utf8(last).is_ok_and(|last| u64::from_str_radix(last, 16) == Ok(lease.get()))
 }

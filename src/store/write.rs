@@ -87,8 +87,18 @@ pub struct VoterAck {
 }
 
 impl From<Ack> for VoterAck {
-    fn from(Ack { member, is_leader, latency }: Ack) -> Self {
-        Self { name: member.name.clone(), is_leader, latency }
+    fn from(
+        Ack {
+            member,
+            is_leader,
+            latency,
+        }: Ack,
+    ) -> Self {
+        Self {
+            name: member.name.clone(),
+            is_leader,
+            latency,
+        }
     }
 }
 
@@ -134,7 +144,8 @@ impl Store {
         let wanted = self.required_acks(options.acks)?;
         let deadline = options.deadline;
         self.check_rights(options.principal.as_ref(), command)?;
-        self.require_format(command.format().max(options.annotation.format()), deadline).await?;
+        self.require_format(command.format().max(options.annotation.format()), deadline)
+            .await?;
         if matches!(command.without_write_id(), Command::Txn(_)) {
             self.preload(command, options).await?;
         }
@@ -197,7 +208,9 @@ impl Store {
         if enough {
             return Ok(receipt);
         }
-        Err(StoreError::AcksMissing { receipt: Box::new(receipt) })
+        Err(StoreError::AcksMissing {
+            receipt: Box::new(receipt),
+        })
     }
 
     /// Runs a transaction that can only read. The receipt has the position of the state that it has
@@ -271,8 +284,11 @@ impl Store {
         else {
             return Ok(());
         };
-        let denied =
-            self.inner.consensus.raft.with_state(|state| state.denial_reason(principal, command));
+        let denied = self
+            .inner
+            .consensus
+            .raft
+            .with_state(|state| state.denial_reason(principal, command));
         denied.map_or(Ok(()), |denied| Err(StoreError::PermissionDenied(denied)))
     }
 
@@ -324,9 +340,9 @@ impl Store {
             SpaceLevel::Enough if growth == StateGrowth::Leased && has_reserve() => Ok(()),
             SpaceLevel::Enough if self.with_state(|state| state.only_overwrites(command)) => Ok(()),
             SpaceLevel::Enough => Err(StoreError::StateFull { max }),
-            SpaceLevel::Deletes | SpaceLevel::Reserve => {
-                Err(StoreError::DiskFull { shortage: DiskShortage(intake.low_space_voters) })
-            }
+            SpaceLevel::Deletes | SpaceLevel::Reserve => Err(StoreError::DiskFull {
+                shortage: DiskShortage(intake.low_space_voters),
+            }),
         }
     }
 
@@ -361,7 +377,11 @@ impl Store {
 
     fn observe_respond(&self, applied_at: Duration) {
         let elapsed = self.inner.os.clock.monotonic().saturating_sub(applied_at);
-        self.inner.metrics.api.write_phases.observe(WritePhase::Respond, elapsed);
+        self.inner
+            .metrics
+            .api
+            .write_phases
+            .observe(WritePhase::Respond, elapsed);
     }
 
     fn required_acks(&self, acks: Option<Acks>) -> Result<usize, StoreError> {
@@ -377,19 +397,31 @@ impl Store {
         };
         match usize::try_from(wanted) {
             Ok(wanted) if (quorum..=voters).contains(&wanted) => Ok(wanted),
-            _ => Err(StoreError::BadAcks { wanted, quorum, voters }),
+            _ => Err(StoreError::BadAcks {
+                wanted,
+                quorum,
+                voters,
+            }),
         }
     }
 
     fn receipt(&self, committed: CommittedProposal, trace: Option<TraceId>) -> Receipt {
         let (acks, quorum) = self.inner.consensus.raft.voter_acks(&committed);
-        let CommittedProposal { position, outcome, .. } = committed;
+        let CommittedProposal {
+            position, outcome, ..
+        } = committed;
         let acks = acks.into_iter().map(VoterAck::from).collect();
         let index = position.index;
         // A transaction may have changed no key, or have undone its own change.
         let is_put = matches!(outcome, Outcome::Put { .. });
-        let revision = if is_put { index } else { self.revision_at(index) };
-        let before = index.previous().filter(|_| matches!(outcome, Outcome::Txn(_)));
+        let revision = if is_put {
+            index
+        } else {
+            self.revision_at(index)
+        };
+        let before = index
+            .previous()
+            .filter(|_| matches!(outcome, Outcome::Txn(_)));
         let previous_revision = before.map_or(revision, |at| self.revision_at(at).min(revision));
         let is_duplicate = false;
         Receipt {

@@ -19,17 +19,26 @@ pub(super) struct Writers {
 
 impl Writers {
     pub(super) fn new(metrics: &Metrics) -> Self {
-        Self { tenants: BTreeMap::new(), other: metrics.written_bytes("other"), total_bytes: 0 }
+        Self {
+            tenants: BTreeMap::new(),
+            other: metrics.written_bytes("other"),
+            total_bytes: 0,
+        }
     }
 
     pub(super) fn record(&mut self, metrics: &Metrics, tenant: &Tenant, bytes: u64) {
         if self.total_bytes >= 2 * HALF_LIFE_BYTES {
             self.total_bytes /= 2;
-            self.tenants.values_mut().for_each(|(recent, _)| *recent /= 2);
+            self.tenants
+                .values_mut()
+                .for_each(|(recent, _)| *recent /= 2);
         }
         self.total_bytes += bytes;
         if self.tenants.len() < TENANTS_MAX && !self.tenants.contains_key(tenant) {
-            self.tenants.insert(tenant.clone(), (0, metrics.written_bytes(&tenant.to_string())));
+            self.tenants.insert(
+                tenant.clone(),
+                (0, metrics.written_bytes(&tenant.to_string())),
+            );
         }
         let Some((recent, series)) = self.tenants.get_mut(tenant) else {
             return self.other.add(bytes);
@@ -41,6 +50,9 @@ impl Writers {
     /// The largest one with its share, in words.
     pub(super) fn describe_largest(&self) -> Option<String> {
         let (tenant, (bytes, _)) = self.tenants.iter().max_by_key(|(_, (bytes, _))| *bytes)?;
-        Some(format!("{tenant} writes most ({} %)", (100 * bytes).checked_div(self.total_bytes)?))
+        Some(format!(
+            "{tenant} writes most ({} %)",
+            (100 * bytes).checked_div(self.total_bytes)?
+        ))
     }
 }

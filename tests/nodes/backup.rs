@@ -17,7 +17,9 @@ fn a_restore_has_the_writes_and_the_records_of_two_leaders() {
     let folder = path(dir.path());
     let mut cluster = Cluster::start(3, &["--backup-dir", folder, "--backup-interval", "1s"]);
     let write = |node: &Node, value: &str| {
-        let written = node.send(&put("/v1/kv/colour?timeout=20s", value)).expect_status(200);
+        let written = node
+            .send(&put("/v1/kv/colour?timeout=20s", value))
+            .expect_status(200);
         written.field("index").as_u64().unwrap()
     };
     let leader = cluster.leader();
@@ -33,7 +35,10 @@ fn a_restore_has_the_writes_and_the_records_of_two_leaders() {
     let newest: Json = serde_json::from_str(listed.lines().last().unwrap()).unwrap();
     assert!(newest["last_index"].as_u64() >= Some(mistake), "{listed}");
     let full = dir.path().join(newest["file"].as_str().unwrap());
-    assert_eq!(fs::metadata(full).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(full).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 
     let restored = Cluster::start(1, &["--restore-from", folder]);
     let node = &restored.nodes[0];
@@ -44,11 +49,17 @@ fn a_restore_has_the_writes_and_the_records_of_two_leaders() {
     assert!(log.contains("restore of a backup that ends at"), "{log}");
     let lost = mistake + 1000;
     for target in ["/v1/watch?from=", "/v1/log?from=", "/v1/kv/colour?at="] {
-        let refused = node.send(&get(format!("{target}{lost}"))).expect_status(410);
+        let refused = node
+            .send(&get(format!("{target}{lost}")))
+            .expect_status(410);
         assert!(refused.text().contains("were lost"), "{refused}");
     }
     let old_revision = format!(r#"{{"key":"Y29sb3Vy","revision":{mistake}}}"#);
-    assert!(node.send(&post("/v3/kv/range", old_revision)).text().contains("compacted"));
+    assert!(
+        node.send(&post("/v3/kv/range", old_revision))
+            .text()
+            .contains("compacted")
+    );
 }
 
 #[test]
@@ -59,11 +70,20 @@ fn a_backup_is_verified_and_restored_from_stdin_with_json_output() {
     let file = cluster.path().join("file");
     let url = node.url();
     let json = |text: &str| serde_json::from_str::<Json>(text).unwrap();
-    let summary =
-        json(&expect_exit(&run(&["backup", path(&file), "--url", &url, "-o", "json"]), 0).0);
+    let summary = json(
+        &expect_exit(
+            &run(&["backup", path(&file), "--url", &url, "-o", "json"]),
+            0,
+        )
+        .0,
+    );
     let piped = |arguments: &[&str]| {
         let mut command = process::command(BITACORA);
-        command.args(arguments).stdin(fs::File::open(&file).unwrap()).output().unwrap()
+        command
+            .args(arguments)
+            .stdin(fs::File::open(&file).unwrap())
+            .output()
+            .unwrap()
     };
     let verified = json(&expect_exit(&piped(&["backup", "verify", "-", "-o", "json"]), 0).0);
     assert_eq!(verified["file"], "stdin");
@@ -72,26 +92,53 @@ fn a_backup_is_verified_and_restored_from_stdin_with_json_output() {
         (&summary["keys"], &summary["state_hash"])
     );
     let to = cluster.path().join("restored");
-    let arguments = ["restore", "-", "--data-dir", path(&to), "--advertise", &url, "-o", "json"];
+    let arguments = [
+        "restore",
+        "-",
+        "--data-dir",
+        path(&to),
+        "--advertise",
+        &url,
+        "-o",
+        "json",
+    ];
     let restored = json(&expect_exit(&piped(&arguments), 0).0);
-    assert_eq!((&restored["keys"], &restored["node"]), (&1.into(), &"node1".into()), "{restored}");
+    assert_eq!(
+        (&restored["keys"], &restored["node"]),
+        (&1.into(), &"node1".into()),
+        "{restored}"
+    );
     assert_eq!(restored["from_cluster_id"], summary["cluster_id"]);
     // The second restore fails because the directory is in use. This error is JSON, too.
     let refused = json(&expect_exit(&piped(&arguments), 1).0);
-    assert!(refused["detail"].as_str().unwrap().contains("not empty"), "{refused}");
+    assert!(
+        refused["detail"].as_str().unwrap().contains("not empty"),
+        "{refused}"
+    );
     let checked = json(&expect_exit(&run(&["check", path(&to), "-o", "json"]), 0).0);
     assert_eq!(checked["code"], "ok", "{checked}");
-    assert_eq!(checked["identity"]["cluster_id"], restored["cluster_id"], "{checked}");
+    assert_eq!(
+        checked["identity"]["cluster_id"], restored["cluster_id"],
+        "{checked}"
+    );
     assert_eq!(checked["snapshot"]["keys"], 1, "{checked}");
 
     let good = fs::read(&file).unwrap();
     fs::write(&file, &good[..good.len() - 1]).unwrap();
-    let refused =
-        json(&expect_exit(&piped(&["backup", "verify", "-", "-o", "json"]), EXIT_CORRUPT).0);
+    let refused = json(
+        &expect_exit(
+            &piped(&["backup", "verify", "-", "-o", "json"]),
+            EXIT_CORRUPT,
+        )
+        .0,
+    );
     assert_eq!(refused["code"], "corrupt");
     let again = cluster.path().join("again");
     let arguments = ["restore", "-", "--data-dir", path(&again), "-o", "json"];
-    assert_eq!(json(&expect_exit(&piped(&arguments), EXIT_CORRUPT).0)["code"], "corrupt");
+    assert_eq!(
+        json(&expect_exit(&piped(&arguments), EXIT_CORRUPT).0)["code"],
+        "corrupt"
+    );
     assert!(!again.exists());
     cluster.nodes[0].kill();
 }

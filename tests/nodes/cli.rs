@@ -26,7 +26,9 @@ fn the_first_node_leads_again_when_up_resumes() {
     up.stop();
 
     let up = UpCluster::start(dir.path(), ports.at(0));
-    eventually("node1 leads", WAIT_TIMEOUT, || (up.leader().0 == "node1").then_some(()));
+    eventually("node1 leads", WAIT_TIMEOUT, || {
+        (up.leader().0 == "node1").then_some(())
+    });
     assert_eq!(up.run_ok(&["get", "colour"]), "blue");
     up.stop();
 }
@@ -43,7 +45,13 @@ fn subcommands_work_and_return_their_exit_codes() {
     assert_eq!(up.run_ok(&["get", "app/colour"]), "@red");
     let file = dir.path().join("value");
     std::fs::write(&file, "blue").unwrap();
-    let receipt = up.run_ok(&["put", "app/colour", "--file", file.to_str().unwrap(), "--receipt"]);
+    let receipt = up.run_ok(&[
+        "put",
+        "app/colour",
+        "--file",
+        file.to_str().unwrap(),
+        "--receipt",
+    ]);
     for node in ["node1", "node2", "node3"] {
         assert!(receipt.contains(node), "{receipt}");
     }
@@ -60,17 +68,30 @@ fn subcommands_work_and_return_their_exit_codes() {
     assert!(printed.contains("no such key"), "{printed}");
 
     let list = up.run_ok(&["list", "app/", "--keys-only"]);
-    let at = |key: &str| list.find(key).unwrap_or_else(|| panic!("{key} is not in {list}"));
-    assert!(at("app/colour") < at("app/size") && !list.contains("from"), "{list}");
+    let at = |key: &str| {
+        list.find(key)
+            .unwrap_or_else(|| panic!("{key} is not in {list}"))
+    };
+    assert!(
+        at("app/colour") < at("app/size") && !list.contains("from"),
+        "{list}"
+    );
     let lines = up.run_ok(&["list", "-o", "json"]);
     assert!(lines.contains("\"key\":\"to\""), "{lines}");
 
     let index = receipt["index"].to_string();
     up.run_ok(&["put", "app/size", "6", "--if-match", &index]);
     let printed = up.run_failing(&["put", "app/size", "7", "--if-match", &index], 5);
-    assert!(printed.contains("precondition") || printed.contains("last change"), "{printed}");
+    assert!(
+        printed.contains("precondition") || printed.contains("last change"),
+        "{printed}"
+    );
     up.run_failing(&["put", "app/size", "7", "--if-absent"], 5);
-    assert_eq!(up.run(&["txn", r#"{"if":[{"key":"app/size","value":"7"}]}"#]).0, 5);
+    assert_eq!(
+        up.run(&["txn", r#"{"if":[{"key":"app/size","value":"7"}]}"#])
+            .0,
+        5
+    );
     assert_eq!(up.run_ok(&["get", "app/size"]), "6");
     up.run_ok(&["del", "app/size"]);
     up.run_failing(&["get", "app/size"], 3);
@@ -79,13 +100,27 @@ fn subcommands_work_and_return_their_exit_codes() {
     up.run_failing(&["put", "k", "v", "--no-such-flag"], 64);
 
     let log = up.run_ok(&["log", "-o", "json"]);
-    let entries: Vec<Json> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(entries.iter().any(|entry| entry["changes"][0]["key"] == "app/colour"), "{log}");
-    let indexes: Vec<_> = entries.iter().map(|entry| entry["index"].as_u64().unwrap()).collect();
+    let entries: Vec<Json> = log
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    assert!(
+        entries
+            .iter()
+            .any(|entry| entry["changes"][0]["key"] == "app/colour"),
+        "{log}"
+    );
+    let indexes: Vec<_> = entries
+        .iter()
+        .map(|entry| entry["index"].as_u64().unwrap())
+        .collect();
     assert_eq!(indexes, (0..entries.len() as u64).collect::<Vec<_>>());
 
     let newest = up.run_ok(&["log", "-o", "json", "--limit", "2"]);
-    assert!(newest.lines().count() == 2 && log.ends_with(&newest), "{newest}");
+    assert!(
+        newest.lines().count() == 2 && log.ends_with(&newest),
+        "{newest}"
+    );
 
     let status = up.run_ok(&["status"]);
     for word in ["node1", "node2", "node3", "leader", "follower"] {
@@ -95,12 +130,22 @@ fn subcommands_work_and_return_their_exit_codes() {
     up.run_ok(&["probe", "live"]);
     let started = Instant::now();
     up.run_ok(&["cluster", "transfer", "--if-leader", "--linger", "300ms"]);
-    assert!(started.elapsed() >= Duration::from_millis(300), "it did not linger");
+    assert!(
+        started.elapsed() >= Duration::from_millis(300),
+        "it did not linger"
+    );
     let curl = up.run_ok(&["get", "app/colour", "--curl"]);
-    assert!(curl.starts_with("curl") && curl.contains("/v1/kv/app/colour"), "{curl}");
+    assert!(
+        curl.starts_with("curl") && curl.contains("/v1/kv/app/colour"),
+        "{curl}"
+    );
     let closed = ports.at(7).to_string();
     let mut unreachable = command(BITACORA);
     let unreachable = unreachable.args(["put", "k", "v", "--url", &format!("127.0.0.1:{closed}")]);
-    assert_eq!(unreachable.output().unwrap().status.code(), Some(1), "nothing was sent");
+    assert_eq!(
+        unreachable.output().unwrap().status.code(),
+        Some(1),
+        "nothing was sent"
+    );
     up.stop();
 }

@@ -12,8 +12,9 @@ fn min_index_gives_read_your_writes_on_every_node() {
     let cluster = Cluster::start_three();
     for round in 0..30 {
         let value = round.to_string();
-        let written =
-            cluster.nodes[round % 3].send(&put("/v1/kv/k", value.clone())).expect_status(200);
+        let written = cluster.nodes[round % 3]
+            .send(&put("/v1/kv/k", value.clone()))
+            .expect_status(200);
         let index = written.field("index");
         for node in &cluster.nodes {
             let path = format!("/v1/kv/k?consistency=stale&min_index={index}");

@@ -25,22 +25,40 @@ fn a_call_over_grpc_does_the_same_as_in_json_on_every_node() {
     for client in [&mut at_leader, &mut at_follower] {
         let found: RangeResponse = client.call("KV/Range", &range("a")).unwrap();
         assert_eq!((found.kvs[0].create_revision, found.count), (first, 1));
-        let refused = client.call::<RangeResponse>("KV/Range", &range("")).unwrap_err();
+        let refused = client
+            .call::<RangeResponse>("KV/Range", &range(""))
+            .unwrap_err();
         assert_eq!(refused, (3, "etcdserver: key is not provided".to_owned()));
-        let unknown = client.call::<RangeResponse>("Auth/UserAdd", &range("")).unwrap_err();
-        assert!(unknown.0 == 12 && unknown.1.contains("bitacora token"), "{unknown:?}");
+        let unknown = client
+            .call::<RangeResponse>("Auth/UserAdd", &range(""))
+            .unwrap_err();
+        assert!(
+            unknown.0 == 12 && unknown.1.contains("bitacora token"),
+            "{unknown:?}"
+        );
         // An update keeps the fields that the client omits.
-        let update = PutRequest { ignore_value: true, prev_kv: true, ..put("a", "") };
+        let update = PutRequest {
+            ignore_value: true,
+            prev_kv: true,
+            ..put("a", "")
+        };
         let updated: PutResponse = client.call("KV/Put", &update).unwrap();
         assert_eq!(updated.prev_kv.unwrap().value, b"1");
-        let missing = PutRequest { ignore_lease: true, ..put("b", "1") };
+        let missing = PutRequest {
+            ignore_lease: true,
+            ..put("b", "1")
+        };
         let missing = client.call::<PutResponse>("KV/Put", &missing).unwrap_err();
         assert_eq!(missing, (3, "etcdserver: key not found".to_owned()));
     }
     let members: MemberListResponse = at_follower.call("Cluster/MemberList", &Empty {}).unwrap();
     let is_leader = |url: &String| url.ends_with(&format!(":{}", leader.port));
     assert_eq!(
-        members.members.iter().filter(|one| one.client_ur_ls.iter().any(is_leader)).count(),
+        members
+            .members
+            .iter()
+            .filter(|one| one.client_ur_ls.iter().any(is_leader))
+            .count(),
         1
     );
 }
@@ -56,25 +74,47 @@ fn a_stream_multiplexes_watches_and_reports_progress() {
     let created = [watch(&mut stream, "b", 0), watch(&mut stream, "a", old)];
     assert!(created.iter().all(|one| one.created) && [0, 1] == created.map(|one| one.watch_id));
     let past: WatchResponse = stream.next().unwrap();
-    let values: Vec<_> = past.events.iter().map(|it| it.kv.clone().unwrap().value).collect();
-    assert_eq!((past.watch_id, values), (1, vec![b"1".to_vec(), b"2".to_vec()]));
+    let values: Vec<_> = past
+        .events
+        .iter()
+        .map(|it| it.kv.clone().unwrap().value)
+        .collect();
+    assert_eq!(
+        (past.watch_id, values),
+        (1, vec![b"1".to_vec(), b"2".to_vec()])
+    );
 
     let newest = set(&mut client, "b", "1");
     let now: WatchResponse = stream.next().unwrap();
-    assert_eq!((now.watch_id, now.header.unwrap().revision, now.events.len()), (0, newest, 1));
-    let progress = WatchRequest { request: Some(ProgressRequest(Empty {})) };
+    assert_eq!(
+        (now.watch_id, now.header.unwrap().revision, now.events.len()),
+        (0, newest, 1)
+    );
+    let progress = WatchRequest {
+        request: Some(ProgressRequest(Empty {})),
+    };
     stream.send(&progress, false);
     let notification: WatchResponse = stream.next().unwrap();
-    assert_eq!((notification.watch_id, notification.header.unwrap().revision), (-1, newest));
+    assert_eq!(
+        (notification.watch_id, notification.header.unwrap().revision),
+        (-1, newest)
+    );
 
-    let cancel = WatchRequest { request: Some(CancelRequest(WatchCancelRequest { watch_id: 0 })) };
+    let cancel = WatchRequest {
+        request: Some(CancelRequest(WatchCancelRequest { watch_id: 0 })),
+    };
     stream.send(&cancel, true);
     let canceled: WatchResponse = stream.next().unwrap();
     assert!(canceled.canceled && canceled.watch_id == 0);
     // A client that has sent its last message still listens.
     set(&mut client, "b", "2");
-    let delete = DeleteRangeRequest { key: b"a".to_vec(), ..DeleteRangeRequest::default() };
-    client.call::<DeleteRangeResponse>("KV/DeleteRange", &delete).unwrap();
+    let delete = DeleteRangeRequest {
+        key: b"a".to_vec(),
+        ..DeleteRangeRequest::default()
+    };
+    client
+        .call::<DeleteRangeResponse>("KV/DeleteRange", &delete)
+        .unwrap();
     let deleted: WatchResponse = stream.next().unwrap();
     let event = &deleted.events[0];
     assert_eq!(

@@ -14,19 +14,29 @@ fn a_write_that_changed_nothing_says_so_and_an_expiry_is_by_the_cluster() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     let first = write(node, &put("/v1/kv/price", "10"));
-    node.send(&put("/v1/kv/price", "11").header("If-Match", "\"1\"")).expect_status(412);
+    node.send(&put("/v1/kv/price", "11").header("If-Match", "\"1\""))
+        .expect_status(412);
     let pay = post("/v1/kv/balance?op=add", "30").header("Idempotency-Key", "pay-1");
     assert_eq!([write(node, &pay), write(node, &pay)], [first + 2; 2]);
     write(
         node,
-        &post("/v1/txn", r#"{"if":[{"key":"a","exists":true}],"then":[{"key":"b","value":""}]}"#),
+        &post(
+            "/v1/txn",
+            r#"{"if":[{"key":"a","exists":true}],"then":[{"key":"b","value":""}]}"#,
+        ),
     );
     write(node, &put("/v1/kv/session?ttl=1s", "open"));
     let log = eventually("the key expires", WAIT_TIMEOUT, || {
         Some(node.read_log(first)).filter(|log| log.len() == 7)
     });
-    let summary =
-        |it: &Json| json!([it["outcome"], it["reason"], it["keys"], it["changes"][0]["op"]]);
+    let summary = |it: &Json| {
+        json!([
+            it["outcome"],
+            it["reason"],
+            it["keys"],
+            it["changes"][0]["op"]
+        ])
+    };
     let expected = json!([
         ["applied", null, null, "put"],
         ["rejected", "precondition_failed", [{"key": "price"}], null],
@@ -39,7 +49,10 @@ fn a_write_that_changed_nothing_says_so_and_an_expiry_is_by_the_cluster() {
     assert_eq!(log.iter().map(summary).collect::<Json>(), expected);
     assert_eq!(log[3]["duplicate_of"], first + 2);
     let authors = json!([log[0]["author"], log[6]["author"], log[6]["kind"]]);
-    assert_eq!(authors, json!(["system:anonymous", "system:cluster", "expiry"]));
+    assert_eq!(
+        authors,
+        json!(["system:anonymous", "system:cluster", "expiry"])
+    );
     assert_eq!(node.read_log(1)[0]["node"], "node1", "the leader");
 }
 
@@ -48,18 +61,30 @@ fn an_undo_reverts_one_write_as_a_whole_and_only_once() {
     let cluster = Cluster::start_three();
     let node = &cluster.nodes[cluster.followers()[0]];
     let large = "x".repeat(5000);
-    write(node, &put("/v1/kv/a", large.clone()).header("Content-Type", "text/x"));
+    write(
+        node,
+        &put("/v1/kv/a", large.clone()).header("Content-Type", "text/x"),
+    );
     write(node, &put("/v1/kv/b", "kept"));
     let ops = json!([{"key": "a", "value": "2"}, {"op": "delete", "key": "b"}, {"key": "c", "value": ""}]);
     let wrong = write(node, &post("/v1/txn", json!({"then": ops}).to_string()));
     let later = write(node, &put("/v1/kv/d", "later"));
 
     let (diff, _) = node.shell(&format!("bitacora undo {wrong} --dry-run"), 0);
-    assert!(diff.contains("--- (none)\n+++ b\n+kept\n--- c\n+++ (none)"), "{diff}");
+    assert!(
+        diff.contains("--- (none)\n+++ b\n+kept\n--- c\n+++ (none)"),
+        "{diff}"
+    );
     let request = undo(wrong).header("Idempotency-Key", "undo-1");
-    assert_eq!([write(node, &request), write(node, &request)], [later + 1; 2]);
+    assert_eq!(
+        [write(node, &request), write(node, &request)],
+        [later + 1; 2]
+    );
     let a = node.send(&get("/v1/kv/a"));
-    assert_eq!((a.text(), a.header("content-type")), (large, Some("text/x")));
+    assert_eq!(
+        (a.text(), a.header("content-type")),
+        (large, Some("text/x"))
+    );
     let statuses = ["b", "c", "d"].map(|key| node.send(&get(format!("/v1/kv/{key}"))).status);
     assert_eq!(statuses, [200, 404, 200]);
 
@@ -83,8 +108,15 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
     let kept = write(node, &put("/v1/kv/kept", "1"));
     let leaked = write(node, &put("/v1/kv/password", "hunter2".repeat(100)));
     let copy = r#"{"then":[{"op":"get","key":"password"},{"key":"other","value":""}]}"#;
-    write(node, &post("/v1/txn", copy).header("Idempotency-Key", "read"));
-    assert!(node.send(&get("/v1/writes/read")).text().contains("hunter2"));
+    write(
+        node,
+        &post("/v1/txn", copy).header("Idempotency-Key", "read"),
+    );
+    assert!(
+        node.send(&get("/v1/writes/read"))
+            .text()
+            .contains("hunter2")
+    );
     let deleted = write(node, &delete("/v1/kv/password"));
     let restored = undo(deleted).header("Idempotency-Key", "once");
     let undone = write(node, &restored);
@@ -94,9 +126,11 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
     cluster.nodes[away].kill();
 
     let node = &cluster.nodes[asked];
-    node.send(&delete(format!("/v1/log?until={deleted}")).token(&token)).expect_status(403);
+    node.send(&delete(format!("/v1/log?until={deleted}")).token(&token))
+        .expect_status(403);
     node.send(&delete("/v1/log")).expect_status(400);
-    node.send(&delete(format!("/v1/log?until={}", later + 1))).expect_status(404);
+    node.send(&delete(format!("/v1/log?until={}", later + 1)))
+        .expect_status(404);
     node.shell(&format!("bitacora discard --until {deleted}"), 0);
     write(node, &delete(format!("/v1/log?until={kept}")));
     assert_eq!(write(node, &restored), undone, "a retry needs no history");
@@ -110,7 +144,10 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
             json!([log[1]["kind"], log[1]["until"], log[1]["author"]]),
             json!(["discard", deleted, "admin"])
         );
-        assert_eq!(node.send(&get("/v1/history/password")).field("changes"), json!([]));
+        assert_eq!(
+            node.send(&get("/v1/history/password")).field("changes"),
+            json!([])
+        );
         let at = format!("/v1/kv/password?at={leaked}");
         let watch = format!("/v1/watch?from={deleted}");
         for request in [get(at), get(watch), get("/v1/log?since=1h"), undo(deleted)] {
@@ -120,7 +157,13 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
                 json!([later, log[0]["time_ms"]])
             );
         }
-        assert!(!node.send(&get("/v1/writes/read")).expect_status(200).text().contains("hunter2"));
+        assert!(
+            !node
+                .send(&get("/v1/writes/read"))
+                .expect_status(200)
+                .text()
+                .contains("hunter2")
+        );
         let old = json!({"key": "cGFzc3dvcmQ=", "revision": leaked}).to_string();
         node.send(&post("/v3/kv/range", old)).expect_status(400);
     };
@@ -138,12 +181,17 @@ fn discarded_records_are_gone_on_all_nodes_also_after_a_restart() {
     let node = &cluster.nodes[asked];
     let history_bytes = || node.metric("bitacora_history_size_bytes", "");
     eventually("the tables are counted", WAIT_TIMEOUT, || {
-        write(node, &put("/v1/kv/other", rand::random::<[u8; 2000]>().to_vec()));
+        write(
+            node,
+            &put("/v1/kv/other", rand::random::<[u8; 2000]>().to_vec()),
+        );
         (history_bytes() > 1400.0).then_some(())
     });
     let last = write(node, &put("/v1/kv/other", ""));
     write(node, &delete(format!("/v1/log?until={last}")));
-    eventually("the tables are removed", WAIT_TIMEOUT, || (history_bytes() < 1400.0).then_some(()));
+    eventually("the tables are removed", WAIT_TIMEOUT, || {
+        (history_bytes() < 1400.0).then_some(())
+    });
 }
 
 #[test]
@@ -157,12 +205,16 @@ fn records_expire_on_all_nodes_of_an_idle_cluster() {
             let log = node.read_retained_log();
             (log.first()?["index"].as_u64()? > last).then_some(log)
         });
-        let cut = log.iter().find(|record| record["until"].as_u64() >= Some(last)).unwrap();
+        let cut = log
+            .iter()
+            .find(|record| record["until"].as_u64() >= Some(last))
+            .unwrap();
         assert_eq!(
             json!([cut["kind"], cut["limit"], cut["author"]]),
             json!(["retention", "history_max_age", "system:cluster"])
         );
-        node.send(&get(format!("/v1/kv/password?at={secret}"))).expect_status(410);
+        node.send(&get(format!("/v1/kv/password?at={secret}")))
+            .expect_status(410);
     }
     assert_eq!(node.send(&get("/v1/kv/password")).text(), "changed");
 }
@@ -175,7 +227,11 @@ fn a_transaction_that_can_only_read_adds_no_record() {
     let read = r#"{"if":[{"key":"price","value":"9"}],"else":[{"op":"get","key":"price"}]}"#;
     let receipt = node.send(&post("/v1/txn", read)).expect_status(200).json();
     assert_eq!(
-        json!([receipt["index"], receipt["succeeded"], receipt["results"][0]["item"]["value"]]),
+        json!([
+            receipt["index"],
+            receipt["succeeded"],
+            receipt["results"][0]["item"]["value"]
+        ]),
         json!([written, false, "10"])
     );
     assert_eq!(write(node, &put("/v1/kv/price", "11")), written + 1);
@@ -186,7 +242,10 @@ fn a_rollback_puts_keys_back_in_one_write_that_can_be_undone() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     let set_flag = |json: &str| {
-        write(node, &put("/v1/kv/flag", json.to_owned()).header("Content-Type", "text/x"))
+        write(
+            node,
+            &put("/v1/kv/flag", json.to_owned()).header("Content-Type", "text/x"),
+        )
     };
     write(node, &put("/v1/kv/offer?ttl=1h", "2 for 1"));
     let good = set_flag(r#"{"rollout":10}"#);
@@ -199,13 +258,23 @@ fn a_rollback_puts_keys_back_in_one_write_that_can_be_undone() {
     let rollback = format!("bitacora rollback offer flag --to {good}");
     node.shell(&rollback, 64);
     let (diff, _) = node.shell(&format!("{rollback} --dry-run"), 0);
-    assert!(diff.contains(" rollout: 100 → 10\n") && diff.contains("never → ttl 1h"), "{diff}");
+    assert!(
+        diff.contains(" rollout: 100 → 10\n") && diff.contains("never → ttl 1h"),
+        "{diff}"
+    );
     node.send(&get("/v1/kv/offer")).expect_status(404);
     let (_, advice) = node.shell(&format!("{rollback} --yes"), 0);
     let flag = node.send(&get("/v1/kv/flag"));
-    assert_eq!((&*flag.text(), flag.header("content-type")), (r#"{"rollout":10}"#, Some("text/x")));
+    assert_eq!(
+        (&*flag.text(), flag.header("content-type")),
+        (r#"{"rollout":10}"#, Some("text/x"))
+    );
     node.shell("bitacora get offer && bitacora get flags", 0);
-    assert!(node.shell(&format!("{rollback} --yes"), 0).0.starts_with("nothing to change"));
+    assert!(
+        node.shell(&format!("{rollback} --yes"), 0)
+            .0
+            .starts_with("nothing to change")
+    );
 
     node.shell(advice.rsplit_once("to undo: ").unwrap().1, 0);
     node.shell("bitacora log flag -n 1 | grep 'rollout: 10 → 100'", 0);

@@ -21,8 +21,13 @@ struct User {
 
 impl User {
     fn new(variables: &[(&'static str, &str)]) -> Self {
-        let variables = variables.iter().map(|(name, value)| (*name, (*value).to_owned()));
-        Self { home: tempfile::tempdir().unwrap(), variables: variables.collect() }
+        let variables = variables
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()));
+        Self {
+            home: tempfile::tempdir().unwrap(),
+            variables: variables.collect(),
+        }
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -36,7 +41,9 @@ impl User {
         cli.args(line.split(' ')).current_dir(self.home.path());
         cli.env("XDG_CONFIG_HOME", self.home.path());
         cli.envs(self.variables.iter().map(|(name, value)| (name, value)));
-        cli.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        cli.stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut child = cli.spawn().unwrap();
         // Not every command reads it.
         let _ = child.stdin.take().unwrap().write_all(stdin.as_bytes());
@@ -66,7 +73,12 @@ fn secured_cluster(count: usize, secret: &Path) -> Cluster {
 
 fn addresses(cluster: &Cluster) -> String {
     let address = |node: &Node| format!("127.0.0.1:{}", node.port);
-    cluster.nodes.iter().map(address).collect::<Vec<_>>().join(",")
+    cluster
+        .nodes
+        .iter()
+        .map(address)
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 #[test]
@@ -92,17 +104,29 @@ fn an_administrator_issues_and_revokes_a_token() {
     fs::write(ana.file("ca.pem"), admin.run_ok("secret ca")).unwrap();
     ana.run(&format!("login {nodes} --ca ca.pem"), &token, 0);
     assert_eq!(ana.run_ok("get app/colour"), "blue");
-    assert!(ana.run_ok("token whoami").starts_with("ana may read app/* until"));
+    assert!(
+        ana.run_ok("token whoami")
+            .starts_with("ana may read app/* until")
+    );
     for line in ["put app/colour red", "get other", "token list", "status"] {
-        assert!(ana.run_failing(line, 77).contains("permission_denied"), "{line}");
+        assert!(
+            ana.run_failing(line, 77).contains("permission_denied"),
+            "{line}"
+        );
     }
     // On the machine of the nodes, a token is enough.
-    let program = User::new(&[("BITACORA_TOKEN", token.trim()), ("BITACORA_URL", nodes.as_str())]);
+    let program = User::new(&[
+        ("BITACORA_TOKEN", token.trim()),
+        ("BITACORA_URL", nodes.as_str()),
+    ]);
     assert_eq!(program.run_ok("get app/colour"), "blue");
 
     admin.run_ok("token revoke ana");
     for user in [&ana, &program] {
-        assert!(user.run_failing("get app/colour", 77).contains("unauthenticated"));
+        assert!(
+            user.run_failing("get app/colour", 77)
+                .contains("unauthenticated")
+        );
     }
     ana.run_ok("logout");
     assert!(!ana.file("bitacora/login.json").exists());
@@ -117,11 +141,17 @@ fn commands_on_the_node_host_use_its_secret_with_and_without_tls() {
     let secret = admin.file("cluster.secret");
     let cluster = secured_cluster(3, &secret);
     let nodes = addresses(&cluster);
-    let plain = nodes.split(',').map(|node| format!("http://{node}")).collect::<Vec<_>>().join(",");
+    let plain = nodes
+        .split(',')
+        .map(|node| format!("http://{node}"))
+        .collect::<Vec<_>>()
+        .join(",");
     for urls in [&nodes, &plain] {
         let secret = secret.to_str().unwrap();
-        let local_user =
-            User::new(&[("BITACORA_CLUSTER_SECRET_FILE", secret), ("BITACORA_URL", urls.as_str())]);
+        let local_user = User::new(&[
+            ("BITACORA_CLUSTER_SECRET_FILE", secret),
+            ("BITACORA_URL", urls.as_str()),
+        ]);
         local_user.run_ok("probe ready");
         assert!(local_user.run_ok("status").contains("follower"));
         let (_, note) = local_user.run("cluster remove node3 --dry-run", "", 0);
@@ -146,7 +176,10 @@ fn a_tls_error_suggests_a_fix() {
     fs::write(wrong.file("ca.pem"), ca).unwrap();
     let secured_cluster = secured_cluster(1, &admin.file("cluster.secret"));
     let output = wrong.run_failing(&format!("get k --url {}", addresses(&secured_cluster)), 1);
-    assert!(output.contains("secret ca") && !output.contains("is a node running"), "{output}");
+    assert!(
+        output.contains("secret ca") && !output.contains("is a node running"),
+        "{output}"
+    );
     let open = Cluster::start(1, &[]);
     let output = wrong.run_failing(&format!("get k --url https://{}", addresses(&open)), 1);
     assert!(output.contains("use http://"), "{output}");

@@ -21,11 +21,18 @@ impl Recipes {
         let cluster = Cluster::start_three();
         for program in RECIPES_DOC.split("\n```").skip(1) {
             let (head, rest) = program.split_once('\n').unwrap();
-            let Some((_, name)) = head.split_once(' ') else { continue };
+            let Some((_, name)) = head.split_once(' ') else {
+                continue;
+            };
             let text = rest.split("\n```").next().unwrap();
             std::fs::write(cluster.path().join(name), format!("{text}\n")).unwrap();
         }
-        let urls = cluster.nodes.iter().map(Node::url).collect::<Vec<_>>().join(",");
+        let urls = cluster
+            .nodes
+            .iter()
+            .map(Node::url)
+            .collect::<Vec<_>>()
+            .join(",");
         Self { cluster, urls }
     }
 
@@ -46,10 +53,16 @@ fn the_counter_counts() {
     let (commands, _) = commands.split_once("\n\n").unwrap();
     let commands = commands.replace("localhost:5000", &recipes.cluster.nodes[0].url());
     let mut shell = command("sh");
-    shell.args(["-ec", &commands.replace("bitacora", BITACORA)]).env("BITACORA_URL", &recipes.urls);
+    shell
+        .args(["-ec", &commands.replace("bitacora", BITACORA)])
+        .env("BITACORA_URL", &recipes.urls);
     let output = shell.output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert_eq!(recipes.cluster.nodes[0].send(&get("/v1/kv/visits")).text(), "2", "{output:?}");
+    assert_eq!(
+        recipes.cluster.nodes[0].send(&get("/v1/kv/visits")).text(),
+        "2",
+        "{output:?}"
+    );
 }
 
 #[test]
@@ -62,7 +75,8 @@ fn the_shell_lock_recipe_serializes_commands() {
     let work = "echo in >>log; sleep 0.5; echo out >>log; exit 3";
     let mut locks = [(); 4].map(|()| {
         let mut lock = command("sh");
-        lock.args(["lock.sh", "deploy", "sh", "-c", work]).current_dir(recipes.cluster.path());
+        lock.args(["lock.sh", "deploy", "sh", "-c", work])
+            .current_dir(recipes.cluster.path());
         lock.env("BITACORA_URL", nodes.join(","));
         Process::start(lock, &recipes.cluster.path().join("lock.out"))
     });

@@ -32,7 +32,12 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
             && named(spans, "raft.apply").len() == 3
     };
     let spans = collector.wait_for_trace(TRACE_ID, is_complete);
-    assert!(spans.iter().all(|span| span.service == "logbook" && !span.is_error), "{spans:#?}");
+    assert!(
+        spans
+            .iter()
+            .all(|span| span.service == "logbook" && !span.is_error),
+        "{spans:#?}"
+    );
 
     // The request goes from the client to a follower, then to the leader.
     let gateway_name = &gateway.name;
@@ -40,23 +45,36 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
     let entry = find_one(&spans, "the request", |s| s.parent == "00f067aa0ba902b7");
     assert_eq!((&entry.node, entry.kind), (gateway_name, SpanKind::Server));
     let forward = find_one(&spans, "the way to the leader", |s| s.parent == entry.id);
-    assert_eq!((forward.name.as_str(), forward.kind), ("forward", SpanKind::Client));
+    assert_eq!(
+        (forward.name.as_str(), forward.kind),
+        ("forward", SpanKind::Client)
+    );
     let served = find_one(&spans, "the leader's request", |s| s.parent == forward.id);
     assert_eq!((&served.node, served.kind), (leader_name, SpanKind::Server));
     let write = find_one(&spans, "the write", |s| s.parent == served.id);
     assert_eq!(write.name, "kv.write");
     let index = receipt.field("index").to_string();
     assert_eq!(write.attributes["bitacora.raft.index"], index);
-    assert!(write.events.contains(&format!("durable on {leader_name}")), "{write:?}");
+    assert!(
+        write.events.contains(&format!("durable on {leader_name}")),
+        "{write:?}"
+    );
 
     // The leader's log.
     let append = |parent: &str| {
-        find_one(&spans, "a batch", |s| s.parent == parent && s.name == "raft.append").clone()
+        find_one(&spans, "a batch", |s| {
+            s.parent == parent && s.name == "raft.append"
+        })
+        .clone()
     };
     let batch = append(&write.id);
     let disk = |batch: &Span| {
-        let fsync = find_one(&spans, "a sync", |s| s.parent == batch.id && s.name == "wal.fsync");
-        find_one(&spans, "an append", |s| s.parent == batch.id && s.name == "wal.append");
+        let fsync = find_one(&spans, "a sync", |s| {
+            s.parent == batch.id && s.name == "wal.fsync"
+        });
+        find_one(&spans, "an append", |s| {
+            s.parent == batch.id && s.name == "wal.append"
+        });
         assert!(
             fsync.start_ns >= batch.start_ns && fsync.end_ns <= batch.end_ns,
             "{fsync:?} {batch:?}"
@@ -68,9 +86,18 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
 
     // For each follower: the message, the node that received it, and that node's disk.
     let messages = named(&spans, "POST /append");
-    let sent: Vec<_> = messages.iter().filter(|s| s.kind == SpanKind::Client).collect();
-    let peers: BTreeSet<_> = sent.iter().map(|s| s.attributes["bitacora.peer"].clone()).collect();
-    let others: BTreeSet<_> = followers.iter().map(|at| cluster.nodes[*at].name.clone()).collect();
+    let sent: Vec<_> = messages
+        .iter()
+        .filter(|s| s.kind == SpanKind::Client)
+        .collect();
+    let peers: BTreeSet<_> = sent
+        .iter()
+        .map(|s| s.attributes["bitacora.peer"].clone())
+        .collect();
+    let others: BTreeSet<_> = followers
+        .iter()
+        .map(|at| cluster.nodes[*at].name.clone())
+        .collect();
     assert_eq!(peers, others);
     for message in sent {
         assert_eq!((&message.parent, &message.node), (&write.id, leader_name));
@@ -81,7 +108,9 @@ fn one_write_is_one_tree_from_the_client_over_the_leader_to_every_followers_disk
         disk(&append(&received.id));
     }
     // Every node applied the entry.
-    let applied: BTreeSet<_> =
-        named(&spans, "raft.apply").iter().map(|span| span.node.clone()).collect();
+    let applied: BTreeSet<_> = named(&spans, "raft.apply")
+        .iter()
+        .map(|span| span.node.clone())
+        .collect();
     assert_eq!(applied.len(), 3);
 }

@@ -16,7 +16,8 @@ fn a_transaction_runs_one_branch_and_reports_which_on_every_node() {
     for (number, node) in cluster.nodes.iter().enumerate() {
         let from = format!("bank/{number}/ana");
         let to = format!("bank/{number}/luis");
-        node.send(&put(format!("/v1/kv/{from}"), "100")).expect_status(200);
+        node.send(&put(format!("/v1/kv/{from}"), "100"))
+            .expect_status(200);
         let transfer = json!({
             "if": [{"key": from, "value": "100"}, {"key": to, "exists": false}],
             "then": [
@@ -27,12 +28,21 @@ fn a_transaction_runs_one_branch_and_reports_which_on_every_node() {
             ],
             "else": [{"op": "get", "key": from}],
         });
-        let done = node.send(&post("/v1/txn", transfer.to_string())).expect_status(200);
+        let done = node
+            .send(&post("/v1/txn", transfer.to_string()))
+            .expect_status(200);
         let index = done.field("index");
         assert_eq!(done.field("succeeded"), json!(true));
-        assert_eq!(done.field("acks").as_array().map(Vec::len), Some(3), "{done}");
+        assert_eq!(
+            done.field("acks").as_array().map(Vec::len),
+            Some(3),
+            "{done}"
+        );
         let returned = results(&done);
-        assert_eq!((&returned[0], &returned[1]), (&json!({"value": 70}), &json!({"value": 30})));
+        assert_eq!(
+            (&returned[0], &returned[1]),
+            (&json!({"value": 70}), &json!({"value": 30}))
+        );
         let item = json!({"key": to, "value": "30", "create_index": index, "modify_index": index,
             "version": 1});
         assert_eq!(returned[2], json!({"item": item}));
@@ -40,7 +50,9 @@ fn a_transaction_runs_one_branch_and_reports_which_on_every_node() {
         assert_eq!(returned[3]["next_cursor"], json!(to));
 
         // An unmet condition is a response, not an error.
-        let again = node.send(&post("/v1/txn", transfer.to_string())).expect_status(200);
+        let again = node
+            .send(&post("/v1/txn", transfer.to_string()))
+            .expect_status(200);
         assert_eq!(again.field("succeeded"), json!(false));
         assert_eq!(results(&again)[0]["item"]["value"], "70");
 
@@ -58,13 +70,21 @@ fn a_transaction_that_fails_in_the_middle_changes_nothing() {
         {"key": "new", "value": "1"}, {"op": "delete", "prefix": ""}, {"key": "name", "value": "x"},
         {"op": "add", "key": "name"},
     ]});
-    let failed = node.send(&post("/v1/txn", txn.to_string())).expect_status(409);
-    assert_eq!((failed.code().as_str(), failed.outcome().as_str()), ("txn_failed", "not_applied"));
+    let failed = node
+        .send(&post("/v1/txn", txn.to_string()))
+        .expect_status(409);
+    assert_eq!(
+        (failed.code().as_str(), failed.outcome().as_str()),
+        ("txn_failed", "not_applied")
+    );
     let detail = failed.field("detail");
     let expected = "the value of \"name\" is not a whole number";
     assert!(detail.as_str().unwrap().starts_with(expected), "{failed}");
     node.send(&get("/v1/kv/new")).expect_status(404);
-    assert_eq!(node.send(&get("/v1/kv/name")).expect_status(200).text(), "Ana");
+    assert_eq!(
+        node.send(&get("/v1/kv/name")).expect_status(200).text(),
+        "Ana"
+    );
 }
 
 #[test]
@@ -72,7 +92,8 @@ fn a_range_may_begin_and_end_with_any_bytes() {
     let cluster = Cluster::start_three();
     for node in &cluster.nodes {
         for key in ["z", "%FE", "%FF%01", "%FF%02", "%FF%03"] {
-            node.send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
+            node.send(&put(format!("/v1/kv/{key}"), "v"))
+                .expect_status(200);
         }
         let txn = json!({
             "if": [{"prefix_base64": "/w==", "value": "v"}],
@@ -82,11 +103,20 @@ fn a_range_may_begin_and_end_with_any_bytes() {
                 {"op": "list", "prefix_base64": "/w==", "limit": 9},
             ],
         });
-        let done = node.send(&post("/v1/txn", txn.to_string())).expect_status(200);
+        let done = node
+            .send(&post("/v1/txn", txn.to_string()))
+            .expect_status(200);
         let returned = results(&done);
-        assert_eq!((&returned[0], &returned[1]), (&json!({"deleted": 2}), &json!({"deleted": 2})));
+        assert_eq!(
+            (&returned[0], &returned[1]),
+            (&json!({"deleted": 2}), &json!({"deleted": 2}))
+        );
         let left = returned[2]["items"].as_array().unwrap();
-        assert_eq!((left.len(), &left[0]["key_base64"]), (1, &json!("/wM=")), "{done}");
+        assert_eq!(
+            (left.len(), &left[0]["key_base64"]),
+            (1, &json!("/wM=")),
+            "{done}"
+        );
     }
 }
 
@@ -104,11 +134,16 @@ fn a_counter_counts_every_request_once() {
     let mut returned: Vec<i64> = std::thread::scope(|scope| {
         let client = |at| scope.spawn(move || (0..10).map(|_| add(at)).collect::<Vec<_>>());
         let clients: Vec<_> = (0..6).map(client).collect();
-        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+        clients
+            .into_iter()
+            .flat_map(|client| client.join().unwrap())
+            .collect()
     });
     returned.sort_unstable();
     assert_eq!(returned, (1..=60).collect::<Vec<_>>());
-    let less = cluster.nodes[0].send(&post("/v1/kv/visits?op=add", "-10")).expect_status(200);
+    let less = cluster.nodes[0]
+        .send(&post("/v1/kv/visits?op=add", "-10"))
+        .expect_status(200);
     assert_eq!(less.field("value"), json!(50));
 }
 
@@ -129,11 +164,26 @@ fn an_invalid_transaction_is_refused_with_the_error_location() {
             r#"{"then":[{"key":"a","value":"1"},{"op":"get"}]}"#,
             "then[1]: this op needs a \\\"key\\\"",
         ),
-        (r#"{"then":[{"op":"get","key":"a","value":1}]}"#, "then[0]: this op has no \\\"value\\\""),
-        (r#"{"then":[{"op":"grant","ttl":"9s","key":"a"}]}"#, "then[0]: this op has no \\\"key"),
-        (r#"{"then":[{"op":"list","prefix":"a","limit":0}]}"#, "limit must be from 1 to 1000"),
-        (r#"{"then":[{"op":"delete"}]}"#, "give key, or prefix, or start"),
-        (r#"{"else":[{"op":"delete","key":"a","prefix":"b"}]}"#, "else[0]: give key"),
+        (
+            r#"{"then":[{"op":"get","key":"a","value":1}]}"#,
+            "then[0]: this op has no \\\"value\\\"",
+        ),
+        (
+            r#"{"then":[{"op":"grant","ttl":"9s","key":"a"}]}"#,
+            "then[0]: this op has no \\\"key",
+        ),
+        (
+            r#"{"then":[{"op":"list","prefix":"a","limit":0}]}"#,
+            "limit must be from 1 to 1000",
+        ),
+        (
+            r#"{"then":[{"op":"delete"}]}"#,
+            "give key, or prefix, or start",
+        ),
+        (
+            r#"{"else":[{"op":"delete","key":"a","prefix":"b"}]}"#,
+            "else[0]: give key",
+        ),
         (
             r#"{"then":[{"op":"delete","prefix":"a","prefix_base64":"YQ=="}]}"#,
             "then[0]: use either \\\"prefix\\\" or \\\"prefix_base64\\\"",
@@ -142,9 +192,18 @@ fn an_invalid_transaction_is_refused_with_the_error_location() {
             r#"{"if":[{"end":"a","end_base64":"YQ==","exists":true}]}"#,
             "if[0]: use either \\\"end\\\"",
         ),
-        (r#"{"then":[{"op":"list","start_base64":"?"}]}"#, "then[0]: start_base64: "),
-        (r#"{"then":[{"op":"get","prefix_base64":"YQ=="}]}"#, "this op has no \\\"prefix_base64"),
-        (r#"{"if":[{"key":"a"}],"then":[{"op":"get","key":"a"}]}"#, "if[0]: a condition has one"),
+        (
+            r#"{"then":[{"op":"list","start_base64":"?"}]}"#,
+            "then[0]: start_base64: ",
+        ),
+        (
+            r#"{"then":[{"op":"get","prefix_base64":"YQ=="}]}"#,
+            "this op has no \\\"prefix_base64",
+        ),
+        (
+            r#"{"if":[{"key":"a"}],"then":[{"op":"get","key":"a"}]}"#,
+            "if[0]: a condition has one",
+        ),
         (
             r#"{"if":[{"key":"a","number":1,"version":1}],"then":[{"op":"get","key":"a"}]}"#,
             "if[0]: a condition has one",
@@ -157,7 +216,10 @@ fn an_invalid_transaction_is_refused_with_the_error_location() {
             r#"{"if":[{"key":"a","op":"<","exists":true}],"then":[{"op":"get","key":"a"}]}"#,
             "all but exists",
         ),
-        (r#"{"then":[{"op":"add","key":"a","amount":1.5}]}"#, "then[0]: invalid type"),
+        (
+            r#"{"then":[{"op":"add","key":"a","amount":1.5}]}"#,
+            "then[0]: invalid type",
+        ),
         (&nested.to_string(), "inside each other"),
     ];
     let keys = || node.send(&get("/v1/kv")).expect_status(200).field("items");
@@ -190,7 +252,9 @@ fn a_number_condition_compares_numerically_and_prevents_an_overdraft() {
     });
     let mut spent = |has: &str| {
         node.send(&put("/v1/kv/ana", has)).expect_status(200);
-        let done = node.send(&post("/v1/txn", spend.to_string())).expect_status(200);
+        let done = node
+            .send(&post("/v1/txn", spend.to_string()))
+            .expect_status(200);
         done.field("succeeded") == json!(true)
     };
     assert_eq!(

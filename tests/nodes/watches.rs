@@ -15,7 +15,10 @@ fn a_watch_sends_the_state_then_each_change_and_resumes_on_another_node() {
     let send =
         |cluster: &Cluster, request| cluster.nodes[follower].send(&request).expect_status(200);
     send(&cluster, put("/v1/kv/app/a", "1"));
-    let other = send(&cluster, put("/v1/kv/other", "1")).field("index").as_u64().unwrap();
+    let other = send(&cluster, put("/v1/kv/other", "1"))
+        .field("index")
+        .as_u64()
+        .unwrap();
     eventually("the leader has applied it", DEFAULT_TIMEOUT, || {
         (cluster.nodes[leader].heartbeat()["applied_index"].as_u64() >= Some(other)).then_some(())
     });
@@ -29,14 +32,27 @@ fn a_watch_sends_the_state_then_each_change_and_resumes_on_another_node() {
     );
     assert_eq!(state["state"].as_array().unwrap().len(), 1, "{state}");
     send(&cluster, put("/v1/kv/other", "2"));
-    send(&cluster, post("/write", r#"{"app/c":"3","app/b":"2","app/c":"4","other":"3"}"#));
+    send(
+        &cluster,
+        post(
+            "/write",
+            r#"{"app/c":"3","app/b":"2","app/c":"4","other":"3"}"#,
+        ),
+    );
     let line = next_event(&mut tail);
-    assert_eq!(changes(&line), [("app/b", "2"), ("app/c", "4")], "one line, ordered, joined");
+    assert_eq!(
+        changes(&line),
+        [("app/b", "2"), ("app/c", "4")],
+        "one line, ordered, joined"
+    );
     let deleted = send(&cluster, delete("/v1/kv/app/a"));
     let line = next_event(&mut tail);
     assert_eq!(line["index"], deleted.field("index"));
     let change = &line["changes"][0];
-    assert_eq!((&change["op"], &change["prev"]["value"]), (&json!("delete"), &json!("1")));
+    assert_eq!(
+        (&change["op"], &change["prev"]["value"]),
+        (&json!("delete"), &json!("1"))
+    );
 
     cluster.nodes[leader].kill();
     assert_eq!(tail.next(DEFAULT_TIMEOUT).unwrap(), StreamItem::End);
@@ -59,7 +75,10 @@ fn a_watch_sends_the_state_then_each_change_and_resumes_on_another_node() {
 fn historical_reads_work_on_every_node_after_a_snapshot_and_restart() {
     let mut cluster = Cluster::start(3, &["--snapshot-entries", "5", "--log-keep-bytes", "0"]);
     let node = |cluster: &Cluster, request| cluster.nodes[0].send(&request).expect_status(200);
-    let first = node(&cluster, put("/v1/kv/a", "1")).field("index").as_u64().unwrap();
+    let first = node(&cluster, put("/v1/kv/a", "1"))
+        .field("index")
+        .as_u64()
+        .unwrap();
     for value in 2..20 {
         node(&cluster, put("/v1/kv/a", value.to_string()));
     }
@@ -77,18 +96,32 @@ fn historical_reads_work_on_every_node_after_a_snapshot_and_restart() {
         assert_eq!(read(first).expect_status(200).text(), "1");
         assert_eq!(read(first + 18).expect_status(200).text(), "19");
         read(first + 19).expect_status(404);
-        let list = node.send(&get(format!("/v1/kv?at={}", first + 1))).expect_status(200);
+        let list = node
+            .send(&get(format!("/v1/kv?at={}", first + 1)))
+            .expect_status(200);
         assert_eq!(list.header_u64("bitacora-index"), Some(first + 1));
         let items = list.field("items");
-        assert_eq!((items[0]["value"].as_str(), items[1].is_null()), (Some("2"), true), "{list}");
+        assert_eq!(
+            (items[0]["value"].as_str(), items[1].is_null()),
+            (Some("2"), true),
+            "{list}"
+        );
 
         let history = node.send(&get("/v1/history/a?limit=2")).expect_status(200);
         let newest = &history.field("changes")[0];
-        assert_eq!((&newest["op"], &newest["prev"]["value"]), (&json!("delete"), &json!("19")));
+        assert_eq!(
+            (&newest["op"], &newest["prev"]["value"]),
+            (&json!("delete"), &json!("19"))
+        );
         assert_eq!(newest["index"], json!(first + 19));
         assert!(newest["time_ms"].as_u64() > Some(0), "{history}");
-        let older =
-            node.send(&get(format!("/v1/history/a?before={}", first + 1))).expect_status(200);
-        assert_eq!(older.field("changes").as_array().unwrap().len(), 1, "{older}");
+        let older = node
+            .send(&get(format!("/v1/history/a?before={}", first + 1)))
+            .expect_status(200);
+        assert_eq!(
+            older.field("changes").as_array().unwrap().len(),
+            1,
+            "{older}"
+        );
     }
 }

@@ -37,8 +37,11 @@ impl Fixture {
     fn with_nodes(count: usize, flags: &[&str]) -> Self {
         let dir = disk::image_dir();
         let common = disk::flags();
-        let flags: Vec<&str> =
-            common.iter().map(String::as_str).chain(flags.iter().copied()).collect();
+        let flags: Vec<&str> = common
+            .iter()
+            .map(String::as_str)
+            .chain(flags.iter().copied())
+            .collect();
         let mut cluster = Cluster::unstarted(count, &flags);
         let mut disks = Vec::new();
         for node in &mut cluster.nodes {
@@ -48,7 +51,11 @@ impl Fixture {
         }
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();
-        Self { cluster, disks, _dir: dir }
+        Self {
+            cluster,
+            disks,
+            _dir: dir,
+        }
     }
 
     fn ports(&self) -> Vec<u16> {
@@ -71,7 +78,12 @@ impl Fixture {
             let lines = node.scan_keys();
             let keys: BTreeMap<&str, &str> = lines
                 .iter()
-                .map(|line| (line["key"].as_str().unwrap(), line["value"].as_str().unwrap()))
+                .map(|line| {
+                    (
+                        line["key"].as_str().unwrap(),
+                        line["value"].as_str().unwrap(),
+                    )
+                })
                 .collect();
             for (key, outcomes) in outcomes {
                 let stored = keys.get(key.as_str());
@@ -137,7 +149,11 @@ impl Load {
             client.unwrap()
         };
         let clients = (0..CLIENTS).map(client).collect();
-        Self { stop, counts, clients }
+        Self {
+            stop,
+            counts,
+            clients,
+        }
     }
 
     fn acked(&self) -> usize {
@@ -151,12 +167,17 @@ impl Load {
     /// Waits until `more` further writes are acknowledged.
     fn wait_for_acks(&self, more: usize) {
         let wanted = self.acked() + more;
-        eventually("writes continue", LONG_TIMEOUT, || (self.acked() >= wanted).then_some(()));
+        eventually("writes continue", LONG_TIMEOUT, || {
+            (self.acked() >= wanted).then_some(())
+        });
     }
 
     fn finish(self) -> BTreeMap<String, WriteOutcome> {
         self.stop.store(true, Ordering::Relaxed);
-        self.clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
+        self.clients
+            .into_iter()
+            .flat_map(|client| client.join().unwrap())
+            .collect()
     }
 }
 
@@ -198,7 +219,10 @@ fn write(port: u16, key: &str, bytes: usize, counts: &Counts) -> WriteOutcome {
 /// Sends a request until it succeeds. Returns the index of its entry.
 fn insist(node: &Node, request: &http::Request) -> u64 {
     eventually("a write", LONG_TIMEOUT, || {
-        let response = node.try_send(request).ok().filter(|response| response.status == 200)?;
+        let response = node
+            .try_send(request)
+            .ok()
+            .filter(|response| response.status == 200)?;
         response.field("index").as_u64()
     })
 }
@@ -209,7 +233,8 @@ fn delete_and_discard(node: &Node, request: &http::Request) {
 }
 
 fn is_low_on_space(node: &Node) -> bool {
-    node.try_heartbeat().is_some_and(|beat| beat["disk"]["low_space"] == true)
+    node.try_heartbeat()
+        .is_some_and(|beat| beat["disk"]["low_space"] == true)
 }
 
 #[test]
@@ -233,7 +258,10 @@ fn low_disk_space_moves_leadership_then_blocks_writes_until_space_is_freed() {
     assert!(fixture.cluster.nodes[old].metric("bitacora_disk_short", "") > 0.5);
 
     // All disks are low on space: writes are refused, reads and deletes still work.
-    fixture.disks.iter().for_each(|disk| disk.fill(RESERVE_BYTES - 4 * MIB));
+    fixture
+        .disks
+        .iter()
+        .for_each(|disk| disk.fill(RESERVE_BYTES - 4 * MIB));
     let refused = load.full();
     eventually("writes are refused with 507", LONG_TIMEOUT, || {
         (load.full() > refused + 50).then_some(())
@@ -241,15 +269,22 @@ fn low_disk_space_moves_leadership_then_blocks_writes_until_space_is_freed() {
     let leader = &fixture.cluster.nodes[fixture.cluster.leader()];
     assert_eq!(leader.send(&get("/v1/kv?limit=1")).status, 200);
     let full = leader.send(&put("/v1/kv/more", "x")).expect_status(507);
-    assert_eq!((full.outcome().as_str(), full.header_u64("retry-after")), ("not_applied", Some(5)));
-    leader.send(&delete("/v1/kv/nothing-of-that-name")).expect_status(200);
+    assert_eq!(
+        (full.outcome().as_str(), full.header_u64("retry-after")),
+        ("not_applied", Some(5))
+    );
+    leader
+        .send(&delete("/v1/kv/nothing-of-that-name"))
+        .expect_status(200);
     // Almost no space is left: deletes are refused too, and all nodes keep running.
     fixture.disks.iter().for_each(|disk| disk.fill(2 * MIB));
     for node in 0..3 {
         fixture.wait_for_event(node, "disk_full");
     }
     let leader = &fixture.cluster.nodes[fixture.cluster.leader()];
-    leader.send(&delete("/v1/kv/nothing-of-that-name")).expect_status(507);
+    leader
+        .send(&delete("/v1/kv/nothing-of-that-name"))
+        .expect_status(507);
     consistently("all nodes live", Duration::from_secs(2), || {
         fixture.cluster.nodes.iter().all(Node::is_live)
     });
@@ -287,7 +322,9 @@ fn a_follower_on_a_full_disk_refuses_entries_but_votes_and_later_catches_up() {
     load.wait_for_acks(50);
     // The follower can still save a vote. The third node needs this vote when the leader dies.
     let leader = fixture.cluster.leader();
-    let third = (0..3).find(|node| ![leader, follower].contains(node)).unwrap();
+    let third = (0..3)
+        .find(|node| ![leader, follower].contains(node))
+        .unwrap();
     fixture.cluster.nodes[leader].kill();
     eventually("the third leads", LONG_TIMEOUT, || {
         fixture.cluster.find_leader().filter(|it| *it == third)
@@ -295,14 +332,18 @@ fn a_follower_on_a_full_disk_refuses_entries_but_votes_and_later_catches_up() {
     // A write needs space on the follower's disk. Without space the write is refused, and its
     // outcome is known.
     let port = fixture.cluster.nodes[third].port;
-    eventually("a write is refused for the follower's disk", LONG_TIMEOUT, || {
-        let response = http::send_request(port, &put("/v1/kv/doubt", "x")).ok()?;
-        (response.status == 507).then(|| {
-            assert_eq!(response.outcome(), "not_applied", "{response}");
-            let name = fixture.cluster.nodes[follower].name.as_str();
-            assert_eq!(response.field("low_space")[0]["node"], name, "{response}");
-        })
-    });
+    eventually(
+        "a write is refused for the follower's disk",
+        LONG_TIMEOUT,
+        || {
+            let response = http::send_request(port, &put("/v1/kv/doubt", "x")).ok()?;
+            (response.status == 507).then(|| {
+                assert_eq!(response.outcome(), "not_applied", "{response}");
+                let name = fixture.cluster.nodes[follower].name.as_str();
+                assert_eq!(response.field("low_space")[0]["node"], name, "{response}");
+            })
+        },
+    );
     fixture.cluster.nodes[leader].start();
     load.wait_for_acks(50);
     let outcomes = load.finish();
@@ -325,9 +366,16 @@ fn a_leader_refuses_writes_only_while_both_followers_are_low_on_space() {
     let node = &fixture.cluster.nodes[leader];
     let refused = node.send(&put("/v1/kv/more", "x")).expect_status(507);
     assert_eq!(refused.outcome(), "not_applied");
-    assert_eq!(refused.field("low_space").as_array().unwrap().len(), 2, "{refused}");
+    assert_eq!(
+        refused.field("low_space").as_array().unwrap().len(),
+        2,
+        "{refused}"
+    );
     assert!(!is_low_on_space(node), "it is not its own disk");
-    let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"more","lease":"0"}]}"#);
+    let copy = post(
+        "/v1/txn",
+        r#"{"then":[{"op":"update","key":"more","lease":"0"}]}"#,
+    );
     node.send(&copy).expect_status(507);
     fixture.disks[followers[1]].remove_ballast();
     fixture.wait_for_event(leader, "majority_space_recovered");
@@ -341,8 +389,12 @@ fn a_leader_refuses_writes_only_while_both_followers_are_low_on_space() {
 fn a_node_low_on_space_trims_its_log_before_it_refuses_writes() {
     // Nodes keep entries for slow followers until space is low. Then the nodes free space without
     // an operator.
-    let fixture =
-        Fixture::start(&["--log-keep-bytes", "1000000000", "--snapshot-log-bytes", "1073741824"]);
+    let fixture = Fixture::start(&[
+        "--log-keep-bytes",
+        "1000000000",
+        "--snapshot-log-bytes",
+        "1073741824",
+    ]);
     let load = Load::start(&fixture.ports(), 200);
     // Write one key again and again: the log grows, the state does not.
     let again = put("/v1/kv/again", "x".repeat(256 << 10));
@@ -364,15 +416,23 @@ fn a_delete_and_a_discard_lead_out_of_disks_that_values_have_filled() {
     let node = &fixture.cluster.nodes[0];
     let mut value = vec![0; 256 << 10];
     rand::fill(&mut value[..]);
-    let write = |key| node.send(&put(format!("/v1/kv/{}/{key}", key % 4), value.clone())).status;
+    let write = |key| {
+        node.send(&put(format!("/v1/kv/{}/{key}", key % 4), value.clone()))
+            .status
+    };
     let mut keys = 0..1024_u32;
     for _ in 0..2 {
         assert!(keys.any(|key| write(key) == 507));
         // No table becomes garbage as a whole.
-        let most = post("/v1/txn", r#"{"then":[{"op":"delete","start":"0","end":"3"}]}"#);
+        let most = post(
+            "/v1/txn",
+            r#"{"then":[{"op":"delete","start":"0","end":"3"}]}"#,
+        );
         delete_and_discard(node, &most);
         for key in keys.by_ref().take(40) {
-            eventually("writes resume", LONG_TIMEOUT, || (write(key) == 200).then_some(()));
+            eventually("writes resume", LONG_TIMEOUT, || {
+                (write(key) == 200).then_some(())
+            });
         }
     }
     assert!(node.send(&get("/v1/kv/3/3")).expect_status(200).body == value);
@@ -383,16 +443,25 @@ fn disks_that_another_program_fills_lose_no_record() {
     let fixture = Fixture::start(&["--snapshot-entries=20"]);
     let cluster = &fixture.cluster;
     for price in 0..100 {
-        insist(&cluster.nodes[0], &put("/v1/kv/price", format!("{price:>999}")));
+        insist(
+            &cluster.nodes[0],
+            &put("/v1/kv/price", format!("{price:>999}")),
+        );
     }
     cluster.wait_all_caught_up();
     let before = cluster.nodes[0].read_log(0);
     for left in [RESERVE_BYTES / 4, 0] {
         fixture.disks.iter().for_each(|disk| disk.fill(left));
         (0..3).for_each(|node| fixture.wait_for_event(node, "disk_full"));
-        consistently("all nodes keep their records", Duration::from_secs(3), || {
-            cluster.running().all(|node| node.read_retained_log().starts_with(&before))
-        });
+        consistently(
+            "all nodes keep their records",
+            Duration::from_secs(3),
+            || {
+                cluster
+                    .running()
+                    .all(|node| node.read_retained_log().starts_with(&before))
+            },
+        );
     }
     fixture.disks.iter().for_each(LoopDisk::remove_ballast);
     insist(
@@ -418,14 +487,20 @@ fn a_discard_leads_out_when_applying_waits_for_space_also_after_a_restart() {
             let key = |_| (Alphanumeric.sample_string(&mut rand::rng(), 3900), "");
             insist(
                 node,
-                &post("/write", (0..256).map(key).collect::<serde_json::Value>().to_string()),
+                &post(
+                    "/write",
+                    (0..256).map(key).collect::<serde_json::Value>().to_string(),
+                ),
             );
         }
         fixture.cluster.wait_all_caught_up();
         for (node, disk) in fixture.cluster.nodes.iter().zip(&fixture.disks) {
             disk.fill(node.metric("bitacora_disk_reserve_bytes", "") as u64 * 3 / 4);
         }
-        let deleted = insist(node, &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":""}]}"#));
+        let deleted = insist(
+            node,
+            &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":""}]}"#),
+        );
         fixture.cluster.nodes.iter_mut().for_each(Node::kill);
         fixture.cluster.nodes.iter_mut().for_each(Node::start);
         (0..count).for_each(|node| fixture.wait_for_event(node, "apply_blocked"));
@@ -443,14 +518,20 @@ fn a_node_with_a_corrupt_checkpoint_rejoins_without_a_second_copy_of_its_tables(
     let mut value = vec![0; 1 << 20];
     rand::fill(&mut value[..]);
     for key in 0..64 {
-        insist(&cluster.nodes[0], &put(format!("/v1/kv/k{key}?acks=all"), value.clone()));
+        insist(
+            &cluster.nodes[0],
+            &put(format!("/v1/kv/k{key}?acks=all"), value.clone()),
+        );
     }
     let damaged = cluster.followers()[0];
     let node = &mut cluster.nodes[damaged];
     node.stop();
     for file in std::fs::read_dir(node.data_dir.join("state")).unwrap() {
         let path = file.unwrap().path();
-        if path.extension().is_some_and(|extension| extension == "checkpoint") {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "checkpoint")
+        {
             std::fs::write(path, "garbage").unwrap();
         }
     }
@@ -469,9 +550,14 @@ fn a_follower_catches_up_on_more_copies_of_a_value_than_its_disk_holds() {
     rand::fill(&mut value[..]);
     let leader = cluster.leader();
     let away = cluster.followers()[0];
-    cluster.nodes[leader].send(&put("/v1/kv/big?acks=all", value.clone())).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/big?acks=all", value.clone()))
+        .expect_status(200);
     cluster.nodes[away].stop();
-    let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#);
+    let copy = post(
+        "/v1/txn",
+        r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#,
+    );
     for _ in 0..200 {
         let write = || (cluster.nodes[leader].send(&copy).status == 200).then_some(());
         eventually("a write", LONG_TIMEOUT, write);
@@ -505,7 +591,10 @@ fn a_blocked_follower_purges_its_log_to_make_room_for_a_checkpoint() {
     let mut value = vec![0; 1 << 20];
     rand::fill(&mut value[..]);
     write(&cluster, &put("/v1/kv/big", value.clone()));
-    let copy = post("/v1/txn", r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#);
+    let copy = post(
+        "/v1/txn",
+        r#"{"then":[{"op":"update","key":"big","lease":"0"}]}"#,
+    );
     (0..100).for_each(|_| write(&cluster, &copy));
     // The small disk has no room for the history of these copies.
     delete_and_discard(&cluster.nodes[0], &delete("/v1/kv/none"));
@@ -528,18 +617,25 @@ fn a_burst_of_large_writes_leaves_room_for_deletes() {
     let mut value = vec![0; 1 << 20];
     rand::fill(&mut value[..]);
     let write = |request: http::Request| {
-        eventually("a write", LONG_TIMEOUT, || (node.send(&request).status == 200).then_some(()));
+        eventually("a write", LONG_TIMEOUT, || {
+            (node.send(&request).status == 200).then_some(())
+        });
     };
     (0..40).for_each(|key| write(put(format!("/v1/kv/k{key}"), value.clone())));
     disk.fill(node.metric("bitacora_disk_reserve_bytes", "") as u64 + 8 * MIB);
     std::thread::scope(|scope| {
         for key in 0..200 {
-            let copy =
-                format!(r#"{{"then":[{{"op":"update","key":"k{}","lease":"0"}}]}}"#, key % 40);
+            let copy = format!(
+                r#"{{"then":[{{"op":"update","key":"k{}","lease":"0"}}]}}"#,
+                key % 40
+            );
             scope.spawn(|| node.try_send(&post("/v1/txn", copy)));
         }
     });
-    delete_and_discard(node, &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"k"}]}"#));
+    delete_and_discard(
+        node,
+        &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"k"}]}"#),
+    );
     (0..20).for_each(|key| write(put(format!("/v1/kv/k{key}"), value.clone())));
 }
 
@@ -547,11 +643,18 @@ fn a_burst_of_large_writes_leaves_room_for_deletes() {
 fn a_follower_purges_its_log_to_make_room_for_a_snapshot() {
     let dir = disk::image_dir();
     let disk = LoopDisk::create(dir.path(), "small");
-    let flags =
-        ["--segment-size-bytes=1MiB", "--disk-reserve-bytes=8MiB", "--memory-max-bytes=256MiB"];
+    let flags = [
+        "--segment-size-bytes=1MiB",
+        "--disk-reserve-bytes=8MiB",
+        "--memory-max-bytes=256MiB",
+    ];
     let mut cluster = Cluster::unstarted(
         3,
-        &[&flags[..], &["--snapshot-log-bytes=4MiB", "--log-keep-bytes", "0"]].concat(),
+        &[
+            &flags[..],
+            &["--snapshot-log-bytes=4MiB", "--log-keep-bytes", "0"],
+        ]
+        .concat(),
     );
     cluster.nodes[2].set_data_dir(&disk.data_dir());
     cluster.nodes[2].set_flag("--log-keep-bytes", "1GiB");
@@ -560,7 +663,9 @@ fn a_follower_purges_its_log_to_make_room_for_a_snapshot() {
     let mut value = vec![0; 1 << 20];
     let write = |node: &Node, key: u32, value: &[u8]| {
         let request = put(format!("/v1/kv/k{key}"), value.to_vec());
-        eventually("a write", LONG_TIMEOUT, || (node.send(&request).status == 200).then_some(()));
+        eventually("a write", LONG_TIMEOUT, || {
+            (node.send(&request).status == 200).then_some(())
+        });
     };
     // Only the tables are compressed.
     (0..60).for_each(|key| write(&cluster.nodes[0], key, &value));
@@ -580,20 +685,41 @@ fn a_disk_failure_is_logged_exits_with_75_and_loses_no_acknowledged_write() {
     let load = Load::start(&fixture.ports(), 200);
     load.wait_for_acks(100);
     let faults = [
-        ("fdatasync:error=EIO:when=3", "cannot sync", "Input/output error"),
-        ("pwrite64:error=EIO:when=2", "cannot write", "Input/output error"),
-        ("pwrite64:error=ENOSPC:when=2", "cannot write", "No space left on device"),
+        (
+            "fdatasync:error=EIO:when=3",
+            "cannot sync",
+            "Input/output error",
+        ),
+        (
+            "pwrite64:error=EIO:when=2",
+            "cannot write",
+            "Input/output error",
+        ),
+        (
+            "pwrite64:error=ENOSPC:when=2",
+            "cannot write",
+            "No space left on device",
+        ),
     ];
     for (round, (fault, operation, cause)) in faults.into_iter().enumerate() {
         // The second fault is for a follower, the others are for the leader.
-        let position =
-            if round == 1 { fixture.cluster.followers()[0] } else { fixture.cluster.leader() };
+        let position = if round == 1 {
+            fixture.cluster.followers()[0]
+        } else {
+            fixture.cluster.leader()
+        };
         let node = &mut fixture.cluster.nodes[position];
         let log_offset = node.log_text().len();
         let _strace = Strace::inject(node, fault);
-        assert_eq!(node.wait_for_exit(LONG_TIMEOUT), EXIT_DISK_FAILED, "{fault}");
+        assert_eq!(
+            node.wait_for_exit(LONG_TIMEOUT),
+            EXIT_DISK_FAILED,
+            "{fault}"
+        );
         let text = node.log_text().split_off(log_offset);
-        let line = text.lines().find(|line| line.contains("\"event\":\"node_failed\""));
+        let line = text
+            .lines()
+            .find(|line| line.contains("\"event\":\"node_failed\""));
         let line = line.unwrap_or_else(|| panic!("no failure event in {text}"));
         for word in [operation, cause, ".wal", "start this node again"] {
             assert!(line.contains(word), "no {word:?} in {line}");
@@ -610,6 +736,9 @@ fn a_disk_failure_is_logged_exits_with_75_and_loses_no_acknowledged_write() {
 fn a_backup_whose_directory_cannot_be_synced_leaves_no_file() {
     let cluster = Cluster::start(1, &[]);
     let strace = "strace -f -o trace -P \"$PWD/saved\" -e inject=fsync:error=EIO";
-    cluster.nodes[0].shell(&format!("mkdir saved && {strace} bitacora backup saved/a"), 75);
+    cluster.nodes[0].shell(
+        &format!("mkdir saved && {strace} bitacora backup saved/a"),
+        75,
+    );
     assert_eq!(cluster.nodes[0].shell("ls -A saved", 0).0, "");
 }

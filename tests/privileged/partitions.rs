@@ -33,7 +33,12 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// Timers for cuts that must not cause an election. A short pause of the machine does not cause one
 /// either, and a cut still lasts longer than a follower ever waits (4 s).
-const STABLE_TIMEOUTS: [&str; 4] = ["--election-timeout-min", "1s", "--election-timeout-max", "2s"];
+const STABLE_TIMEOUTS: [&str; 4] = [
+    "--election-timeout-min",
+    "1s",
+    "--election-timeout-max",
+    "2s",
+];
 /// Timers for elections in well under a second.
 const TUNED_TIMEOUTS: [&str; 6] = [
     "--heartbeat-interval",
@@ -63,20 +68,30 @@ impl Scenario {
         let cluster = Cluster::start_on(&network, &[&KEEP_ALL, flags].concat());
         let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.port).collect();
         let load = WriteLoad::start(name, &ports, CLIENTS);
-        let scenario = Self { name, load, probes: Vec::new(), cluster, network };
+        let scenario = Self {
+            name,
+            load,
+            probes: Vec::new(),
+            cluster,
+            network,
+        };
         scenario.wait_for_traffic();
         scenario
     }
 
     fn wait_for_traffic(&self) {
         let before = self.load.acked();
-        eventually(&format!("{WRITES_BEFORE_FAULT} writes are acknowledged"), WAIT_TIMEOUT, || {
-            (self.load.acked() >= before + WRITES_BEFORE_FAULT).then_some(())
-        });
+        eventually(
+            &format!("{WRITES_BEFORE_FAULT} writes are acknowledged"),
+            WAIT_TIMEOUT,
+            || (self.load.acked() >= before + WRITES_BEFORE_FAULT).then_some(()),
+        );
     }
 
     fn wait_for_leader(&self) -> Leadership {
-        eventually("all nodes name one leader", WAIT_TIMEOUT, || self.cluster.agreed_leadership())
+        eventually("all nodes name one leader", WAIT_TIMEOUT, || {
+            self.cluster.agreed_leadership()
+        })
     }
 
     /// Starts to probe every node. The cuts are already in place.
@@ -109,10 +124,14 @@ impl Scenario {
     fn wait_for_recovery(&mut self, healed: Instant) -> (Duration, Leadership) {
         let leadership = self.cluster.wait_until_all_follow(RECOVERY_TIMEOUT);
         for node in 0..self.cluster.nodes.len() {
-            eventually("every node accepts writes", RECOVERY_TIMEOUT, || self.write(node));
+            eventually("every node accepts writes", RECOVERY_TIMEOUT, || {
+                self.write(node)
+            });
             let response = self.cluster.nodes[node].send(&get("/v1/kv/healed?timeout=1s"));
-            let consistency =
-                response.expect_status(200).header("bitacora-consistency").map(str::to_owned);
+            let consistency = response
+                .expect_status(200)
+                .header("bitacora-consistency")
+                .map(str::to_owned);
             assert_eq!(consistency.as_deref(), Some("linearizable"));
         }
         let elapsed = healed.elapsed();
@@ -133,7 +152,13 @@ impl Scenario {
 
     /// Reads everything from every node and checks it.
     fn check(self) {
-        let Self { load, probes, cluster, network: _network, .. } = self;
+        let Self {
+            load,
+            probes,
+            cluster,
+            network: _network,
+            ..
+        } = self;
         let mut operations = load.finish();
         operations.extend(probes);
         let acked = check_history(&cluster, operations).counts.acknowledged;
@@ -142,7 +167,11 @@ impl Scenario {
 }
 
 fn set(key: &str, value: String) -> Action {
-    Action::Change(Change::Put { key: key.to_owned(), value, condition: Condition::None })
+    Action::Change(Change::Put {
+        key: key.to_owned(),
+        value,
+        condition: Condition::None,
+    })
 }
 
 /// Sends one request to a node on a new connection.
@@ -150,10 +179,22 @@ fn probe(port: u16, action: Action, timeout: &str) -> (Operation, Option<Respons
     let call_ns = now_ns();
     let response = send_request(port, &request(&action, timeout)).ok();
     let return_ns = now_ns();
-    let outcome = response.as_ref().and_then(|response| outcome(&action, response));
+    let outcome = response
+        .as_ref()
+        .and_then(|response| outcome(&action, response));
     let client = port.into();
     let outcome = outcome.unwrap_or(Outcome::Unknown);
-    (Operation { client, node: None, call_ns, return_ns, action, outcome }, response)
+    (
+        Operation {
+            client,
+            node: None,
+            call_ns,
+            return_ns,
+            action,
+            outcome,
+        },
+        response,
+    )
 }
 
 /// Writes to and reads from each node, in one thread per node, until stopped. All threads use one
@@ -198,16 +239,23 @@ impl Probes {
         let probe = |port: &u16| {
             let (shared, port, name) = (shared.clone(), *port, format!("{name}-probe{port}"));
             let thread = std::thread::Builder::new().name(name.clone());
-            thread.spawn(move || ProbeResults::run(&shared, port, &name)).unwrap()
+            thread
+                .spawn(move || ProbeResults::run(&shared, port, &name))
+                .unwrap()
         };
-        Self { threads: ports.iter().map(probe).collect(), shared }
+        Self {
+            threads: ports.iter().map(probe).collect(),
+            shared,
+        }
     }
 
     /// Returns when any node first acknowledged a write that was sent after the cut.
     fn first_ack(&self) -> Duration {
-        eventually("writes continue while the cut lasts", RECOVERY_TIMEOUT, || {
-            *self.shared.first_ack.lock().unwrap()
-        })
+        eventually(
+            "writes continue while the cut lasts",
+            RECOVERY_TIMEOUT,
+            || *self.shared.first_ack.lock().unwrap(),
+        )
     }
 
     /// Waits until the cut has lasted this long.
@@ -219,7 +267,10 @@ impl Probes {
 
     fn finish(mut self) -> Vec<ProbeResults> {
         self.shared.stop.store(true, Ordering::Relaxed);
-        self.threads.drain(..).map(|thread| thread.join().unwrap()).collect()
+        self.threads
+            .drain(..)
+            .map(|thread| thread.join().unwrap())
+            .collect()
     }
 }
 
@@ -253,7 +304,11 @@ impl ProbeResults {
     }
 
     fn send(&mut self, port: u16, action: Action) -> Outcome {
-        let what = if matches!(action, Action::Get { .. }) { "read" } else { "write" };
+        let what = if matches!(action, Action::Get { .. }) {
+            "read"
+        } else {
+            "write"
+        };
         let (operation, response) = probe(port, action, "500ms");
         let code = response.map_or("no response".to_owned(), |response| match response.status {
             200 => "200".to_owned(),
@@ -319,7 +374,9 @@ fn an_isolated_leader_serves_no_writes_or_linearizable_reads() {
     let next_write = probes.first_ack();
     probes.wait_until_elapsed(PARTITION_DURATION);
     let node = &scenario.cluster.nodes[old];
-    let stale = node.send(&get("/v1/kv/before?consistency=stale")).expect_status(200);
+    let stale = node
+        .send(&get("/v1/kv/before?consistency=stale"))
+        .expect_status(200);
     assert_eq!(stale.text(), "before");
     let age = stale.header_u64("bitacora-staleness-ms").unwrap();
     assert!(
@@ -330,9 +387,17 @@ fn an_isolated_leader_serves_no_writes_or_linearizable_reads() {
     let probed = scenario.finish_probes(probes);
     probed[old].assert_refused_all();
     for other in others(old) {
-        assert!(probed[other].acked > 0 && probed[other].read > 0, "{}", probed[other]);
+        assert!(
+            probed[other].acked > 0 && probed[other].read > 0,
+            "{}",
+            probed[other]
+        );
     }
-    assert_eq!(scenario.load.acked_by(old), acked_by_old, "the old leader acknowledged alone");
+    assert_eq!(
+        scenario.load.acked_by(old),
+        acked_by_old,
+        "the old leader acknowledged alone"
+    );
 
     let (healed, current) = scenario.heal();
     assert!(current.term > initial.term);
@@ -352,7 +417,10 @@ fn an_isolated_follower_starts_no_election_after_healing() {
     let probed = scenario.finish_probes(probes);
     probed[at].assert_refused_all();
     let (healed, current) = scenario.heal();
-    assert_eq!(current, initial, "the same leader and term: it disturbed nobody");
+    assert_eq!(
+        current, initial,
+        "the same leader and term: it disturbed nobody"
+    );
     report(&scenario, next_write, healed, initial, current);
     scenario.check();
 }
@@ -374,7 +442,10 @@ fn run_one_way_partition(
     probes.wait_until_elapsed(PARTITION_DURATION);
     let probed = scenario.finish_probes(probes);
     let serving = probed.iter().filter(|probed| probed.acked > 0).count();
-    assert!(serving >= 2, "only {serving} nodes accepted writes while the cut lasted");
+    assert!(
+        serving >= 2,
+        "only {serving} nodes accepted writes while the cut lasted"
+    );
     let (healed, current) = scenario.heal();
     report(&scenario, next_write, healed, initial, current);
     scenario.check();
@@ -385,7 +456,9 @@ fn run_one_way_partition(
 fn a_leader_that_cannot_receive_is_replaced() {
     let (initial, current, probed) =
         run_one_way_partition("leader cannot receive", &[], |initial| {
-            others(initial.leader).map(|other| (other, initial.leader)).to_vec()
+            others(initial.leader)
+                .map(|other| (other, initial.leader))
+                .to_vec()
         });
     assert!(current.term > initial.term);
     probed[initial.leader].assert_refused_all();
@@ -394,7 +467,9 @@ fn a_leader_that_cannot_receive_is_replaced() {
 #[test]
 fn a_leader_that_cannot_send_is_replaced() {
     let (initial, current, probed) = run_one_way_partition("leader cannot send", &[], |initial| {
-        others(initial.leader).map(|other| (initial.leader, other)).to_vec()
+        others(initial.leader)
+            .map(|other| (initial.leader, other))
+            .to_vec()
     });
     assert!(current.term > initial.term);
     probed[initial.leader].assert_refused_all();
@@ -450,7 +525,9 @@ fn leadership_moves_to_the_hub_of_a_star_partition() {
     let hub = (initial.leader + 1) % 5;
     let outer: Vec<usize> = (0..5).filter(|node| *node != hub).collect();
     for (position, one) in outer.iter().enumerate() {
-        outer[position + 1..].iter().for_each(|other| scenario.network.cut_both(*one, *other));
+        outer[position + 1..]
+            .iter()
+            .for_each(|other| scenario.network.cut_both(*one, *other));
     }
     let probes = scenario.start_probes();
     let next_write = probes.first_ack();
@@ -552,7 +629,11 @@ fn with_unresponsive_dns(dir: &Path, arguments: &[&str]) -> std::process::Comman
                   && mount --bind resolv.conf /etc/resolv.conf \
                   && mount --bind nsswitch.conf /etc/nsswitch.conf && exec \"$@\"";
     let mut program = command("unshare");
-    program.args(["--mount", "--net", "sh", "-c", script]).arg(dir).arg(BITACORA).args(arguments);
+    program
+        .args(["--mount", "--net", "sh", "-c", script])
+        .arg(dir)
+        .arg(BITACORA)
+        .args(arguments);
     program
 }
 
@@ -562,7 +643,14 @@ fn unresponsive_dns_delays_neither_a_subcommand_nor_shutdown() {
     // The system queries the name server twice, and waits 5 s each time.
     let bound = Duration::from_secs(4);
     let started = Instant::now();
-    let get = ["get", "k", "--timeout", "1s", "--url", "http://n1.example:5000"];
+    let get = [
+        "get",
+        "k",
+        "--timeout",
+        "1s",
+        "--url",
+        "http://n1.example:5000",
+    ];
     let output = with_unresponsive_dns(dir.path(), &get).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{printed}");
@@ -572,12 +660,22 @@ fn unresponsive_dns_delays_neither_a_subcommand_nor_shutdown() {
         started.elapsed()
     );
 
-    let serve = ["serve", "--node-id", "n2", "--join", "http://n1.example:5000", "--data-dir"];
+    let serve = [
+        "serve",
+        "--node-id",
+        "n2",
+        "--join",
+        "http://n1.example:5000",
+        "--data-dir",
+    ];
     let serve = [&serve[..], &["data"]].concat();
     let log = dir.path().join("node.log");
     let mut node = Process::start(with_unresponsive_dns(dir.path(), &serve), &log);
     eventually("it looks for a member", WAIT_TIMEOUT, || {
-        std::fs::read_to_string(&log).unwrap().contains("waiting for a cluster: ").then_some(())
+        std::fs::read_to_string(&log)
+            .unwrap()
+            .contains("waiting for a cluster: ")
+            .then_some(())
     });
     let signalled = Instant::now();
     node.signal(Signal::TERM);
@@ -590,8 +688,11 @@ fn a_stale_dns_answer_does_not_cut_off_a_follower() {
     let mut cluster = Cluster::unstarted(2, &STABLE_TIMEOUTS);
     let hosts = cluster.path().join("hosts");
     std::fs::write(&hosts, "127.0.0.1 moved\n").unwrap();
-    let peers =
-        format!("node1={},node2=http://moved:{}", cluster.nodes[0].url(), cluster.nodes[1].port);
+    let peers = format!(
+        "node1={},node2=http://moved:{}",
+        cluster.nodes[0].url(),
+        cluster.nodes[1].port
+    );
     let script = "mount --bind hosts /etc/hosts && exec \"$@\"";
     for node in &mut cluster.nodes {
         node.set_flag("--peers", &peers);
@@ -601,9 +702,16 @@ fn a_stale_dns_answer_does_not_cut_off_a_follower() {
     cluster.nodes[0].shell("bitacora cluster transfer node1", 0);
     // Nothing listens there. The leader looks the name up every 5 s.
     std::fs::write(&hosts, "127.0.0.2 moved\n").unwrap();
-    support::consistently("the follower stores writes", Duration::from_secs(12), || {
-        cluster.nodes[0].send(&support::http::put("/v1/kv/key", "value")).status == 200
-    });
+    support::consistently(
+        "the follower stores writes",
+        Duration::from_secs(12),
+        || {
+            cluster.nodes[0]
+                .send(&support::http::put("/v1/kv/key", "value"))
+                .status
+                == 200
+        },
+    );
 }
 
 #[test]
@@ -611,8 +719,18 @@ fn up_starts_its_nodes_as_the_first_process_of_a_container() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
     let mut up = command("unshare");
-    up.args(["--pid", "--fork", "--kill-child", "--mount-proc", BITACORA, "up", "--base-port"]);
-    up.arg(ports.at(0).to_string()).arg("--data-dir").arg(dir.path().join("data"));
+    up.args([
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+        BITACORA,
+        "up",
+        "--base-port",
+    ]);
+    up.arg(ports.at(0).to_string())
+        .arg("--data-dir")
+        .arg(dir.path().join("data"));
     let log = dir.path().join("up.out");
     let _up = Process::start(up, &log);
     let printed = || std::fs::read_to_string(&log).unwrap();

@@ -24,26 +24,60 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_millis(4500);
 /// reads.
 fn assert_serves_only_stale_reads(node: &Node, key: &str, value: &str) {
     let started = Instant::now();
-    let write = node.send(&put(format!("/v1/kv/{key}?timeout=1s"), "lost")).expect_status(503);
-    assert_when_timed!(started.elapsed() < RESPONSE_TIME_MAX, "{:?}", started.elapsed());
+    let write = node
+        .send(&put(format!("/v1/kv/{key}?timeout=1s"), "lost"))
+        .expect_status(503);
+    assert_when_timed!(
+        started.elapsed() < RESPONSE_TIME_MAX,
+        "{:?}",
+        started.elapsed()
+    );
     assert_eq!(write.outcome(), "not_applied", "{write}");
-    assert!(matches!(write.code().as_str(), "no_quorum" | "no_leader"), "{write}");
-    assert!(write.header_u64("retry-after").is_some_and(|after| after >= 1), "{write}");
+    assert!(
+        matches!(write.code().as_str(), "no_quorum" | "no_leader"),
+        "{write}"
+    );
+    assert!(
+        write
+            .header_u64("retry-after")
+            .is_some_and(|after| after >= 1),
+        "{write}"
+    );
     assert!(write.field("retry_after_ms").is_u64(), "{write}");
 
-    assert_eq!((write.header("bitacora-leader"), write.field("leader")), (None, Json::Null));
+    assert_eq!(
+        (write.header("bitacora-leader"), write.field("leader")),
+        (None, Json::Null)
+    );
     let ready = node.send(&get("/readyz")).expect_status(503);
-    assert_eq!((ready.header("bitacora-leader"), ready.field("leader")), (None, Json::Null));
-    let members = node.send(&get("/v1/cluster?timeout=10ms")).expect_status(200).json();
-    assert_eq!((&members["leader"], &members["view"]), (&Json::Null, &"own".into()), "{members}");
+    assert_eq!(
+        (ready.header("bitacora-leader"), ready.field("leader")),
+        (None, Json::Null)
+    );
+    let members = node
+        .send(&get("/v1/cluster?timeout=10ms"))
+        .expect_status(200)
+        .json();
+    assert_eq!(
+        (&members["leader"], &members["view"]),
+        (&Json::Null, &"own".into()),
+        "{members}"
+    );
 
     let started = Instant::now();
     let read = node.send(&get(format!("/v1/kv/{key}?timeout=1s")));
-    assert_when_timed!(started.elapsed() < RESPONSE_TIME_MAX, "{:?}", started.elapsed());
+    assert_when_timed!(
+        started.elapsed() < RESPONSE_TIME_MAX,
+        "{:?}",
+        started.elapsed()
+    );
     assert!(matches!(read.status, 503 | 504), "{read}");
     assert_eq!(read.outcome(), "", "a read has no outcome: {read}");
 
-    let stale = || node.send(&get(format!("/v1/kv/{key}?consistency=stale"))).expect_status(200);
+    let stale = || {
+        node.send(&get(format!("/v1/kv/{key}?consistency=stale")))
+            .expect_status(200)
+    };
     let first = stale();
     assert_eq!(first.text(), value);
     assert_eq!(first.header("bitacora-consistency"), Some("stale"));
@@ -51,7 +85,8 @@ fn assert_serves_only_stale_reads(node: &Node, key: &str, value: &str) {
     eventually("the staleness grows", WAIT_TIMEOUT, || {
         (staleness(&stale()) >= staleness(&first) + 100).then_some(())
     });
-    node.send(&get("/v1/kv?consistency=stale")).expect_status(200);
+    node.send(&get("/v1/kv?consistency=stale"))
+        .expect_status(200);
     node.send(&get("/v1/log")).expect_status(200);
     node.send(&get("/v1/cluster")).expect_status(200);
     node.send(&get("/livez")).expect_status(200);
@@ -66,24 +101,37 @@ fn a_node_without_quorum_fails_within_the_timeout_and_recovers_with_its_peers() 
     for leader_stays in [true, false] {
         let mut cluster = Cluster::start_with_fast_elections();
         let leader = cluster.leader();
-        let survivor = if leader_stays { leader } else { cluster.followers()[0] };
-        cluster.nodes[survivor].send(&put("/v1/kv/k?acks=all", "before")).expect_status(200);
+        let survivor = if leader_stays {
+            leader
+        } else {
+            cluster.followers()[0]
+        };
+        cluster.nodes[survivor]
+            .send(&put("/v1/kv/k?acks=all", "before"))
+            .expect_status(200);
         cluster.wait_all_caught_up();
         let gone: Vec<usize> = (0..3).filter(|position| *position != survivor).collect();
         for position in &gone {
             cluster.nodes[*position].kill();
         }
         let node = &cluster.nodes[survivor];
-        eventually("the node notices", WAIT_TIMEOUT, || (!node.is_ready()).then_some(()));
+        eventually("the node notices", WAIT_TIMEOUT, || {
+            (!node.is_ready()).then_some(())
+        });
         assert_serves_only_stale_reads(node, "k", "before");
         for position in &gone {
             cluster.nodes[*position].start();
         }
         cluster.wait_until_ready();
         for node in &cluster.nodes {
-            assert_eq!(node.send(&get("/v1/kv/k")).expect_status(200).text(), "before");
+            assert_eq!(
+                node.send(&get("/v1/kv/k")).expect_status(200).text(),
+                "before"
+            );
         }
-        cluster.nodes[survivor].send(&put("/v1/kv/k?acks=all", "after")).expect_status(200);
+        cluster.nodes[survivor]
+            .send(&put("/v1/kv/k?acks=all", "after"))
+            .expect_status(200);
         cluster.wait_all_caught_up();
     }
 }
@@ -97,7 +145,11 @@ fn the_first_write_after_quorum_loss_gets_an_accurate_outcome_in_time() {
     }
     let started = Instant::now();
     let write = cluster.nodes[leader].send(&put("/v1/kv/k?timeout=1s", "v"));
-    assert_when_timed!(started.elapsed() < RESPONSE_TIME_MAX, "{:?}", started.elapsed());
+    assert_when_timed!(
+        started.elapsed() < RESPONSE_TIME_MAX,
+        "{:?}",
+        started.elapsed()
+    );
     // The outcome is unknown if the leader proposed the write before it noticed the lost majority.
     // Otherwise the write is refused.
     let output = (write.status, write.outcome());
@@ -109,15 +161,26 @@ fn the_first_write_after_quorum_loss_gets_an_accurate_outcome_in_time() {
 fn a_paused_follower_is_pending_and_blocks_only_writes_that_need_its_ack() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
-    let everywhere = cluster.nodes[leader].send(&put("/v1/kv/k?acks=all", "1")).expect_status(200);
-    let names: Vec<String> = ack_states(&everywhere).into_iter().map(|(name, _)| name).collect();
+    let everywhere = cluster.nodes[leader]
+        .send(&put("/v1/kv/k?acks=all", "1"))
+        .expect_status(200);
+    let names: Vec<String> = ack_states(&everywhere)
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
     assert_eq!(names, ["node1", "node2", "node3"]);
     assert_eq!(durable_count(&everywhere), 3);
     let receipt = everywhere.json();
-    assert_eq!((&receipt["quorum"], &receipt["voters"]), (&json!(2), &json!(3)));
+    assert_eq!(
+        (&receipt["quorum"], &receipt["voters"]),
+        (&json!(2), &json!(3))
+    );
     for ack in receipt["acks"].as_array().unwrap() {
-        let role =
-            if ack["node"] == cluster.nodes[leader].name.as_str() { "leader" } else { "follower" };
+        let role = if ack["node"] == cluster.nodes[leader].name.as_str() {
+            "leader"
+        } else {
+            "follower"
+        };
         assert_eq!(ack["role"], role);
         let ms = ack["ms"].as_f64().unwrap();
         assert!((0.0..20_000.0).contains(&ms), "{ack}");
@@ -126,29 +189,46 @@ fn a_paused_follower_is_pending_and_blocks_only_writes_that_need_its_ack() {
     let paused = cluster.followers()[0];
     cluster.nodes[paused].pause();
     let started = Instant::now();
-    let all =
-        cluster.nodes[leader].send(&put("/v1/kv/k?acks=all&timeout=1s", "2")).expect_status(504);
+    let all = cluster.nodes[leader]
+        .send(&put("/v1/kv/k?acks=all&timeout=1s", "2"))
+        .expect_status(504);
     let elapsed = started.elapsed();
     assert!(elapsed >= Duration::from_millis(900), "{elapsed:?}");
     assert_when_timed!(elapsed < RESPONSE_TIME_MAX, "{elapsed:?}");
-    assert_eq!((all.code(), all.outcome()), ("timeout".into(), "applied".into()), "{all}");
-    let pending: Vec<_> =
-        ack_states(&all).into_iter().filter(|(_, state)| state == "pending").collect();
-    assert_eq!(pending, [(cluster.nodes[paused].name.clone(), "pending".to_owned())]);
+    assert_eq!(
+        (all.code(), all.outcome()),
+        ("timeout".into(), "applied".into()),
+        "{all}"
+    );
+    let pending: Vec<_> = ack_states(&all)
+        .into_iter()
+        .filter(|(_, state)| state == "pending")
+        .collect();
+    assert_eq!(
+        pending,
+        [(cluster.nodes[paused].name.clone(), "pending".to_owned())]
+    );
     assert_eq!(durable_count(&all), 2);
     // The applied write is readable at the index in the receipt.
-    let read = cluster.nodes[leader].send(&get("/v1/kv/k")).expect_status(200);
+    let read = cluster.nodes[leader]
+        .send(&get("/v1/kv/k"))
+        .expect_status(200);
     assert_eq!(read.text(), "2");
     let index = all.field("receipt")["index"].clone();
     assert_eq!(read.header("etag"), Some(format!("\"{index}\"").as_str()));
 
-    let two = cluster.nodes[leader].send(&put("/v1/kv/k?acks=2", "3")).expect_status(200);
+    let two = cluster.nodes[leader]
+        .send(&put("/v1/kv/k?acks=2", "3"))
+        .expect_status(200);
     assert_eq!(durable_count(&two), 2);
-    cluster.nodes[leader].send(&put("/v1/kv/k", "4")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/k", "4"))
+        .expect_status(200);
     cluster.nodes[paused].resume();
     let back = cluster.leader();
-    let all =
-        cluster.nodes[back].send(&put("/v1/kv/k?acks=all&timeout=20s", "5")).expect_status(200);
+    let all = cluster.nodes[back]
+        .send(&put("/v1/kv/k?acks=all&timeout=20s", "5"))
+        .expect_status(200);
     assert_eq!(durable_count(&all), 3);
     cluster.wait_all_caught_up();
 }
@@ -167,15 +247,24 @@ fn every_node_enforces_preconditions() {
         assert_eq!(second.code(), "precondition_failed");
         assert_eq!(second.outcome(), "not_applied");
         assert_eq!(second.field("actual"), index);
-        let matched = node.send(&put(&key, "3").header("If-Match", &etag)).expect_status(200);
-        node.send(&put(&key, "4").header("If-Match", &etag)).expect_status(412);
-        node.send(&delete(&key).header("If-Match", &etag)).expect_status(412);
+        let matched = node
+            .send(&put(&key, "3").header("If-Match", &etag))
+            .expect_status(200);
+        node.send(&put(&key, "4").header("If-Match", &etag))
+            .expect_status(412);
+        node.send(&delete(&key).header("If-Match", &etag))
+            .expect_status(412);
         assert_eq!(node.send(&get(&key)).expect_status(200).text(), "3");
         let etag = matched.header("etag").unwrap().to_owned();
-        node.send(&put(&key, "5").header("If-Match", "*")).expect_status(200);
-        node.send(&delete(&key).header("If-Match", &etag)).expect_status(412);
-        node.send(&delete(&key).header("If-Match", "*")).expect_status(200);
-        let missing = node.send(&put(&key, "6").header("If-Match", "*")).expect_status(412);
+        node.send(&put(&key, "5").header("If-Match", "*"))
+            .expect_status(200);
+        node.send(&delete(&key).header("If-Match", &etag))
+            .expect_status(412);
+        node.send(&delete(&key).header("If-Match", "*"))
+            .expect_status(200);
+        let missing = node
+            .send(&put(&key, "6").header("If-Match", "*"))
+            .expect_status(412);
         assert_eq!(missing.field("actual"), Json::Null);
         node.send(&get(&key)).expect_status(404);
         absent("7").expect_status(200);
@@ -189,10 +278,17 @@ fn prefer_return_minimal_returns_only_headers() {
         let minimal = |request: support::http::Request| request.header("Prefer", "return=minimal");
         let response = node.send(&minimal(put("/v1/kv/k", "v"))).expect_status(204);
         assert!(response.body.is_empty());
-        assert_eq!(response.header("preference-applied"), Some("return=minimal"));
+        assert_eq!(
+            response.header("preference-applied"),
+            Some("return=minimal")
+        );
         let index = response.header_u64("bitacora-index").unwrap();
-        assert_eq!(response.header("etag"), Some(format!("\"{index}\"").as_str()));
-        node.send(&minimal(post("/write", "{\"a\":\"1\"}"))).expect_status(204);
+        assert_eq!(
+            response.header("etag"),
+            Some(format!("\"{index}\"").as_str())
+        );
+        node.send(&minimal(post("/write", "{\"a\":\"1\"}")))
+            .expect_status(204);
         node.send(&minimal(delete("/v1/kv/k"))).expect_status(204);
     }
 }
@@ -265,7 +361,9 @@ fn the_configured_number_of_bytes_is_retained() {
     let cluster = Cluster::start(1, &flags);
     let node = &cluster.nodes[0];
     let write = |number: u64| {
-        let response = node.send(&put("/v1/kv/k", format!("{number:10000}"))).expect_status(200);
+        let response = node
+            .send(&put("/v1/kv/k", format!("{number:10000}")))
+            .expect_status(200);
         response.field("index").as_u64().unwrap()
     };
     let last = (0..600).map(write).max().unwrap();
@@ -274,7 +372,10 @@ fn the_configured_number_of_bytes_is_retained() {
         first = node.first_log_index();
         (first > last - 200 - 2 * 50).then_some(())
     });
-    assert!(first <= last - 199, "{first} is the first that is left, {last} the last");
+    assert!(
+        first <= last - 199,
+        "{first} is the first that is left, {last} the last"
+    );
 }
 
 #[test]
@@ -291,7 +392,11 @@ fn the_records_outlive_a_fully_trimmed_log() {
         }
         // Stops when a snapshot is due.
         while last < snapshot + 50 {
-            last = node.send(&put("/v1/kv/k", "v")).expect_status(200).field("index").as_u64()?;
+            last = node
+                .send(&put("/v1/kv/k", "v"))
+                .expect_status(200)
+                .field("index")
+                .as_u64()?;
         }
         None
     });
@@ -305,7 +410,9 @@ fn the_records_outlive_a_fully_trimmed_log() {
 fn a_follower_behind_the_trimmed_log_gets_a_snapshot_while_writes_continue() {
     let mut cluster = Cluster::start(3, &SHORT_LOG_FLAGS);
     let lagging = cluster.followers()[0];
-    cluster.nodes[lagging].send(&put("/v1/kv/first?acks=all", "1")).expect_status(200);
+    cluster.nodes[lagging]
+        .send(&put("/v1/kv/first?acks=all", "1"))
+        .expect_status(200);
     cluster.nodes[lagging].kill();
     let behind = {
         let leader = &cluster.nodes[cluster.leader()];
@@ -314,9 +421,11 @@ fn a_follower_behind_the_trimmed_log_gets_a_snapshot_while_writes_continue() {
     let ports: Vec<u16> = cluster.running().map(|node| node.port).collect();
     let load = WriteLoad::start("trim", &ports, 4);
     let leader = cluster.leader();
-    let first = eventually("the log is trimmed beyond the follower", WAIT_TIMEOUT, || {
-        Some(cluster.nodes[leader].first_log_index()).filter(|first| *first > behind + 1)
-    });
+    let first = eventually(
+        "the log is trimmed beyond the follower",
+        WAIT_TIMEOUT,
+        || Some(cluster.nodes[leader].first_log_index()).filter(|first| *first > behind + 1),
+    );
     let before = load.acked();
     cluster.nodes[lagging].start();
     eventually("the follower caught up by a snapshot", WAIT_TIMEOUT, || {
@@ -352,8 +461,12 @@ fn a_wiped_follower_does_not_vote_until_it_has_rejoined() {
     let mut cluster = Cluster::start_with_fast_elections();
     let leader = cluster.leader();
     let wiped = cluster.followers()[0];
-    let survivor = (0..3).find(|position| *position != leader && *position != wiped).unwrap();
-    cluster.nodes[leader].send(&put("/v1/kv/k?acks=all", "v")).expect_status(200);
+    let survivor = (0..3)
+        .find(|position| *position != leader && *position != wiped)
+        .unwrap();
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/k?acks=all", "v"))
+        .expect_status(200);
     cluster.nodes[wiped].kill();
     std::fs::remove_dir_all(&cluster.nodes[wiped].data_dir).unwrap();
     cluster.nodes[leader].kill();
@@ -362,7 +475,9 @@ fn a_wiped_follower_does_not_vote_until_it_has_rejoined() {
     let term = cluster.nodes[survivor].heartbeat()["term"].as_u64();
     cluster.nodes[wiped].start();
     eventually("the node without its disk waits", WAIT_TIMEOUT, || {
-        cluster.nodes[wiped].try_heartbeat()?["waiting_for"].as_str().map(drop)
+        cluster.nodes[wiped].try_heartbeat()?["waiting_for"]
+            .as_str()
+            .map(drop)
     });
     support::consistently("there is no leader", Duration::from_secs(2), || {
         let alone = cluster.nodes[survivor].heartbeat();
@@ -375,7 +490,9 @@ fn a_wiped_follower_does_not_vote_until_it_has_rejoined() {
         cluster.find_leader()?;
         cluster.nodes[wiped].is_ready().then_some(())
     });
-    let read = cluster.nodes[wiped].send(&get("/v1/kv/k")).expect_status(200);
+    let read = cluster.nodes[wiped]
+        .send(&get("/v1/kv/k"))
+        .expect_status(200);
     assert_eq!(read.text(), "v");
 }
 
@@ -385,16 +502,26 @@ fn a_second_process_on_a_data_directory_is_refused() {
     let node = &cluster.nodes[0];
     let log = cluster.path().join("second.log");
     let mut second = command(BITACORA);
-    second.args(["serve", "--listen", &format!("127.0.0.1:{}", cluster.ports.at(5))]);
+    second.args([
+        "serve",
+        "--listen",
+        &format!("127.0.0.1:{}", cluster.ports.at(5)),
+    ]);
     second.args(["--data-dir", node.data_dir.to_str().unwrap()]);
     let status = Process::start(second, &log).wait(WAIT_TIMEOUT);
     assert_eq!(status.code(), Some(1));
     let output = std::fs::read_to_string(&log).unwrap();
-    assert!(output.contains("another process is using the data directory"), "{output}");
+    assert!(
+        output.contains("another process is using the data directory"),
+        "{output}"
+    );
     node.send(&put("/v1/kv/k", "v")).expect_status(200);
     let (code, output) = check(&node.data_dir, cluster.path());
     assert_eq!(code, 1, "{output}");
-    assert!(output.contains("a running node uses this directory"), "{output}");
+    assert!(
+        output.contains("a running node uses this directory"),
+        "{output}"
+    );
 }
 
 /// Limits the size of the files that the node may write, as `ulimit -f` does. Only Linux can change
@@ -403,7 +530,10 @@ fn a_second_process_on_a_data_directory_is_refused() {
 fn limit_file_size(node: &Node, bytes: Option<u64>) {
     use rustix::process::{Pid, Resource, Rlimit};
     let pid = Pid::from_raw(i32::try_from(node.pid()).unwrap());
-    let limit = Rlimit { current: bytes, maximum: None };
+    let limit = Rlimit {
+        current: bytes,
+        maximum: None,
+    };
     rustix::process::prlimit(pid, Resource::Fsize, limit).unwrap();
 }
 
@@ -425,7 +555,8 @@ fn exceeding_the_file_size_limit_is_a_disk_error_and_not_a_fatal_signal() {
     limit_file_size(node, Some(5 * MIB));
     let value = support::cluster::random_bytes(320 << 10);
     for number in 0..30 {
-        node.send(&put(format!("/v1/kv/long/{number}"), value.clone())).expect_status(200);
+        node.send(&put(format!("/v1/kv/long/{number}"), value.clone()))
+            .expect_status(200);
     }
     wait_for_log(node, "\"event\":\"snapshot_waits\"");
     node.send(&put("/v1/kv/colour", "blue")).expect_status(200);
@@ -435,13 +566,22 @@ fn exceeding_the_file_size_limit_is_a_disk_error_and_not_a_fatal_signal() {
     // The third log file is already longer than this limit. The file of diagnostic lines is not.
     limit_file_size(node, Some(MIB));
     let response = node.try_send(&put("/v1/kv/colour", "red"));
-    assert!(!response.is_ok_and(|response| response.status == 200), "it is on no disk");
-    assert_eq!(cluster.nodes[0].wait_for_exit(WAIT_TIMEOUT), EXIT_DISK_FAILED);
+    assert!(
+        !response.is_ok_and(|response| response.status == 200),
+        "it is on no disk"
+    );
+    assert_eq!(
+        cluster.nodes[0].wait_for_exit(WAIT_TIMEOUT),
+        EXIT_DISK_FAILED
+    );
     assert!(cluster.nodes[0].log_text().contains("ulimit -f"));
 
     cluster.nodes[0].start();
     cluster.wait_until_ready();
-    let colour = cluster.nodes[0].send(&get("/v1/kv/colour")).expect_status(200).text();
+    let colour = cluster.nodes[0]
+        .send(&get("/v1/kv/colour"))
+        .expect_status(200)
+        .text();
     assert!(["blue", "red"].contains(&colour.as_str()), "{colour}");
 }
 
@@ -462,15 +602,23 @@ fn check(data_dir: &Path, scratch: &Path) -> (i32, String) {
     let mut check = command(BITACORA);
     check.arg("check").arg(data_dir);
     let status = Process::start(check, &log).wait(WAIT_TIMEOUT);
-    (status.code().unwrap(), std::fs::read_to_string(&log).unwrap())
+    (
+        status.code().unwrap(),
+        std::fs::read_to_string(&log).unwrap(),
+    )
 }
 
 /// Returns the segment that contains the marker, and the marker's position.
 fn find_marker(dir: &Path, marker: &[u8]) -> (PathBuf, u64) {
-    let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files = std::fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     for file in files.filter(|file| file.is_file()) {
         let bytes = std::fs::read(&file).unwrap();
-        if let Some(at) = bytes.windows(marker.len()).position(|window| window == marker) {
+        if let Some(at) = bytes
+            .windows(marker.len())
+            .position(|window| window == marker)
+        {
             return (file, at as u64);
         }
     }
@@ -484,7 +632,11 @@ fn corrupt_log_entry(data_dir: &Path, text: &str) {
 
 fn flip_bit_in(dir: &Path, text: &str) {
     let (file, at) = find_marker(dir, text.as_bytes());
-    let file = std::fs::File::options().read(true).write(true).open(file).unwrap();
+    let file = std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(file)
+        .unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ 1], at).unwrap();
@@ -498,15 +650,22 @@ fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues(
     let follower = cluster.followers()[0];
     let marker = "a value that can be found again on disk";
     let put_marker = put("/v1/kv/marked", marker);
-    let index = cluster.nodes[leader].send(&put_marker).expect_status(200).field("index");
+    let index = cluster.nodes[leader]
+        .send(&put_marker)
+        .expect_status(200)
+        .field("index");
     for number in 0..50 {
         let more = put(format!("/v1/kv/after/{number}"), vec![7; 50_000]);
         cluster.nodes[leader].send(&more).expect_status(200);
     }
     corrupt_log_entry(&cluster.nodes[leader].data_dir, marker);
     // Clients do not read the write-ahead log.
-    cluster.nodes[leader].send(&get(format!("/v1/log?from={index}"))).expect_status(200);
-    cluster.nodes[leader].send(&get("/v1/kv/marked")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&get(format!("/v1/log?from={index}")))
+        .expect_status(200);
+    cluster.nodes[leader]
+        .send(&get("/v1/kv/marked"))
+        .expect_status(200);
 
     // A new node needs the whole log. A returning follower would not do: the leader may have read
     // the missing entries for it before the corruption.
@@ -516,25 +675,41 @@ fn a_leader_that_must_replicate_a_corrupt_entry_exits_and_the_cluster_continues(
     let output = cluster.nodes[leader].log_text();
     assert!(output.contains("\"event\":\"corrupt\""), "{output}");
     let next = cluster.leader();
-    assert_eq!(cluster.nodes[next].send(&get("/v1/kv/marked")).expect_status(200).text(), marker);
-    cluster.nodes[next].send(&put("/v1/kv/marked", "again")).expect_status(200);
+    assert_eq!(
+        cluster.nodes[next]
+            .send(&get("/v1/kv/marked"))
+            .expect_status(200)
+            .text(),
+        marker
+    );
+    cluster.nodes[next]
+        .send(&put("/v1/kv/marked", "again"))
+        .expect_status(200);
     // The next start detects the corruption too. The node quarantines its data and rejoins.
     cluster.nodes[leader].start();
     eventually("the node has joined again", WAIT_TIMEOUT, || {
-        cluster.nodes[leader].log_text().contains("\"event\":\"promoted\"").then_some(())
+        cluster.nodes[leader]
+            .log_text()
+            .contains("\"event\":\"promoted\"")
+            .then_some(())
     });
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
-    let flags =
-        [&["--snapshot-entries", "100", "--log-keep-bytes", "0"], &SLOW_ELECTIONS[..]].concat();
+    let flags = [
+        &["--snapshot-entries", "100", "--log-keep-bytes", "0"],
+        &SLOW_ELECTIONS[..],
+    ]
+    .concat();
     let mut cluster = Cluster::start(3, &flags);
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
     let marker = "a value that can be found again on disk";
-    let marked = cluster.nodes[leader].send(&put("/v1/kv/marked", marker)).expect_status(200);
+    let marked = cluster.nodes[leader]
+        .send(&put("/v1/kv/marked", marker))
+        .expect_status(200);
     let marked = marked.field("index").as_u64().unwrap();
     // A snapshot covers the marked entry. The next one is then far away, and the log begins after
     // this one.
@@ -556,7 +731,10 @@ fn a_leader_rebuilds_a_corrupt_snapshot_for_a_new_node() {
     let read = cluster.nodes[newcomer].send(&get("/v1/kv/marked?consistency=stale"));
     assert_eq!(read.expect_status(200).text(), marker);
     let output = cluster.nodes[leader].log_text();
-    assert!(output.contains("\"event\":\"snapshot_corrupt\""), "{output}");
+    assert!(
+        output.contains("\"event\":\"snapshot_corrupt\""),
+        "{output}"
+    );
 }
 
 #[test]
@@ -568,7 +746,8 @@ fn check_detects_a_corrupt_log_and_a_single_node_refuses_to_start_with_it() {
     let marker = "a value that can be found again on disk";
     node.send(&put("/v1/kv/marked", marker)).expect_status(200);
     for number in 0..50 {
-        node.send(&put(format!("/v1/kv/after/{number}"), "more")).expect_status(200);
+        node.send(&put(format!("/v1/kv/after/{number}"), "more"))
+            .expect_status(200);
     }
     assert_eq!(node.stop(), 0);
     let (code, output) = check(&node.data_dir, &scratch);
@@ -578,7 +757,10 @@ fn check_detects_a_corrupt_log_and_a_single_node_refuses_to_start_with_it() {
     corrupt_log_entry(&node.data_dir, marker);
     let (code, output) = check(&node.data_dir, &scratch);
     assert_eq!(code, 74, "{output}");
-    assert!(output.contains("CORRUPT") && output.contains("doctor`"), "{output}");
+    assert!(
+        output.contains("CORRUPT") && output.contains("doctor`"),
+        "{output}"
+    );
     node.start();
     assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 74);
     let output = node.log_text();

@@ -37,11 +37,16 @@ fn shared() -> SharedCluster {
     static CLUSTER: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
     static TEST_LOCK: Mutex<()> = Mutex::new(());
     let mut kept = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
-    let cluster = kept.upgrade().unwrap_or_else(|| Arc::new(Cluster::start_three()));
+    let cluster = kept
+        .upgrade()
+        .unwrap_or_else(|| Arc::new(Cluster::start_three()));
     *kept = Arc::downgrade(&cluster);
     drop(kept);
     let guard = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    SharedCluster { cluster, _guard: guard }
+    SharedCluster {
+        cluster,
+        _guard: guard,
+    }
 }
 
 /// The state that bad input must not change.
@@ -72,7 +77,10 @@ impl SharedCluster {
         assert_eq!(self.capture_state(), before);
         for node in &self.cluster.nodes {
             let good = node.send(&put("/v1/kv/good", "good")).expect_status(200);
-            assert!(good.field("index").as_u64() > Some(before.state.0), "{good}");
+            assert!(
+                good.field("index").as_u64() > Some(before.state.0),
+                "{good}"
+            );
         }
     }
 
@@ -83,12 +91,23 @@ impl SharedCluster {
 
 #[track_caller]
 fn assert_problem(response: &Response, status: u16, code: &str) {
-    assert_eq!((response.status, response.code().as_str()), (status, code), "{response}");
-    assert_eq!(response.header("content-type"), Some("application/problem+json"), "{response}");
+    assert_eq!(
+        (response.status, response.code().as_str()),
+        (status, code),
+        "{response}"
+    );
+    assert_eq!(
+        response.header("content-type"),
+        Some("application/problem+json"),
+        "{response}"
+    );
     assert_eq!(response.field("status"), Json::from(status), "{response}");
     for name in ["type", "title", "detail"] {
         let member = response.field(name);
-        assert!(member.as_str().is_some_and(|text| !text.is_empty()), "{name} in {response}");
+        assert!(
+            member.as_str().is_some_and(|text| !text.is_empty()),
+            "{name} in {response}"
+        );
     }
 }
 
@@ -172,12 +191,17 @@ fn an_invalid_key_is_refused() {
 #[test]
 fn the_list_route_accepts_a_trailing_slash() {
     let shared = shared();
-    shared.leader().send(&post("/write", r#"{"slash/a":"1","slash/b":"2"}"#)).expect_status(200);
+    shared
+        .leader()
+        .send(&post("/write", r#"{"slash/a":"1","slash/b":"2"}"#))
+        .expect_status(200);
     shared.cluster.wait_all_caught_up();
     for node in &shared.cluster.nodes {
         for query in ["?prefix=slash/&limit=1", "?consistency=stale&keys_only"] {
             let list = node.send(&get(format!("/v1/kv{query}"))).expect_status(200);
-            let slashed = node.send(&get(format!("/v1/kv/{query}"))).expect_status(200);
+            let slashed = node
+                .send(&get(format!("/v1/kv/{query}")))
+                .expect_status(200);
             assert_eq!(slashed.json(), list.json());
         }
     }
@@ -189,11 +213,15 @@ fn a_key_and_a_value_of_exactly_their_limits_are_accepted() {
     let key = "k".repeat(LIMIT_KEY);
     let value = vec![b'v'; LIMIT_VALUE];
     for node in &shared.cluster.nodes {
-        node.send(&put(format!("/v1/kv/{key}"), value.clone())).expect_status(200);
+        node.send(&put(format!("/v1/kv/{key}"), value.clone()))
+            .expect_status(200);
         let read = node.send(&get(format!("/v1/kv/{key}"))).expect_status(200);
         assert!(read.body == value);
     }
-    shared.leader().send(&delete(format!("/v1/kv/{key}"))).expect_status(200);
+    shared
+        .leader()
+        .send(&delete(format!("/v1/kv/{key}")))
+        .expect_status(200);
 }
 
 #[test]
@@ -202,7 +230,12 @@ fn a_value_or_body_over_its_limit_is_refused() {
         let value = vec![b'v'; LIMIT_VALUE + 1];
         assert_write_refused(cluster, &put("/v1/kv/big", value), 413, "value_too_large");
         let body = vec![b' '; LIMIT_BODY + 1];
-        assert_write_refused(cluster, &post("/write", body.clone()), 413, "body_too_large");
+        assert_write_refused(
+            cluster,
+            &post("/write", body.clone()),
+            413,
+            "body_too_large",
+        );
         let many: Vec<_> = (0..=4096).map(|key| format!("\"{key}\":0")).collect();
         let many = format!("{{{}}}", many.join(","));
         assert_write_refused(cluster, &post("/write", many), 413, "body_too_large");
@@ -254,21 +287,32 @@ fn a_slow_upload_of_a_refused_body_gets_a_response_and_does_not_delay_shutdown()
     let upload = |port| {
         let mut connection = Connection::open(port).unwrap();
         let head = "PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000\r\n\r\n";
-        connection.send(&[head.as_bytes(), &vec![b'v'; LIMIT_BODY]].concat()).unwrap();
+        connection
+            .send(&[head.as_bytes(), &vec![b'v'; LIMIT_BODY]].concat())
+            .unwrap();
         connection
     };
     let mut slow = upload(node.port);
-    consistently("the node drains the body", Duration::from_secs(2), || slow.send(b"v").is_ok());
+    consistently("the node drains the body", Duration::from_secs(2), || {
+        slow.send(b"v").is_ok()
+    });
     slow.set_timeout(WAIT_TIMEOUT);
     assert_problem(&slow.read_response("PUT").unwrap(), 413, "body_too_large");
 
     let mut endless = upload(node.port);
     std::thread::scope(|scope| {
-        scope
-            .spawn(|| eventually("the connection ends", WAIT_TIMEOUT, || endless.send(b"v").err()));
+        scope.spawn(|| {
+            eventually("the connection ends", WAIT_TIMEOUT, || {
+                endless.send(b"v").err()
+            })
+        });
         assert_eq!(node.stop(), 0);
     });
-    assert!(!node.log_text().contains(r#""event":"drain_timeout""#), "{}", node.log_text());
+    assert!(
+        !node.log_text().contains(r#""event":"drain_timeout""#),
+        "{}",
+        node.log_text()
+    );
 }
 
 #[test]
@@ -314,7 +358,10 @@ fn a_put_without_a_body_is_refused_and_one_with_an_empty_body_sets_an_empty_valu
         }
     });
     for node in &shared.cluster.nodes {
-        for empty in ["Content-Length: 0\r\n", "Transfer-Encoding: chunked\r\n\r\n0\r\n"] {
+        for empty in [
+            "Content-Length: 0\r\n",
+            "Transfer-Encoding: chunked\r\n\r\n0\r\n",
+        ] {
             put(node, empty).expect_status(200);
             assert_eq!(node.send(&get("/v1/kv/bare")).expect_status(200).body, b"");
         }
@@ -380,7 +427,14 @@ fn parameters_that_are_unknown_or_have_unknown_values_are_refused() {
         "timeout=0s",
         "forward=1",
     ];
-    let list_cases = ["limit=0", "limit=1001", "limit=ten", "limit=-1", "keys_only=2", "from=1"];
+    let list_cases = [
+        "limit=0",
+        "limit=1001",
+        "limit=ten",
+        "limit=-1",
+        "keys_only=2",
+        "from=1",
+    ];
     let log_cases = [
         "from=-1",
         "since=x",
@@ -396,17 +450,42 @@ fn parameters_that_are_unknown_or_have_unknown_values_are_refused() {
         for (query, code) in write_cases {
             assert_write_refused(cluster, &put(format!("/v1/kv/k?{query}"), "v"), 400, code);
             assert_write_refused(cluster, &delete(format!("/v1/kv/k?{query}")), 400, code);
-            assert_write_refused(cluster, &post(format!("/write?{query}"), "{\"a\":1}"), 400, code);
+            assert_write_refused(
+                cluster,
+                &post(format!("/write?{query}"), "{\"a\":1}"),
+                400,
+                code,
+            );
         }
         for query in read_cases {
-            assert_read_refused(cluster, &get(format!("/v1/kv/k?{query}")), 400, "bad_parameter");
-            assert_read_refused(cluster, &get(format!("/v1/kv?{query}")), 400, "bad_parameter");
+            assert_read_refused(
+                cluster,
+                &get(format!("/v1/kv/k?{query}")),
+                400,
+                "bad_parameter",
+            );
+            assert_read_refused(
+                cluster,
+                &get(format!("/v1/kv?{query}")),
+                400,
+                "bad_parameter",
+            );
         }
         for query in list_cases {
-            assert_read_refused(cluster, &get(format!("/v1/kv?{query}")), 400, "bad_parameter");
+            assert_read_refused(
+                cluster,
+                &get(format!("/v1/kv?{query}")),
+                400,
+                "bad_parameter",
+            );
         }
         for query in log_cases {
-            assert_read_refused(cluster, &get(format!("/v1/log?{query}")), 400, "bad_parameter");
+            assert_read_refused(
+                cluster,
+                &get(format!("/v1/log?{query}")),
+                400,
+                "bad_parameter",
+            );
         }
         assert_read_refused(cluster, &get("/v1/cluster?typo=1"), 400, "bad_parameter");
     });
@@ -431,7 +510,9 @@ fn invalid_header_values_are_refused() {
             let delete = delete("/v1/kv/k").header(name, value);
             assert_write_refused(cluster, &delete, 400, "bad_parameter");
         }
-        let both = put("/v1/kv/k", "v").header("If-Match", "*").header("If-None-Match", "*");
+        let both = put("/v1/kv/k", "v")
+            .header("If-Match", "*")
+            .header("If-None-Match", "*");
         assert_write_refused(cluster, &both, 400, "bad_parameter");
         let resumed = get("/v1/log").header("Last-Event-ID", "x");
         assert_read_refused(cluster, &resumed, 400, "bad_parameter");
@@ -445,7 +526,10 @@ fn an_idempotency_key_is_refused_where_it_would_not_make_a_retry_safe() {
         (post("/v1/locks/deploy", "ana"), "possible only with lease="),
         (delete("/v1/cluster/members/node9"), shows),
         (post("/v1/cluster/members/node9/promote", ""), shows),
-        (post("/v1/cluster/members/node9/replace", r#"{"with":"node8"}"#), shows),
+        (
+            post("/v1/cluster/members/node9/replace", r#"{"with":"node8"}"#),
+            shows,
+        ),
         (post("/v1/cluster/transfer", r#"{"to":"node9"}"#), shows),
     ];
     shared().assert_unchanged(|cluster| {
@@ -470,8 +554,16 @@ fn a_bad_request_neither_queues_for_a_lock_nor_cancels_a_write() {
         (lock("deploy?lease=0"), 400, "bad_parameter"),
         (lock("deploy?lease=7&ttl=1s"), 400, "bad_parameter"),
         (lock("deploy?acks=all"), 400, "bad_parameter"),
-        (lock("deploy").header("If-None-Match", "*"), 400, "bad_parameter"),
-        (lock("deploy").body("x".repeat(4097)), 413, "value_too_large"),
+        (
+            lock("deploy").header("If-None-Match", "*"),
+            400,
+            "bad_parameter",
+        ),
+        (
+            lock("deploy").body("x".repeat(4097)),
+            413,
+            "value_too_large",
+        ),
         (lock(&"k".repeat(LIMIT_KEY)), 413, "key_too_large"),
     ];
     let cancel = |id: &str, query: &str| post(format!("/v1/writes/{id}/cancel{query}"), "");
@@ -497,12 +589,18 @@ fn a_bad_request_neither_queues_for_a_lock_nor_cancels_a_write() {
 
 #[test]
 fn if_match_takes_an_index_with_or_without_quotes() {
-    let spellings: [fn(u64) -> String; 3] =
-        [|index| index.to_string(), |index| format!("\"{index}\""), |_| "*".to_owned()];
+    let spellings: [fn(u64) -> String; 3] = [
+        |index| index.to_string(),
+        |index| format!("\"{index}\""),
+        |_| "*".to_owned(),
+    ];
     for node in &shared().cluster.nodes {
         let write = |request: Request| {
             let response = node.send(&request).expect_status(200);
-            response.field("index").as_u64().unwrap_or_else(|| panic!("{response}"))
+            response
+                .field("index")
+                .as_u64()
+                .unwrap_or_else(|| panic!("{response}"))
         };
         let mut index = write(put("/v1/kv/k", "v"));
         for spelled in spellings {
@@ -514,14 +612,25 @@ fn if_match_takes_an_index_with_or_without_quotes() {
 #[test]
 fn stored_html_cannot_run_scripts_in_a_browser() {
     let shared = shared();
-    shared.leader().send(&put("/v1/kv/page", "<script>alert(1)</script>")).expect_status(200);
+    shared
+        .leader()
+        .send(&put("/v1/kv/page", "<script>alert(1)</script>"))
+        .expect_status(200);
     shared.cluster.wait_all_caught_up();
     for node in &shared.cluster.nodes {
         for (method, query) in [("GET", ""), ("GET", "?consistency=stale"), ("HEAD", "")] {
             let request = Request::new(method, format!("/v1/kv/page{query}"));
             let page = node.send(&request).expect_status(200);
-            assert_eq!(page.header("x-content-type-options"), Some("nosniff"), "{page}");
-            assert_eq!(page.header("content-security-policy"), Some("sandbox"), "{page}");
+            assert_eq!(
+                page.header("x-content-type-options"),
+                Some("nosniff"),
+                "{page}"
+            );
+            assert_eq!(
+                page.header("content-security-policy"),
+                Some("sandbox"),
+                "{page}"
+            );
         }
     }
 }
@@ -540,7 +649,15 @@ fn a_wrong_method_gets_405_with_allow_and_an_unknown_route_gets_404() {
         ("POST", "/readyz", "GET,HEAD"),
         ("BREW", "/", "GET,HEAD"),
     ];
-    let unknown = ["/v1", "/v2/kv/k", "/v1/kvs", "/favicon.ico", "/write/", "//", "/%2e%2e/etc"];
+    let unknown = [
+        "/v1",
+        "/v2/kv/k",
+        "/v1/kvs",
+        "/favicon.ico",
+        "/write/",
+        "//",
+        "/%2e%2e/etc",
+    ];
     shared().assert_unchanged(|cluster| {
         for (method, path, allowed) in wrong {
             for node in &cluster.nodes {
@@ -576,8 +693,11 @@ impl FakePeer {
     fn new(cluster: &Cluster, node: &Node) -> Self {
         let id = node.heartbeat()["cluster_id"].as_str().unwrap().to_owned();
         // A new cluster assigns ids in the order of node names.
-        let position =
-            cluster.nodes.iter().position(|other| other.name == node.name).unwrap() as u64;
+        let position = cluster
+            .nodes
+            .iter()
+            .position(|other| other.name == node.name)
+            .unwrap() as u64;
         Self {
             cluster: id.parse().unwrap(),
             to: RaftId::new(position + 1),
@@ -586,7 +706,10 @@ impl FakePeer {
     }
 
     fn seal(&self, body: &[u8]) -> Vec<u8> {
-        let from = NodeIdentity { cluster: self.cluster, node: self.from };
+        let from = NodeIdentity {
+            cluster: self.cluster,
+            node: self.from,
+        };
         envelope::seal(from, self.to, body).to_vec()
     }
 }
@@ -596,8 +719,14 @@ fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
     shared().assert_unchanged(|cluster| {
         for node in &cluster.nodes {
             let right = FakePeer::new(cluster, node);
-            let foreign = FakePeer { cluster: ClusterId::from_bytes([7; 16]), ..right };
-            let misaddressed = FakePeer { to: RaftId::new(9), ..right };
+            let foreign = FakePeer {
+                cluster: ClusterId::from_bytes([7; 16]),
+                ..right
+            };
+            let misaddressed = FakePeer {
+                to: RaftId::new(9),
+                ..right
+            };
             let refused = || node.metric("bitacora_peer_messages_refused_total", "");
             let before = refused();
             for route in PEER_ROUTES {
@@ -612,7 +741,11 @@ fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
                 }
             }
             let counted = refused() - before;
-            assert_eq!(counted, 6.0 * PEER_ROUTES.len() as f64, "each refusal is counted");
+            assert_eq!(
+                counted,
+                6.0 * PEER_ROUTES.len() as f64,
+                "each refusal is counted"
+            );
         }
     });
 }
@@ -681,7 +814,13 @@ fn garbage() -> Vec<Vec<u8>> {
 fn malformed_bodies() -> Vec<Vec<u8>> {
     let too_long = vec![0x2a, 0xff, 0xff, 0xff, 0xff, 0x0f];
     let nested_groups = vec![0x7b; 100_000];
-    vec![too_long, nested_groups, vec![1, 1], vec![2; 64], vec![0xff; 64]]
+    vec![
+        too_long,
+        nested_groups,
+        vec![1, 1],
+        vec![2; 64],
+        vec![0xff; 64],
+    ]
 }
 
 /// Forged bodies: no vote, and numbers, lengths and counts that are far too large.
@@ -713,7 +852,10 @@ fn a_valid_envelope_with_a_forged_body_is_refused_and_leaves_the_term_unchanged(
                 };
                 for (number, body) in malformed_bodies().iter().chain(&forged).enumerate() {
                     let response = node.send(&post(route, peer.seal(body)));
-                    assert_eq!(response.status, 400, "{route}, forgery {number}: {response}");
+                    assert_eq!(
+                        response.status, 400,
+                        "{route}, forgery {number}: {response}"
+                    );
                     assert_problem(&response, 400, "bad_peer_message");
                 }
             }
@@ -769,7 +911,9 @@ fn malformed_http_only_closes_the_connection() {
         b"PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nZZ\r\n".to_vec(),
         b"PUT /v1/kv/a b HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv".to_vec(),
     ];
-    let many_headers: String = (0..200).map(|number| format!("X-{number}: 1\r\n")).collect();
+    let many_headers: String = (0..200)
+        .map(|number| format!("X-{number}: 1\r\n"))
+        .collect();
     cases.push(format!("GET / HTTP/1.1\r\nHost: x\r\n{many_headers}\r\n").into_bytes());
     cases.push(format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(1 << 20)).into_bytes());
     cases.push(format!("GET /{} HTTP/1.1\r\nHost: x\r\n\r\n", "x".repeat(100_000)).into_bytes());
@@ -783,7 +927,10 @@ fn malformed_http_only_closes_the_connection() {
                 if let Ok(head) = connection.read_head() {
                     assert!((400..500).contains(&head.status), "case {number}: {head}");
                 }
-                assert!(connection.is_closed_within(WAIT_TIMEOUT), "case {number} left open");
+                assert!(
+                    connection.is_closed_within(WAIT_TIMEOUT),
+                    "case {number} left open"
+                );
             }
         }
     });
@@ -797,9 +944,16 @@ fn a_truncated_body_writes_nothing() {
             let head = "PUT /v1/kv/half HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nhalf";
             connection.send(head.as_bytes()).unwrap();
         }
-        consistently("the truncated write is absent", Duration::from_millis(300), || {
-            cluster.nodes.iter().all(|node| node.send(&get("/v1/kv/half")).status == 404)
-        });
+        consistently(
+            "the truncated write is absent",
+            Duration::from_millis(300),
+            || {
+                cluster
+                    .nodes
+                    .iter()
+                    .all(|node| node.send(&get("/v1/kv/half")).status == 404)
+            },
+        );
     });
 }
 
@@ -808,9 +962,14 @@ fn unusual_but_valid_input_is_accepted() {
     let shared = shared();
     let node = shared.leader();
     let set = |key: &str, value: &[u8]| {
-        node.send(&put(format!("/v1/kv/{key}"), value)).expect_status(200)
+        node.send(&put(format!("/v1/kv/{key}"), value))
+            .expect_status(200)
     };
-    let value = |key: &str| node.send(&get(format!("/v1/kv/{key}"))).expect_status(200).body;
+    let value = |key: &str| {
+        node.send(&get(format!("/v1/kv/{key}")))
+            .expect_status(200)
+            .body
+    };
     set("odd/empty", b"");
     assert_eq!(value("odd/empty"), b"");
     set("odd/bytes", &[0, 0xff, 0xfe]);
@@ -819,19 +978,31 @@ fn unusual_but_valid_input_is_accepted() {
     assert_eq!(value("odd/%00%0A%20"), b"control");
     set("odd/../..%2Fetc", b"no path");
     assert_eq!(value("odd%2F..%2F..%2Fetc"), b"no path");
-    node.send(&post("/write", r#"{"odd/n":1,"odd/t":"1","odd/o":{"a":[null,true]},"odd/e":""}"#))
-        .expect_status(200);
+    node.send(&post(
+        "/write",
+        r#"{"odd/n":1,"odd/t":"1","odd/o":{"a":[null,true]},"odd/e":""}"#,
+    ))
+    .expect_status(200);
     let read = ["odd/n", "odd/t", "odd/o", "odd/e"].map(value);
     assert_eq!(read, [&b"1"[..], b"1", br#"{"a":[null,true]}"#, b""]);
     // If an object has the same name twice, the last value counts, as in most JSON parsers.
-    node.send(&post("/write", r#"{"odd/twice":1,"odd/twice":2}"#)).expect_status(200);
+    node.send(&post("/write", r#"{"odd/twice":1,"odd/twice":2}"#))
+        .expect_status(200);
     assert_eq!(value("odd/twice"), b"2");
     let (index, _) = shared.cluster.wait_all_caught_up();
     let hashes = eventually("all nodes agree", WAIT_TIMEOUT, || {
-        let beats: Option<Vec<Json>> =
-            shared.cluster.nodes.iter().map(Node::try_heartbeat).collect();
-        beats
-            .map(|beats| beats.iter().map(|beat| beat["applied_index"].clone()).collect::<Vec<_>>())
+        let beats: Option<Vec<Json>> = shared
+            .cluster
+            .nodes
+            .iter()
+            .map(Node::try_heartbeat)
+            .collect();
+        beats.map(|beats| {
+            beats
+                .iter()
+                .map(|beat| beat["applied_index"].clone())
+                .collect::<Vec<_>>()
+        })
     });
     assert!(hashes.iter().all(|applied| applied.as_u64() >= Some(index)));
 }
@@ -854,10 +1025,15 @@ fn cross_origin_writes_are_refused_on_every_route() {
         for node in &cluster.nodes {
             for request in &requests {
                 for origin in [foreign, "null", "http://127.0.0.1:1"] {
-                    let refused =
-                        node.send(&request.clone().header("Origin", origin)).expect_status(403);
+                    let refused = node
+                        .send(&request.clone().header("Origin", origin))
+                        .expect_status(403);
                     let actual = (refused.code(), refused.outcome());
-                    assert_eq!(actual, ("cross_origin".into(), "not_applied".into()), "{refused}");
+                    assert_eq!(
+                        actual,
+                        ("cross_origin".into(), "not_applied".into()),
+                        "{refused}"
+                    );
                     assert_eq!(refused.header("bitacora-node"), Some(node.name.as_str()));
                 }
             }
@@ -886,7 +1062,10 @@ fn a_waiting_node_refuses_a_cross_origin_control_message() {
 fn a_token_cannot_have_the_name_of_a_dot_segment() {
     shared().assert_unchanged(|cluster| {
         for name in [".", ".."] {
-            let request = post("/v1/tokens", json!({"name": name, "admin": true}).to_string());
+            let request = post(
+                "/v1/tokens",
+                json!({"name": name, "admin": true}).to_string(),
+            );
             assert_problem(&cluster.nodes[0].send(&request), 400, "bad_parameter");
         }
     });

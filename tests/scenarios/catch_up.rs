@@ -41,7 +41,12 @@ impl Load {
         let acked = Arc::default();
         let refused = Arc::default();
         let stop = Arc::default();
-        let mut load = Self { acked, refused, stop, clients: Vec::new() };
+        let mut load = Self {
+            acked,
+            refused,
+            stop,
+            clients: Vec::new(),
+        };
         for number in 0..CLIENTS {
             let next = next.clone();
             let stop = load.stop.clone();
@@ -58,7 +63,11 @@ impl Load {
                         Err(_) if stop.load(Ordering::Relaxed) => break,
                         Err(error) => panic!("the leader did not respond: {error}"),
                     };
-                    let count = if response.status < 300 { &acked } else { &refused };
+                    let count = if response.status < 300 {
+                        &acked
+                    } else {
+                        &refused
+                    };
                     count.fetch_add(1, Ordering::Relaxed);
                 }
             };
@@ -74,8 +83,14 @@ impl Load {
 
     fn stop(mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        self.clients.drain(..).for_each(|client| client.join().unwrap());
-        assert_eq!(self.refused.load(Ordering::Relaxed), 0, "writes failed meanwhile");
+        self.clients
+            .drain(..)
+            .for_each(|client| client.join().unwrap());
+        assert_eq!(
+            self.refused.load(Ordering::Relaxed),
+            0,
+            "writes failed meanwhile"
+        );
     }
 }
 
@@ -97,7 +112,12 @@ struct Rate {
 
 impl std::fmt::Display for Rate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { mean, median, slowest, elapsed } = self;
+        let Self {
+            mean,
+            median,
+            slowest,
+            elapsed,
+        } = self;
         let window = WINDOW.as_millis();
         write!(
             f,
@@ -128,12 +148,19 @@ fn measure_rate(load: &Load, timeout: Duration, mut done: impl FnMut() -> bool) 
     let mean = (load.acked() - first) as f64 / elapsed.as_secs_f64();
     windows.sort_by(f64::total_cmp);
     let median = windows.get(windows.len() / 2).copied().unwrap_or(mean);
-    Rate { mean, median, slowest: windows.first().copied().unwrap_or(mean), elapsed }
+    Rate {
+        mean,
+        median,
+        slowest: windows.first().copied().unwrap_or(mean),
+        elapsed,
+    }
 }
 
 fn measure_baseline(load: &Load) -> Rate {
     let started = Instant::now();
-    measure_rate(load, 2 * BASELINE_DURATION, || started.elapsed() >= BASELINE_DURATION)
+    measure_rate(load, 2 * BASELINE_DURATION, || {
+        started.elapsed() >= BASELINE_DURATION
+    })
 }
 
 fn index(node: &Node, name: &str) -> Option<u64> {
@@ -153,7 +180,11 @@ fn has_caught_up(leader: &Node, follower: &Node) -> bool {
 fn compare(what: &str, during: Rate, three: [Rate; 2], two: Rate) {
     eprintln!("{what}: caught up after {:.1?}, {during}", during.elapsed);
     let [before, after] = three;
-    let three = if after.mean > before.mean { after } else { before };
+    let three = if after.mean > before.mean {
+        after
+    } else {
+        before
+    };
     for (name, base) in [("three nodes", three), ("two nodes", two)] {
         let kept = during.mean / base.mean;
         let medians = during.median / base.median;
@@ -213,5 +244,9 @@ fn a_restarted_follower_catches_up_under_load() {
     });
     let (applied, hash) = cluster.wait_all_caught_up();
     eprintln!("applied {applied}, state {hash} on all nodes");
-    assert_eq!(cluster.leader(), leader, "the leader changed: the rates are not comparable");
+    assert_eq!(
+        cluster.leader(),
+        leader,
+        "the leader changed: the rates are not comparable"
+    );
 }

@@ -25,7 +25,10 @@ fn a_certificate_is_refused_until_its_declared_rights_are_applied_and_then_has_o
     setup.cluster.nodes[follower].start();
     setup.cluster.wait_until_ready();
     let read_secret = |node| send(node, &tls, &get("/v1/kv/secret")).unwrap();
-    assert_eq!(read_secret(&setup.cluster.nodes[follower]).code(), "not_ready");
+    assert_eq!(
+        read_secret(&setup.cluster.nodes[follower]).code(),
+        "not_ready"
+    );
     setup.write("credentials.toml", rights);
     for node in &setup.cluster.nodes {
         let is_limited = || (read_secret(node).status == 403).then_some(());
@@ -36,18 +39,35 @@ fn a_certificate_is_refused_until_its_declared_rights_are_applied_and_then_has_o
     let foreign = setup.cluster.nodes[0].send(&grant()).field("lease");
     let foreign = format!("/v1/leases/{}", foreign.as_str().unwrap());
     for node in &setup.cluster.nodes {
-        send(node, &setup.client("other"), &put("/v1/kv/secret", "1")).unwrap().expect_status(200);
+        send(node, &setup.client("other"), &put("/v1/kv/secret", "1"))
+            .unwrap()
+            .expect_status(200);
         let send = |request: Request| send(node, &tls, &request).unwrap();
         send(put("/v1/kv/app/a", "1")).expect_status(200);
         let own = send(grant()).field("lease");
-        send(post(format!("/v1/locks/app/{}?lease={}", node.port, own.as_str().unwrap()), ""))
-            .expect_status(200);
-        assert!(!send(get("/v1/log")).expect_status(200).text().contains("secret"));
+        send(post(
+            format!(
+                "/v1/locks/app/{}?lease={}",
+                node.port,
+                own.as_str().unwrap()
+            ),
+            "",
+        ))
+        .expect_status(200);
+        assert!(
+            !send(get("/v1/log"))
+                .expect_status(200)
+                .text()
+                .contains("secret")
+        );
         for request in [
             get("/v1/kv/secret"),
             put("/v1/kv/secret", "2"),
             post("/v3/kv/range", r#"{"key":"c2VjcmV0"}"#),
-            post(format!("/v1/locks/secret?lease={}", own.as_str().unwrap()), ""),
+            post(
+                format!("/v1/locks/secret?lease={}", own.as_str().unwrap()),
+                "",
+            ),
             get(&foreign),
             post(format!("{foreign}/keepalive"), ""),
             get("/v1/backup"),
@@ -63,27 +83,49 @@ fn the_rights_of_a_star_apply_to_each_undeclared_name_by_itself() {
     let setup = Setup::start(2);
     let node = &setup.cluster.nodes[setup.cluster.followers()[0]];
     let send = |name, request: Request| send(node, &setup.client(name), &request).unwrap();
-    setup.write("credentials.toml", "certificates = {'*'.write = ['a'], own.write = ['b']}");
+    setup.write(
+        "credentials.toml",
+        "certificates = {'*'.write = ['a'], own.write = ['b']}",
+    );
     let statuses = |name| ["/v1/kv/a", "/v1/kv/b"].map(|key| send(name, put(key, "")).status);
-    eventually("the limit", WAIT_TIMEOUT, || (statuses("own") == [403, 200]).then_some(()));
-    eventually("the limit", WAIT_TIMEOUT, || (statuses("one") == [200, 403]).then_some(()));
+    eventually("the limit", WAIT_TIMEOUT, || {
+        (statuses("own") == [403, 200]).then_some(())
+    });
+    eventually("the limit", WAIT_TIMEOUT, || {
+        (statuses("one") == [200, 403]).then_some(())
+    });
     let lease = send("one", post("/v1/leases", r#"{"ttl":"1m"}"#)).field("lease");
-    let keep_alive = || post(format!("/v1/leases/{}/keepalive", lease.as_str().unwrap()), "");
-    assert_eq!(["one", "two"].map(|name| send(name, keep_alive()).status), [200, 403]);
+    let keep_alive = || {
+        post(
+            format!("/v1/leases/{}/keepalive", lease.as_str().unwrap()),
+            "",
+        )
+    };
+    assert_eq!(
+        ["one", "two"].map(|name| send(name, keep_alive()).status),
+        [200, 403]
+    );
 }
 
 #[test]
 fn a_star_is_applied_after_the_names_that_it_must_not_affect() {
     let mut setup = Setup::start(1);
-    let names: Vec<_> = (0..12).map(|at| format!("[certificates.app{at}]")).collect();
-    let file = setup.write("all.toml", &format!("[certificates.'*']\n{}", names.join("\n")));
+    let names: Vec<_> = (0..12)
+        .map(|at| format!("[certificates.app{at}]"))
+        .collect();
+    let file = setup.write(
+        "all.toml",
+        &format!("[certificates.'*']\n{}", names.join("\n")),
+    );
     let node = &mut setup.cluster.nodes[0];
     node.kill();
     node.set_flag("--credentials-file", file.to_str().unwrap());
     node.start();
     let position = eventually("`*` is applied", WAIT_TIMEOUT, || {
         let log = node.log_text();
-        let mut applied = log.lines().filter(|line| line.contains("applied a declaration"));
+        let mut applied = log
+            .lines()
+            .filter(|line| line.contains("applied a declaration"));
         applied.position(|line| line.contains("cert:*"))
     });
     assert_eq!(position, names.len());
@@ -107,11 +149,20 @@ fn a_declaration_that_only_a_follower_has_keeps_no_watch_open() {
     let watch = get("/v1/watch?prefix=a");
     let mut watch = JsonStream::from_connection(connection, watch, false).unwrap();
     for (at, text, name, status) in [
-        (follower, "certificates.app = {read = [''], write = [''], metrics = true}", "app", 503),
+        (
+            follower,
+            "certificates.app = {read = [''], write = [''], metrics = true}",
+            "app",
+            503,
+        ),
         (leader, "[certificates.'*']", "other", 403),
     ] {
         setup.write(&format!("{at}.toml"), text);
-        let read = || send(node, &setup.client(name), &get("/v1/kv/a")).unwrap().status;
+        let read = || {
+            send(node, &setup.client(name), &get("/v1/kv/a"))
+                .unwrap()
+                .status
+        };
         eventually(text, WAIT_TIMEOUT, || (read() == status).then_some(()));
     }
     node.send(&put("/v1/kv/a", "news")).expect_status(200);
@@ -123,15 +174,23 @@ fn a_declaration_that_only_a_follower_has_keeps_no_watch_open() {
 #[test]
 fn a_client_certificate_never_authenticates_a_node() {
     let setup = Setup::start(1);
-    let (node, tls) = (&setup.cluster.nodes[0], setup.client("node.bitacora.internal"));
+    let (node, tls) = (
+        &setup.cluster.nodes[0],
+        setup.client("node.bitacora.internal"),
+    );
     for route in ["/propose", "/append", "/control"] {
         let request = post(route, "").header("Bitacora-Forwarded", "node2");
         send(node, &tls, &request).unwrap().expect_status(404);
     }
     let claim = get("/v1/token").header("Bitacora-Forwarded", "node2");
     let claim = claim.header("Bitacora-Forwarded-For", "cert:other");
-    assert_eq!(send(node, &tls, &claim).unwrap().field("name"), "cert:node.bitacora.internal");
-    send(node, &setup.tls(&TLS13, None), &claim).unwrap().expect_status(401);
+    assert_eq!(
+        send(node, &tls, &claim).unwrap().field("name"),
+        "cert:node.bitacora.internal"
+    );
+    send(node, &setup.tls(&TLS13, None), &claim)
+        .unwrap()
+        .expect_status(401);
 }
 
 #[test]
@@ -142,9 +201,15 @@ fn foreign_and_expired_certificates_are_refused_with_the_reason() {
     for version in [&TLS12, &TLS13] {
         let read =
             |client| send(node, &setup.tls(version, client), &get("/v1/kv")).map(|it| it.status);
-        assert_eq!(read(Some(setup.authority.issue("a", now + HOUR))), Some(200));
+        assert_eq!(
+            read(Some(setup.authority.issue("a", now + HOUR))),
+            Some(200)
+        );
         assert_eq!(read(None), Some(401));
-        assert_eq!(read(Some(Authority::new("ca").issue("a", now + HOUR))), None);
+        assert_eq!(
+            read(Some(Authority::new("ca").issue("a", now + HOUR))),
+            None
+        );
         assert_eq!(read(Some(setup.authority.issue("a", now - HOUR))), None);
     }
     wait_for_line(node, "not from an authority in client_ca");
@@ -158,13 +223,20 @@ fn a_connection_ends_when_its_certificate_expires_or_its_authority_is_removed() 
     let node = &setup.cluster.nodes[0];
     let open = |tls| {
         let mut connection = Connection::open_tls(node.port, &tls).unwrap();
-        connection.exchange(&get("/v1/kv")).unwrap().expect_status(200);
+        connection
+            .exchange(&get("/v1/kv"))
+            .unwrap()
+            .expect_status(200);
         connection
     };
     let await_end = |connection: &mut Connection| {
-        eventually("it ends", WAIT_TIMEOUT, || connection.exchange(&get("/v1/kv")).err());
+        eventually("it ends", WAIT_TIMEOUT, || {
+            connection.exchange(&get("/v1/kv")).err()
+        });
     };
-    let brief = setup.authority.issue("brief", SystemTime::now() + Duration::from_secs(5));
+    let brief = setup
+        .authority
+        .issue("brief", SystemTime::now() + Duration::from_secs(5));
     let [mut brief, mut lasting] = [setup.tls(&TLS13, Some(brief)), setup.client("a")].map(open);
     await_end(&mut brief);
     wait_for_line(node, "cert:brief");
@@ -178,8 +250,14 @@ fn a_connection_ends_when_its_certificate_expires_or_its_authority_is_removed() 
 }
 
 fn wait_for_finding(node: &Node, words: &str) {
-    let diagnosis = || node.send(&get("/v1/cluster/doctor")).field("findings").to_string();
-    eventually(words, WAIT_TIMEOUT, || diagnosis().contains(words).then_some(()));
+    let diagnosis = || {
+        node.send(&get("/v1/cluster/doctor"))
+            .field("findings")
+            .to_string()
+    };
+    eventually(words, WAIT_TIMEOUT, || {
+        diagnosis().contains(words).then_some(())
+    });
 }
 
 #[test]
@@ -188,18 +266,33 @@ fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
     let setup = Setup::start(1);
     let node = &setup.cluster.nodes[0];
     let now = SystemTime::now();
-    let [expired, brief] = [("expired", now - HOUR), ("brief", now + Duration::from_secs(10))]
-        .map(|(name, expires)| Authority::root(name, expires, &rcgen::PKCS_ECDSA_P256_SHA256));
-    setup.write("ca.pem", &[&expired, &brief, &setup.authority].map(|it| it.0.pem()).concat());
+    let [expired, brief] = [
+        ("expired", now - HOUR),
+        ("brief", now + Duration::from_secs(10)),
+    ]
+    .map(|(name, expires)| Authority::root(name, expires, &rcgen::PKCS_ECDSA_P256_SHA256));
+    setup.write(
+        "ca.pem",
+        &[&expired, &brief, &setup.authority]
+            .map(|it| it.0.pem())
+            .concat(),
+    );
     wait_for_finding(node, "an authority in client_ca has expired");
     let [expired, brief] =
         [expired, brief].map(|it| setup.tls(&TLS13, Some(it.issue("a", now + HOUR))));
     let mut connection = Connection::open_tls(node.port, &brief).unwrap();
-    connection.exchange(&get("/v1/kv")).unwrap().expect_status(200);
+    connection
+        .exchange(&get("/v1/kv"))
+        .unwrap()
+        .expect_status(200);
     assert!(send(node, &expired, &get("/v1/kv")).is_none());
     wait_for_line(node, "its authority in client_ca has expired");
-    eventually("it ends", WAIT_TIMEOUT, || connection.exchange(&get("/v1/kv")).err());
-    send(node, &setup.client("a"), &get("/v1/kv")).unwrap().expect_status(200);
+    eventually("it ends", WAIT_TIMEOUT, || {
+        connection.exchange(&get("/v1/kv")).err()
+    });
+    send(node, &setup.client("a"), &get("/v1/kv"))
+        .unwrap()
+        .expect_status(200);
 }
 
 #[test]
@@ -224,14 +317,19 @@ fn the_whole_chain_is_checked_and_an_expired_one_never_replaces_a_valid_one() {
     let now = SystemTime::now();
     for (expires, finding) in [
         (now - HOUR, "server.pem has expired"),
-        (now + HOUR * 80, "a certificate in tls_cert expires in 3 days"),
+        (
+            now + HOUR * 80,
+            "a certificate in tls_cert expires in 3 days",
+        ),
     ] {
         let intermediate = setup.authority.intermediate(expires);
         let (leaf, key) = intermediate.issue("server", now + YEAR);
         setup.write("server.key", &key.serialize_pem());
         setup.write("server.pem", &(leaf.pem() + &intermediate.0.pem()));
         wait_for_finding(node, finding);
-        send(node, &setup.client("a"), &get("/v1/kv")).unwrap().expect_status(200);
+        send(node, &setup.client("a"), &get("/v1/kv"))
+            .unwrap()
+            .expect_status(200);
     }
 }
 
@@ -256,7 +354,12 @@ fn p521_and_a_self_signed_certificate_are_accepted_as_by_etcd() {
     let p521 = Authority::root("p521", expires, &rcgen::PKCS_ECDSA_P521_SHA512);
     let [listed, unlisted] = [(); 2].map(|()| {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
-        (Authority::params("self", expires).self_signed(&key).unwrap(), key)
+        (
+            Authority::params("self", expires)
+                .self_signed(&key)
+                .unwrap(),
+            key,
+        )
     });
     setup.write("ca.pem", &(p521.0.pem() + &listed.0.pem()));
     wait_for_line(node, "new_keys");
@@ -277,9 +380,17 @@ fn http2_is_preferred_and_the_command_line_still_gets_the_clusters_certificate()
     assert_eq!(tls.alpn_protocol(), Some(&b"h2"[..]));
 
     let mut login = Command::new(BITACORA);
-    login.args(["login", &format!("https://127.0.0.1:{}", node.port), "--secret"]);
+    login.args([
+        "login",
+        &format!("https://127.0.0.1:{}", node.port),
+        "--secret",
+    ]);
     login.arg(setup.write("cluster.secret", &setup.secret));
-    let output = login.env_clear().env("HOME", setup.cluster.path()).output().unwrap();
+    let output = login
+        .env_clear()
+        .env("HOME", setup.cluster.path())
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -290,9 +401,21 @@ fn curl_gets_an_early_error_over_http2() {
     let body = format!("@{}", setup.write("body", &"x".repeat(1 << 20)).display());
     for _ in 0..10 {
         let mut curl = Command::new("curl");
-        curl.args(["-sSk", "--noproxy", "*", "--http2", "-XPUT", "--data-binary", &body, &url]);
+        curl.args([
+            "-sSk",
+            "--noproxy",
+            "*",
+            "--http2",
+            "-XPUT",
+            "--data-binary",
+            &body,
+            &url,
+        ]);
         let output = curl.output().unwrap();
-        assert!(String::from_utf8_lossy(&output.stdout).contains("unauthenticated"), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("unauthenticated"),
+            "{output:?}"
+        );
     }
 }
 

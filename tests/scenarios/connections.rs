@@ -19,11 +19,18 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 fn a_client_that_sends_headers_slowly_is_disconnected() {
     let cluster = Cluster::start(1, &["--header-timeout", "400ms"]);
     let node = &cluster.nodes[0];
-    for partial_head in ["", "GET /heart", "GET /heartbeat HTTP/1.1\r\nHost: x\r\nX-Slow: "] {
+    for partial_head in [
+        "",
+        "GET /heart",
+        "GET /heartbeat HTTP/1.1\r\nHost: x\r\nX-Slow: ",
+    ] {
         let mut slow = Connection::open(node.port).unwrap();
         let opened = Instant::now();
         slow.send(partial_head.as_bytes()).unwrap();
-        assert!(slow.is_closed_within(WAIT_TIMEOUT), "{partial_head:?} was never cut off");
+        assert!(
+            slow.is_closed_within(WAIT_TIMEOUT),
+            "{partial_head:?} was never cut off"
+        );
         let after = opened.elapsed();
         assert!(
             after >= Duration::from_millis(300),
@@ -51,9 +58,11 @@ fn an_active_keep_alive_connection_outlives_the_header_timeout() {
     let mut kept = Connection::open(node.port).unwrap();
     // The connection is used for three times the timeout. Each request comes well within the
     // timeout after the previous one.
-    consistently("the connection is kept", Duration::from_millis(4500), || {
-        kept.exchange(&get("/livez")).unwrap().status == 200
-    });
+    consistently(
+        "the connection is kept",
+        Duration::from_millis(4500),
+        || kept.exchange(&get("/livez")).unwrap().status == 200,
+    );
 }
 
 #[test]
@@ -90,15 +99,22 @@ fn a_truncated_body_writes_nothing() {
     });
     for (key, body) in [
         ("length", "Content-Length: 10\r\n\r\nhello"),
-        ("chunked", "Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n"),
+        (
+            "chunked",
+            "Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n",
+        ),
     ] {
         let target = format!("/v1/kv/{key}");
         let mut client = Connection::open(node.port).unwrap();
         let request = format!("PUT {target} HTTP/1.1\r\nHost: x\r\n{body}");
         client.send(request.as_bytes()).unwrap();
-        eventually("the node has the connection", WAIT_TIMEOUT, || (open() > before).then_some(()));
+        eventually("the node has the connection", WAIT_TIMEOUT, || {
+            (open() > before).then_some(())
+        });
         drop(client);
-        eventually("the node is done with it", WAIT_TIMEOUT, || (open() <= before).then_some(()));
+        eventually("the node is done with it", WAIT_TIMEOUT, || {
+            (open() <= before).then_some(())
+        });
         node.send(&get(target)).expect_status(404);
     }
 }
@@ -108,7 +124,10 @@ fn a_truncated_body_writes_nothing() {
 fn two_thousand_idle_connections_block_neither_clients_nor_peers() {
     const IDLE: usize = 2000;
     let files = raise_open_files_limit();
-    assert!(files > IDLE as u64 + 200, "this test needs more open files than {files}");
+    assert!(
+        files > IDLE as u64 + 200,
+        "this test needs more open files than {files}"
+    );
     let cluster = Cluster::start_with_sockets(3, 1025);
     let leader = cluster.leader();
     let term = cluster.nodes[leader].heartbeat()["term"].clone();
@@ -120,15 +139,21 @@ fn two_thousand_idle_connections_block_neither_clients_nor_peers() {
             idle.push(connection.unwrap_or_else(|error| panic!("connection {number}: {error}")));
         }
         let open = || node.metric("bitacora_http_connections", "");
-        eventually("the node is at its limit", WAIT_TIMEOUT, || (open() >= 1000.0).then_some(()));
+        eventually("the node is at its limit", WAIT_TIMEOUT, || {
+            (open() >= 1000.0).then_some(())
+        });
         assert!(open() <= 1025.0, "{} connections are open", open());
         // The node serves new clients, and writes reach the followers.
         consistently("clients are served", OBSERVATION_PERIOD, || {
             node.send(&put("/v1/kv/crowd", "here")).status == 200
         });
-        node.send(&put("/v1/kv/crowd?acks=all", "everywhere")).expect_status(200);
+        node.send(&put("/v1/kv/crowd?acks=all", "everywhere"))
+            .expect_status(200);
         // The node has closed the connections that were idle longest.
-        assert!(idle[0].is_closed_within(WAIT_TIMEOUT), "the first connection is still open");
+        assert!(
+            idle[0].is_closed_within(WAIT_TIMEOUT),
+            "the first connection is still open"
+        );
         assert!(!idle[IDLE - 1].is_closed_within(Duration::from_millis(50)));
     }
     for node in &cluster.nodes {
@@ -155,14 +180,19 @@ fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
     let follower = cluster.followers()[0];
     let node = &cluster.nodes[leader];
     // One at a time: two requests that compete for the last socket may both be refused.
-    let busy: Vec<_> = (0..MAX).map_while(|_| open_busy_connection(node.port)).collect();
+    let busy: Vec<_> = (0..MAX)
+        .map_while(|_| open_busy_connection(node.port))
+        .collect();
     let mut early = Connection::open(node.port).unwrap();
     let refused = node.send(&put("/v1/kv/k", "v")).expect_status(503);
     // The leader has accepted one more connection, and has kept `early` open.
     early.send(&get("/livez").encode()).unwrap();
     assert_eq!(early.read_head().unwrap().status, 200);
     assert!(busy.len() >= MAX / 2, "{} were enough", busy.len());
-    assert_eq!((refused.code(), refused.outcome()), ("overloaded".into(), "not_applied".into()));
+    assert_eq!(
+        (refused.code(), refused.outcome()),
+        ("overloaded".into(), "not_applied".into())
+    );
     assert_eq!(refused.header("connection"), Some("close"), "{refused}");
     // A delete may release a lock. It is the first request that the follower forwards.
     let release = support::http::delete("/v1/kv/k?acks=all");
@@ -199,7 +229,11 @@ fn stalled_log_readers_and_watchers_do_not_block_other_clients() {
         (stalled, 0)
     });
     let read = |(stalled, bytes): &mut (Connection, usize)| {
-        *bytes += stalled.read_chunk().unwrap().expect("the stream continues").len();
+        *bytes += stalled
+            .read_chunk()
+            .unwrap()
+            .expect("the stream continues")
+            .len();
         *bytes
     };
     // The node closes the connection of a client that reads nothing for 10 s.
@@ -219,12 +253,14 @@ fn stalled_log_readers_and_watchers_do_not_block_other_clients() {
         let target = format!("/v1/kv/large/{}", number % 4);
         let receipt = node.send(&put(target, value.clone())).expect_status(200);
         let last = receipt.field("index").as_u64().unwrap();
-        eventually("the other reader sees the write", WAIT_TIMEOUT, || {
-            match reading.next(WAIT_TIMEOUT).unwrap() {
+        eventually(
+            "the other reader sees the write",
+            WAIT_TIMEOUT,
+            || match reading.next(WAIT_TIMEOUT).unwrap() {
                 support::http::StreamItem::Entry(entry) => (entry["index"] == last).then_some(()),
                 support::http::StreamItem::End => panic!("the log ended"),
-            }
-        });
+            },
+        );
         stay_connected();
     }
     node.send(&get("/v1/kv/large/0")).expect_status(200);
@@ -245,7 +281,9 @@ fn graceful_shutdown_drains_in_flight_requests_and_exits_in_time() {
         load.wait_for_all_nodes();
         let leader = cluster.leader();
         let term = load.newest_term();
-        let newest = cluster.nodes[leader].heartbeat()["commit_index"].as_u64().unwrap();
+        let newest = cluster.nodes[leader].heartbeat()["commit_index"]
+            .as_u64()
+            .unwrap();
         let tail = JsonStream::follow_log(cluster.nodes[leader].port, newest, false).unwrap();
         let node = &mut cluster.nodes[leader];
         let signalled = Instant::now();
@@ -253,7 +291,10 @@ fn graceful_shutdown_drains_in_flight_requests_and_exits_in_time() {
         let code = node.wait_for_exit(WAIT_TIMEOUT);
         let elapsed = signalled.elapsed();
         assert_eq!(code, 0, "round {round}: {}", node.log_text());
-        assert!(elapsed < Duration::from_secs(10), "round {round}: shutdown took {elapsed:?}");
+        assert!(
+            elapsed < Duration::from_secs(10),
+            "round {round}: shutdown took {elapsed:?}"
+        );
         let log = node.log_text();
         assert!(
             log.contains("\"event\":\"leadership_transfer\"") && !log.contains("transfer_failed")
@@ -274,11 +315,21 @@ fn graceful_shutdown_drains_in_flight_requests_and_exits_in_time() {
     assert!(!refused.contains_key("no_leader"), "{refused:?}");
     // `finish` checks every response: a refused client was told that its write was not applied.
     let writes = load.finish();
-    let lost = writes.iter().filter(|write| write.outcome == Outcome::Unknown).count();
-    let hung: Vec<_> = reason.keys().filter(|reason| reason.contains("in time")).collect();
+    let lost = writes
+        .iter()
+        .filter(|write| write.outcome == Outcome::Unknown)
+        .count();
+    let hung: Vec<_> = reason
+        .keys()
+        .filter(|reason| reason.contains("in time"))
+        .collect();
     assert!(hung.is_empty(), "writes hung until their timeout: {hung:?}");
     println!("{lost} of {} got no response: {reason:#?}", writes.len());
-    assert!(lost <= 3 * 16, "{lost} of {} got no response: {reason:#?}", writes.len());
+    assert!(
+        lost <= 3 * 16,
+        "{lost} of {} got no response: {reason:#?}",
+        writes.len()
+    );
 }
 
 #[test]
@@ -301,9 +352,16 @@ fn a_request_that_is_pending_at_shutdown_gets_a_response() {
     waiting.set_timeout(WAIT_TIMEOUT);
     let response = waiting.read_response("POST").unwrap();
     assert!(matches!(response.status, 503 | 504), "{response}");
-    assert!(matches!(response.outcome().as_str(), "unknown" | "not_applied"), "{response}");
+    assert!(
+        matches!(response.outcome().as_str(), "unknown" | "not_applied"),
+        "{response}"
+    );
     assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 0);
-    assert_when_timed!(signalled.elapsed() < Duration::from_secs(10), "{:?}", signalled.elapsed());
+    assert_when_timed!(
+        signalled.elapsed() < Duration::from_secs(10),
+        "{:?}",
+        signalled.elapsed()
+    );
     for node in &mut cluster.nodes {
         if node.process.is_some() {
             node.resume();

@@ -6,12 +6,21 @@ use crate::support::cluster::{Cluster, Node};
 use crate::support::http::{get, put};
 use crate::support::{WAIT_TIMEOUT, eventually};
 
-const FLAGS: [&str; 4] = ["--snapshot-entries", "20", "--segment-size-bytes", "1048576"];
+const FLAGS: [&str; 4] = [
+    "--snapshot-entries",
+    "20",
+    "--segment-size-bytes",
+    "1048576",
+];
 const OLD: &str = "overwritten long ago";
 
 /// Writes [`OLD`], and overwrites it until there are two snapshots without it.
 fn write_and_cover(node: &Node, value_bytes: usize) {
-    let write = |value: &str| node.send(&put("/v1/kv/k", value)).expect_status(200).field("index");
+    let write = |value: &str| {
+        node.send(&put("/v1/kv/k", value))
+            .expect_status(200)
+            .field("index")
+    };
     let mut covered = write(OLD).as_f64().unwrap();
     for _ in 0..2 {
         covered = eventually("a snapshot", WAIT_TIMEOUT, || {
@@ -38,7 +47,12 @@ fn the_only_node_starts_with_damage_in_its_current_segment_or_an_older_one() {
         cluster.nodes[0].kill();
         damage(&cluster.nodes[0]);
         let offline = "bitacora check node1 && bitacora backup saved --data-dir node1";
-        assert!(cluster.nodes[0].shell(offline, 0).0.contains("The snapshot covers that part"));
+        assert!(
+            cluster.nodes[0]
+                .shell(offline, 0)
+                .0
+                .contains("The snapshot covers that part")
+        );
         for _ in 0..2 {
             cluster.nodes[0].start();
             cluster.wait_until_ready();

@@ -13,8 +13,11 @@ fn a_watch_ends_when_its_token_loses_a_right_and_not_when_it_gains_one() {
     for (rights, status, is_open) in [("read = ['']", 404, true), ("", 403, false)] {
         write_file(&cluster, "credentials.toml", &format!("{WEB}{rights}"));
         let read = || node.send(&get("/v1/kv/other").token(&token)).status;
-        eventually("the new rights", WAIT_TIMEOUT, || (read() == status).then_some(()));
-        node.send(&put("/v1/kv/app/watched", "news")).expect_status(200);
+        eventually("the new rights", WAIT_TIMEOUT, || {
+            (read() == status).then_some(())
+        });
+        node.send(&put("/v1/kv/app/watched", "news"))
+            .expect_status(200);
         let mut items = std::iter::from_fn(|| match watch.next(WAIT_TIMEOUT).unwrap() {
             StreamItem::Entry(item) => Some(item.to_string()),
             StreamItem::End => None,
@@ -27,9 +30,16 @@ fn a_watch_ends_when_its_token_loses_a_right_and_not_when_it_gains_one() {
 fn a_token_whose_file_is_missing_loses_rights_and_gains_none() {
     let (cluster, token) = start(1, WEB);
     let node = &cluster.nodes[0];
-    write_file(&cluster, "credentials.toml", "[tokens.web]\ntoken_file = 'gone'\nread = ['']");
-    eventually("a refusal", WAIT_TIMEOUT, || (write_status(node, &token) == 403).then_some(()));
-    node.send(&get("/v1/kv/app/a").token(&token)).expect_status(403);
+    write_file(
+        &cluster,
+        "credentials.toml",
+        "[tokens.web]\ntoken_file = 'gone'\nread = ['']",
+    );
+    eventually("a refusal", WAIT_TIMEOUT, || {
+        (write_status(node, &token) == 403).then_some(())
+    });
+    node.send(&get("/v1/kv/app/a").token(&token))
+        .expect_status(403);
 }
 
 #[test]
@@ -40,9 +50,21 @@ fn a_mistake_in_the_files_is_reported_and_changes_no_token() {
     let (issued, _) = node.shell("bitacora token create issued --admin", 0);
     for (file, text, finding) in [
         ("late.token", issued, "late: expected the output of"),
-        ("late.token", token.clone(), "late: another name has the same token"),
-        ("credentials.toml", String::new(), "valid until `bitacora token revoke web`"),
-        ("credentials.toml", format!("[tokens]\nweb = '{token}'"), "it contains a token"),
+        (
+            "late.token",
+            token.clone(),
+            "late: another name has the same token",
+        ),
+        (
+            "credentials.toml",
+            String::new(),
+            "valid until `bitacora token revoke web`",
+        ),
+        (
+            "credentials.toml",
+            format!("[tokens]\nweb = '{token}'"),
+            "it contains a token",
+        ),
     ] {
         write_file(&cluster, file, &text);
         wait_for_finding(node, finding);

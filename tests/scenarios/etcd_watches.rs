@@ -22,11 +22,21 @@ const MESSAGE_MAX_BYTES: usize = 4 << 20;
 fn prefix(name: &str) -> WatchCreateRequest {
     let key = format!("{name}/").into();
     let range_end = format!("{name}0").into();
-    WatchCreateRequest { key, range_end, prev_kv: true, ..WatchCreateRequest::default() }
+    WatchCreateRequest {
+        key,
+        range_end,
+        prev_kv: true,
+        ..WatchCreateRequest::default()
+    }
 }
 
 fn create(stream: &mut Stream, request: WatchCreateRequest) {
-    stream.send(&WatchRequest { request: Some(CreateRequest(request)) }, false);
+    stream.send(
+        &WatchRequest {
+            request: Some(CreateRequest(request)),
+        },
+        false,
+    );
 }
 
 fn watch(node: &Node, request: WatchCreateRequest) -> Stream {
@@ -37,7 +47,9 @@ fn watch(node: &Node, request: WatchCreateRequest) -> Stream {
 }
 
 fn write(node: &Node, key: &str, value: impl Into<Vec<u8>>) -> i64 {
-    let written = node.send(&put(format!("/v1/kv/{key}"), value.into())).expect_status(200);
+    let written = node
+        .send(&put(format!("/v1/kv/{key}"), value.into()))
+        .expect_status(200);
     written.field("index").as_i64().unwrap()
 }
 
@@ -50,25 +62,45 @@ fn a_revision_of_any_size_comes_in_one_response_or_in_fragments() {
     for batch in 0..3 {
         let pair = |number| (format!("k/{batch}{number:03000}"), json!(""));
         let pairs = Json::Object((0..500).map(pair).collect());
-        node.send(&post("/write", pairs.to_string())).expect_status(200);
+        node.send(&post("/write", pairs.to_string()))
+            .expect_status(200);
     }
-    for (number, length) in [1_400_000, 600_000, 1_500_000, 1_500_000].into_iter().enumerate() {
+    for (number, length) in [1_400_000, 600_000, 1_500_000, 1_500_000]
+        .into_iter()
+        .enumerate()
+    {
         write(node, &format!("k/v{number}"), vec![1; length]);
     }
     let mut whole = watch(node, prefix("k"));
-    let mut fragments = watch(node, WatchCreateRequest { fragment: true, ..prefix("k") });
-    let request = post("/v3/watch", json!({"create_request": prefix("k")}).to_string());
+    let mut fragments = watch(
+        node,
+        WatchCreateRequest {
+            fragment: true,
+            ..prefix("k")
+        },
+    );
+    let request = post(
+        "/v3/watch",
+        json!({"create_request": prefix("k")}).to_string(),
+    );
     let mut as_json = JsonStream::from_request(node.port, request, false).unwrap();
     as_json.next(DEFAULT_TIMEOUT).unwrap();
     let delete = json!({"then": [{"op": "delete", "prefix": "k/"}]});
-    node.send(&post("/v1/txn", delete.to_string())).expect_status(200);
+    node.send(&post("/v1/txn", delete.to_string()))
+        .expect_status(200);
 
     // First, because the node closes a connection whose client does not read.
-    let StreamItem::Entry(line) = as_json.next(DEFAULT_TIMEOUT).unwrap() else { panic!() };
+    let StreamItem::Entry(line) = as_json.next(DEFAULT_TIMEOUT).unwrap() else {
+        panic!()
+    };
     let mut events = Vec::new();
     loop {
         let response: WatchResponse = fragments.next().unwrap();
-        assert!(response.encoded_len() <= MESSAGE_MAX_BYTES, "{}", response.encoded_len());
+        assert!(
+            response.encoded_len() <= MESSAGE_MAX_BYTES,
+            "{}",
+            response.encoded_len()
+        );
         events.extend(response.events);
         if !response.fragment {
             break;
@@ -88,22 +120,52 @@ fn thousands_of_watches_in_one_stream_catch_up_and_then_report_progress() {
     let start_revision = write(node, "k/a", "1");
     let mut stream = Client::connect(node.port).start_call("Watch/Watch");
     for _ in 0..WATCHES {
-        create(&mut stream, WatchCreateRequest { start_revision, ..prefix("k") });
+        create(
+            &mut stream,
+            WatchCreateRequest {
+                start_revision,
+                ..prefix("k")
+            },
+        );
     }
-    stream.send(&WatchRequest { request: Some(ProgressRequest(Empty {})) }, false);
+    stream.send(
+        &WatchRequest {
+            request: Some(ProgressRequest(Empty {})),
+        },
+        false,
+    );
     let responses = std::iter::repeat_with(|| stream.next::<WatchResponse>().unwrap());
     let responses = responses.take_while(|response| response.watch_id >= 0);
-    let mut ids: Vec<_> = responses.filter(|it| !it.created).map(|it| it.watch_id).collect();
+    let mut ids: Vec<_> = responses
+        .filter(|it| !it.created)
+        .map(|it| it.watch_id)
+        .collect();
     ids.sort();
-    assert!(ids.into_iter().eq(0..WATCHES as i64), "each watch gets the change once");
+    assert!(
+        ids.into_iter().eq(0..WATCHES as i64),
+        "each watch gets the change once"
+    );
 
     // The watched key is the last of many, and all watches are idle.
-    let keys = (0..2000).map(|number| format!("a/{number}")).chain(["k/b".to_owned()]);
+    let keys = (0..2000)
+        .map(|number| format!("a/{number}"))
+        .chain(["k/b".to_owned()]);
     let pairs = Json::Object(keys.map(|key| (key, json!(""))).collect());
-    node.send(&post("/write", pairs.to_string())).expect_status(200);
-    stream.send(&WatchRequest { request: Some(ProgressRequest(Empty {})) }, false);
+    node.send(&post("/write", pairs.to_string()))
+        .expect_status(200);
+    stream.send(
+        &WatchRequest {
+            request: Some(ProgressRequest(Empty {})),
+        },
+        false,
+    );
     let responses = std::iter::repeat_with(|| stream.next::<WatchResponse>().unwrap());
-    assert_eq!(responses.take_while(|response| response.watch_id >= 0).count(), WATCHES);
+    assert_eq!(
+        responses
+            .take_while(|response| response.watch_id >= 0)
+            .count(),
+        WATCHES
+    );
 }
 
 #[test]
@@ -113,7 +175,13 @@ fn an_idle_watch_outlives_the_history_and_a_resumed_one_does_not() {
     let start_revision = write(node, "quiet/a", "1");
     let mut idle = watch(node, prefix("quiet"));
     let resume = || {
-        let mut stream = watch(node, WatchCreateRequest { start_revision, ..prefix("quiet") });
+        let mut stream = watch(
+            node,
+            WatchCreateRequest {
+                start_revision,
+                ..prefix("quiet")
+            },
+        );
         stream.next::<WatchResponse>().unwrap()
     };
     assert_eq!(resume().events.len(), 1);
@@ -126,7 +194,14 @@ fn an_idle_watch_outlives_the_history_and_a_resumed_one_does_not() {
         "{doctor}"
     );
     let revision = write(node, "quiet/a", "2");
-    assert_eq!(idle.next::<WatchResponse>().unwrap().header.unwrap().revision, revision);
+    assert_eq!(
+        idle.next::<WatchResponse>()
+            .unwrap()
+            .header
+            .unwrap()
+            .revision,
+        revision
+    );
 }
 
 #[test]
@@ -135,14 +210,24 @@ fn a_follower_has_a_write_that_it_has_acknowledged_in_watches_and_serializable_r
     let mut client = Client::connect(cluster.nodes[cluster.followers()[0]].port);
     let mut stream = client.start_call("Watch/Watch");
     for round in 0..40 {
-        let put = PutRequest { key: b"k".into(), ..PutRequest::default() };
+        let put = PutRequest {
+            key: b"k".into(),
+            ..PutRequest::default()
+        };
         let written = client.call::<PutResponse>("KV/Put", &put).unwrap().header;
         let seen = if round % 2 == 0 {
             create(&mut stream, prefix("other"));
             stream.next::<WatchResponse>().unwrap().header
         } else {
-            let get = RangeRequest { key: put.key, serializable: true, ..RangeRequest::default() };
-            client.call::<RangeResponse>("KV/Range", &get).unwrap().header
+            let get = RangeRequest {
+                key: put.key,
+                serializable: true,
+                ..RangeRequest::default()
+            };
+            client
+                .call::<RangeResponse>("KV/Range", &get)
+                .unwrap()
+                .header
         };
         assert_eq!(seen.unwrap().revision, written.unwrap().revision);
     }

@@ -40,7 +40,10 @@ fn report(what: &str, times: &mut [Duration]) -> Duration {
     let median = median(times);
     let first = times.first().unwrap();
     let last = times.last().unwrap();
-    eprintln!("{what}: median {median:.0?}, {first:.0?} to {last:.0?}, {} rounds", times.len());
+    eprintln!(
+        "{what}: median {median:.0?}, {first:.0?} to {last:.0?}, {} rounds",
+        times.len()
+    );
     median
 }
 
@@ -64,7 +67,10 @@ fn no_acknowledged_write_is_lost_or_duplicated_when_the_leader_is_killed_under_l
         });
         failovers.push(acked - killed);
         let next = cluster.leader();
-        assert_ne!(next, leader, "the fault did not happen: the killed node leads");
+        assert_ne!(
+            next, leader,
+            "the fault did not happen: the killed node leads"
+        );
         wait_for_traffic(&load, &format!("with a node missing after kill {round}"));
         let started = Instant::now();
         cluster.nodes[leader].start();
@@ -84,9 +90,18 @@ fn no_acknowledged_write_is_lost_or_duplicated_when_the_leader_is_killed_under_l
     let writes = load.finish();
     let acked = check_history(&cluster, writes).counts.acknowledged;
     assert!(acked as u64 >= WRITES_BETWEEN_FAULTS * 2 * rounds as u64);
-    let median = report("kill -9 of the leader to the next acknowledged write", &mut failovers);
-    report("start of the killed node until it caught up", &mut recoveries);
-    assert!(median < Duration::from_secs(5), "a failover took {median:?}");
+    let median = report(
+        "kill -9 of the leader to the next acknowledged write",
+        &mut failovers,
+    );
+    report(
+        "start of the killed node until it caught up",
+        &mut recoveries,
+    );
+    assert!(
+        median < Duration::from_secs(5),
+        "a failover took {median:?}"
+    );
 }
 
 #[test]
@@ -107,7 +122,10 @@ fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_
         }
         let acked = load.acked();
         let started = Instant::now();
-        cluster.nodes.iter_mut().for_each(support::cluster::Node::start);
+        cluster
+            .nodes
+            .iter_mut()
+            .for_each(support::cluster::Node::start);
         eventually("writes are acknowledged again", WAIT_TIMEOUT, || {
             (load.acked() > acked).then_some(())
         });
@@ -118,7 +136,10 @@ fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_
     let writes = load.finish();
     let acked = check_history(&cluster, writes).counts.acknowledged;
     assert!(acked as u64 >= WRITES_BETWEEN_FAULTS * rounds as u64);
-    report("start of all three until the first acknowledged write", &mut outages);
+    report(
+        "start of all three until the first acknowledged write",
+        &mut outages,
+    );
 }
 
 #[test]
@@ -130,11 +151,16 @@ fn a_lost_peer_and_a_lost_majority_are_logged_once_and_so_is_their_return() {
         eventually(&format!("the leader logs {event}"), WAIT_TIMEOUT, || {
             let text = cluster.nodes[leader].log_text();
             let event = format!("\"event\":\"{event}\"");
-            let lines = text.lines().filter(|line| line.contains(&event)).map(str::to_owned);
+            let lines = text
+                .lines()
+                .filter(|line| line.contains(&event))
+                .map(str::to_owned);
             Some(lines.collect::<Vec<_>>()).filter(|lines| !lines.is_empty())
         })
     };
-    cluster.nodes[leader].send(&put("/v1/kv/colour", "blue")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/colour", "blue"))
+        .expect_status(200);
     assert!(lines(&cluster, "write_received")[0].contains("colour"));
     cluster.nodes[followers[0]].kill();
     let lost = lines(&cluster, "peer_lost").remove(0);

@@ -12,7 +12,9 @@ fn a_read_that_would_exceed_max_staleness_becomes_linearizable() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
-    cluster.nodes[leader].send(&put("/v1/kv/k", "v")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/k", "v"))
+        .expect_status(200);
     cluster.wait_all_caught_up();
     let read_at_follower = |cluster: &Cluster, query: &str| {
         cluster.nodes[follower].send(&get(format!("/v1/kv/k?{query}&timeout=1s")))
@@ -21,23 +23,42 @@ fn a_read_that_would_exceed_max_staleness_becomes_linearizable() {
     let served_by = |query: &str| {
         let read = read_at_follower(&cluster, query).expect_status(200);
         let header = |name| read.header(name).map(str::to_owned);
-        (header("bitacora-node").unwrap(), header("bitacora-consistency").unwrap(), read)
+        (
+            header("bitacora-node").unwrap(),
+            header("bitacora-consistency").unwrap(),
+            read,
+        )
     };
 
     let (node, consistency, _) = served_by("consistency=stale&max_staleness=1m");
     assert_eq!((&node, consistency.as_str()), (&names[1], "stale"));
     let (node, consistency, read) = served_by("consistency=stale&max_staleness=0ms");
-    assert_eq!((&node, consistency.as_str()), (&names[1], "linearizable"), "{read}");
+    assert_eq!(
+        (&node, consistency.as_str()),
+        (&names[1], "linearizable"),
+        "{read}"
+    );
     assert_eq!(read.header("bitacora-staleness-ms"), None);
 
-    let other = (0..3).find(|node| *node != leader && *node != follower).unwrap();
+    let other = (0..3)
+        .find(|node| *node != leader && *node != follower)
+        .unwrap();
     cluster.nodes[leader].kill();
     cluster.nodes[other].kill();
-    eventually("what it has is too old, and there is no leader", WAIT_TIMEOUT, || {
-        (read_at_follower(&cluster, "consistency=stale&max_staleness=500ms").status == 503)
-            .then_some(())
-    });
-    assert_eq!(read_at_follower(&cluster, "consistency=stale").expect_status(200).text(), "v");
+    eventually(
+        "what it has is too old, and there is no leader",
+        WAIT_TIMEOUT,
+        || {
+            (read_at_follower(&cluster, "consistency=stale&max_staleness=500ms").status == 503)
+                .then_some(())
+        },
+    );
+    assert_eq!(
+        read_at_follower(&cluster, "consistency=stale")
+            .expect_status(200)
+            .text(),
+        "v"
+    );
     let refused = read_at_follower(&cluster, "consistency=linearizable");
     // 504 until the follower has noticed that its leader is gone.
     assert!(matches!(refused.status, 503 | 504), "{refused}");
@@ -47,7 +68,9 @@ fn a_read_that_would_exceed_max_staleness_becomes_linearizable() {
 fn an_invalid_staleness_bound_is_refused() {
     let cluster = Cluster::start(1, &[]);
     for query in ["max_staleness=1s", "consistency=lease", "min_index=-1"] {
-        let refused = cluster.nodes[0].send(&get(format!("/v1/kv/k?{query}"))).expect_status(400);
+        let refused = cluster.nodes[0]
+            .send(&get(format!("/v1/kv/k?{query}")))
+            .expect_status(400);
         assert_eq!(refused.code(), "bad_parameter", "{refused}");
     }
 }
@@ -60,13 +83,19 @@ fn a_log_tail_with_max_staleness_survives_the_leader_stepping_down() {
     let node = &cluster.nodes[leader];
     node.send(&put("/v1/kv/k", "v")).expect_status(200);
     let mut log = Connection::open(node.port).unwrap();
-    log.send(&get("/v1/log?follow=true&max_staleness=4s").encode()).unwrap();
+    log.send(&get("/v1/log?follow=true&max_staleness=4s").encode())
+        .unwrap();
     assert_eq!(log.read_head().unwrap().status, 200);
     // The leader leads for longer than `max_staleness`.
-    consistently("it leads", Duration::from_secs(5), || cluster.find_leader() == Some(leader));
+    consistently("it leads", Duration::from_secs(5), || {
+        cluster.find_leader() == Some(leader)
+    });
     let transfer = format!("{{\"to\":\"{}\"}}", cluster.nodes[next].name);
-    node.send(&post("/v1/cluster/transfer", transfer)).expect_status(200);
-    cluster.nodes[next].send(&put("/v1/kv/after", "v")).expect_status(200);
+    node.send(&post("/v1/cluster/transfer", transfer))
+        .expect_status(200);
+    cluster.nodes[next]
+        .send(&put("/v1/kv/after", "v"))
+        .expect_status(200);
     let mut text = String::new();
     while !text.contains("after") {
         let chunk = log.read_chunk().unwrap().expect("the stream continues");

@@ -13,7 +13,14 @@ use support::{WAIT_TIMEOUT, eventually};
 
 /// One node that restores from its own folder `saved`.
 fn start(interval: &str, kept: &str) -> Cluster {
-    let flags = ["--backup-dir", "saved", "--backup-interval", interval, "--backups-kept", kept];
+    let flags = [
+        "--backup-dir",
+        "saved",
+        "--backup-interval",
+        interval,
+        "--backups-kept",
+        kept,
+    ];
     let mut cluster = Cluster::start(1, &flags);
     cluster.nodes[0].set_flag("--restore-from", "saved");
     wait_until_saved(&cluster, 0);
@@ -21,7 +28,11 @@ fn start(interval: &str, kept: &str) -> Cluster {
 }
 
 fn write(node: &Node, value: &str) -> u64 {
-    node.send(&put("/v1/kv/key", value)).expect_status(200).field("index").as_u64().unwrap()
+    node.send(&put("/v1/kv/key", value))
+        .expect_status(200)
+        .field("index")
+        .as_u64()
+        .unwrap()
 }
 
 fn save(cluster: &Cluster, value: &str) -> u64 {
@@ -46,11 +57,16 @@ fn restore(cluster: &mut Cluster) -> String {
 }
 
 fn wait_for_log(node: &Node, text: &str) {
-    eventually(text, WAIT_TIMEOUT, || node.log_text().contains(text).then_some(()));
+    eventually(text, WAIT_TIMEOUT, || {
+        node.log_text().contains(text).then_some(())
+    });
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut files: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<_> = fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     files.sort();
     files
 }
@@ -61,11 +77,17 @@ fn name(file: &Path) -> &str {
 
 fn generations(cluster: &Cluster) -> Vec<GenerationName> {
     let files = files(&cluster.path().join("saved"));
-    files.iter().filter_map(|file| GenerationName::of_full(name(file))).collect()
+    files
+        .iter()
+        .filter_map(|file| GenerationName::of_full(name(file)))
+        .collect()
 }
 
 fn last_folder(cluster: &Cluster) -> PathBuf {
-    cluster.path().join("saved").join(generations(cluster).pop().unwrap().folder())
+    cluster
+        .path()
+        .join("saved")
+        .join(generations(cluster).pop().unwrap().folder())
 }
 
 fn segment_with(cluster: &Cluster, index: u64) -> PathBuf {
@@ -73,7 +95,10 @@ fn segment_with(cluster: &Cluster, index: u64) -> PathBuf {
         SegmentName::parse(name(file))
             .is_some_and(|it| (it.first.get()..=it.last.get()).contains(&index))
     };
-    files(&last_folder(cluster)).into_iter().find(has_index).unwrap()
+    files(&last_folder(cluster))
+        .into_iter()
+        .find(has_index)
+        .unwrap()
 }
 
 #[test]
@@ -81,7 +106,10 @@ fn a_leader_that_stops_saves_its_last_writes() {
     let mut cluster = start("1h", "2");
     // Over a slow link, reading the last segment again would take the time for the upload.
     let is_segment = |file: &PathBuf| SegmentName::parse(name(file)).is_some();
-    let segment = files(&last_folder(&cluster)).into_iter().rfind(is_segment).unwrap();
+    let segment = files(&last_folder(&cluster))
+        .into_iter()
+        .rfind(is_segment)
+        .unwrap();
     let bytes = fs::read(&segment).unwrap();
     fs::write(&segment, "must not be read").unwrap();
     write(&cluster.nodes[0], "last");
@@ -103,9 +131,15 @@ fn a_restart_continues_the_generation_and_a_discard_replaces_it() {
 
     cluster.nodes[0].shell(&format!("bitacora discard --until {replaced}"), 0);
     wait_for_log(&cluster.nodes[0], "deleted old backups");
-    assert_eq!(files(&cluster.path().join("saved")).len(), 2, "a full backup and its folder");
+    assert_eq!(
+        files(&cluster.path().join("saved")).len(),
+        2,
+        "a full backup and its folder"
+    );
     assert_eq!(restore(&mut cluster), "public");
-    cluster.nodes[0].send(&get(format!("/v1/kv/key?at={secret}"))).expect_status(410);
+    cluster.nodes[0]
+        .send(&get(format!("/v1/kv/key?at={secret}")))
+        .expect_status(410);
 }
 
 #[test]
@@ -168,14 +202,20 @@ fn a_loss_must_be_accepted_and_that_applies_to_no_later_restore() {
     let node = &mut cluster.nodes[0];
     let (_, error) = node.shell("bitacora restore saved --data-dir other", EXIT_CORRUPT);
     assert!(error.contains(&format!("--to {kept}")), "{error}");
-    node.shell(&format!("bitacora restore saved --data-dir other --to {kept}"), 0);
+    node.shell(
+        &format!("bitacora restore saved --data-dir other --to {kept}"),
+        0,
+    );
 
     lose_disk(node);
     wait_for_log(node, &format!("set restore_to to {kept}:{end}"));
     for wrong in [format!("{kept}:{missing}"), "0:0".to_owned()] {
         node.set_flag("--restore-to", &wrong);
         lose_disk(node);
-        wait_for_log(node, &format!("is {wrong}, but the backups end at index {end}"));
+        wait_for_log(
+            node,
+            &format!("is {wrong}, but the backups end at index {end}"),
+        );
     }
     node.set_flag("--restore-to", &format!("{0}:{0}", end + 1));
     lose_disk(node);
@@ -192,7 +232,14 @@ fn a_loss_must_be_accepted_and_that_applies_to_no_later_restore() {
 fn after_a_rollback_of_all_volumes_a_restore_gets_the_current_data() {
     let mut cluster = start("1s", "5");
     let copy = |node: &Node, from: &Path, to: &Path| {
-        node.shell(&format!("rm -rf '{1}' && cp -a '{0}' '{1}'", from.display(), to.display()), 0);
+        node.shell(
+            &format!(
+                "rm -rf '{1}' && cp -a '{0}' '{1}'",
+                from.display(),
+                to.display()
+            ),
+            0,
+        );
     };
     let snapshot = cluster.path().join("snapshot");
     let data_dir = cluster.nodes[0].data_dir.clone();
@@ -214,7 +261,10 @@ fn after_a_rollback_of_all_volumes_a_restore_gets_the_current_data() {
     eventually("the next generation", WAIT_TIMEOUT, || {
         (last_folder(&cluster) != first_after_rollback).then_some(())
     });
-    assert!(last_folder(&cluster).join("forked").exists(), "the first one may be deleted");
+    assert!(
+        last_folder(&cluster).join("forked").exists(),
+        "the first one may be deleted"
+    );
     assert_eq!(restore(&mut cluster), "current");
 }
 
@@ -223,8 +273,14 @@ fn only_an_administrator_downloads_the_history() {
     let cluster = Cluster::start_secured(1, &[], &support::secret::new());
     let node = &cluster.nodes[0];
     let (summary, notice) = node.shell("bitacora backup admin", 0);
-    assert!(summary.contains("records, from index 0") && notice.is_empty(), "{summary}{notice}");
+    assert!(
+        summary.contains("records, from index 0") && notice.is_empty(),
+        "{summary}{notice}"
+    );
     let reader = "BITACORA_TOKEN=$(bitacora token create job --read '') bitacora backup reader";
     let (summary, notice) = node.shell(reader, 0);
-    assert!(summary.contains("history    none") && notice.contains("admin"), "{summary}{notice}");
+    assert!(
+        summary.contains("history    none") && notice.contains("admin"),
+        "{summary}{notice}"
+    );
 }

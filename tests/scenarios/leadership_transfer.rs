@@ -19,7 +19,12 @@ const CLIENTS: usize = 64;
 const WRITES_BETWEEN_FAULTS: u64 = 500;
 const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 /// Timeouts of several seconds: a faster change of leadership did not wait for them.
-const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout-min", "4s", "--election-timeout-max", "8s"];
+const LONG_TIMEOUTS: [&str; 4] = [
+    "--election-timeout-min",
+    "4s",
+    "--election-timeout-max",
+    "8s",
+];
 /// The timers for quiet machines in docs/reference/configuration.md.
 const TUNED_TIMEOUTS: [&str; 6] = [
     "--heartbeat-interval",
@@ -38,7 +43,10 @@ fn report(what: &str, times: &mut [Duration]) -> Duration {
     let median = median(times);
     let first = times.first().unwrap();
     let last = times.last().unwrap();
-    eprintln!("{what}: median {median:.1?}, {first:.1?} to {last:.1?}, {} rounds", times.len());
+    eprintln!(
+        "{what}: median {median:.1?}, {first:.1?} to {last:.1?}, {} rounds",
+        times.len()
+    );
     median
 }
 
@@ -63,7 +71,11 @@ fn sigterm_under_load_transfers_leadership_and_no_request_fails() {
         wait_for_traffic(&load, "without any fault");
         baseline.push(load.longest_pause());
         let signalled = Instant::now();
-        cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
+        cluster.nodes[leader]
+            .process
+            .as_ref()
+            .unwrap()
+            .signal(Signal::TERM);
         eventually("a successor acknowledges a write", WAIT_TIMEOUT, || {
             load.first_ack_after_term(term)
         });
@@ -81,7 +93,10 @@ fn sigterm_under_load_transfers_leadership_and_no_request_fails() {
     let writes = load.finish();
     check_history(&cluster, writes);
     eprintln!("refused: {refused:?}, unknown: {unknown:?}");
-    report("longest pause between acknowledged writes at a transfer", &mut pauses);
+    report(
+        "longest pause between acknowledged writes at a transfer",
+        &mut pauses,
+    );
     report("the same without any fault, as many writes", &mut baseline);
     report("from SIGTERM to process exit", &mut shutdowns);
     // Ignore nodes that have exited or are still replaying their log. They take no part in the
@@ -93,9 +108,18 @@ fn sigterm_under_load_transfers_leadership_and_no_request_fails() {
     refused.remove(CLOSED);
     // The kernel accepts connections until the port closes, and resets those that arrive in that
     // moment.
-    let resets = unknown.remove("no first answer: ConnectionReset").unwrap_or_default();
-    assert!(resets <= 4 * rounds, "{resets} connections were reset in {rounds} transfers");
-    assert_eq!((refused, unknown), (BTreeMap::new(), BTreeMap::new()), "requests failed");
+    let resets = unknown
+        .remove("no first answer: ConnectionReset")
+        .unwrap_or_default();
+    assert!(
+        resets <= 4 * rounds,
+        "{resets} connections were reset in {rounds} transfers"
+    );
+    assert_eq!(
+        (refused, unknown),
+        (BTreeMap::new(), BTreeMap::new()),
+        "requests failed"
+    );
 }
 
 #[test]
@@ -108,9 +132,16 @@ fn requests_on_open_connections_survive_a_leadership_transfer() {
     let mut to_follower = Connection::open(cluster.nodes[follower].port).unwrap();
     let mut idle = Connection::open(cluster.nodes[leader].port).unwrap();
     for connection in [&mut to_leader, &mut to_follower, &mut idle] {
-        connection.exchange(&put("/v1/kv/before", "1")).unwrap().expect_status(200);
+        connection
+            .exchange(&put("/v1/kv/before", "1"))
+            .unwrap()
+            .expect_status(200);
     }
-    cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
+    cluster.nodes[leader]
+        .process
+        .as_ref()
+        .unwrap()
+        .signal(Signal::TERM);
     // The leader serves requests, itself or through its successor, until its last response on a
     // connection announces the end.
     let mut number = 0;
@@ -146,11 +177,17 @@ fn requests_on_open_connections_survive_a_leadership_transfer() {
     // A request that races with the closing of an idle connection is reported as not applied.
     idle.set_timeout(WAIT_TIMEOUT);
     assert_eq!(
-        idle.read_response("PUT").unwrap().expect_status(408).field("outcome"),
+        idle.read_response("PUT")
+            .unwrap()
+            .expect_status(408)
+            .field("outcome"),
         "not_applied"
     );
     assert!(idle.is_closed_within(WAIT_TIMEOUT));
-    to_follower.exchange(&get("/v1/kv/during/1")).unwrap().expect_status(200);
+    to_follower
+        .exchange(&get("/v1/kv/during/1"))
+        .unwrap()
+        .expect_status(200);
 }
 
 #[test]
@@ -170,7 +207,10 @@ fn leadership_does_not_go_to_a_node_that_has_just_died() {
     });
     assert_eq!(cluster.nodes[leader].stop(), 0);
     let log = cluster.nodes[leader].log_text();
-    let to = log.lines().find(|line| line.contains("\"event\":\"leadership_transfer\"")).unwrap();
+    let to = log
+        .lines()
+        .find(|line| line.contains("\"event\":\"leadership_transfer\""))
+        .unwrap();
     assert!(to.contains(&format!("\"peer\":\"{alive}\"")), "{to}");
 }
 
@@ -198,14 +238,23 @@ fn failover_times(flags: &[&str], rounds: usize) -> Vec<Duration> {
 
 #[test]
 fn followers_replace_a_crashed_leader_early_even_on_a_slow_network() {
-    let timers = ["--election-timeout-min", "60s", "--election-timeout-max", "120s"];
+    let timers = [
+        "--election-timeout-min",
+        "60s",
+        "--election-timeout-max",
+        "120s",
+    ];
     let mut cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
     let leader = cluster.leader();
     let followers = cluster.followers();
-    cluster.nodes[leader].send(&put("/v1/kv/k?acks=all&timeout=20s", "before")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/k?acks=all&timeout=20s", "before"))
+        .expect_status(200);
     let peer = &cluster.nodes[followers[1]].name;
     let fault = format!(r#"{{"kind":"slow-peer","for":"5m","delay":"100ms","peer":"{peer}"}}"#);
-    cluster.nodes[followers[0]].send(&post("/v1/faults", fault)).expect_status(200);
+    cluster.nodes[followers[0]]
+        .send(&post("/v1/faults", fault))
+        .expect_status(200);
     cluster.nodes[leader].kill();
     let follower = &cluster.nodes[followers[0]];
     eventually("another node acknowledges a write", WAIT_TIMEOUT, || {
@@ -218,11 +267,25 @@ fn a_crashed_leader_is_replaced_before_the_election_timeout() {
     let rounds = count_from_environment("BITACORA_TEST_TRANSFERS", 2);
     let what = "kill -9 to the next acknowledged write";
     // The measurement times out before these timers would fire.
-    let timers = ["--election-timeout-min", "60s", "--election-timeout-max", "120s"];
-    report(&format!("{what}, timers of a minute or more"), &mut failover_times(&timers, rounds));
+    let timers = [
+        "--election-timeout-min",
+        "60s",
+        "--election-timeout-max",
+        "120s",
+    ];
+    report(
+        &format!("{what}, timers of a minute or more"),
+        &mut failover_times(&timers, rounds),
+    );
     if rounds > 2 {
-        report(&format!("{what}, defaults"), &mut failover_times(&FAST_ELECTIONS, rounds));
-        report(&format!("{what}, tuned"), &mut failover_times(&TUNED_TIMEOUTS, rounds));
+        report(
+            &format!("{what}, defaults"),
+            &mut failover_times(&FAST_ELECTIONS, rounds),
+        );
+        report(
+            &format!("{what}, tuned"),
+            &mut failover_times(&TUNED_TIMEOUTS, rounds),
+        );
     }
 }
 
@@ -233,7 +296,9 @@ fn failover_times_after_pause(flags: &[&str], rounds: usize) -> Vec<Duration> {
     for _ in 0..rounds {
         let leader = cluster.leader();
         let other = (leader + 1) % 3;
-        cluster.nodes[other].send(&put("/v1/kv/k", "before")).expect_status(200);
+        cluster.nodes[other]
+            .send(&put("/v1/kv/k", "before"))
+            .expect_status(200);
         let paused = Instant::now();
         cluster.nodes[leader].pause();
         // A write that was sent to the hung leader has an unknown outcome. A write that finds no
@@ -267,7 +332,10 @@ fn a_hung_leader_with_open_connections_is_replaced_after_the_election_timeout() 
         "only a timeout detects a hang, but it took {median:?}"
     );
     if rounds > 2 {
-        report(&format!("{what}, tuned"), &mut failover_times_after_pause(&TUNED_TIMEOUTS, rounds));
+        report(
+            &format!("{what}, tuned"),
+            &mut failover_times_after_pause(&TUNED_TIMEOUTS, rounds),
+        );
     }
 }
 
@@ -276,13 +344,18 @@ fn a_read_forwarded_to_a_hung_leader_is_retried_on_the_next_leader() {
     let mut cluster = Cluster::start_with_fast_elections();
     let leader = cluster.leader();
     let followers = cluster.followers();
-    cluster.nodes[leader].send(&put("/v1/kv/k?acks=all", "1")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/k?acks=all", "1"))
+        .expect_status(200);
     cluster.nodes[leader].pause();
     // The followers have not missed the leader yet: the read goes to the hung leader first.
     let read = get("/v1/kv/k?timeout=20s").timeout(WAIT_TIMEOUT);
     let response = cluster.nodes[followers[0]].send(&read).expect_status(200);
     assert_eq!(response.text(), "1");
-    assert_ne!(response.header("bitacora-leader"), Some(cluster.nodes[leader].name.as_str()));
+    assert_ne!(
+        response.header("bitacora-leader"),
+        Some(cluster.nodes[leader].name.as_str())
+    );
 }
 
 #[test]
@@ -292,10 +365,16 @@ fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
     let followers = cluster.followers();
     let hung = followers[0];
     let other = followers[1];
-    cluster.nodes[leader].send(&put("/v1/kv/k?acks=all", "1")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/k?acks=all", "1"))
+        .expect_status(200);
     // For a moment, the leader still considers this node responsive.
     cluster.nodes[hung].pause();
-    cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
+    cluster.nodes[leader]
+        .process
+        .as_ref()
+        .unwrap()
+        .signal(Signal::TERM);
     eventually("the other one leads", WAIT_TIMEOUT, || {
         (cluster.nodes[other].try_heartbeat()?["role"] == "leader").then_some(())
     });
@@ -303,9 +382,15 @@ fn a_voter_that_hangs_is_not_the_first_choice_for_a_successor() {
     let log = cluster.nodes[leader].log_text();
     assert!(!log.contains("transfer_failed"), "{log}");
     let to = |node: usize| {
-        format!(r#""event":"leadership_transfer","peer":"{}""#, cluster.nodes[node].name)
+        format!(
+            r#""event":"leadership_transfer","peer":"{}""#,
+            cluster.nodes[node].name
+        )
     };
-    assert!(log.contains(&to(other)) && !log.contains(&to(hung)), "{log}");
+    assert!(
+        log.contains(&to(other)) && !log.contains(&to(hung)),
+        "{log}"
+    );
     cluster.nodes[hung].resume();
     cluster.nodes[hung]
         .send(&put("/v1/kv/k?timeout=20s", "2").timeout(WAIT_TIMEOUT))
@@ -319,7 +404,9 @@ fn a_leader_does_not_redirect_to_a_successor_that_would_redirect_back() {
     let leader = &cluster.nodes[cluster.leader()];
     let slow = r#"{"kind":"slow-disk","for":"1m","delay":"500ms"}"#;
     for follower in cluster.followers() {
-        cluster.nodes[follower].send(&post("/v1/faults", slow)).expect_status(200);
+        cluster.nodes[follower]
+            .send(&post("/v1/faults", slow))
+            .expect_status(200);
     }
     std::thread::scope(|scope| {
         scope.spawn(|| leader.send(&post("/v1/cluster/transfer", "{}")));
@@ -327,7 +414,11 @@ fn a_leader_does_not_redirect_to_a_successor_that_would_redirect_back() {
             let response = leader.send(&get("/v1/kv/k?forward=false&timeout=20s"));
             (response.status == 307).then_some(response)
         });
-        assert_ne!(redirect.header("bitacora-leader"), Some(leader.name.as_str()), "{redirect}");
+        assert_ne!(
+            redirect.header("bitacora-leader"),
+            Some(leader.name.as_str()),
+            "{redirect}"
+        );
     });
 }
 
@@ -340,7 +431,9 @@ fn a_slow_successor_can_take_over_while_the_old_leader_drains() {
     // The successor syncs its own vote first, which takes longer than a transfer may take.
     let slow = r#"{"kind":"slow-disk","for":"1m","delay":"2500ms"}"#;
     for follower in &followers {
-        cluster.nodes[*follower].send(&post("/v1/faults", slow)).expect_status(200);
+        cluster.nodes[*follower]
+            .send(&post("/v1/faults", slow))
+            .expect_status(200);
     }
     // The old leader keeps running until it responds to this request or the client disconnects.
     let mut client = Connection::open(cluster.nodes[leader].port).unwrap();
@@ -350,10 +443,16 @@ fn a_slow_successor_can_take_over_while_the_old_leader_drains() {
         let node = &cluster.nodes[leader];
         (node.metric("bitacora_http_requests_in_flight", "") >= 2.0).then_some(())
     });
-    cluster.nodes[leader].process.as_ref().unwrap().signal(Signal::TERM);
+    cluster.nodes[leader]
+        .process
+        .as_ref()
+        .unwrap()
+        .signal(Signal::TERM);
     eventually("a successor leads", WAIT_TIMEOUT, || {
         let leads = |at: &&usize| {
-            cluster.nodes[**at].try_heartbeat().is_some_and(|beat| beat["role"] == "leader")
+            cluster.nodes[**at]
+                .try_heartbeat()
+                .is_some_and(|beat| beat["role"] == "leader")
         };
         followers.iter().find(leads)
     });
@@ -370,7 +469,9 @@ fn a_leader_closing_an_idle_connection_starts_no_election() {
     let cluster = Cluster::start_three();
     let leader = cluster.leader();
     let follower = &cluster.nodes[cluster.followers()[0]];
-    follower.send(&put("/v1/kv/k?acks=all", "1")).expect_status(200);
+    follower
+        .send(&put("/v1/kv/k?acks=all", "1"))
+        .expect_status(200);
     let term = cluster.nodes[leader].heartbeat()["term"].clone();
     let open = || follower.metric("bitacora_http_connections", "");
     let before = open();
@@ -380,7 +481,9 @@ fn a_leader_closing_an_idle_connection_starts_no_election() {
     });
     let follower_log = follower.log_text();
     assert!(!follower_log.contains("leader_gone"), "{follower_log}");
-    follower.send(&put("/v1/kv/k?acks=all", "2")).expect_status(200);
+    follower
+        .send(&put("/v1/kv/k?acks=all", "2"))
+        .expect_status(200);
     assert_eq!(cluster.nodes[leader].heartbeat()["term"], term);
 }
 

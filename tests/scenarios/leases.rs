@@ -13,14 +13,18 @@ use support::process::{Process, command};
 use support::{BITACORA, WAIT_TIMEOUT, consistently, eventually};
 
 fn grant(node: &Node, ttl: &str) -> String {
-    let granted =
-        node.send(&post("/v1/leases", json!({"ttl": ttl}).to_string())).expect_status(200);
+    let granted = node
+        .send(&post("/v1/leases", json!({"ttl": ttl}).to_string()))
+        .expect_status(200);
     granted.field("lease").as_str().unwrap().to_owned()
 }
 
 /// The entry that removed the key.
 fn removed_at(node: &Node, key: &str) -> u64 {
-    let history = node.send(&get(format!("/v1/history/{key}"))).expect_status(200).json();
+    let history = node
+        .send(&get(format!("/v1/history/{key}")))
+        .expect_status(200)
+        .json();
     let newest = &history["changes"][0];
     assert_eq!(newest["op"], "delete", "{history}");
     newest["index"].as_u64().unwrap()
@@ -33,29 +37,46 @@ fn the_keys_of_a_lease_live_while_it_is_renewed_and_expire_together() {
         [cluster.leader(), cluster.followers()[0]].map(|at| &cluster.nodes[at]);
     let lease = grant(follower, "5s");
     for key in ["worker/1", "worker/2"] {
-        follower.send(&put(format!("/v1/kv/{key}?lease={lease}"), "here")).expect_status(200);
+        follower
+            .send(&put(format!("/v1/kv/{key}?lease={lease}"), "here"))
+            .expect_status(200);
     }
-    let info = follower.send(&get(format!("/v1/leases/{lease}"))).expect_status(200).json();
-    assert_eq!(info["keys"], json!([{"key": "worker/1"}, {"key": "worker/2"}]));
+    let info = follower
+        .send(&get(format!("/v1/leases/{lease}")))
+        .expect_status(200)
+        .json();
+    assert_eq!(
+        info["keys"],
+        json!([{"key": "worker/1"}, {"key": "worker/2"}])
+    );
     let list = leader.send(&get("/v1/leases")).expect_status(200).json();
     assert_eq!(
         (&list["leases"][0]["lease"], &list["leases"][0]["ttl_ms"]),
         (&json!(lease), &json!(5000))
     );
     consistently("the client is alive", Duration::from_secs(7), || {
-        let alive =
-            follower.send(&post(format!("/v1/leases/{lease}/keepalive"), "")).expect_status(200);
+        let alive = follower
+            .send(&post(format!("/v1/leases/{lease}/keepalive"), ""))
+            .expect_status(200);
         alive.field("remaining_ms") == 5000 && exists(leader, "worker/1")
     });
-    eventually("the client is gone", WAIT_TIMEOUT, || (!exists(leader, "worker/2")).then_some(()));
-    assert_eq!(removed_at(leader, "worker/1"), removed_at(leader, "worker/2"));
+    eventually("the client is gone", WAIT_TIMEOUT, || {
+        (!exists(leader, "worker/2")).then_some(())
+    });
+    assert_eq!(
+        removed_at(leader, "worker/1"),
+        removed_at(leader, "worker/2")
+    );
     for gone in [
         get(format!("/v1/leases/{lease}")),
         post(format!("/v1/leases/{lease}/keepalive"), ""),
         delete(format!("/v1/leases/{lease}")),
         put(format!("/v1/kv/late?lease={lease}"), "x"),
     ] {
-        assert_eq!(follower.send(&gone).expect_status(404).code(), "lease_not_found");
+        assert_eq!(
+            follower.send(&gone).expect_status(404).code(),
+            "lease_not_found"
+        );
     }
 }
 
@@ -70,23 +91,30 @@ fn slow_writes_do_not_extend_leases_that_expire_together() {
         [json!({"op": "grant", "lease": lease, "ttl": "10s"}), put]
     };
     let then: Vec<_> = (1..=600).flat_map(grant).collect();
-    node.send(&post("/v1/txn", json!({ "then": then }).to_string())).expect_status(200);
+    node.send(&post("/v1/txn", json!({ "then": then }).to_string()))
+        .expect_status(200);
     let slow = json!({"kind": "slow-disk", "for": "2m", "delay": "1500ms"});
-    node.send(&post("/v1/faults", slow.to_string())).expect_status(200);
+    node.send(&post("/v1/faults", slow.to_string()))
+        .expect_status(200);
     eventually("all leases have expired", WAIT_TIMEOUT, || {
         let left = node.send(&get("/v1/leases")).expect_status(200).json();
         (left["leases"] == json!([])).then_some(())
     });
     let expired_ms = |lease: u64| {
-        let history =
-            node.send(&get(format!("/v1/history/worker/{lease}"))).expect_status(200).json();
+        let history = node
+            .send(&get(format!("/v1/history/worker/{lease}")))
+            .expect_status(200)
+            .json();
         history["changes"][0]["time_ms"].as_u64().unwrap()
     };
     let expired_ms: Vec<_> = (1..=600).step_by(50).map(expired_ms).collect();
     let first = expired_ms.iter().min().unwrap();
     let last = expired_ms.iter().max().unwrap();
     assert!(first < last, "they expired in one entry");
-    assert!(last - first < 10_000, "the last ones got their TTL twice: {first} to {last}");
+    assert!(
+        last - first < 10_000,
+        "the last ones got their TTL twice: {first} to {last}"
+    );
 }
 
 #[test]
@@ -94,7 +122,9 @@ fn a_new_leader_resets_each_lease_to_its_full_ttl() {
     let mut cluster = Cluster::start_three();
     let before = cluster.leader();
     let lease = grant(&cluster.nodes[before], "20s");
-    cluster.nodes[before].send(&put(format!("/v1/kv/k?lease={lease}"), "v")).expect_status(200);
+    cluster.nodes[before]
+        .send(&put(format!("/v1/kv/k?lease={lease}"), "v"))
+        .expect_status(200);
     let left = |node: &Node| {
         let info = node.try_send(&get(format!("/v1/leases/{lease}"))).ok()?;
         (info.status == 200).then(|| info.field("remaining_ms").as_u64().unwrap())
@@ -103,10 +133,19 @@ fn a_new_leader_resets_each_lease_to_its_full_ttl() {
         left(&cluster.nodes[before]).filter(|left| *left < 17_000)
     });
     cluster.nodes[before].kill();
-    let next = cluster.followers().into_iter().chain([0, 1, 2]).find(|at| *at != before).unwrap();
-    let now = eventually("another node leads", WAIT_TIMEOUT, || left(&cluster.nodes[next]));
+    let next = cluster
+        .followers()
+        .into_iter()
+        .chain([0, 1, 2])
+        .find(|at| *at != before)
+        .unwrap();
+    let now = eventually("another node leads", WAIT_TIMEOUT, || {
+        left(&cluster.nodes[next])
+    });
     assert!(now > 17_000, "{now} ms are left");
-    cluster.nodes[next].send(&delete(format!("/v1/leases/{lease}"))).expect_status(200);
+    cluster.nodes[next]
+        .send(&delete(format!("/v1/leases/{lease}")))
+        .expect_status(200);
     assert!(!exists(&cluster.nodes[next], "k"));
 }
 
@@ -117,7 +156,11 @@ fn a_lease_survives_quorum_loss() {
     let followers = cluster.followers();
     let lease = grant(&cluster.nodes[leader], "2s");
     let keep_alive = |timeout: &str| {
-        post(format!("/v1/leases/{lease}/keepalive?timeout={timeout}"), "").timeout(WAIT_TIMEOUT)
+        post(
+            format!("/v1/leases/{lease}/keepalive?timeout={timeout}"),
+            "",
+        )
+        .timeout(WAIT_TIMEOUT)
     };
     for follower in &followers {
         cluster.nodes[*follower].pause();
@@ -128,50 +171,85 @@ fn a_lease_survives_quorum_loss() {
     for follower in &followers {
         cluster.nodes[*follower].resume();
     }
-    cluster.nodes[leader].send(&keep_alive("20s")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&keep_alive("20s"))
+        .expect_status(200);
 }
 
 #[test]
 fn a_lock_has_one_owner_at_a_time_and_is_released_when_the_owner_dies() {
     let cluster = Cluster::start_three();
-    let urls = cluster.nodes.iter().map(Node::url).collect::<Vec<_>>().join(",");
+    let urls = cluster
+        .nodes
+        .iter()
+        .map(Node::url)
+        .collect::<Vec<_>>()
+        .join(",");
     let log = cluster.path().join("owners");
     let lock = |script: &str| {
         let mut lock = command(BITACORA);
-        lock.args(["lock", "deploy", "--ttl", "5s", "--url", &urls, "--", "sh", "-c", script]);
+        lock.args([
+            "lock", "deploy", "--ttl", "5s", "--url", &urls, "--", "sh", "-c", script,
+        ]);
         lock.env("OWNERS", &log);
         Process::start(lock, &cluster.path().join("lock.out"))
     };
     let owners = || std::fs::read_to_string(&log).unwrap_or_default();
     let first = lock("echo $BITACORA_LOCK_TOKEN >>$OWNERS; echo $$ >$OWNERS.pid; exec sleep 100");
     let pid = eventually("the first one owns it", WAIT_TIMEOUT, || {
-        std::fs::read_to_string(log.with_extension("pid")).ok()?.trim().parse().ok()
+        std::fs::read_to_string(log.with_extension("pid"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     });
     // A key of somebody else below the name does not count.
-    cluster.nodes[0].send(&put("/v1/kv/deploy/notes", "not a client in line")).expect_status(200);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/deploy/notes", "not a client in line"))
+        .expect_status(200);
     let mut others = [3, 4].map(|code| {
         lock(&format!(
             "echo $BITACORA_LOCK_TOKEN >>$OWNERS; sleep 0.2; echo {code} >>$OWNERS; exit {code}"
         ))
     });
     eventually("both wait", WAIT_TIMEOUT, || {
-        let line = cluster.nodes[0].send(&get("/v1/kv?prefix=deploy/")).expect_status(200);
+        let line = cluster.nodes[0]
+            .send(&get("/v1/kv?prefix=deploy/"))
+            .expect_status(200);
         (line.field("count") == 4).then_some(())
     });
     assert_eq!(owners().lines().count(), 1);
-    let no_wait = ["lock", "deploy", "--wait", "0s", "--url", &urls, "--", "true"];
-    assert_eq!(command(BITACORA).args(no_wait).status().unwrap().code(), Some(69));
+    let no_wait = [
+        "lock", "deploy", "--wait", "0s", "--url", &urls, "--", "true",
+    ];
+    assert_eq!(
+        command(BITACORA).args(no_wait).status().unwrap().code(),
+        Some(69)
+    );
     // The machine dies.
     first.kill();
     kill(pid, Termination::Kill).unwrap();
-    let codes = others.each_mut().map(|other| other.wait(WAIT_TIMEOUT).code());
+    let codes = others
+        .each_mut()
+        .map(|other| other.wait(WAIT_TIMEOUT).code());
     assert_eq!(codes, [Some(3), Some(4)]);
     let output: Vec<u64> = owners().lines().map(|line| line.parse().unwrap()).collect();
-    let [first, second, one, third, other] = output[..] else { panic!("{output:?}") };
-    assert!(first < second && second < third, "the tokens grow: {output:?}");
-    assert!(one != other && one < 5 && other < 5, "one after the other: {output:?}");
+    let [first, second, one, third, other] = output[..] else {
+        panic!("{output:?}")
+    };
+    assert!(
+        first < second && second < third,
+        "the tokens grow: {output:?}"
+    );
+    assert!(
+        one != other && one < 5 && other < 5,
+        "one after the other: {output:?}"
+    );
     assert_eq!(
-        cluster.nodes[0].send(&get("/v1/leases")).expect_status(200).json()["leases"],
+        cluster.nodes[0]
+            .send(&get("/v1/leases"))
+            .expect_status(200)
+            .json()["leases"],
         json!([])
     );
 }
@@ -181,14 +259,28 @@ fn a_command_is_killed_when_its_lock_is_lost() {
     let mut cluster = Cluster::start(1, &[]);
     let log = cluster.path().join("lock.out");
     let mut lock = command(BITACORA);
-    lock.args(["lock", "deploy", "--ttl", "2s", "--url", &cluster.nodes[0].url(), "--"]);
+    lock.args([
+        "lock",
+        "deploy",
+        "--ttl",
+        "2s",
+        "--url",
+        &cluster.nodes[0].url(),
+        "--",
+    ]);
     lock.args(["sh", "-c", "echo it runs; exec sleep 100"]);
     let mut lock = Process::start(lock, &log);
     let output = || std::fs::read_to_string(&log).unwrap();
-    eventually("the command runs", WAIT_TIMEOUT, || output().contains("it runs").then_some(()));
+    eventually("the command runs", WAIT_TIMEOUT, || {
+        output().contains("it runs").then_some(())
+    });
     cluster.nodes[0].pause();
     assert_eq!(lock.wait(WAIT_TIMEOUT).code(), Some(69));
-    assert!(output().contains("the lock is lost, so the command was killed"), "{}", output());
+    assert!(
+        output().contains("the lock is lost, so the command was killed"),
+        "{}",
+        output()
+    );
 }
 
 #[test]
@@ -198,14 +290,31 @@ fn a_command_that_outlives_its_lock_fails() {
     let log = cluster.path().join("lock.out");
     let end = cluster.path().join("end");
     let mut lock = command(BITACORA);
-    lock.args(["lock", "deploy", "--ttl", "60s", "--url", &node.url(), "--", "sh", "-c"]);
-    lock.arg("echo it runs; until [ -e \"$END\" ]; do sleep 0.1; done").env("END", &end);
+    lock.args([
+        "lock",
+        "deploy",
+        "--ttl",
+        "60s",
+        "--url",
+        &node.url(),
+        "--",
+        "sh",
+        "-c",
+    ]);
+    lock.arg("echo it runs; until [ -e \"$END\" ]; do sleep 0.1; done")
+        .env("END", &end);
     let mut lock = Process::start(lock, &log);
     let output = || std::fs::read_to_string(&log).unwrap();
-    eventually("the command runs", WAIT_TIMEOUT, || output().contains("it runs").then_some(()));
-    let leases = node.send(&get("/v1/leases")).expect_status(200).field("leases");
+    eventually("the command runs", WAIT_TIMEOUT, || {
+        output().contains("it runs").then_some(())
+    });
+    let leases = node
+        .send(&get("/v1/leases"))
+        .expect_status(200)
+        .field("leases");
     let lease = leases[0]["lease"].as_str().unwrap();
-    node.send(&delete(format!("/v1/leases/{lease}"))).expect_status(200);
+    node.send(&delete(format!("/v1/leases/{lease}")))
+        .expect_status(200);
     std::fs::write(&end, "").unwrap();
     assert_eq!(lock.wait(WAIT_TIMEOUT).code(), Some(69), "{}", output());
 }
@@ -222,8 +331,12 @@ fn wait_for_queue_length(node: &Node, count: usize) {
 #[test]
 fn a_lock_waiter_does_not_delay_shutdown() {
     let mut cluster = Cluster::start_three();
-    let [other, follower] = cluster.followers()[..] else { panic!("two followers") };
-    cluster.nodes[other].send(&post("/v1/locks/deploy?ttl=60s", "first")).expect_status(200);
+    let [other, follower] = cluster.followers()[..] else {
+        panic!("two followers")
+    };
+    cluster.nodes[other]
+        .send(&post("/v1/locks/deploy?ttl=60s", "first"))
+        .expect_status(200);
     for stopping in [follower, cluster.leader()] {
         let port = cluster.nodes[stopping].port;
         let lock_request =
@@ -248,7 +361,10 @@ fn a_late_duplicate_request_does_not_dequeue_the_waiter() {
     let cluster = Cluster::start_three();
     let leader = &cluster.nodes[cluster.leader()];
     let lock = |more: &str| post(format!("/v1/locks/deploy?{more}"), "x").timeout(WAIT_TIMEOUT);
-    let first = leader.send(&lock("ttl=60s")).expect_status(200).field("lease");
+    let first = leader
+        .send(&lock("ttl=60s"))
+        .expect_status(200)
+        .field("lease");
     // A follower sends the lease that it has chosen for its client.
     let forwarded = |timeout: &str| {
         let request = lock(&format!("lease=77&ttl=60s&timeout={timeout}"));
@@ -257,10 +373,18 @@ fn a_late_duplicate_request_does_not_dequeue_the_waiter() {
     std::thread::scope(|scope| {
         let second = scope.spawn(|| leader.send(&forwarded("60s")));
         wait_for_queue_length(leader, 2);
-        assert_eq!(lock_until_timed_out(leader, &forwarded("300ms")).code(), "lock_held");
+        assert_eq!(
+            lock_until_timed_out(leader, &forwarded("300ms")).code(),
+            "lock_held"
+        );
         let first = first.as_str().unwrap();
-        leader.send(&delete(format!("/v1/leases/{first}"))).expect_status(200);
-        assert_eq!(second.join().unwrap().expect_status(200).field("lease"), "0000000000000077");
+        leader
+            .send(&delete(format!("/v1/leases/{first}")))
+            .expect_status(200);
+        assert_eq!(
+            second.join().unwrap().expect_status(200).field("lease"),
+            "0000000000000077"
+        );
     });
 }
 
@@ -270,7 +394,9 @@ fn a_waiter_leaves_the_queue_when_its_node_dies_or_its_key_is_deleted() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     let dying = cluster.followers()[0];
-    cluster.nodes[leader].send(&post("/v1/locks/deploy?ttl=1h", "first")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&post("/v1/locks/deploy?ttl=1h", "first"))
+        .expect_status(200);
     let lock_request = post("/v1/locks/deploy?ttl=1h&timeout=60s", "second").timeout(WAIT_TIMEOUT);
     let port = cluster.nodes[leader].port;
     let second = std::thread::spawn({
@@ -278,11 +404,18 @@ fn a_waiter_leaves_the_queue_when_its_node_dies_or_its_key_is_deleted() {
         move || send_request(port, &lock_request).unwrap()
     });
     wait_for_queue_length(&cluster.nodes[leader], 2);
-    let queue =
-        cluster.nodes[leader].send(&get("/v1/locks/deploy")).expect_status(200).field("queue");
+    let queue = cluster.nodes[leader]
+        .send(&get("/v1/locks/deploy"))
+        .expect_status(200)
+        .field("queue");
     let key = queue[1]["key"].as_str().unwrap();
-    cluster.nodes[leader].send(&delete(format!("/v1/kv/{key}"))).expect_status(200);
-    assert_eq!(second.join().unwrap().expect_status(404).code(), "lease_not_found");
+    cluster.nodes[leader]
+        .send(&delete(format!("/v1/kv/{key}")))
+        .expect_status(200);
+    assert_eq!(
+        second.join().unwrap().expect_status(404).code(),
+        "lease_not_found"
+    );
 
     let port = cluster.nodes[dying].port;
     let third = std::thread::spawn(move || send_request(port, &lock_request));
@@ -298,14 +431,26 @@ fn invalid_lease_requests_are_refused() {
     let node = &cluster.nodes[0];
     let keys_and_leases = || {
         let read = |path: &str| node.send(&get(path)).expect_status(200);
-        [read("/v1/kv").field("items"), read("/v1/leases").field("leases")]
+        [
+            read("/v1/kv").field("items"),
+            read("/v1/leases").field("leases"),
+        ]
     };
     let before = keys_and_leases();
     for (request, reason) in [
-        (put("/v1/kv/k?ttl=10ms", "v"), "ttl: must be from 1s to 365 days"),
-        (put("/v1/kv/k?ttl=1s&lease=1", "v"), "use lease or ttl, not both"),
+        (
+            put("/v1/kv/k?ttl=10ms", "v"),
+            "ttl: must be from 1s to 365 days",
+        ),
+        (
+            put("/v1/kv/k?ttl=1s&lease=1", "v"),
+            "use lease or ttl, not both",
+        ),
         (put("/v1/kv/k?lease=0", "v"), "is not the id of a lease"),
-        (post("/v1/leases", r#"{"ttl":10}"#), "the body must look like"),
+        (
+            post("/v1/leases", r#"{"ttl":10}"#),
+            "the body must look like",
+        ),
         (get("/v1/leases/x"), "is not the id of a lease"),
     ] {
         let response = node.send(&request).expect_status(400);
@@ -314,13 +459,20 @@ fn invalid_lease_requests_are_refused() {
     assert_eq!(keys_and_leases(), before);
     let known = r#"{"ttl":"10s","lease":"a"}"#;
     assert_eq!(
-        node.send(&post("/v1/leases", known)).expect_status(200).field("lease"),
+        node.send(&post("/v1/leases", known))
+            .expect_status(200)
+            .field("lease"),
         "000000000000000a"
     );
     node.send(&post("/v1/leases", known)).expect_status(409);
     node.send(&get("/v1/leases/%61")).expect_status(200);
     node.send(&delete("/v1/leases/%61")).expect_status(200);
-    assert_eq!(node.send(&delete("/v1/leases/%61")).expect_status(404).code(), "lease_not_found");
+    assert_eq!(
+        node.send(&delete("/v1/leases/%61"))
+            .expect_status(404)
+            .code(),
+        "lease_not_found"
+    );
 }
 
 #[test]
@@ -329,7 +481,8 @@ fn a_lease_expires_although_leadership_moves_more_often_than_its_ttl() {
     let node = &cluster.nodes[0];
     let [abandoned, renewed] = ["abandoned", "renewed"].map(|key| {
         let lease = grant(node, "5s");
-        node.send(&put(format!("/v1/kv/{key}?lease={lease}"), "")).expect_status(200);
+        node.send(&put(format!("/v1/kv/{key}?lease={lease}"), ""))
+            .expect_status(200);
         lease
     });
     // One leader stays for a fifth of the TTL, and the next one hands over at once.
@@ -339,10 +492,13 @@ fn a_lease_expires_although_leadership_moves_more_often_than_its_ttl() {
             break;
         }
         consistently("the other lease lives", Duration::from_secs(1), || {
-            node.send(&post(format!("/v1/leases/{renewed}/keepalive"), "")).status == 200
+            node.send(&post(format!("/v1/leases/{renewed}/keepalive"), ""))
+                .status
+                == 200
         });
         for _ in 0..2 {
-            node.send(&post("/v1/cluster/transfer", "")).expect_status(200);
+            node.send(&post("/v1/cluster/transfer", ""))
+                .expect_status(200);
         }
     }
     assert!(!exists(node, "abandoned") && exists(node, "renewed"));

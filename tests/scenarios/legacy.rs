@@ -21,7 +21,14 @@ const NOT_ENOUGH: &str = r#"{"error":"No hay suficientes confirmaciones de segui
 /// `/escribir` uses the default timeout of 5 s. The rest is reserve for a busy machine.
 const ESCRIBIR_TIME_MAX: Duration = Duration::from_secs(12);
 
-const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+const ORDERS: [[usize; 3]; 6] = [
+    [0, 1, 2],
+    [0, 2, 1],
+    [1, 0, 2],
+    [1, 2, 0],
+    [2, 0, 1],
+    [2, 1, 0],
+];
 
 #[test]
 fn legacy_nodes_form_a_cluster_in_any_start_order_and_the_curl_command_works() {
@@ -30,13 +37,23 @@ fn legacy_nodes_form_a_cluster_in_any_start_order_and_the_curl_command_works() {
         start_in_order(order, &mut cluster);
         assert_legacy_contract(&cluster);
         let log = cluster.nodes[0].log_text();
-        assert!(log.contains("Nodo listo en") && !log.contains("URL_LIDER"), "{log}");
+        assert!(
+            log.contains("Nodo listo en") && !log.contains("URL_LIDER"),
+            "{log}"
+        );
         for log in cluster.nodes.iter().map(Node::log_text) {
-            let english =
-                ["start the nodes", "starting:", "the log is open", "waiting for a leader"];
+            let english = [
+                "start the nodes",
+                "starting:",
+                "the log is open",
+                "waiting for a leader",
+            ];
             assert!(!english.iter().any(|it| log.contains(it)), "{log}");
         }
-        assert!(!log.contains("miembro responde"), "followers keep the URLs of SEGUIDORES: {log}");
+        assert!(
+            !log.contains("miembro responde"),
+            "followers keep the URLs of SEGUIDORES: {log}"
+        );
     }
 }
 
@@ -65,7 +82,9 @@ fn another_server_on_the_ipv6_loopback_port_is_not_mistaken_for_the_leader() {
             let response =
                 b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
             // The client may have closed the connection.
-            let _ = (&stream).read(&mut [0; 1024]).and_then(|_| (&stream).write_all(response));
+            let _ = (&stream)
+                .read(&mut [0; 1024])
+                .and_then(|_| (&stream).write_all(response));
         }
     });
     start_in_order([0, 1, 2], &mut cluster);
@@ -113,10 +132,15 @@ fn a_write_without_confirmations_fails_in_time_and_succeeds_once_followers_retur
 fn a_write_before_the_first_start_of_the_followers_lacks_confirmations() {
     let mut cluster = legacy_cluster(&[]);
     cluster.nodes[0].start();
-    eventually("the node responds", WAIT_TIMEOUT, || cluster.nodes[0].is_live().then_some(()));
+    eventually("the node responds", WAIT_TIMEOUT, || {
+        cluster.nodes[0].is_live().then_some(())
+    });
     let (status, body) = curl(cluster.nodes[0].port);
     assert_eq!(status, "500");
-    assert_eq!(body, r#"{"error":"No hay suficientes confirmaciones de seguidores."}"#);
+    assert_eq!(
+        body,
+        r#"{"error":"No hay suficientes confirmaciones de seguidores."}"#
+    );
 }
 
 #[test]
@@ -125,7 +149,10 @@ fn two_required_confirmations_need_both_followers() {
     start_in_order([0, 1, 2], &mut cluster);
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
-    assert_eq!(curl(cluster.nodes[leader].port), ("200".to_owned(), WRITTEN.to_owned()));
+    assert_eq!(
+        curl(cluster.nodes[leader].port),
+        ("200".to_owned(), WRITTEN.to_owned())
+    );
     cluster.nodes[follower].kill();
     let started = Instant::now();
     let result = curl(cluster.nodes[leader].port);
@@ -133,11 +160,16 @@ fn two_required_confirmations_need_both_followers() {
     assert_eq!(result, ("500".to_owned(), NOT_ENOUGH.to_owned()));
     assert_when_timed!(elapsed < ESCRIBIR_TIME_MAX, "{elapsed:?}");
     // The English route needs only one confirmation, which makes a majority.
-    cluster.nodes[leader].send(&post("/write", r#"{"clave":"otro"}"#)).expect_status(200);
+    cluster.nodes[leader]
+        .send(&post("/write", r#"{"clave":"otro"}"#))
+        .expect_status(200);
     cluster.nodes[follower].start();
     cluster.wait_until_ready();
     let leader = cluster.leader();
-    assert_eq!(curl(cluster.nodes[leader].port), ("200".to_owned(), WRITTEN.to_owned()));
+    assert_eq!(
+        curl(cluster.nodes[leader].port),
+        ("200".to_owned(), WRITTEN.to_owned())
+    );
 }
 
 #[test]
@@ -147,17 +179,27 @@ fn one_required_confirmation_is_no_more_than_the_majority() {
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
     cluster.nodes[follower].kill();
-    assert_eq!(curl(cluster.nodes[leader].port), ("200".to_owned(), WRITTEN.to_owned()));
+    assert_eq!(
+        curl(cluster.nodes[leader].port),
+        ("200".to_owned(), WRITTEN.to_owned())
+    );
 }
 
 fn assert_first_node_accepts_writes(cluster: &Cluster) {
-    eventually("node_1 leads", WAIT_TIMEOUT, || (cluster.find_leader() == Some(0)).then_some(()));
-    assert_eq!(curl(cluster.nodes[0].port), ("200".to_owned(), WRITTEN.to_owned()));
+    eventually("node_1 leads", WAIT_TIMEOUT, || {
+        (cluster.find_leader() == Some(0)).then_some(())
+    });
+    assert_eq!(
+        curl(cluster.nodes[0].port),
+        ("200".to_owned(), WRITTEN.to_owned())
+    );
 }
 
 fn wait_for_log(node: &Node, text: &str) {
     let what = format!("{} prints {text}", node.name);
-    eventually(&what, WAIT_TIMEOUT, || node.log_text().contains(text).then_some(()));
+    eventually(&what, WAIT_TIMEOUT, || {
+        node.log_text().contains(text).then_some(())
+    });
 }
 
 #[test]
@@ -172,7 +214,10 @@ fn the_terminals_show_the_messages_in_spanish_with_keys_and_without_values() {
     wait_for_log(&cluster.nodes[0], "(mínimo requerido: 1)");
     for (at, url) in [(1, &second), (2, &third)] {
         wait_for_log(&cluster.nodes[0], &format!("Respuesta de {url}: 200"));
-        wait_for_log(&cluster.nodes[at], r#"replicada desde node_1: guardar "clave""#);
+        wait_for_log(
+            &cluster.nodes[at],
+            r#"replicada desde node_1: guardar "clave""#,
+        );
     }
     wait_for_log(&cluster.nodes[0], "Heartbeats respondidos");
     wait_for_log(&cluster.nodes[1], "Heartbeats recibidos");
@@ -182,7 +227,10 @@ fn the_terminals_show_the_messages_in_spanish_with_keys_and_without_values() {
     wait_for_log(&cluster.nodes[0], &format!("Error al replicar a {third}: "));
     wait_for_log(&cluster.nodes[0], &format!("node_3 ({third}) no responde"));
     cluster.nodes[2].start();
-    wait_for_log(&cluster.nodes[0], &format!("node_3 ({third}) responde de nuevo"));
+    wait_for_log(
+        &cluster.nodes[0],
+        &format!("node_3 ({third}) responde de nuevo"),
+    );
 
     cluster.nodes[0].kill();
     let leader = &cluster.nodes[cluster.leader()];
@@ -200,7 +248,10 @@ fn the_first_node_leads_again_after_each_return_but_does_not_undo_a_transfer() {
     let mut cluster = legacy_cluster(&[]);
     start_in_order([0, 1, 2], &mut cluster);
     let another_leads = |cluster: &Cluster| {
-        let leads = |node: &Node| node.try_heartbeat().is_some_and(|beat| beat["role"] == "leader");
+        let leads = |node: &Node| {
+            node.try_heartbeat()
+                .is_some_and(|beat| beat["role"] == "leader")
+        };
         eventually("another node leads", WAIT_TIMEOUT, || {
             cluster.nodes[1..].iter().any(leads).then_some(())
         });
@@ -215,8 +266,21 @@ fn the_first_node_leads_again_after_each_return_but_does_not_undo_a_transfer() {
     assert_first_node_accepts_writes(&cluster);
 
     cluster.wait_until_all_follow(WAIT_TIMEOUT);
-    let transfer = ["cluster", "transfer", "node_2", "--url", &cluster.nodes[0].url()];
-    assert!(command(BITACORA).args(transfer).output().unwrap().status.success());
+    let transfer = [
+        "cluster",
+        "transfer",
+        "node_2",
+        "--url",
+        &cluster.nodes[0].url(),
+    ];
+    assert!(
+        command(BITACORA)
+            .args(transfer)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
     consistently("node_1 follows", Duration::from_secs(3), || {
         cluster.nodes[0].heartbeat()["role"] != "leader"
     });
@@ -232,7 +296,9 @@ fn journal_up_to(cluster: &Cluster, name: &str, key: &str) -> Vec<serde_json::Va
         let has_key = |text: &String| text.contains(&format!("\"{key}\":")) && text.ends_with('\n');
         Some(journal(cluster, name)).filter(has_key)
     });
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    text.lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 #[test]
@@ -246,7 +312,9 @@ fn the_journals_have_each_write_once_and_agree_after_kills() {
         let leader = &cluster.nodes[0];
         for number in 0..20 {
             let key = format!("k{round}-{number}");
-            leader.send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
+            leader
+                .send(&put(format!("/v1/kv/{key}"), "v"))
+                .expect_status(200);
             leader
                 .send(&put(format!("/v1/kv/{key}"), "no").header("If-None-Match", "*"))
                 .expect_status(412);
@@ -254,7 +322,9 @@ fn the_journals_have_each_write_once_and_agree_after_kills() {
         }
         cluster.nodes[round % 3].kill();
         // As if the kill had come in the middle of a line.
-        let path = cluster.path().join(format!("registro_node_{}.log", round % 3 + 1));
+        let path = cluster
+            .path()
+            .join(format!("registro_node_{}.log", round % 3 + 1));
         let file = std::fs::OpenOptions::new().append(true).open(path);
         file.unwrap().write_all(b"{\"index\":99").unwrap();
         cluster.nodes[round % 3].start();
@@ -262,14 +332,34 @@ fn the_journals_have_each_write_once_and_agree_after_kills() {
             (cluster.find_leader() == Some(0)).then_some(())
         });
     }
-    cluster.nodes[0].send(&delete("/v1/kv/k0-0")).expect_status(200);
-    cluster.nodes[0].send(&put("/v1/kv/end", "v")).expect_status(200);
+    cluster.nodes[0]
+        .send(&delete("/v1/kv/k0-0"))
+        .expect_status(200);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/end", "v"))
+        .expect_status(200);
     expected.extend([serde_json::json!({}), serde_json::json!({"end": "v"})]);
-    for name in ["registro_node_1.log", "registro_node_2.log", "registro_node_3.log"] {
+    for name in [
+        "registro_node_1.log",
+        "registro_node_2.log",
+        "registro_node_3.log",
+    ] {
         let lines = journal_up_to(&cluster, name, "end");
-        assert_eq!(lines.iter().map(|line| line["data"].clone()).collect::<Vec<_>>(), expected);
-        assert_eq!(journal(&cluster, name), journal(&cluster, "registro_node_1.log"));
-        let mode = std::fs::metadata(cluster.path().join(name)).unwrap().permissions().mode();
+        assert_eq!(
+            lines
+                .iter()
+                .map(|line| line["data"].clone())
+                .collect::<Vec<_>>(),
+            expected
+        );
+        assert_eq!(
+            journal(&cluster, name),
+            journal(&cluster, "registro_node_1.log")
+        );
+        let mode = std::fs::metadata(cluster.path().join(name))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 }
@@ -279,11 +369,21 @@ fn a_journal_that_cannot_be_written_is_completed_later_and_no_two_nodes_share_on
     let mut cluster = legacy_cluster(&[("ARCHIVO_LOG", "logs/registro.log")]);
     start_in_order([0, 1, 2], &mut cluster);
     assert_first_node_accepts_writes(&cluster);
-    cluster.nodes.iter().for_each(|node| wait_for_log(node, "cannot write ARCHIVO_LOG"));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| wait_for_log(node, "cannot write ARCHIVO_LOG"));
     std::fs::create_dir(cluster.path().join("logs")).unwrap();
-    assert_eq!(journal_up_to(&cluster, "logs/registro.log", "clave").len(), 1);
+    assert_eq!(
+        journal_up_to(&cluster, "logs/registro.log", "clave").len(),
+        1
+    );
     let owner = journal(&cluster, "logs/.registro.log.owner");
-    for node in cluster.nodes.iter().filter(|node| !owner.contains(&node.name)) {
+    for node in cluster
+        .nodes
+        .iter()
+        .filter(|node| !owner.contains(&node.name))
+    {
         let own = format!("logs/registro_{}.log", node.name);
         assert_eq!(journal_up_to(&cluster, &own, "clave").len(), 1);
     }
@@ -312,13 +412,23 @@ fn the_journal_records_the_range_that_a_snapshot_skipped() {
     cluster.nodes[2].start();
     let lines = journal_up_to(&cluster, "registro_node_3.log", "end");
     let number = |line: &serde_json::Value| line.as_u64().unwrap();
-    assert_eq!(number(&lines[1]["skipped"]["from"]), number(&lines[0]["index"]) + 1);
-    assert_eq!(number(&lines[1]["skipped"]["to"]) + 1, number(&lines[2]["index"]));
+    assert_eq!(
+        number(&lines[1]["skipped"]["from"]),
+        number(&lines[0]["index"]) + 1
+    );
+    assert_eq!(
+        number(&lines[1]["skipped"]["to"]) + 1,
+        number(&lines[2]["index"])
+    );
 }
 
 #[test]
 fn the_help_of_serve_names_the_variables() {
-    let help = command(BITACORA).args(["serve", "--help"]).output().unwrap().stdout;
+    let help = command(BITACORA)
+        .args(["serve", "--help"])
+        .output()
+        .unwrap()
+        .stdout;
     let help = String::from_utf8(help).unwrap();
     for (name, _) in bitacora_config::legacy_env::VARIABLES {
         assert!(help.contains(name), "{name}");
@@ -348,7 +458,10 @@ fn the_journal_shows_what_was_sent() {
     for (request, _) in &writes {
         follower.send(request).expect_status(200);
     }
-    assert_eq!(journal_up_to(&cluster, "registro_node_1.log", "last").len(), writes.len());
+    assert_eq!(
+        journal_up_to(&cluster, "registro_node_1.log", "last").len(),
+        writes.len()
+    );
     for (line, (_, data)) in journal(&cluster, "registro_node_1.log").lines().zip(writes) {
         assert!(line.ends_with(&format!(r#""data":{data}}}"#)), "{line}");
     }

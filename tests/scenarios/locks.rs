@@ -10,11 +10,17 @@ use crate::support::secret::create_token;
 use crate::support::{WAIT_TIMEOUT, eventually, secret};
 
 fn grant(lease: u64) -> Request {
-    post("/v3/lease/grant", json!({"ID": lease, "TTL": 600}).to_string())
+    post(
+        "/v3/lease/grant",
+        json!({"ID": lease, "TTL": 600}).to_string(),
+    )
 }
 
 fn etcd_lock(lease: u64) -> Request {
-    post("/v3/lock/lock", json!({"name": BASE64.encode("job"), "lease": lease}).to_string())
+    post(
+        "/v3/lock/lock",
+        json!({"name": BASE64.encode("job"), "lease": lease}).to_string(),
+    )
 }
 
 fn hold_lock(node: &Node) {
@@ -23,9 +29,19 @@ fn hold_lock(node: &Node) {
 }
 
 fn wait_for_queue_len(node: &Node, len: usize) {
-    eventually(&format!("{len} clients are in the queue"), WAIT_TIMEOUT, || {
-        (node.send(&get("/v1/locks/job")).field("queue").as_array()?.len() == len).then_some(())
-    });
+    eventually(
+        &format!("{len} clients are in the queue"),
+        WAIT_TIMEOUT,
+        || {
+            (node
+                .send(&get("/v1/locks/job"))
+                .field("queue")
+                .as_array()?
+                .len()
+                == len)
+                .then_some(())
+        },
+    );
 }
 
 /// Sends a request without reading its response.
@@ -45,16 +61,29 @@ fn a_lock_keeps_its_holder_when_an_etcd_snapshot_is_restored() {
     node.send(&put("/v1/kv/later", "")).expect_status(200);
     let blob = |line| {
         let line: Json = serde_json::from_str(line).unwrap();
-        BASE64.decode(line["result"]["blob"].as_str().unwrap()).unwrap()
+        BASE64
+            .decode(line["result"]["blob"].as_str().unwrap())
+            .unwrap()
     };
     let lines = node.send(&post("/v3/maintenance/snapshot", "")).text();
     std::fs::write(file, lines.lines().flat_map(blob).collect::<Vec<_>>()).unwrap();
     node.kill();
     node.wipe();
-    node.shell(&format!("bitacora restore saved --data-dir node1 --advertise {}", node.url()), 0);
+    node.shell(
+        &format!(
+            "bitacora restore saved --data-dir node1 --advertise {}",
+            node.url()
+        ),
+        0,
+    );
     node.start();
     cluster.wait_until_ready();
-    assert_eq!(cluster.nodes[0].send(&post("/v1/locks/job?timeout=2s", "")).code(), "lock_held");
+    assert_eq!(
+        cluster.nodes[0]
+            .send(&post("/v1/locks/job?timeout=2s", ""))
+            .code(),
+        "lock_held"
+    );
 }
 
 #[test]
@@ -67,7 +96,8 @@ fn a_waiter_whose_token_expires_leaves_the_queue() {
     let requests = [etcd_lock(2), post("/v1/locks/job?ttl=1h&timeout=60s", "")];
     let _waiters = requests.map(|request| begin(node, &request.token(&token)));
     wait_for_queue_len(node, 3);
-    node.send(&post("/v1/tokens/web/rotate", r#"{"grace":"1s"}"#)).expect_status(200);
+    node.send(&post("/v1/tokens/web/rotate", r#"{"grace":"1s"}"#))
+        .expect_status(200);
     wait_for_queue_len(node, 1);
 }
 
@@ -100,7 +130,10 @@ fn the_outcome_of_lock_taken_says_whether_the_client_stays_in_the_queue() {
     node.send(&grant(2)).expect_status(200);
     for (query, outcome, len) in [("ttl=1h", "not_applied", 1), ("lease=2", "applied", 2)] {
         let refused = node.send(&post(format!("/v1/locks/job?timeout=2s&{query}"), ""));
-        assert_eq!((refused.code().as_str(), refused.outcome().as_str()), ("lock_held", outcome));
+        assert_eq!(
+            (refused.code().as_str(), refused.outcome().as_str()),
+            ("lock_held", outcome)
+        );
         wait_for_queue_len(node, len);
     }
 }

@@ -39,7 +39,9 @@ fn write(cluster: &Cluster, what: &str) {
     let leader = &cluster.nodes[cluster.leader()];
     for number in 0..20 {
         let target = format!("/v1/kv/{what}{number}?acks=all");
-        leader.send(&put(target, format!("{what}-{number}"))).expect_status(200);
+        leader
+            .send(&put(target, format!("{what}-{number}")))
+            .expect_status(200);
     }
 }
 
@@ -62,7 +64,9 @@ fn restore_data_dir(node: &Node, old: &Path) {
 /// Waits until all nodes have stored what the leader knows about the others. The leader sends this
 /// within half a second.
 fn wait_until_progress_is_shared(cluster: &Cluster) {
-    consistently("the nodes live", Duration::from_secs(1), || cluster.running().all(Node::is_live));
+    consistently("the nodes live", Duration::from_secs(1), || {
+        cluster.running().all(Node::is_live)
+    });
 }
 
 fn raft_id(node: &Node) -> Option<u64> {
@@ -75,14 +79,19 @@ fn tolerates_one_failure(cluster: &Cluster) -> Option<()> {
     let leader = &cluster.nodes[cluster.find_leader()?];
     let report = leader.try_send(&get("/v1/cluster/doctor")).ok()?.json();
     let findings = report["findings"].as_array()?.clone();
-    findings.iter().any(|finding| finding["code"] == "fault_tolerance").then_some(())
+    findings
+        .iter()
+        .any(|finding| finding["code"] == "fault_tolerance")
+        .then_some(())
 }
 
 /// Whether the node's old data was quarantined under this name.
 fn is_quarantined(node: &Node, name: &str) -> bool {
     let quarantine = node.data_dir.join("quarantine");
     let parts = ["/identity", "/log/00000000000000000001.wal", ".txt"];
-    parts.iter().all(|part| quarantine.join(format!("{name}{part}")).exists())
+    parts
+        .iter()
+        .all(|part| quarantine.join(format!("{name}{part}")).exists())
 }
 
 /// Checks that the node was detected and has rejoined, that its old data is kept, and that the
@@ -91,14 +100,28 @@ fn assert_rejoins(cluster: &mut Cluster, victim: usize) {
     eventually("the node has rejoined", WAIT_TIMEOUT, || {
         raft_id(&cluster.nodes[victim]).filter(|id| *id >= FIRST_JOINER_ID)
     });
-    eventually("a failure is tolerated", WAIT_TIMEOUT, || tolerates_one_failure(cluster));
+    eventually("a failure is tolerated", WAIT_TIMEOUT, || {
+        tolerates_one_failure(cluster)
+    });
     let text = cluster.nodes[victim].log_text();
-    let is_logged = ["entries_lost", "corrupt"].iter().any(|event| text.contains(event));
+    let is_logged = ["entries_lost", "corrupt"]
+        .iter()
+        .any(|event| text.contains(event));
     assert!(is_logged, "the cause is logged");
-    assert!(is_quarantined(&cluster.nodes[victim], &format!("raft-id-{}", victim + 1)));
+    assert!(is_quarantined(
+        &cluster.nodes[victim],
+        &format!("raft-id-{}", victim + 1)
+    ));
     eventually("the doctor still names the disk", WAIT_TIMEOUT, || {
-        let report = cluster.nodes[victim].try_send(&get("/v1/cluster/doctor")).ok()?.json();
-        report["findings"].as_array()?.iter().any(|it| it["code"] == "quarantine").then_some(())
+        let report = cluster.nodes[victim]
+            .try_send(&get("/v1/cluster/doctor"))
+            .ok()?
+            .json();
+        report["findings"]
+            .as_array()?
+            .iter()
+            .any(|it| it["code"] == "quarantine")
+            .then_some(())
     });
     cluster.wait_all_caught_up();
     write(cluster, "after");
@@ -108,7 +131,12 @@ fn assert_rejoins(cluster: &mut Cluster, victim: usize) {
     let key = eventually("writes continue without another node", WAIT_TIMEOUT, || {
         let leader = &cluster.nodes[cluster.find_leader()?];
         let put = leader.try_send(&put("/v1/kv/one-fewer", "v")).ok()?;
-        (put.status == 200).then(|| leader.send(&get("/v1/kv/before7")).expect_status(200).text())
+        (put.status == 200).then(|| {
+            leader
+                .send(&get("/v1/kv/before7"))
+                .expect_status(200)
+                .text()
+        })
     });
     assert!(key.contains("before-7"), "{key}");
 }
@@ -129,7 +157,9 @@ fn a_follower_with_a_rolled_back_directory_is_detected_and_rejoins() {
 fn lead_alone(node: &mut Node) {
     node.start();
     eventually("the node leads alone", WAIT_TIMEOUT, || {
-        node.try_send(&get("/v1/kv/before0")).ok().filter(|read| read.status == 200)
+        node.try_send(&get("/v1/kv/before0"))
+            .ok()
+            .filter(|read| read.status == 200)
     });
 }
 
@@ -147,7 +177,9 @@ fn a_single_voters_fork_is_detected_in_any_term_and_never_reaches_its_learner() 
             let position = cluster.add_joiner(&[0], &[]);
             cluster.nodes[position].start();
         }
-        eventually("a failure is tolerated", WAIT_TIMEOUT, || tolerates_one_failure(&cluster));
+        eventually("a failure is tolerated", WAIT_TIMEOUT, || {
+            tolerates_one_failure(&cluster)
+        });
         cluster.wait_all_caught_up();
         cluster.nodes[1..].iter_mut().for_each(Node::pause);
         cluster.nodes[0].kill();
@@ -158,7 +190,9 @@ fn a_single_voters_fork_is_detected_in_any_term_and_never_reaches_its_learner() 
             lead_alone(&mut cluster.nodes[0]);
         }
         for _ in 0..30 {
-            cluster.nodes[0].send(&put("/v1/kv/fork", "v")).expect_status(200);
+            cluster.nodes[0]
+                .send(&put("/v1/kv/fork", "v"))
+                .expect_status(200);
         }
         cluster.nodes[1..].iter_mut().for_each(Node::resume);
         eventually("the node has rejoined", WAIT_TIMEOUT, || {
@@ -166,7 +200,8 @@ fn a_single_voters_fork_is_detected_in_any_term_and_never_reaches_its_learner() 
         });
         cluster.wait_all_caught_up();
         for node in &cluster.nodes {
-            node.send(&get("/v1/kv/fork?consistency=stale")).expect_status(404);
+            node.send(&get("/v1/kv/fork?consistency=stale"))
+                .expect_status(404);
         }
         assert!(!cluster.nodes[learner].data_dir.join("quarantine").exists());
     }
@@ -181,7 +216,9 @@ fn a_rollback_to_a_single_node_cluster_is_detected() {
         let position = cluster.add_joiner(&[0], &["--segment-size-bytes", "4194304"]);
         cluster.nodes[position].start();
     }
-    eventually("a failure is tolerated", WAIT_TIMEOUT, || tolerates_one_failure(&cluster));
+    eventually("a failure is tolerated", WAIT_TIMEOUT, || {
+        tolerates_one_failure(&cluster)
+    });
     write(&cluster, "later");
     wait_until_progress_is_shared(&cluster);
     cluster.nodes[0].stop();
@@ -195,14 +232,21 @@ fn a_rollback_to_a_single_node_cluster_is_detected() {
     // The member that reports the loss may not lead afterwards.
     cluster.nodes[leader].resume();
     eventually("the loss is detected", WAIT_TIMEOUT, || {
-        cluster.nodes[0].log_text().contains("entries_lost").then_some(())
+        cluster.nodes[0]
+            .log_text()
+            .contains("entries_lost")
+            .then_some(())
     });
     cluster.nodes[leader].kill();
     cluster.nodes[3 - leader].resume();
     cluster.nodes[leader].start();
     assert_rejoins(&mut cluster, 0);
     for node in &cluster.nodes[1..] {
-        assert!(!node.log_text().contains("entries_lost"), "{} has lost nothing", node.name);
+        assert!(
+            !node.log_text().contains("entries_lost"),
+            "{} has lost nothing",
+            node.name
+        );
     }
 }
 
@@ -214,7 +258,9 @@ fn a_rollback_to_a_single_node_cluster_serves_no_stale_data_without_a_leader() {
     let position = cluster.add_joiner(&[0], &[]);
     cluster.nodes[position].start();
     eventually("both nodes vote", WAIT_TIMEOUT, || {
-        let receipt = cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
+        let receipt = cluster.nodes[0]
+            .send(&put("/v1/kv/k", "v"))
+            .expect_status(200);
         (receipt.field("voters") == 2).then_some(())
     });
     write(&cluster, "later");
@@ -224,7 +270,10 @@ fn a_rollback_to_a_single_node_cluster_serves_no_stale_data_without_a_leader() {
     restore_data_dir(&cluster.nodes[0], &old);
     cluster.nodes[0].start();
     eventually("the loss is detected", WAIT_TIMEOUT, || {
-        cluster.nodes[0].log_text().contains("entries_lost").then_some(())
+        cluster.nodes[0]
+            .log_text()
+            .contains("entries_lost")
+            .then_some(())
     });
     for node in &cluster.nodes {
         let read = node.send(&get("/v1/kv/before0?timeout=300ms"));
@@ -250,8 +299,13 @@ fn a_rollback_to_before_a_rejoin_is_treated_like_an_empty_disk() {
         last = eventually("the node has rejoined", WAIT_TIMEOUT, || {
             raft_id(&cluster.nodes[victim]).filter(|id| *id >= FIRST_JOINER_ID && *id != last)
         });
-        eventually("a failure is tolerated", WAIT_TIMEOUT, || tolerates_one_failure(&cluster));
-        assert!(is_quarantined(&cluster.nodes[victim], &format!("raft-id-{}{name}", victim + 1)));
+        eventually("a failure is tolerated", WAIT_TIMEOUT, || {
+            tolerates_one_failure(&cluster)
+        });
+        assert!(is_quarantined(
+            &cluster.nodes[victim],
+            &format!("raft-id-{}{name}", victim + 1)
+        ));
     }
 }
 
@@ -293,9 +347,15 @@ fn a_rollback_is_detected_after_all_nodes_were_killed() {
 fn last_record(node: &Node, value: &str) -> (PathBuf, Vec<u8>, usize) {
     let files = fs::read_dir(node.data_dir.join("log")).unwrap();
     let files = files.map(|file| file.unwrap().path());
-    let newest = files.filter(|file| file.extension().is_some_and(|it| it == "wal")).max().unwrap();
+    let newest = files
+        .filter(|file| file.extension().is_some_and(|it| it == "wal"))
+        .max()
+        .unwrap();
     let bytes = fs::read(&newest).unwrap();
-    let at = bytes.windows(value.len()).rposition(|part| part == value.as_bytes()).unwrap();
+    let at = bytes
+        .windows(value.len())
+        .rposition(|part| part == value.as_bytes())
+        .unwrap();
     (newest, bytes, at)
 }
 
@@ -365,33 +425,53 @@ fn a_node_with_a_missing_or_corrupt_log_or_snapshot_rejoins() {
             let id = raft_id(&cluster.nodes[victim]).filter(|id| *id >= FIRST_JOINER_ID);
             (id.is_some() && id != last).then_some(id)
         });
-        eventually("a failure is tolerated", WAIT_TIMEOUT, || tolerates_one_failure(&cluster));
+        eventually("a failure is tolerated", WAIT_TIMEOUT, || {
+            tolerates_one_failure(&cluster)
+        });
     }
     // The disk has lost the data three times, so an operator must intervene.
     assert_eq!(cluster.nodes[victim].stop(), 0);
     fs::remove_dir_all(cluster.nodes[victim].data_dir.join("log")).unwrap();
     cluster.nodes[victim].start();
     assert_eq!(cluster.nodes[victim].wait_for_exit(WAIT_TIMEOUT), 74);
-    assert!(cluster.nodes[victim].log_text().contains("Replace the disk"));
+    assert!(
+        cluster.nodes[victim]
+            .log_text()
+            .contains("Replace the disk")
+    );
 }
 
 #[test]
 fn nothing_is_quarantined_when_a_majority_is_corrupt() {
     let (mut cluster, one) = cluster();
-    cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.stop(), 0));
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| assert_eq!(node.stop(), 0));
     let corrupt = [one, (one + 1) % 3];
-    corrupt.iter().for_each(|at| corrupt_value(&cluster.nodes[*at], "before-9"));
+    corrupt
+        .iter()
+        .for_each(|at| corrupt_value(&cluster.nodes[*at], "before-9"));
     cluster.nodes.iter_mut().for_each(Node::start);
     for at in corrupt {
         eventually("the node reports what it waits for", WAIT_TIMEOUT, || {
             let response = cluster.nodes[at].try_send(&get("/readyz")).ok()?;
-            response.text().contains("the data of this node is corrupt").then_some(())
+            response
+                .text()
+                .contains("the data of this node is corrupt")
+                .then_some(())
         });
     }
-    consistently("there is no leader", Duration::from_secs(3), || cluster.find_leader().is_none());
+    consistently("there is no leader", Duration::from_secs(3), || {
+        cluster.find_leader().is_none()
+    });
     for at in corrupt {
         assert!(!cluster.nodes[at].data_dir.join("quarantine").exists());
-        assert_eq!(cluster.nodes[at].stop(), 0, "a node that waits can be stopped");
+        assert_eq!(
+            cluster.nodes[at].stop(),
+            0,
+            "a node that waits can be stopped"
+        );
     }
 }
 
@@ -411,11 +491,18 @@ fn a_zeroed_log_tail_is_detected() {
 #[ignore = "slow"]
 fn when_a_majority_has_lost_entries_there_is_no_leader_and_all_data_is_kept() {
     let (mut cluster, one) = cluster();
-    let other = cluster.followers().into_iter().find(|at| *at != one).unwrap();
+    let other = cluster
+        .followers()
+        .into_iter()
+        .find(|at| *at != one)
+        .unwrap();
     let old = [one, other].map(|at| (at, copy_data_dir(&mut cluster, at)));
     write(&cluster, "later");
     wait_until_progress_is_shared(&cluster);
-    cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.stop(), 0));
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| assert_eq!(node.stop(), 0));
     let newest = old.clone().map(|(at, _)| {
         let newest = cluster.path().join(format!("newest-{at}"));
         copy(&cluster.nodes[at].data_dir, &newest);
@@ -431,11 +518,22 @@ fn when_a_majority_has_lost_entries_there_is_no_leader_and_all_data_is_kept() {
             response.text().contains("has lost entries").then_some(())
         });
     }
-    consistently("there is no leader", Duration::from_secs(3), || cluster.find_leader().is_none());
-    let report = cluster.nodes[one].send(&get("/v1/cluster/doctor")).expect_status(200).text();
-    assert!(report.contains("the disks of 2 have lost entries"), "{report}");
+    consistently("there is no leader", Duration::from_secs(3), || {
+        cluster.find_leader().is_none()
+    });
+    let report = cluster.nodes[one]
+        .send(&get("/v1/cluster/doctor"))
+        .expect_status(200)
+        .text();
+    assert!(
+        report.contains("the disks of 2 have lost entries"),
+        "{report}"
+    );
     for (at, _) in &old {
-        assert!(!cluster.nodes[*at].data_dir.join("quarantine").exists(), "nothing is repaired");
+        assert!(
+            !cluster.nodes[*at].data_dir.join("quarantine").exists(),
+            "nothing is repaired"
+        );
     }
     // An operator finds the right data directories.
     for (at, newest) in &newest {
@@ -445,5 +543,11 @@ fn when_a_majority_has_lost_entries_there_is_no_leader_and_all_data_is_kept() {
     }
     cluster.wait_until_ready();
     let leader = &cluster.nodes[cluster.leader()];
-    assert!(leader.send(&get("/v1/kv/later19")).expect_status(200).text().contains("later-19"));
+    assert!(
+        leader
+            .send(&get("/v1/kv/later19"))
+            .expect_status(200)
+            .text()
+            .contains("later-19")
+    );
 }

@@ -29,7 +29,9 @@ const WRITES_BETWEEN_STEPS: u64 = 300;
 const KEEP_ALL: [&str; 2] = ["--log-keep-bytes", "1000000000"];
 
 fn voters(cluster: &Cluster) -> Vec<String> {
-    let voters = members(cluster).into_iter().filter(|(_, role, _)| role == "voter");
+    let voters = members(cluster)
+        .into_iter()
+        .filter(|(_, role, _)| role == "voter");
     voters.map(|(name, ..)| name).collect()
 }
 
@@ -39,7 +41,9 @@ fn wait_for_traffic(load: &WriteLoad, what: &str) {
 }
 
 fn ports(nodes: usize, cluster: &Cluster) -> Vec<u16> {
-    (0..nodes).map(|position| cluster.ports.at(position)).collect()
+    (0..nodes)
+        .map(|position| cluster.ports.at(position))
+        .collect()
 }
 
 #[test]
@@ -60,14 +64,20 @@ fn a_node_joins_however_the_addresses_are_spelled_also_its_own() {
             .add_joiner_with_urls(&urls, &["--advertise", &format!("http://localhost:{port}")]);
         cluster.nodes[new].start();
         names.push(cluster.nodes[new].name.clone());
-        wait_for_voters(&cluster, &names.iter().map(String::as_str).collect::<Vec<_>>());
+        wait_for_voters(
+            &cluster,
+            &names.iter().map(String::as_str).collect::<Vec<_>>(),
+        );
     }
 }
 
 #[test]
 fn a_foreign_cluster_at_the_join_address_is_reported_and_not_joined() {
     let foreign = Cluster::start(1, &[]);
-    let id = foreign.nodes[0].heartbeat()["cluster_id"].as_str().unwrap().to_owned();
+    let id = foreign.nodes[0].heartbeat()["cluster_id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let url = foreign.nodes[0].url();
     // A member of another cluster stays in that cluster, and reports this.
     let mut cluster = Cluster::start(1, &[]);
@@ -76,7 +86,17 @@ fn a_foreign_cluster_at_the_join_address_is_reported_and_not_joined() {
     let serve = |name: &str, data_dir: &Path, more: &[&str]| {
         let mut serve = command(BITACORA);
         let listen = format!("127.0.0.1:{}", cluster.nodes[0].port);
-        serve.args(["serve", "--node-id", name, "--listen", &listen, "--join", &url]).args(more);
+        serve
+            .args([
+                "serve",
+                "--node-id",
+                name,
+                "--listen",
+                &listen,
+                "--join",
+                &url,
+            ])
+            .args(more);
         serve.arg("--data-dir").arg(data_dir);
         Process::start(serve, &cluster.path().join("serve.log"))
     };
@@ -92,11 +112,16 @@ fn a_foreign_cluster_at_the_join_address_is_reported_and_not_joined() {
     let peers = format!("lone={}", cluster.nodes[0].url());
     let _lone = serve("lone", &cluster.path().join("lone"), &["--peers", &peers]);
     eventually("it waits and reports why", WAIT_TIMEOUT, || {
-        let waiting_for = cluster.nodes[0].try_heartbeat()?["waiting_for"].as_str()?.to_owned();
+        let waiting_for = cluster.nodes[0].try_heartbeat()?["waiting_for"]
+            .as_str()?
+            .to_owned();
         (waiting_for.contains(&id) && waiting_for.contains("none of them is in this node's peers"))
             .then_some(())
     });
-    let members = foreign.nodes[0].send(&get("/v1/cluster")).expect_status(200).json();
+    let members = foreign.nodes[0]
+        .send(&get("/v1/cluster"))
+        .expect_status(200)
+        .json();
     assert_eq!(members["members"].as_array().unwrap().len(), 1, "{members}");
 }
 
@@ -107,13 +132,17 @@ fn initial_members_stop_joining_a_cluster_whose_last_member_was_wiped_too() {
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[..2].iter_mut().for_each(Node::wipe);
     cluster.nodes.iter_mut().for_each(Node::start);
-    eventually("both empty nodes join the old cluster", WAIT_TIMEOUT, || {
-        let joins = |node: &Node| {
-            let waiting_for = node.try_heartbeat()?["waiting_for"].as_str()?.to_owned();
-            waiting_for.contains("joining cluster").then_some(())
-        };
-        joins(&cluster.nodes[0]).and(joins(&cluster.nodes[1]))
-    });
+    eventually(
+        "both empty nodes join the old cluster",
+        WAIT_TIMEOUT,
+        || {
+            let joins = |node: &Node| {
+                let waiting_for = node.try_heartbeat()?["waiting_for"].as_str()?.to_owned();
+                waiting_for.contains("joining cluster").then_some(())
+            };
+            joins(&cluster.nodes[0]).and(joins(&cluster.nodes[1]))
+        },
+    );
     cluster.nodes[2].kill();
     cluster.nodes[2].wipe();
     cluster.nodes[2].start();
@@ -126,10 +155,18 @@ fn a_member_with_a_loopback_address_must_get_another_one_before_other_machines_j
     let mut cluster = Cluster::start(1, &[]);
     let late = cluster.add_joiner(&[0], &["--advertise", "http://other-machine:5000"]);
     cluster.nodes[late].start();
-    eventually("the new node names the member and the option", WAIT_TIMEOUT, || {
-        let waiting_for = cluster.nodes[late].try_heartbeat()?["waiting_for"].as_str()?.to_owned();
-        waiting_for.contains("start node1 again with --advertise").then_some(())
-    });
+    eventually(
+        "the new node names the member and the option",
+        WAIT_TIMEOUT,
+        || {
+            let waiting_for = cluster.nodes[late].try_heartbeat()?["waiting_for"]
+                .as_str()?
+                .to_owned();
+            waiting_for
+                .contains("start node1 again with --advertise")
+                .then_some(())
+        },
+    );
 }
 
 #[test]
@@ -140,7 +177,9 @@ fn a_node_that_advertises_another_nodes_address_is_refused_with_the_reason() {
     let late = cluster.add_joiner(&[0], &["--advertise", &url]);
     cluster.nodes[late].start();
     eventually("the new node names the option to set", WAIT_TIMEOUT, || {
-        let waiting_for = cluster.nodes[late].try_heartbeat()?["waiting_for"].as_str()?.to_owned();
+        let waiting_for = cluster.nodes[late].try_heartbeat()?["waiting_for"]
+            .as_str()?
+            .to_owned();
         let expected = format!("{name} responds at {url}, not node2; start node2 with --advertise");
         waiting_for.contains(&expected).then_some(())
     });
@@ -162,14 +201,24 @@ fn a_wiped_initial_member_rejoins_under_a_new_id() {
         cluster.nodes[lost].start();
         eventually("the new disk votes", WAIT_TIMEOUT, || {
             let leader = cluster.find_leader()?;
-            let view = cluster.nodes[leader].try_send(&get("/v1/cluster")).ok()?.json();
+            let view = cluster.nodes[leader]
+                .try_send(&get("/v1/cluster"))
+                .ok()?
+                .json();
             let named: Vec<_> = view["members"].as_array()?.clone();
-            let named: Vec<_> = named.iter().filter(|m| m["name"] == name.as_str()).collect();
+            let named: Vec<_> = named
+                .iter()
+                .filter(|m| m["name"] == name.as_str())
+                .collect();
             (named.len() == 1 && named[0]["raft_id"] != before && named[0]["role"] == "voter")
                 .then_some(())
         });
         wait_for_voters(&cluster, &["node1", "node2", "node3"]);
-        assert_ne!(raft_id(&cluster, &name), before, "an empty disk never votes under an old id");
+        assert_ne!(
+            raft_id(&cluster, &name),
+            before,
+            "an empty disk never votes under an old id"
+        );
         wait_for_traffic(&load, "with the new disk");
     }
     check_history(&cluster, load.finish());
@@ -183,7 +232,10 @@ fn wiped_initial_members_do_not_bootstrap_again_while_other_members_exist() {
         cluster.nodes[new].start();
     }
     wait_for_voters(&cluster, &["node1", "node2", "node3", "node4", "node5"]);
-    let id = cluster.nodes[4].heartbeat()["cluster_id"].as_str().unwrap().to_owned();
+    let id = cluster.nodes[4].heartbeat()["cluster_id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let others = format!("{},{}", cluster.nodes[3].url(), cluster.nodes[4].url());
     cluster.set_environment(&[("BITACORA_JOIN", &others)]);
     for initial_member in &mut cluster.nodes[..3] {
@@ -192,11 +244,15 @@ fn wiped_initial_members_do_not_bootstrap_again_while_other_members_exist() {
     }
     cluster.nodes[..3].iter_mut().for_each(Node::start);
     for initial_member in &cluster.nodes[..3] {
-        eventually("it knows of the cluster and waits for its majority", WAIT_TIMEOUT, || {
-            let beat = initial_member.try_heartbeat()?;
-            let waiting_for = beat["waiting_for"].as_str()?.contains(&id);
-            (waiting_for && beat["cluster_id"].is_null()).then_some(())
-        });
+        eventually(
+            "it knows of the cluster and waits for its majority",
+            WAIT_TIMEOUT,
+            || {
+                let beat = initial_member.try_heartbeat()?;
+                let waiting_for = beat["waiting_for"].as_str()?.contains(&id);
+                (waiting_for && beat["cluster_id"].is_null()).then_some(())
+            },
+        );
     }
 }
 
@@ -229,7 +285,10 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_under_load_with_a_crash_in_each_
         let gone = change(&cluster.nodes[others[1]], &removal(&name, "?timeout=20s"));
         assert_eq!(gone.status, 200, "{gone}");
         wait_for_traffic(&load, "with the leader removed and a node dead");
-        assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
+        assert_eq!(
+            cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT),
+            EXIT_REMOVED
+        );
         cluster.nodes[victim].start();
         eventually("one voter less", WAIT_TIMEOUT, || {
             cluster.find_leader()?;
@@ -238,7 +297,10 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_under_load_with_a_crash_in_each_
     }
     wait_for_traffic(&load, "at the end");
     assert_eq!(cluster.running().count(), 3);
-    assert!(load.acked_by(3) > 0 && load.acked_by(4) > 0, "the new nodes took part in the traffic");
+    assert!(
+        load.acked_by(3) > 0 && load.acked_by(4) > 0,
+        "the new nodes took part in the traffic"
+    );
     check_history(&cluster, load.finish());
 }
 
@@ -248,18 +310,36 @@ fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
     let leader = cluster.leader();
     let followers = cluster.followers();
     let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
-    let dry = change(&cluster.nodes[followers[0]], &removal(&names[followers[1]], "?dry_run"));
+    let dry = change(
+        &cluster.nodes[followers[0]],
+        &removal(&names[followers[1]], "?dry_run"),
+    );
     let dry = dry.expect_status(200).json();
-    assert_eq!((&dry["dry_run"], &dry["done"]), (&json!(true), &json!(false)), "{dry}");
-    assert_eq!((&dry["allowed"], &dry["after"]["quorum"]), (&json!(true), &json!(2)), "{dry}");
+    assert_eq!(
+        (&dry["dry_run"], &dry["done"]),
+        (&json!(true), &json!(false)),
+        "{dry}"
+    );
+    assert_eq!(
+        (&dry["allowed"], &dry["after"]["quorum"]),
+        (&json!(true), &json!(2)),
+        "{dry}"
+    );
     assert_eq!(voters(&cluster).len(), 3, "a dry run changes nothing");
 
     let unknown = change(&cluster.nodes[leader], &removal("node9", ""));
-    assert_eq!((unknown.status, unknown.code().as_str()), (404, "member_not_found"));
+    assert_eq!(
+        (unknown.status, unknown.code().as_str()),
+        (404, "member_not_found")
+    );
     assert!(unknown.text().contains("node1, node2, node3"), "{unknown}");
     let again = post(format!("/v1/cluster/members/{}/promote", names[0]), "");
     let again = change(&cluster.nodes[leader], &again);
-    assert_eq!((again.status, again.code().as_str()), (409, "change_refused"), "{again}");
+    assert_eq!(
+        (again.status, again.code().as_str()),
+        (409, "change_refused"),
+        "{again}"
+    );
 
     cluster.nodes[followers[1]].kill();
     eventually("the leader misses the node that died", WAIT_TIMEOUT, || {
@@ -267,7 +347,11 @@ fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
         (change(&cluster.nodes[leader], &dry_run).field("allowed") == false).then_some(())
     });
     let risky = change(&cluster.nodes[leader], &removal(&names[followers[0]], ""));
-    assert_eq!((risky.status, risky.code().as_str()), (409, "change_refused"), "{risky}");
+    assert_eq!(
+        (risky.status, risky.code().as_str()),
+        (409, "change_refused"),
+        "{risky}"
+    );
     assert!(risky.text().contains("writes would stop"), "{risky}");
     assert_eq!(risky.json()["outcome"], json!("not_applied"));
     assert_eq!(voters(&cluster).len(), 3);
@@ -275,30 +359,47 @@ fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
     change(&cluster.nodes[leader], &removal(&names[followers[1]], "")).expect_status(200);
     assert_eq!(voters(&cluster).len(), 2);
     let risky = change(&cluster.nodes[leader], &removal(&names[leader], "?dry_run")).json();
-    assert!(risky["notes"].to_string().contains("transfers leadership first"), "{risky}");
+    assert!(
+        risky["notes"]
+            .to_string()
+            .contains("transfers leadership first"),
+        "{risky}"
+    );
 }
 
 #[test]
 fn a_node_joins_as_a_learner_and_replaces_a_voter_in_one_step() {
     let mut cluster = Cluster::start_three();
-    cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/k", "v"))
+        .expect_status(200);
     let new = cluster.add_joiner(&[0], &["--join-as", "learner"]);
     cluster.nodes[new].start();
     let leader = cluster.leader();
     eventually("it is a learner and has caught up", WAIT_TIMEOUT, || {
-        let learner = members(&cluster).into_iter().find(|member| member.0 == "node4")?;
+        let learner = members(&cluster)
+            .into_iter()
+            .find(|member| member.0 == "node4")?;
         let has = cluster.nodes[new].send(&get("/v1/kv/k?consistency=stale"));
         (learner.1 == "learner" && has.status == 200).then_some(())
     });
-    assert_eq!(voters(&cluster).len(), 3, "an explicit learner is not promoted");
+    assert_eq!(
+        voters(&cluster).len(),
+        3,
+        "an explicit learner is not promoted"
+    );
 
     let old = cluster.nodes[leader].name.clone();
     let replace = format!("/v1/cluster/members/{old}/replace");
     let replace = post(replace, json!({"with": "node4"}).to_string());
-    let replaced =
-        change(&cluster.nodes[cluster.followers()[0]], &replace).expect_status(200).json();
+    let replaced = change(&cluster.nodes[cluster.followers()[0]], &replace)
+        .expect_status(200)
+        .json();
     assert_eq!(replaced["done"], json!(true), "{replaced}");
-    assert_eq!(cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
+    assert_eq!(
+        cluster.nodes[leader].wait_for_exit(WAIT_TIMEOUT),
+        EXIT_REMOVED
+    );
     assert_eq!(voters(&cluster).len(), 3);
     assert!(voters(&cluster).contains(&"node4".to_owned()) && !voters(&cluster).contains(&old));
 }
@@ -309,14 +410,24 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     let mut cluster = Cluster::start(3, &KEEP_ALL);
     let load = WriteLoad::start("interrupted", &ports(4, &cluster), CLIENTS);
     wait_for_traffic(&load, "before the change");
-    let new = cluster.add_joiner(&[0, 1, 2], &[KEEP_ALL[0], KEEP_ALL[1], "--join-as", "learner"]);
+    let new = cluster.add_joiner(
+        &[0, 1, 2],
+        &[KEEP_ALL[0], KEEP_ALL[1], "--join-as", "learner"],
+    );
     cluster.nodes[new].start();
-    eventually("the learner is there and has caught up", WAIT_TIMEOUT, || {
-        let leader = cluster.find_leader()?;
-        let view = cluster.nodes[leader].try_send(&get("/v1/cluster")).ok()?.json();
-        let last = view["members"].as_array()?.last()?.clone();
-        (last["role"] == "learner" && last["lag_entries"].as_u64()? < 1000).then_some(())
-    });
+    eventually(
+        "the learner is there and has caught up",
+        WAIT_TIMEOUT,
+        || {
+            let leader = cluster.find_leader()?;
+            let view = cluster.nodes[leader]
+                .try_send(&get("/v1/cluster"))
+                .ok()?
+                .json();
+            let last = view["members"].as_array()?.last()?.clone();
+            (last["role"] == "learner" && last["lag_entries"].as_u64()? < 1000).then_some(())
+        },
+    );
     let leader = cluster.leader();
     let witness = cluster.followers()[0];
     let paused = cluster.followers()[1];
@@ -324,23 +435,44 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
     cluster.nodes[paused].pause();
     cluster.nodes[new].pause();
     let old = cluster.nodes[witness].name.clone();
-    let replace =
-        post(format!("/v1/cluster/members/{old}/replace?force&timeout=1s"), r#"{"with":"node4"}"#);
+    let replace = post(
+        format!("/v1/cluster/members/{old}/replace?force&timeout=1s"),
+        r#"{"with":"node4"}"#,
+    );
     let view = change(&cluster.nodes[leader], &replace);
-    assert_eq!((view.status, view.outcome().as_str()), (504, "unknown"), "{view}");
+    assert_eq!(
+        (view.status, view.outcome().as_str()),
+        (504, "unknown"),
+        "{view}"
+    );
     eventually("the witness has the joint membership", WAIT_TIMEOUT, || {
         let own = get("/v1/cluster?forward=false");
         let view = cluster.nodes[witness].try_send(&own).ok()?.json();
-        let voters = view["members"].as_array()?.iter().filter(|m| m["role"] == "voter").count();
+        let voters = view["members"]
+            .as_array()?
+            .iter()
+            .filter(|m| m["role"] == "voter")
+            .count();
         (voters == 4).then_some(())
     });
     cluster.nodes[leader].kill();
     cluster.nodes[paused].resume();
     cluster.nodes[new].resume();
-    assert_eq!(cluster.nodes[witness].wait_for_exit(WAIT_TIMEOUT), EXIT_REMOVED);
-    assert!(cluster.nodes.iter().any(|node| node.log_text().contains("change_resumed")));
+    assert_eq!(
+        cluster.nodes[witness].wait_for_exit(WAIT_TIMEOUT),
+        EXIT_REMOVED
+    );
+    assert!(
+        cluster
+            .nodes
+            .iter()
+            .any(|node| node.log_text().contains("change_resumed"))
+    );
     let names = cluster.nodes.iter().map(|node| node.name.as_str());
-    wait_for_voters(&cluster, &names.filter(|name| *name != old).collect::<Vec<_>>());
+    wait_for_voters(
+        &cluster,
+        &names.filter(|name| *name != old).collect::<Vec<_>>(),
+    );
     cluster.nodes[leader].start();
     wait_for_traffic(&load, "after the change");
     check_history(&cluster, load.finish());
@@ -349,7 +481,10 @@ fn a_change_whose_leader_is_killed_in_the_middle_is_finished_by_the_next() {
 /// Returns the addresses of the members that the leader gives to clients.
 fn urls(cluster: &Cluster) -> Option<Vec<String>> {
     let leader = cluster.find_leader()?;
-    let view = cluster.nodes[leader].try_send(&get("/v1/cluster")).ok()?.json();
+    let view = cluster.nodes[leader]
+        .try_send(&get("/v1/cluster"))
+        .ok()?
+        .json();
     let url = |member: &Json| member["url"].as_str().map(str::to_owned);
     view["members"].as_array()?.iter().map(url).collect()
 }
@@ -366,7 +501,9 @@ fn wait_for_updated_addresses(cluster: &Cluster) {
 #[ignore = "slow"]
 fn members_restart_at_new_addresses_one_or_all_at_once() {
     let mut cluster = Cluster::start_three();
-    cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/k", "v"))
+        .expect_status(200);
     let ids = members(&cluster);
     // The first node is started with its new address. The second only listens on a new port.
     for (position, advertises) in [(3, true), (4, false)] {
@@ -384,14 +521,25 @@ fn members_restart_at_new_addresses_one_or_all_at_once() {
     let port = |position: usize| cluster.ports.at(position + 5);
     let peer = |(position, name)| format!("{name}=http://127.0.0.1:{}", port(position));
     let names = ["node1", "node2", "node3"];
-    let peers = names.into_iter().enumerate().map(peer).collect::<Vec<_>>().join(",");
+    let peers = names
+        .into_iter()
+        .enumerate()
+        .map(peer)
+        .collect::<Vec<_>>()
+        .join(",");
     let ports: Vec<_> = (0..3).map(port).collect();
     for (node, port) in cluster.nodes.iter_mut().zip(ports) {
         node.move_to(port, &["--peers", &peers]);
         node.start();
     }
     wait_for_updated_addresses(&cluster);
-    assert_eq!(cluster.nodes[0].send(&get("/v1/kv/k")).expect_status(200).text(), "v");
+    assert_eq!(
+        cluster.nodes[0]
+            .send(&get("/v1/kv/k"))
+            .expect_status(200)
+            .text(),
+        "v"
+    );
     assert_eq!(members(&cluster), ids, "the ids are unchanged");
 }
 
@@ -418,17 +566,26 @@ fn members_that_advertise_old_addresses_still_elect_a_leader_by_their_peers() {
     let mut cluster = Cluster::start_three();
     let old: Vec<_> = cluster.nodes.iter().map(Node::url).collect();
     cluster.nodes.iter_mut().for_each(Node::kill);
-    let ports: Vec<_> = (0..3).map(|position| cluster.ports.at(position + 5)).collect();
-    let peers: Vec<_> =
-        (1..).zip(&ports).map(|(id, port)| format!("node{id}=http://127.0.0.1:{port}")).collect();
+    let ports: Vec<_> = (0..3)
+        .map(|position| cluster.ports.at(position + 5))
+        .collect();
+    let peers: Vec<_> = (1..)
+        .zip(&ports)
+        .map(|(id, port)| format!("node{id}=http://127.0.0.1:{port}"))
+        .collect();
     for ((node, port), old) in cluster.nodes.iter_mut().zip(ports).zip(&old) {
         node.move_to(port, &["--peers", &peers.join(","), "--advertise", old]);
         node.start();
     }
     let write = put("/v1/kv/k?timeout=1s", "v");
     eventually("a leader accepts a write", WAIT_TIMEOUT, || {
-        let mut responses = cluster.nodes.iter().filter_map(|node| node.try_send(&write).ok());
-        responses.any(|response| response.status == 200).then_some(())
+        let mut responses = cluster
+            .nodes
+            .iter()
+            .filter_map(|node| node.try_send(&write).ok());
+        responses
+            .any(|response| response.status == 200)
+            .then_some(())
     });
 }
 
@@ -439,18 +596,38 @@ fn a_clone_of_a_running_member_is_refused() {
     assert_eq!(cluster.nodes[at].stop(), 0);
     let copy = cluster.path().join("copy");
     let original = cluster.nodes[at].data_dir.clone();
-    assert!(command("cp").arg("-r").args([&original, &copy]).status().unwrap().success());
+    assert!(
+        command("cp")
+            .arg("-r")
+            .args([&original, &copy])
+            .status()
+            .unwrap()
+            .success()
+    );
     cluster.nodes[at].start();
     cluster.wait_until_ready();
     let url = format!("http://127.0.0.1:{}", cluster.ports.at(7));
     let mut serve = command(BITACORA);
-    serve.args(["serve", "--node-id", &cluster.nodes[at].name, "--advertise", &url, "--listen"]);
-    serve.arg(&url["http://".len()..]).arg("--data-dir").arg(&copy);
+    serve.args([
+        "serve",
+        "--node-id",
+        &cluster.nodes[at].name,
+        "--advertise",
+        &url,
+        "--listen",
+    ]);
+    serve
+        .arg(&url["http://".len()..])
+        .arg("--data-dir")
+        .arg(&copy);
     let log = cluster.path().join("copy.log");
     let mut copied = Process::start(serve, &log);
     assert_eq!(copied.wait(WAIT_TIMEOUT).code(), Some(1));
     let text = std::fs::read_to_string(log).unwrap();
-    assert!(text.contains("another process with the identity of this node"), "{text}");
+    assert!(
+        text.contains("another process with the identity of this node"),
+        "{text}"
+    );
     assert!(text.contains(&cluster.nodes[at].url()), "{text}");
     cluster.wait_until_ready();
 }
@@ -461,8 +638,14 @@ fn clients_get_the_advertised_client_address() {
     eventually("the membership has it", WAIT_TIMEOUT, || {
         (urls(&cluster)? == ["http://public.example:80"]).then_some(())
     });
-    let view = cluster.nodes[0].send(&get("/v1/cluster")).expect_status(200).json();
-    assert_eq!(view["members"][0]["peer_url"], json!(cluster.nodes[0].url()));
+    let view = cluster.nodes[0]
+        .send(&get("/v1/cluster"))
+        .expect_status(200)
+        .json();
+    assert_eq!(
+        view["members"][0]["peer_url"],
+        json!(cluster.nodes[0].url())
+    );
 }
 
 /// Returns the port of a load balancer. Each connection goes to the port that `target` has then.
@@ -527,9 +710,20 @@ fn the_checks_for_deployments_refuse_to_lose_a_voter_also_with_a_wrong_secret() 
     let cluster = Cluster::start_secured(1, &[], &support::secret::new());
     let node = &cluster.nodes[0];
     node.shell("bitacora cluster ok-to-scale node1 node2", 0);
-    assert!(node.shell("bitacora cluster ok-to-scale node2", 1).0.contains("missing: node1"));
-    assert!(node.shell("bitacora cluster ok-to-stop", 1).0.contains("0 of 1 voters"));
+    assert!(
+        node.shell("bitacora cluster ok-to-scale node2", 1)
+            .0
+            .contains("missing: node1")
+    );
+    assert!(
+        node.shell("bitacora cluster ok-to-stop", 1)
+            .0
+            .contains("0 of 1 voters")
+    );
     node.shell("bitacora secret new --file other", 0);
-    let check = format!("bitacora cluster ok-to-scale node2 --url https://127.0.0.1:{}", node.port);
+    let check = format!(
+        "bitacora cluster ok-to-scale node2 --url https://127.0.0.1:{}",
+        node.port
+    );
     node.shell(&format!("BITACORA_CLUSTER_SECRET_FILE=other {check}"), 1);
 }

@@ -19,7 +19,11 @@ fn assert_within_limit(node: &Node) {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let kib = |name| {
         let (_, rest) = status.split_once(name).unwrap();
-        rest.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+        rest.split_whitespace()
+            .next()
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
     };
     let peak_mib = (kib("VmHWM:") - kib("RssFile:")) >> 10;
     assert!(peak_mib < 128, "{} has used {peak_mib} MiB", node.name);
@@ -27,13 +31,15 @@ fn assert_within_limit(node: &Node) {
 
 fn put_megabytes(node: &Node, keys: impl Iterator<Item = u32>) {
     for key in keys {
-        node.send(&put(format!("/v1/kv/k{key}"), vec![b'v'; 1_000_000])).expect_status(200);
+        node.send(&put(format!("/v1/kv/k{key}"), vec![b'v'; 1_000_000]))
+            .expect_status(200);
     }
 }
 
 fn fill_index(node: &Node, mib: u32) {
     for number in 0..mib {
-        node.send(&index_filler(format!("k{number}"))).expect_status(200);
+        node.send(&index_filler(format!("k{number}")))
+            .expect_status(200);
     }
 }
 
@@ -63,7 +69,9 @@ fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
     fill_index(&cluster.nodes[leader], 62);
     cluster.wait_all_caught_up();
     cluster.nodes[away].stop();
-    let write = cluster.nodes[leader].send(&put("/v1/kv/small", "")).expect_status(200);
+    let write = cluster.nodes[leader]
+        .send(&put("/v1/kv/small", ""))
+        .expect_status(200);
     let missed = write.field("index").as_u64().unwrap();
     eventually("the log is purged", WAIT_TIMEOUT, || {
         // A long checkpoint is written only after the log has grown by its size.
@@ -73,7 +81,11 @@ fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
     cluster.nodes[away].set_flag(MEMORY[0], MEMORY[1]);
     cluster.nodes[away].start();
     cluster.wait_all_caught_up();
-    assert!(cluster.nodes[away].log_text().contains("does not fit beside the old state"));
+    assert!(
+        cluster.nodes[away]
+            .log_text()
+            .contains("does not fit beside the old state")
+    );
     assert_within_limit(&cluster.nodes[away]);
 }
 
@@ -86,7 +98,9 @@ fn unread_watches_of_the_state_are_charged() {
     wait_until_shed(node, "address:127.0.0.1");
     // Each watch that waits is refused twenty times a second.
     let is_settled = || node.metric("bitacora_admission_shed_total", "") > 5000.0;
-    eventually("the watches wait", WAIT_TIMEOUT, || is_settled().then_some(()));
+    eventually("the watches wait", WAIT_TIMEOUT, || {
+        is_settled().then_some(())
+    });
     assert!(node.metric("bitacora_admission_memory_bytes", "") < 30e6);
     assert_within_limit(node);
 }
@@ -97,7 +111,9 @@ fn read_response_heads(connection: &mut TcpStream, mut count: u32) {
         let mut head = [0; 9];
         connection.read_exact(&mut head).unwrap();
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-        connection.read_exact(&mut vec![0; length as usize]).unwrap();
+        connection
+            .read_exact(&mut vec![0; length as usize])
+            .unwrap();
         count -= u32::from(head[3] == 1);
     }
 }
@@ -107,15 +123,21 @@ fn read_response_heads(connection: &mut TcpStream, mut count: u32) {
 fn a_burst_of_requests_with_large_responses_stays_within_the_limit() {
     let cluster = Cluster::start(3, &MEMORY);
     let node = &cluster.nodes[cluster.followers()[0]];
-    node.send(&post("/v3/lease/grant", r#"{"ID":1,"TTL":900}"#)).expect_status(200);
+    node.send(&post("/v3/lease/grant", r#"{"ID":1,"TTL":900}"#))
+        .expect_status(200);
     // The key is e/1.
     let campaign = json!({"name": "ZQ==", "lease": 1, "value": "eHh4".repeat(400_000)});
-    node.send(&post("/v3/election/campaign", campaign.to_string())).expect_status(200);
+    node.send(&post("/v3/election/campaign", campaign.to_string()))
+        .expect_status(200);
     for request in [
         ("GET", "/v1/watch?from=1", ""),
         ("GET", "/v1/history/e/1", ""),
         ("POST", "/v3/election/observe", r#"{"name":"ZQ=="}"#),
-        ("POST", "/v1/txn", r#"{"then":[{"op":"get","key":"e/1"},{"op":"delete","key":"x"}]}"#),
+        (
+            "POST",
+            "/v1/txn",
+            r#"{"then":[{"op":"get","key":"e/1"},{"op":"delete","key":"x"}]}"#,
+        ),
     ] {
         let mut held = open_streams_with_body(node, 150, request, "none");
         read_response_heads(&mut held, 150);
@@ -137,10 +159,18 @@ fn results_that_wait_for_acknowledgements_are_charged_also_if_they_are_repeated(
         cluster.nodes[away].kill();
         let leader = &cluster.nodes[leader];
         put_megabytes(leader, 0..1);
-        let mut held: Vec<_> = (0..60).map(|_| Connection::open(leader.port).unwrap()).collect();
+        let mut held: Vec<_> = (0..60)
+            .map(|_| Connection::open(leader.port).unwrap())
+            .collect();
         // The node may close connections.
-        held.iter_mut().for_each(|connection| drop(connection.send(&request.encode())));
-        let is_refused = || leader.log_text().contains("memory for requests").then_some(());
+        held.iter_mut()
+            .for_each(|connection| drop(connection.send(&request.encode())));
+        let is_refused = || {
+            leader
+                .log_text()
+                .contains("memory for requests")
+                .then_some(())
+        };
         eventually("the client is refused", WAIT_TIMEOUT, is_refused);
         assert_within_limit(leader);
     }
@@ -154,22 +184,37 @@ fn a_node_with_too_much_data_says_so_and_accepts_only_deletes_until_it_has_memor
     fill_index(node, 70);
     let restore = "BITACORA_MEMORY_MAX_BYTES=67108864 bitacora restore - --data-dir restored";
     let (_, warning) = node.shell(&format!("bitacora backup - | {restore}"), 0);
-    assert!(warning.contains("above 280 MiB, but it is 64 MiB"), "{warning}");
+    assert!(
+        warning.contains("above 280 MiB, but it is 64 MiB"),
+        "{warning}"
+    );
     node.stop();
     node.set_flag(LEAST_MEMORY[0], LEAST_MEMORY[1]);
     node.start();
     cluster.wait_until_ready();
     let node = &cluster.nodes[0];
     assert!(node.log_text().contains("state_too_large"));
-    assert!(node.send(&get("/v1/cluster/doctor")).text().contains("memory_high"));
+    assert!(
+        node.send(&get("/v1/cluster/doctor"))
+            .text()
+            .contains("memory_high")
+    );
     assert!(node.metric("bitacora_memory_used_bytes", "") > 70e6);
     for request in [
         get("/v1/kv/k1"),
         put("/v1/kv/k1", ""),
         post("/v1/txn", r#"{"then":[{"key":"k1","value":""}]}"#),
-        post("/v3/kv/txn", r#"{"success":[{"request_range":{"key":"azE="}}]}"#),
+        post(
+            "/v3/kv/txn",
+            r#"{"success":[{"request_range":{"key":"azE="}}]}"#,
+        ),
     ] {
-        assert!(node.send(&request).expect_status(503).text().contains("near its memory limit"));
+        assert!(
+            node.send(&request)
+                .expect_status(503)
+                .text()
+                .contains("near its memory limit")
+        );
     }
     node.shell("bitacora backup saved", 0);
     // A debug build encodes these megabytes slowly.

@@ -18,15 +18,26 @@ fn requests_are_counted_on_the_node_that_receives_them() {
     send_all_request_kinds(&cluster, 1);
     let leader = &cluster.nodes[cluster.leader()];
     // The value is current at each scrape: the previous scrape used CPU time, too.
-    let cpu: Vec<f64> = (0..5).map(|_| leader.metric("process_cpu_seconds_total", "")).collect();
+    let cpu: Vec<f64> = (0..5)
+        .map(|_| leader.metric("process_cpu_seconds_total", ""))
+        .collect();
     assert!(cpu.is_sorted_by(|one, next| one < next), "{cpu:?}");
     let metric = |name, label| value(leader, name, label);
     for node in &cluster.nodes {
         let metric = |name, label| value(node, name, label);
         assert_eq!(metric("writes_total", "op=\"put\",result=\"ok\""), 1.0);
-        assert_eq!(metric("writes_total", "op=\"put\",result=\"rejected\""), 1.0);
+        assert_eq!(
+            metric("writes_total", "op=\"put\",result=\"rejected\""),
+            1.0
+        );
         assert_eq!(metric("writes_total", "op=\"delete\",result=\"ok\""), 1.0);
-        assert_eq!(metric("reads_total", "consistency=\"linearizable\",result=\"not_found\""), 1.0);
+        assert_eq!(
+            metric(
+                "reads_total",
+                "consistency=\"linearizable\",result=\"not_found\""
+            ),
+            1.0
+        );
         assert!(metric("read_barrier_duration_seconds_count", "") >= 3.0);
     }
     assert_eq!(metric("proposals_pending", ""), 0.0);
@@ -70,18 +81,27 @@ fn write_phases_add_up_to_the_write_duration() {
     let cluster = Cluster::start_three();
     let leader = &cluster.nodes[cluster.leader()];
     for n in 0..200 {
-        leader.send(&put(format!("/v1/kv/k{}", n % 10), "value")).expect_status(200);
+        leader
+            .send(&put(format!("/v1/kv/k{}", n % 10), "value"))
+            .expect_status(200);
     }
     let phases = ["queue", "log", "replicate", "apply", "respond"];
     for phase in phases {
         let label = format!("phase=\"{phase}\"");
-        assert_eq!(value(leader, "write_phase_duration_seconds_count", &label), 200.0, "{phase}");
+        assert_eq!(
+            value(leader, "write_phase_duration_seconds_count", &label),
+            200.0,
+            "{phase}"
+        );
     }
     let sum = value(leader, "write_phase_duration_seconds_sum", "");
     let whole = value(leader, "write_duration_seconds_sum", "op=\"put\"");
     // The time between two phases is short, but the machine may pause in that moment.
     let between = whole - sum;
-    assert!(sum <= whole && between < (whole * 0.2).max(0.1), "phases {sum} s, writes {whole} s");
+    assert!(
+        sum <= whole && between < (whole * 0.2).max(0.1),
+        "phases {sum} s, writes {whole} s"
+    );
     let log = value(leader, "write_phase_duration_seconds_sum", "phase=\"log\"");
     assert!(log > 0.0, "a disk takes time");
 }
@@ -91,11 +111,17 @@ fn a_dead_follower_is_visible_in_the_leaders_metrics() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
-    cluster.nodes[leader].send(&put("/v1/kv/k", "v")).expect_status(200);
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/k", "v"))
+        .expect_status(200);
     let peer = format!("peer=\"{}\"", cluster.nodes[follower].name);
     let failed = |node: &Node| {
         let all = value(node, "replication_acks_total", &peer);
-        all - value(node, "replication_acks_total", &format!("{peer},result=\"success\""))
+        all - value(
+            node,
+            "replication_acks_total",
+            &format!("{peer},result=\"success\""),
+        )
     };
     let metric = |node: &Node, name| value(node, name, &peer);
     let (missed, before) = {
@@ -104,9 +130,12 @@ fn a_dead_follower_is_visible_in_the_leaders_metrics() {
     };
     cluster.nodes[follower].kill();
     let node = &cluster.nodes[leader];
-    node.send(&put("/v1/kv/k", vec![b'x'; 10_000])).expect_status(200);
+    node.send(&put("/v1/kv/k", vec![b'x'; 10_000]))
+        .expect_status(200);
     wait_until_above(node, "heartbeat_misses_total", &peer, missed);
-    eventually("an acknowledgement fails", WAIT_TIMEOUT, || (failed(node) > before).then_some(()));
+    eventually("an acknowledgement fails", WAIT_TIMEOUT, || {
+        (failed(node) > before).then_some(())
+    });
     wait_until_above(node, "replication_lag_entries", &peer, 0.0);
     wait_until_above(node, "replication_lag_seconds", &peer, 0.5);
     cluster.nodes[follower].start();
@@ -126,8 +155,13 @@ fn followers_count_missed_heartbeats_and_a_resumed_leader_exports_no_peers() {
     eventually("the leader shows its peers", WAIT_TIMEOUT, || {
         has_peers(&cluster.nodes[old]).then_some(())
     });
-    let missed =
-        |position: usize| value(&cluster.nodes[position], "leader_heartbeat_misses_total", "");
+    let missed = |position: usize| {
+        value(
+            &cluster.nodes[position],
+            "leader_heartbeat_misses_total",
+            "",
+        )
+    };
     let before: Vec<f64> = followers.iter().map(|&position| missed(position)).collect();
     for &position in &followers {
         let node = &cluster.nodes[position];
@@ -138,19 +172,37 @@ fn followers_count_missed_heartbeats_and_a_resumed_leader_exports_no_peers() {
     cluster.nodes[old].pause();
     let new = cluster.leader();
     for (&position, before) in followers.iter().zip(before) {
-        wait_until_above(&cluster.nodes[position], "leader_heartbeat_misses_total", "", before);
+        wait_until_above(
+            &cluster.nodes[position],
+            "leader_heartbeat_misses_total",
+            "",
+            before,
+        );
         // The first period without a leader was at the start of the cluster.
-        wait_until_above(&cluster.nodes[position], "raft_election_duration_seconds_count", "", 1.0);
-        let lost = value(&cluster.nodes[position], "raft_election_duration_seconds_sum", "");
+        wait_until_above(
+            &cluster.nodes[position],
+            "raft_election_duration_seconds_count",
+            "",
+            1.0,
+        );
+        let lost = value(
+            &cluster.nodes[position],
+            "raft_election_duration_seconds_sum",
+            "",
+        );
         assert!(lost > 1.0, "an election waits at least 1.5 s, not {lost} s");
     }
     eventually("the new one shows its peers", WAIT_TIMEOUT, || {
         let exported_names = exported_names(&text(&cluster.nodes[new]));
-        exported_names.is_superset(&per_peer_names(true)).then_some(())
+        exported_names
+            .is_superset(&per_peer_names(true))
+            .then_some(())
     });
     assert_eq!(value(&cluster.nodes[new], "raft_is_leader", ""), 1.0);
     cluster.nodes[old].resume();
-    eventually("it follows now", WAIT_TIMEOUT, || (!has_peers(&cluster.nodes[old])).then_some(()));
+    eventually("it follows now", WAIT_TIMEOUT, || {
+        (!has_peers(&cluster.nodes[old])).then_some(())
+    });
     cluster.wait_until_ready();
 }
 
@@ -173,7 +225,9 @@ fn a_deposed_leader_hides_its_peers() {
         (value(&cluster.nodes[old], "raft_is_leader", "") == 0.0).then_some(())
     });
     let node = &cluster.nodes[old];
-    eventually("its peers are hidden", WAIT_TIMEOUT, || (!has_peers(node)).then_some(()));
+    eventually("its peers are hidden", WAIT_TIMEOUT, || {
+        (!has_peers(node)).then_some(())
+    });
     assert_eq!(value(node, "raft_leader_start_timestamp_seconds", ""), 0.0);
 }
 
@@ -197,10 +251,16 @@ fn a_snapshot_is_counted_measured_and_dated() {
     let node = &cluster.nodes[0];
     assert_eq!(value(node, "snapshot_timestamp_seconds", ""), 0.0);
     for n in 0..150 {
-        node.send(&put(format!("/v1/kv/k{n}"), "value")).expect_status(200);
+        node.send(&put(format!("/v1/kv/k{n}"), "value"))
+            .expect_status(200);
     }
     wait_until_above(node, "snapshots_total", "op=\"create\",result=\"ok\"", 0.0);
-    wait_until_above(node, "snapshot_duration_seconds_count", "op=\"create\"", 0.0);
+    wait_until_above(
+        node,
+        "snapshot_duration_seconds_count",
+        "op=\"create\"",
+        0.0,
+    );
     wait_until_above(node, "snapshot_size_bytes", "", 0.0);
     wait_until_above(node, "snapshot_timestamp_seconds", "", 1.6e9);
     wait_until_above(node, "storage_size_bytes", "component=\"checkpoint\"", 0.0);
@@ -219,7 +279,9 @@ fn a_leader_without_quorum_reports_no_leader() {
         cluster.nodes[*follower].pause();
     }
     let alone = &cluster.nodes[leader];
-    eventually("it has lost its quorum", WAIT_TIMEOUT, || (!has_leader(alone)).then_some(()));
+    eventually("it has lost its quorum", WAIT_TIMEOUT, || {
+        (!has_leader(alone)).then_some(())
+    });
     eventually("its time without a leader grows", WAIT_TIMEOUT, || {
         (value(alone, "raft_leaderless_seconds", "") > 0.5).then_some(())
     });
@@ -250,12 +312,22 @@ fn only_messages_with_entries_count_as_replication() {
         ]
     };
     // While the cluster starts, messages may fail. Those have no duration.
-    let before = cluster.followers().into_iter().map(counts).collect::<Vec<_>>();
+    let before = cluster
+        .followers()
+        .into_iter()
+        .map(counts)
+        .collect::<Vec<_>>();
     for key in 0..50 {
-        leader.send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
+        leader
+            .send(&put(format!("/v1/kv/{key}"), "v"))
+            .expect_status(200);
     }
     cluster.wait_all_caught_up();
-    assert_eq!(cluster.leader(), leads, "the leader changed: each has a part of the counts");
+    assert_eq!(
+        cluster.leader(),
+        leads,
+        "the leader changed: each has a part of the counts"
+    );
     for (position, before) in cluster.followers().into_iter().zip(before) {
         // The leader counts a response after it has arrived. The follower has the entries before.
         let new = || {
@@ -266,7 +338,10 @@ fn only_messages_with_entries_count_as_replication() {
             eventually("the last response is counted", WAIT_TIMEOUT, || {
                 Some(new()).filter(|it| it[0] >= 50.0)
             });
-        assert!((50.0..=60.0).contains(&entries) && acks <= entries, "{acks} of {entries}");
+        assert!(
+            (50.0..=60.0).contains(&entries) && acks <= entries,
+            "{acks} of {entries}"
+        );
         assert_eq!(durations, acks);
         assert_eq!(received, acks);
     }

@@ -23,7 +23,9 @@ fn operations(document: &Json) -> Vec<Operation<'_>> {
             let in_query = spec["parameters"].as_array().unwrap().iter();
             let in_query = in_query.filter(|parameter| parameter["in"] == "query");
             let schema = &spec["requestBody"]["content"]["application/json"]["schema"]["$ref"];
-            let schema = schema.as_str().and_then(|reference| reference.split('/').next_back());
+            let schema = schema
+                .as_str()
+                .and_then(|reference| reference.split('/').next_back());
             let example =
                 &document["components"]["schemas"][schema.unwrap_or_default()]["examples"];
             operations.push(Operation {
@@ -34,7 +36,9 @@ fn operations(document: &Json) -> Vec<Operation<'_>> {
                     .replace("{id}", "w1")
                     .replace("{lease}", "1")
                     .replace("{call}", "kv/range"),
-                parameters: in_query.map(|parameter| parameter["name"].as_str().unwrap()).collect(),
+                parameters: in_query
+                    .map(|parameter| parameter["name"].as_str().unwrap())
+                    .collect(),
                 body: example.get(0).map(Json::to_string).unwrap_or_default(),
             });
         }
@@ -48,7 +52,11 @@ fn detail(node: &Node, operation: &Operation<'_>, query: &str) -> String {
     let response = node.send(&request);
     // The errors of etcd's API have only `error`.
     let detail = ["detail", "error"].map(|name| response.field(name));
-    detail.iter().find_map(Json::as_str).unwrap_or_default().to_owned()
+    detail
+        .iter()
+        .find_map(Json::as_str)
+        .unwrap_or_default()
+        .to_owned()
 }
 
 #[test]
@@ -58,7 +66,10 @@ fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
     let document = node.send(&get("/openapi.json")).expect_status(200).json();
     let operations = operations(&document);
     assert!(operations.len() > 20, "{document}");
-    for operation in operations.iter().filter(|operation| !operation.parameters.is_empty()) {
+    for operation in operations
+        .iter()
+        .filter(|operation| !operation.parameters.is_empty())
+    {
         let method = &operation.method;
         let path = &operation.path;
         let node = match path.as_str() {
@@ -74,19 +85,31 @@ fn endpoints_take_the_parameters_that_the_document_describes_and_no_others() {
             assert!(!detail.contains(&refused), "{method} {path}: {detail}");
         }
         let is_add = operation.parameters.contains(&"op");
-        let query = if is_add { "op=add&nonsense=1" } else { "nonsense=1" };
+        let query = if is_add {
+            "op=add&nonsense=1"
+        } else {
+            "nonsense=1"
+        };
         let detail = detail(node, operation, query);
         let accepted = detail.split_once("unknown parameter; this route takes ");
         let (_, accepted) = accepted.unwrap_or_else(|| panic!("{method} {path}: {detail}"));
         let is_described = |name: &str| operation.parameters.contains(&name);
-        assert!(accepted.split(", ").all(is_described), "{method} {path} takes {accepted}");
+        assert!(
+            accepted.split(", ").all(is_described),
+            "{method} {path} takes {accepted}"
+        );
     }
 }
 
 #[test]
 fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     // The follower must keep its leader, although it hears nothing.
-    let timers = ["--election-timeout-min", "9s", "--election-timeout-max", "10s"];
+    let timers = [
+        "--election-timeout-min",
+        "9s",
+        "--election-timeout-max",
+        "10s",
+    ];
     let cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
     let leader = &cluster.nodes[cluster.leader()];
     let follower = &cluster.nodes[cluster.followers()[0]];
@@ -103,7 +126,10 @@ fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     requests.extend([
         post("/v3/kv/put", r#"{"key":"aw=="}"#),
         post("/v3/kv/deleterange", r#"{"key":"aw=="}"#),
-        post("/v3/kv/txn", r#"{"success":[{"request_put":{"key":"aw=="}}]}"#),
+        post(
+            "/v3/kv/txn",
+            r#"{"success":[{"request_put":{"key":"aw=="}}]}"#,
+        ),
         post("/v3/lease/grant", r#"{"TTL":60}"#),
         post("/v3/lease/revoke", r#"{"ID":1}"#),
         post("/v3/lock/lock", r#"{"name":"aw=="}"#),
@@ -117,11 +143,23 @@ fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     let check = |request: &Request| {
         let error = follower.send(request);
         // Only an invalid request was not sent to the leader.
-        let outcome = if error.status == 400 { "not_applied" } else { "unknown" };
+        let outcome = if error.status == 400 {
+            "not_applied"
+        } else {
+            "unknown"
+        };
         let has_outcome = error.text().contains(&format!(r#""outcome":"{outcome}""#));
-        assert!(has_outcome, "{} {}: {error}", request.method, request.target);
+        assert!(
+            has_outcome,
+            "{} {}: {error}",
+            request.method, request.target
+        );
     };
-    std::thread::scope(|scope| requests.iter().for_each(|it| drop(scope.spawn(|| check(it)))));
+    std::thread::scope(|scope| {
+        requests
+            .iter()
+            .for_each(|it| drop(scope.spawn(|| check(it))))
+    });
 }
 
 #[test]
@@ -137,6 +175,9 @@ fn sse_events_and_ndjson_lines_have_the_same_documented_data() {
     }
     let entry = get("/v1/log?limit=1");
     let line = node.send(&entry).expect_status(200).text();
-    let event = node.send(&entry.header("Accept", "text/event-stream")).expect_status(200).text();
+    let event = node
+        .send(&entry.header("Accept", "text/event-stream"))
+        .expect_status(200)
+        .text();
     assert!(event.ends_with(&format!("\ndata: {line}\n")), "{event}");
 }

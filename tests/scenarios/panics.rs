@@ -20,7 +20,11 @@ fn inject(node: &Node, site: &str) {
 
 fn assert_aborts(node: &mut Node, site: &str) {
     let status = node.process.take().unwrap().wait(WAIT_TIMEOUT);
-    assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()), "{site}: {status}");
+    assert_eq!(
+        status.signal(),
+        Some(Signal::ABORT.as_raw()),
+        "{site}: {status}"
+    );
     let log = node.log_text();
     let message = format!("injected panic in: {site}");
     let line = log.lines().find(|line| line.contains(&message)).unwrap();
@@ -34,25 +38,45 @@ fn a_panic_in_a_request_gives_that_client_a_500_and_the_node_continues() {
     let follower = &cluster.nodes[cluster.followers()[0]];
     inject(leader, "request");
     let write = leader.send(&put("/v1/kv/key", "value")).expect_status(500);
-    assert_eq!([write.field("code"), write.field("outcome")], ["internal", "unknown"]);
+    assert_eq!(
+        [write.field("code"), write.field("outcome")],
+        ["internal", "unknown"]
+    );
     assert!(leader.send(&get("/v1/kv/key")).expect_status(500).json()["outcome"].is_null());
-    follower.send(&put("/v1/kv/key", "value")).expect_status(200);
-    let etcd =
-        leader.send(&post("/v3/kv/put", r#"{"key":"YQ==","value":"YQ=="}"#)).expect_status(500);
+    follower
+        .send(&put("/v1/kv/key", "value"))
+        .expect_status(200);
+    let etcd = leader
+        .send(&post("/v3/kv/put", r#"{"key":"YQ==","value":"YQ=="}"#))
+        .expect_status(500);
     assert!(etcd.field("code").is_number(), "{etcd}");
-    assert_eq!(leader.metric("bitacora_http_requests_total", "code=\"500\""), 3.0);
+    assert_eq!(
+        leader.metric("bitacora_http_requests_total", "code=\"500\""),
+        3.0
+    );
     leader.send(&delete("/v1/faults")).expect_status(200);
     leader.send(&put("/v1/kv/key", "value")).expect_status(200);
-    assert!(leader.log_text().contains("a panic has aborted one request"));
+    assert!(
+        leader
+            .log_text()
+            .contains("a panic has aborted one request")
+    );
 }
 
 #[test]
 fn a_panic_under_a_lock_in_the_log_or_in_consensus_aborts_the_node_and_loses_no_write() {
     let mut cluster = Cluster::start(3, &["--enable-faults"]);
-    for (site, on_leader) in
-        [("lock", true), ("log", true), ("consensus", true), ("consensus", false)]
-    {
-        let at = if on_leader { cluster.leader() } else { cluster.followers()[0] };
+    for (site, on_leader) in [
+        ("lock", true),
+        ("log", true),
+        ("consensus", true),
+        ("consensus", false),
+    ] {
+        let at = if on_leader {
+            cluster.leader()
+        } else {
+            cluster.followers()[0]
+        };
         let node = &mut cluster.nodes[at];
         node.send(&put("/v1/kv/before", site)).expect_status(200);
         inject(node, site);
@@ -62,6 +86,12 @@ fn a_panic_under_a_lock_in_the_log_or_in_consensus_aborts_the_node_and_loses_no_
         node.start();
         cluster.wait_until_all_follow(WAIT_TIMEOUT);
         cluster.wait_until_ready();
-        assert_eq!(cluster.nodes[at].send(&get("/v1/kv/before")).expect_status(200).text(), site);
+        assert_eq!(
+            cluster.nodes[at]
+                .send(&get("/v1/kv/before"))
+                .expect_status(200)
+                .text(),
+            site
+        );
     }
 }

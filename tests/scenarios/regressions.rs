@@ -20,7 +20,11 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[track_caller]
 fn assert_refused(response: &Response, status: u16, code: &str) {
-    assert_eq!((response.status, response.code().as_str()), (status, code), "{response}");
+    assert_eq!(
+        (response.status, response.code().as_str()),
+        (status, code),
+        "{response}"
+    );
 }
 
 /// Returns the positions of the leader and of one follower.
@@ -48,7 +52,11 @@ fn snapshot_meta((term, index): (u64, u64)) -> Vec<u8> {
     meta.extend(3_u16.to_le_bytes());
     for id in 1..=3_u64 {
         meta.extend(id.to_le_bytes());
-        for text in [format!("node{id}"), format!("http://node{id}:5000"), String::new()] {
+        for text in [
+            format!("node{id}"),
+            format!("http://node{id}:5000"),
+            String::new(),
+        ] {
             meta.extend(u16::try_from(text.len()).unwrap().to_le_bytes());
             meta.extend(text.as_bytes());
         }
@@ -77,7 +85,10 @@ impl PeerLink {
     }
 
     fn seal(&self, body: &[u8]) -> Vec<u8> {
-        let from = NodeIdentity { cluster: self.cluster, node: RaftId::new(self.from) };
+        let from = NodeIdentity {
+            cluster: self.cluster,
+            node: RaftId::new(self.from),
+        };
         envelope::seal(from, RaftId::new(self.to), body).to_vec()
     }
 
@@ -114,14 +125,19 @@ impl PeerLink {
 /// Returns the process id and the term of each node.
 fn terms(cluster: &Cluster) -> Vec<(Json, Json)> {
     let beats = cluster.nodes.iter().map(|node| node.heartbeat());
-    beats.map(|beat| (beat["pid"].clone(), beat["term"].clone())).collect()
+    beats
+        .map(|beat| (beat["pid"].clone(), beat["term"].clone()))
+        .collect()
 }
 
 /// Checks that all nodes run and take part: every node must have each write.
 fn assert_all_accept_writes(cluster: &Cluster) {
     for node in &cluster.nodes {
-        node.send(&put("/v1/kv/all-serve?acks=all&timeout=20s", node.name.clone()))
-            .expect_status(200);
+        node.send(&put(
+            "/v1/kv/all-serve?acks=all&timeout=20s",
+            node.name.clone(),
+        ))
+        .expect_status(200);
     }
 }
 
@@ -131,7 +147,9 @@ fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
     let (leader, follower) = leader_and_follower(&cluster);
     let leader = &cluster.nodes[leader];
     let follower = &cluster.nodes[follower];
-    let untouched = leader.send(&put("/v1/kv/b", "untouched")).expect_status(200);
+    let untouched = leader
+        .send(&put("/v1/kv/b", "untouched"))
+        .expect_status(200);
     // The path in the request, and the key that it means.
     let keys = [
         ("a/../b", "a/../b"),
@@ -147,7 +165,9 @@ fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
         for (path, key) in keys {
             let target = format!("/v1/kv/{path}");
             let value = format!("{key} through {}", through.name);
-            through.send(&put(&target, value.clone())).expect_status(200);
+            through
+                .send(&put(&target, value.clone()))
+                .expect_status(200);
             for reader in [back, through] {
                 let read = reader.send(&get(&target)).expect_status(200);
                 assert_eq!(read.text(), value, "{path} on {}", reader.name);
@@ -160,8 +180,10 @@ fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
             .as_array()
             .unwrap()
             .clone();
-        let mut found: Vec<_> =
-            items.iter().map(|item| item["key"].as_str().unwrap().to_owned()).collect();
+        let mut found: Vec<_> = items
+            .iter()
+            .map(|item| item["key"].as_str().unwrap().to_owned())
+            .collect();
         let mut expected: Vec<_> = keys.iter().map(|(_, key)| (*key).to_owned()).collect();
         expected.push("b".to_owned());
         found.sort();
@@ -169,12 +191,17 @@ fn a_key_with_dot_segments_or_backslashes_is_that_key_on_every_node() {
         assert_eq!(found, expected);
     }
     for (path, _) in keys {
-        let gone = follower.send(&delete(format!("/v1/kv/{path}"))).expect_status(200);
+        let gone = follower
+            .send(&delete(format!("/v1/kv/{path}")))
+            .expect_status(200);
         assert_eq!(gone.field("deleted"), json!(true), "{path}");
     }
     for node in &cluster.nodes {
         let read = node.send(&get("/v1/kv/b")).expect_status(200);
-        assert_eq!(read.header("etag"), Some(format!("\"{}\"", index(&untouched)).as_str()));
+        assert_eq!(
+            read.header("etag"),
+            Some(format!("\"{}\"", index(&untouched)).as_str())
+        );
         // A key that looks like another route is still only a key.
         for target in ["/v1/kv/../../metrics", "/v1/kv/%2e%2e/%2E%2E/metrics"] {
             assert_refused(&node.send(&get(target)), 404, "key_not_found");
@@ -219,10 +246,17 @@ fn a_node_never_replaces_its_identity_even_during_startup() {
     let id = cluster.nodes[follower].heartbeat()["cluster_id"].clone();
     let response = cluster.nodes[follower].send(&hello()).expect_status(200);
     assert_eq!(
-        (response.field("cluster_id"), response.field("is_initialized")),
+        (
+            response.field("cluster_id"),
+            response.field("is_initialized")
+        ),
         (id.clone(), json!(true))
     );
-    assert_refused(&cluster.nodes[follower].send(&join(&cluster, follower)), 421, "wrong_cluster");
+    assert_refused(
+        &cluster.nodes[follower].send(&join(&cluster, follower)),
+        421,
+        "wrong_cluster",
+    );
     assert_eq!(std::fs::read(&identity).unwrap(), before);
 
     fill(&cluster.nodes[cluster.leader()], 1_000);
@@ -290,9 +324,19 @@ fn a_garbage_snapshot_is_refused_and_the_node_continues() {
         }
     }
     assert_all_accept_writes(&cluster);
-    assert_eq!(terms(&cluster), before, "a node exited or an election began");
-    let kept: Vec<_> = std::fs::read_dir(node.data_dir.join("state")).unwrap().collect();
-    assert_eq!(kept.len(), 2, "more than the manifest and its copy: {kept:?}");
+    assert_eq!(
+        terms(&cluster),
+        before,
+        "a node exited or an election began"
+    );
+    let kept: Vec<_> = std::fs::read_dir(node.data_dir.join("state"))
+        .unwrap()
+        .collect();
+    assert_eq!(
+        kept.len(),
+        2,
+        "more than the manifest and its copy: {kept:?}"
+    );
 }
 
 #[test]
@@ -300,8 +344,9 @@ fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
     let mut cluster = Cluster::start_with_fast_elections();
     let (leader, follower) = leader_and_follower(&cluster);
     let other = cluster.followers()[1];
-    let written =
-        cluster.nodes[leader].send(&put("/v1/kv/colour?acks=all", "blue")).expect_status(200);
+    let written = cluster.nodes[leader]
+        .send(&put("/v1/kv/colour?acks=all", "blue"))
+        .expect_status(200);
     let last = (written.field("term").as_u64().unwrap(), index(&written));
     let link = PeerLink::between(&cluster, other, follower);
     let term = link.term + 1;
@@ -309,7 +354,9 @@ fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
     cluster.nodes[leader].kill();
     cluster.nodes[other].kill();
     let node = &cluster.nodes[follower];
-    let response = node.send(&post("/append", link.entries(term, last, 3))).expect_status(200);
+    let response = node
+        .send(&post("/append", link.entries(term, last, 3)))
+        .expect_status(200);
     assert_eq!(response.body, DURABLE, "all of it is on disk");
 
     // The first two of these three entries are now committed and in a snapshot.
@@ -332,7 +379,13 @@ fn send_snapshot(node: &Node, message: &[u8]) -> Response {
 fn install_snapshot(node: &Node, link: &PeerLink, term: u64, covered: (u64, u64)) {
     let mut state = State::new();
     state
-        .apply(Position { term: Term::new(covered.0), index: Index::new(covered.1) }, None)
+        .apply(
+            Position {
+                term: Term::new(covered.0),
+                index: Index::new(covered.1),
+            },
+            None,
+        )
         .unwrap();
     let meta = snapshot_meta(covered);
     let os = bitacora_os::Os {
@@ -340,13 +393,19 @@ fn install_snapshot(node: &Node, link: &PeerLink, term: u64, covered: (u64, u64)
         ..bitacora_os::Os::system()
     };
     let storage = bitacora_backups::create_storage(&os, "/".as_ref(), 1 << 20).unwrap();
-    let bytes =
-        storage.checkpoint(state.current(), meta.into()).unwrap().read_stream(0, u64::MAX).unwrap();
+    let bytes = storage
+        .checkpoint(state.current(), meta.into())
+        .unwrap()
+        .read_stream(0, u64::MAX)
+        .unwrap();
     let total = bytes.len() as u64;
     let message = link.snapshot(term, covered, total, &bytes);
     let response = send_snapshot(node, &message).expect_status(200);
     assert_eq!(chunk_response(&response.body).next_offset, total);
-    let applied = || node.try_heartbeat().filter(|beat| beat["applied_index"] == covered.1);
+    let applied = || {
+        node.try_heartbeat()
+            .filter(|beat| beat["applied_index"] == covered.1)
+    };
     eventually("what the snapshot covers is applied", WAIT_TIMEOUT, applied);
 }
 
@@ -355,8 +414,9 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     let mut cluster = Cluster::start_three();
     let (leader, follower) = leader_and_follower(&cluster);
     let other = cluster.followers()[1];
-    let written =
-        cluster.nodes[leader].send(&put("/v1/kv/colour?acks=all", "blue")).expect_status(200);
+    let written = cluster.nodes[leader]
+        .send(&put("/v1/kv/colour?acks=all", "blue"))
+        .expect_status(200);
     let last = (written.field("term").as_u64().unwrap(), index(&written));
     let second = PeerLink::between(&cluster, other, follower);
     let third = PeerLink::between(&cluster, leader, follower);
@@ -366,13 +426,19 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     let node = &cluster.nodes[follower];
     // A second leader sent three entries to this node only. Then a third leader was elected without
     // these entries. Its log has entries of the first term in their place, and more.
-    let response =
-        node.send(&post("/append", second.entries(term + 1, last, 3))).expect_status(200);
+    let response = node
+        .send(&post("/append", second.entries(term + 1, last, 3)))
+        .expect_status(200);
     assert_eq!(response.body, DURABLE, "all of it is on disk");
     let covered = (last.0, last.1 + 10);
     install_snapshot(node, &third, term + 2, covered);
     let next = third.entries(term + 2, covered, 1);
-    assert_eq!(node.send(&post("/append", next.clone())).expect_status(200).body, DURABLE);
+    assert_eq!(
+        node.send(&post("/append", next.clone()))
+            .expect_status(200)
+            .body,
+        DURABLE
+    );
 
     cluster.nodes[follower].kill();
     cluster.nodes[follower].start();
@@ -382,8 +448,11 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
             .ok()
             .filter(|it| it.status == 200)
     });
-    let replicate =
-        || node.try_send(&post("/append", next.clone())).ok().filter(|it| it.status == 200);
+    let replicate = || {
+        node.try_send(&post("/append", next.clone()))
+            .ok()
+            .filter(|it| it.status == 200)
+    };
     let response = eventually("it accepts entries again", WAIT_TIMEOUT, replicate);
     assert_eq!(response.body, DURABLE);
 }
@@ -411,9 +480,16 @@ fn an_aborted_snapshot_transfer_does_not_block_the_next_one() {
     // Send a larger snapshot later.
     let message = link.snapshot(link.term, (link.term, 2_000_000), 2 * total, &chunk);
     let response = send_snapshot(node, &message).expect_status(200);
-    assert_eq!(chunk_response(&response.body).next_offset, chunk.len() as u64);
+    assert_eq!(
+        chunk_response(&response.body).next_offset,
+        chunk.len() as u64
+    );
     assert_all_accept_writes(&cluster);
-    assert_eq!(terms(&cluster), before, "a node exited or an election began");
+    assert_eq!(
+        terms(&cluster),
+        before,
+        "a node exited or an election began"
+    );
 }
 
 #[test]
@@ -436,7 +512,10 @@ fn a_vote_of_an_absurd_term_or_in_the_name_of_another_node_changes_no_term() {
         for (term, candidate) in cases {
             for route in ["/vote", "/pre-vote"] {
                 let response = cluster.nodes[to].send(&post(route, link.vote(term, candidate)));
-                assert_eq!(response.status, 400, "{route} {term} {candidate}: {response}");
+                assert_eq!(
+                    response.status, 400,
+                    "{route} {term} {candidate}: {response}"
+                );
                 assert_refused(&response, 400, "bad_peer_message");
             }
         }
@@ -449,17 +528,30 @@ fn a_vote_of_an_absurd_term_or_in_the_name_of_another_node_changes_no_term() {
 #[ignore = "slow"]
 fn a_body_at_the_largest_configurable_limit_is_replicated() {
     const BODY_MAX: usize = 16 << 20;
-    let flags = ["--body-max-bytes", &BODY_MAX.to_string(), "--segment-size-bytes", "67108864"];
+    let flags = [
+        "--body-max-bytes",
+        &BODY_MAX.to_string(),
+        "--segment-size-bytes",
+        "67108864",
+    ];
     let cluster = Cluster::start(3, &flags);
     let (leader, follower) = leader_and_follower(&cluster);
-    for (round, (through, members)) in
-        [(leader, 24), (follower, 24), (leader, 36)].into_iter().enumerate()
+    for (round, (through, members)) in [(leader, 24), (follower, 24), (leader, 36)]
+        .into_iter()
+        .enumerate()
     {
-        let value = char::from(b'a' + u8::try_from(round).unwrap()).to_string().repeat(440 * KIB);
-        let members: serde_json::Map<_, _> =
-            (0..members).map(|at| (format!("large/{at:02}"), json!(value))).collect();
+        let value = char::from(b'a' + u8::try_from(round).unwrap())
+            .to_string()
+            .repeat(440 * KIB);
+        let members: serde_json::Map<_, _> = (0..members)
+            .map(|at| (format!("large/{at:02}"), json!(value)))
+            .collect();
         let body = Json::Object(members).to_string();
-        assert!(body.len() > 10 << 20 && body.len() <= BODY_MAX, "{}", body.len());
+        assert!(
+            body.len() > 10 << 20 && body.len() <= BODY_MAX,
+            "{}",
+            body.len()
+        );
         let request = post("/write?acks=all&timeout=50s", body).timeout(LONG_TIMEOUT);
         cluster.nodes[through].send(&request).expect_status(200);
         for node in &cluster.nodes {
@@ -468,8 +560,14 @@ fn a_body_at_the_largest_configurable_limit_is_replicated() {
             node.send(&small).expect_status(200);
         }
         for node in &cluster.nodes {
-            let read = node.send(&get("/v1/kv/large/23?consistency=stale")).expect_status(200);
-            assert!(read.body == value.as_bytes(), "{} has another value", node.name);
+            let read = node
+                .send(&get("/v1/kv/large/23?consistency=stale"))
+                .expect_status(200);
+            assert!(
+                read.body == value.as_bytes(),
+                "{} has another value",
+                node.name
+            );
         }
     }
 }
@@ -487,8 +585,12 @@ fn json_numbers_are_stored_verbatim() {
         ("z", "-0"),
         ("l", "[1.0,1e15,{\"a\":100000000000000000000}]"),
     ];
-    let members: Vec<_> = numbers.iter().map(|(key, text)| format!("\"{key}\":{text}")).collect();
-    node.send(&post("/write", format!("{{{}}}", members.join(", ")))).expect_status(200);
+    let members: Vec<_> = numbers
+        .iter()
+        .map(|(key, text)| format!("\"{key}\":{text}"))
+        .collect();
+    node.send(&post("/write", format!("{{{}}}", members.join(", "))))
+        .expect_status(200);
     for (key, text) in numbers {
         for node in &cluster.nodes {
             let read = node.send(&get(format!("/v1/kv/{key}"))).expect_status(200);
@@ -505,9 +607,13 @@ fn json_numbers_are_stored_verbatim() {
     let written = || node.metric("bitacora_wal_append_bytes_total", "");
     let already = written();
     let length = body.len() as f64;
-    node.send(&post("/write?acks=all&timeout=20s", body).timeout(WAIT_TIMEOUT)).expect_status(200);
+    node.send(&post("/write?acks=all&timeout=20s", body).timeout(WAIT_TIMEOUT))
+        .expect_status(200);
     let grown = written() - already;
-    assert!((length * 0.9..length * 1.5).contains(&grown), "{length} bytes became {grown}");
+    assert!(
+        (length * 0.9..length * 1.5).contains(&grown),
+        "{length} bytes became {grown}"
+    );
     for node in &cluster.nodes {
         let read = node.send(&get("/v1/kv/list/4")).expect_status(200);
         assert!(read.body == list.as_bytes());
@@ -522,7 +628,9 @@ fn json_numbers_are_stored_verbatim() {
 fn a_leader_that_was_killed_leads_again_only_in_a_new_term() {
     let mut cluster = Cluster::start(1, &[]);
     let term = |cluster: &Cluster| {
-        let receipt = cluster.nodes[0].send(&put("/v1/kv/k", "v")).expect_status(200);
+        let receipt = cluster.nodes[0]
+            .send(&put("/v1/kv/k", "v"))
+            .expect_status(200);
         receipt.json()["term"].as_u64().unwrap()
     };
     for _ in 0..3 {
@@ -549,8 +657,14 @@ fn assert_stops_promptly(node: &mut Node) {
     let elapsed = started.elapsed();
     let log = node.log_text();
     assert_eq!(code, 0, "{log}");
-    assert_when_timed!(elapsed < Duration::from_secs(5), "the stop took {elapsed:?}: {log}");
-    assert!(log.contains("\"event\":\"stopped\"") && !log.contains("transfer_failed"), "{log}");
+    assert_when_timed!(
+        elapsed < Duration::from_secs(5),
+        "the stop took {elapsed:?}: {log}"
+    );
+    assert!(
+        log.contains("\"event\":\"stopped\"") && !log.contains("transfer_failed"),
+        "{log}"
+    );
 }
 
 // macOS has no `/proc`.
@@ -563,7 +677,9 @@ fn connections_with_incomplete_headers_count_toward_the_limit() {
     let sockets = || {
         let files = std::fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap();
         let names = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
-        names.filter(|name| name.to_string_lossy().starts_with("socket:")).count()
+        names
+            .filter(|name| name.to_string_lossy().starts_with("socket:"))
+            .count()
     };
     // The sockets without clients: the listener, and those for signals. One client asks for the
     // metric.
@@ -577,26 +693,46 @@ fn connections_with_incomplete_headers_count_toward_the_limit() {
         let _ = connection.send(b"GET /heartbeat HTTP/1.1\r\nHost: x\r\nX-Un");
         unfinished.push(connection);
         if number % 20 == 0 {
-            node.send(&put("/v1/kv/k", number.to_string())).expect_status(200);
+            node.send(&put("/v1/kv/k", number.to_string()))
+                .expect_status(200);
             let open = sockets();
-            assert!(open <= MAX + own + 5, "{open} sockets after {number} connections");
+            assert!(
+                open <= MAX + own + 5,
+                "{open} sockets after {number} connections"
+            );
             let counted = node.metric("bitacora_http_connections", "");
-            assert!(counted <= MAX as f64 + 10.0, "{counted} after {number} connections");
+            assert!(
+                counted <= MAX as f64 + 10.0,
+                "{counted} after {number} connections"
+            );
         }
     }
-    assert!(unfinished[0].is_closed_within(WAIT_TIMEOUT), "the first one is still open");
+    assert!(
+        unfinished[0].is_closed_within(WAIT_TIMEOUT),
+        "the first one is still open"
+    );
     let counted = node.metric("bitacora_http_connections", "");
-    assert!(counted <= MAX as f64 && counted > 10.0, "{counted} connections");
+    assert!(
+        counted <= MAX as f64 && counted > 10.0,
+        "{counted} connections"
+    );
 }
 
 #[test]
 fn unsupported_preconditions_are_refused_and_not_ignored() {
     let cluster = Cluster::start_three();
     let (leader, _) = leader_and_follower(&cluster);
-    let first = cluster.nodes[leader].send(&put("/v1/kv/k", "first")).expect_status(200);
+    let first = cluster.nodes[leader]
+        .send(&put("/v1/kv/k", "first"))
+        .expect_status(200);
     let tag = format!("\"{}\"", index(&first));
     let plus = format!("\"+{}\"", index(&first));
-    let keys = || cluster.nodes[leader].send(&get("/v1/kv")).expect_status(200).field("items");
+    let keys = || {
+        cluster.nodes[leader]
+            .send(&get("/v1/kv"))
+            .expect_status(200)
+            .field("items")
+    };
     let before = keys();
     let write = || post("/write", r#"{"k":"changed","other":"made"}"#);
     let change = || put("/v1/kv/k", "changed");
@@ -605,10 +741,16 @@ fn unsupported_preconditions_are_refused_and_not_ignored() {
         write().header("If-Match", "*"),
         write().header("If-Match", &tag),
         write().header("If-Match", &tag).header("If-Match", &tag),
-        change().header("If-Match", &tag).header("If-Match", "\"999\""),
+        change()
+            .header("If-Match", &tag)
+            .header("If-Match", "\"999\""),
         change().header("If-Match", &tag).header("If-Match", &tag),
-        change().header("If-None-Match", "*").header("If-None-Match", "*"),
-        delete("/v1/kv/k").header("If-Match", &tag).header("If-Match", &tag),
+        change()
+            .header("If-None-Match", "*")
+            .header("If-None-Match", "*"),
+        delete("/v1/kv/k")
+            .header("If-Match", &tag)
+            .header("If-Match", &tag),
         change().header("If-Match", "\"+1\""),
         change().header("If-Match", &plus),
         delete("/v1/kv/k").header("If-Match", &plus),
@@ -623,7 +765,9 @@ fn unsupported_preconditions_are_refused_and_not_ignored() {
     }
     assert_eq!(keys(), before);
     // The precondition itself is valid.
-    cluster.nodes[leader].send(&change().header("If-Match", &tag)).expect_status(200);
+    cluster.nodes[leader]
+        .send(&change().header("If-Match", &tag))
+        .expect_status(200);
 }
 
 #[test]
@@ -632,20 +776,43 @@ fn the_log_subcommand_prints_every_entry_when_pages_hit_the_size_limit() {
     let node = &cluster.nodes[0];
     for number in 0..10 {
         let value = number.to_string().repeat(400 * KIB);
-        node.send(&put(format!("/v1/kv/large/{number}"), value)).expect_status(200);
+        node.send(&put(format!("/v1/kv/large/{number}"), value))
+            .expect_status(200);
     }
-    let whole: Vec<_> = node.read_log(0).iter().map(|entry| entry["index"].clone()).collect();
+    let whole: Vec<_> = node
+        .read_log(0)
+        .iter()
+        .map(|entry| entry["index"].clone())
+        .collect();
     assert!(whole.len() > 10);
     let page = node.send(&get("/v1/log?limit=100")).expect_status(200);
-    let lines =
-        page.body.split(|byte| *byte == b'\n').filter(|log_line| !log_line.is_empty()).count();
-    assert!(lines < whole.len(), "the test is about pages that are cut, this one was whole");
+    let lines = page
+        .body
+        .split(|byte| *byte == b'\n')
+        .filter(|log_line| !log_line.is_empty())
+        .count();
+    assert!(
+        lines < whole.len(),
+        "the test is about pages that are cut, this one was whole"
+    );
     let mut log = command(BITACORA);
-    log.args(["log", "--output", "json", "--url", &format!("http://127.0.0.1:{}", node.port)]);
+    log.args([
+        "log",
+        "--output",
+        "json",
+        "--url",
+        &format!("http://127.0.0.1:{}", node.port),
+    ]);
     let printed = log.output().unwrap();
-    assert!(printed.status.success(), "{}", String::from_utf8_lossy(&printed.stderr));
+    assert!(
+        printed.status.success(),
+        "{}",
+        String::from_utf8_lossy(&printed.stderr)
+    );
     let printed = String::from_utf8(printed.stdout).unwrap();
-    let indexes = printed.lines().map(|log_line| serde_json::from_str::<Json>(log_line).unwrap());
+    let indexes = printed
+        .lines()
+        .map(|log_line| serde_json::from_str::<Json>(log_line).unwrap());
     let indexes: Vec<_> = indexes.map(|entry| entry["index"].clone()).collect();
     assert_eq!(indexes, whole);
 }
@@ -660,14 +827,17 @@ fn a_list_of_values_that_grow_as_json_can_be_paged_through_a_follower() {
     let value = vec![1_u8; 512 * KIB];
     for number in 0..KEYS {
         let request = put(format!("/v1/kv/c/{number:02}?timeout=20s"), value.clone());
-        cluster.nodes[leader].send(&request.timeout(WAIT_TIMEOUT)).expect_status(200);
+        cluster.nodes[leader]
+            .send(&request.timeout(WAIT_TIMEOUT))
+            .expect_status(200);
     }
     let mut found = Vec::new();
     let mut cursor = String::new();
     loop {
         let target = format!("/v1/kv?prefix=c/&limit=1000&timeout=30s&cursor={cursor}");
-        let page =
-            cluster.nodes[follower].send(&get(target).timeout(LONG_TIMEOUT)).expect_status(200);
+        let page = cluster.nodes[follower]
+            .send(&get(target).timeout(LONG_TIMEOUT))
+            .expect_status(200);
         let page = page.json();
         let items = page["items"].as_array().unwrap();
         assert!(!items.is_empty(), "a page without anything");

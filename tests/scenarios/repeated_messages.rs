@@ -25,7 +25,10 @@ struct FakeFollower {
 
 impl FakeFollower {
     fn bind(port: u16) -> Self {
-        let fake = Self { response: Arc::default(), counts: Arc::default() };
+        let fake = Self {
+            response: Arc::default(),
+            counts: Arc::default(),
+        };
         let listener = eventually("the port is free", WAIT_TIMEOUT, || {
             TcpListener::bind(("127.0.0.1", port)).ok()
         });
@@ -61,8 +64,13 @@ impl FakeFollower {
             let path = head.split(' ').nth(1)?.to_owned();
             *self.counts.lock().unwrap().entry(path).or_default() += 1;
             let (status, body) = self.response.lock().unwrap().clone();
-            let head = format!("HTTP/1.1 {status} It\r\nContent-Length: {}\r\n\r\n", body.len());
-            connection.write_all(&[head.as_bytes(), &body].concat()).ok()?;
+            let head = format!(
+                "HTTP/1.1 {status} It\r\nContent-Length: {}\r\n\r\n",
+                body.len()
+            );
+            connection
+                .write_all(&[head.as_bytes(), &body].concat())
+                .ok()?;
         }
     }
 }
@@ -76,7 +84,9 @@ fn the_leader_backs_off_whatever_the_follower_responds() {
     let mut cluster = Cluster::start(3, &flags);
     for number in 0..200 {
         let leader = &cluster.nodes[cluster.leader()];
-        leader.send(&put(format!("/v1/kv/k{number}"), "v")).expect_status(200);
+        leader
+            .send(&put(format!("/v1/kv/k{number}"), "v"))
+            .expect_status(200);
     }
     let gone = cluster.followers()[0];
     cluster.nodes[gone].stop();

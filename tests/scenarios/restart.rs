@@ -48,7 +48,8 @@ impl Driver for ObservedLog {
 impl Environment for Machine {
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         let transport = self.system.transport(thread, keyring);
-        self.first_transport.get_or_init(|| Arc::downgrade(&transport));
+        self.first_transport
+            .get_or_init(|| Arc::downgrade(&transport));
         transport
     }
 
@@ -62,7 +63,14 @@ impl Environment for Machine {
 
     fn start_log_writer(&self, opened: OpenedLog) -> io::Result<(Handle, Box<dyn Driver>)> {
         let (handle, driver) = self.system.start_log_writer(opened)?;
-        Ok((handle, Box::new(ObservedLog(driver, self.disk.clone(), self.before_log_closes))))
+        Ok((
+            handle,
+            Box::new(ObservedLog(
+                driver,
+                self.disk.clone(),
+                self.before_log_closes,
+            )),
+        ))
     }
 
     fn memory_bytes(&self) -> Option<u64> {
@@ -78,7 +86,10 @@ async fn run_out_of_memory(
     let ports = Ports::reserve();
     let port = ports.at(0);
     let url = format!("http://127.0.0.1:{port}").parse().unwrap();
-    let me = Peer { name: "node1".parse().unwrap(), url };
+    let me = Peer {
+        name: "node1".parse().unwrap(),
+        url,
+    };
     let mut config = Config::new(NodeConfig {
         name: me.name.clone(),
         listen: ([127, 0, 0, 1], port).into(),
@@ -86,7 +97,10 @@ async fn run_out_of_memory(
         is_advertised: true,
         advertise_client: None,
         data_dir: "/data".into(),
-        bootstrap: Bootstrap::Static { members: vec![me], join_urls: Vec::new() },
+        bootstrap: Bootstrap::Static {
+            members: vec![me],
+            join_urls: Vec::new(),
+        },
         join_as: JoinAs::Voter,
     });
     config.limits.memory_max_bytes = MEMORY_MIN_BYTES;
@@ -100,8 +114,14 @@ async fn run_out_of_memory(
         before_log_closes,
         first_transport: OnceLock::new(),
     });
-    let os = Os { disk: Arc::new(machine.disk.clone()), ..Os::system() };
-    let telemetry = Telemetry { metrics: machine.metrics.clone(), traces: Traces::disabled() };
+    let os = Os {
+        disk: Arc::new(machine.disk.clone()),
+        ..Os::system()
+    };
+    let telemetry = Telemetry {
+        metrics: machine.metrics.clone(),
+        traces: Traces::disabled(),
+    };
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let stopped = async { drop(stopped.await) };
     // As a task, it ends its start before later tasks respond. Memory that is high at the start
@@ -110,8 +130,15 @@ async fn run_out_of_memory(
     let client = tokio::task::spawn_blocking(move || {
         eventually("a write succeeds", WAIT_TIMEOUT, || write(port));
         prepare(&machine);
-        machine.memory_bytes.store(MEMORY_MIN_BYTES / 100 * 85, Ordering::SeqCst);
-        let is_released = || machine.first_transport.get().filter(|it| it.strong_count() == 0);
+        machine
+            .memory_bytes
+            .store(MEMORY_MIN_BYTES / 100 * 85, Ordering::SeqCst);
+        let is_released = || {
+            machine
+                .first_transport
+                .get()
+                .filter(|it| it.strong_count() == 0)
+        };
         eventually("the old state is released", 3 * WAIT_TIMEOUT, is_released);
         machine.memory_bytes.store(0, Ordering::SeqCst);
         eventually("it serves or exits", WAIT_TIMEOUT, || {
@@ -123,7 +150,10 @@ async fn run_out_of_memory(
 }
 
 fn write(port: u16) -> Option<()> {
-    (http::send_request(port, &put("/v1/kv/k", vec![0; 20 << 10])).ok()?.status == 200)
+    (http::send_request(port, &put("/v1/kv/k", vec![0; 20 << 10]))
+        .ok()?
+        .status
+        == 200)
         .then_some(())
 }
 
@@ -140,11 +170,15 @@ async fn an_io_error_while_the_node_stops_for_a_restart_is_final() {
 async fn a_snapshot_that_waits_for_space_does_not_keep_the_old_state() {
     let block_snapshot = |machine: &Machine| {
         machine.disk.set_capacity(0);
-        machine.memory_bytes.store(MEMORY_MIN_BYTES / 100 * 77, Ordering::SeqCst);
+        machine
+            .memory_bytes
+            .store(MEMORY_MIN_BYTES / 100 * 77, Ordering::SeqCst);
         let no_errors = "bitacora_snapshots_total{op=\"create\",result=\"error\"} 0";
         eventually("a snapshot waits", WAIT_TIMEOUT, || {
             (!machine.metrics.render().contains(no_errors)).then_some(())
         });
     };
-    run_out_of_memory(block_snapshot, |disk| disk.set_capacity(u64::MAX)).await.unwrap();
+    run_out_of_memory(block_snapshot, |disk| disk.set_capacity(u64::MAX))
+        .await
+        .unwrap();
 }

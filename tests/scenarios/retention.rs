@@ -12,14 +12,20 @@ use support::{WAIT_TIMEOUT, eventually};
 fn common_log(cluster: &Cluster) -> Vec<Json> {
     eventually("all nodes have the same records", WAIT_TIMEOUT, || {
         let logs: Vec<_> = cluster.running().map(Node::read_retained_log).collect();
-        logs.iter().all(|log| *log == logs[0]).then(|| logs[0].clone())
+        logs.iter()
+            .all(|log| *log == logs[0])
+            .then(|| logs[0].clone())
     })
 }
 
 fn files_bytes(node: &Node, extension: &str) -> u64 {
-    let files = std::fs::read_dir(node.data_dir.join("state")).unwrap().flatten();
+    let files = std::fs::read_dir(node.data_dir.join("state"))
+        .unwrap()
+        .flatten();
     let files = files.filter(|file| file.path().extension().is_some_and(|it| it == extension));
-    files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+    files
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum()
 }
 
 #[test]
@@ -35,8 +41,13 @@ fn the_limit_of_a_majority_decides_and_not_that_of_the_leader() {
     node.shell("bitacora cluster transfer node1 --timeout 30s", 0);
     let retention = eventually("a retention", WAIT_TIMEOUT, || {
         write(node, &put("/v1/kv/price?timeout=30s", random_bytes(10_000)));
-        let newest = records(node, &get("/v1/log?reverse=true&author=system:cluster&limit=1"));
-        newest.into_iter().find(|record| record["kind"] == "retention")
+        let newest = records(
+            node,
+            &get("/v1/log?reverse=true&author=system:cluster&limit=1"),
+        );
+        newest
+            .into_iter()
+            .find(|record| record["kind"] == "retention")
     });
     assert_eq!(retention["limit"], "history_max_bytes");
 
@@ -44,7 +55,12 @@ fn the_limit_of_a_majority_decides_and_not_that_of_the_leader() {
     cluster.wait_all_caught_up();
     let log = common_log(&cluster);
     assert!(log[0]["index"].as_u64() > retention["until"].as_u64());
-    assert!(log.iter().filter(|record| record["kind"] == "write").count() >= 19);
+    assert!(
+        log.iter()
+            .filter(|record| record["kind"] == "write")
+            .count()
+            >= 19
+    );
 }
 
 #[test]
@@ -53,16 +69,30 @@ fn a_mistaken_delete_evicts_neither_itself_nor_the_older_records() {
     let node = &cluster.nodes[0];
     let first = write(node, &put("/v1/kv/price", "10"));
     for key in 0..6 {
-        write(node, &put(format!("/v1/kv/app/{key}"), random_bytes(1 << 20)));
+        write(
+            node,
+            &put(format!("/v1/kv/app/{key}"), random_bytes(1 << 20)),
+        );
     }
-    let mistake = write(node, &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"app/"}]}"#));
+    let mistake = write(
+        node,
+        &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"app/"}]}"#),
+    );
     let retention = eventually("later writes reach the limit", WAIT_TIMEOUT, || {
         write(node, &put("/v1/kv/hot", random_bytes(100_000)));
-        let newest = records(node, &get("/v1/log?reverse=true&author=system:cluster&limit=1"));
-        newest.into_iter().find(|record| record["kind"] == "retention")
+        let newest = records(
+            node,
+            &get("/v1/log?reverse=true&author=system:cluster&limit=1"),
+        );
+        newest
+            .into_iter()
+            .find(|record| record["kind"] == "retention")
     });
     assert!(retention["until"].as_u64().unwrap() >= first);
-    assert!(retention["index"].as_u64().unwrap() > mistake + 20, "{retention}");
+    assert!(
+        retention["index"].as_u64().unwrap() > mistake + 20,
+        "{retention}"
+    );
 }
 
 #[test]
@@ -70,12 +100,20 @@ fn a_discard_frees_the_space_of_each_deleted_value_without_further_writes() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
     for key in 0..20 {
-        write(node, &put(format!("/v1/kv/{}/{key}", key % 4), random_bytes(100_000)));
+        write(
+            node,
+            &put(format!("/v1/kv/{}/{key}", key % 4), random_bytes(100_000)),
+        );
     }
-    let deleted = write(node, &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"0/"}]}"#));
+    let deleted = write(
+        node,
+        &post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"0/"}]}"#),
+    );
     write(node, &delete(format!("/v1/log?until={deleted}")));
     eventually("only the 15 other values are on disk", WAIT_TIMEOUT, || {
-        (1_500_000..1_600_000).contains(&files_bytes(node, "values")).then_some(())
+        (1_500_000..1_600_000)
+            .contains(&files_bytes(node, "values"))
+            .then_some(())
     });
 }
 
@@ -88,9 +126,12 @@ fn the_log_marks_a_damaged_value_and_shows_the_other_records() {
         (node.metric("bitacora_raft_snapshot_index", "") >= damaged as f64).then_some(())
     });
     node.stop();
-    let files = std::fs::read_dir(node.data_dir.join("state")).unwrap().flatten();
-    let table =
-        files.map(|file| file.path()).find(|it| it.extension().is_some_and(|it| it == "values"));
+    let files = std::fs::read_dir(node.data_dir.join("state"))
+        .unwrap()
+        .flatten();
+    let table = files
+        .map(|file| file.path())
+        .find(|it| it.extension().is_some_and(|it| it == "values"));
     let mut bytes = std::fs::read(table.as_ref().unwrap()).unwrap();
     bytes[5000] ^= 1;
     std::fs::write(table.unwrap(), bytes).unwrap();
@@ -105,5 +146,8 @@ fn the_log_marks_a_damaged_value_and_shows_the_other_records() {
         json!([old["damaged"], new["prev"]["damaged"], new["value"]]),
         json!([true, true, "new"])
     );
-    node.shell("bitacora log photo | grep 'photo = new (was <damaged on this node>)'", 0);
+    node.shell(
+        "bitacora log photo | grep 'photo = new (was <damaged on this node>)'",
+        0,
+    );
 }

@@ -33,19 +33,32 @@ fn a_write_that_is_looked_up_shows_which_nodes_have_it_on_disk_also_after_an_ele
     let awake = followers[0];
     let frozen = followers[1];
     cluster.nodes[frozen].pause();
-    let done = cluster.nodes[leader].send(&with_id(put("/v1/kv/a", "1"), "w")).expect_status(200);
+    let done = cluster.nodes[leader]
+        .send(&with_id(put("/v1/kv/a", "1"), "w"))
+        .expect_status(200);
     wait_until_durable_on(&cluster, leader, &[leader, awake]);
     cluster.nodes[frozen].resume();
     wait_until_durable_on(&cluster, leader, &[0, 1, 2]);
 
     let follower = &cluster.nodes[awake];
     let found = follower.send(&get("/v1/writes/w")).expect_status(200);
-    assert_eq!((found.field("quorum"), found.field("voters")), (json!(2), json!(3)));
-    let too_late = follower.send(&post("/v1/writes/w/cancel", "")).expect_status(200);
+    assert_eq!(
+        (found.field("quorum"), found.field("voters")),
+        (json!(2), json!(3))
+    );
+    let too_late = follower
+        .send(&post("/v1/writes/w/cancel", ""))
+        .expect_status(200);
     assert_eq!(too_late.json(), found.json());
-    let stale = format!("/v1/writes/w?consistency=stale&min_index={}", done.field("index"));
+    let stale = format!(
+        "/v1/writes/w?consistency=stale&min_index={}",
+        done.field("index")
+    );
     let stale = follower.send(&get(stale)).expect_status(200);
-    assert_eq!((stale.field("state"), stale.field("acks")), (json!("applied"), json!(null)));
+    assert_eq!(
+        (stale.field("state"), stale.field("acks")),
+        (json!("applied"), json!(null))
+    );
 
     // The old leader has the write, but has not acknowledged it to the new one.
     cluster.nodes[leader].kill();
@@ -62,7 +75,13 @@ fn an_uncommitted_write_is_reported_as_in_flight() {
     let followers = cluster.followers();
     followers.iter().for_each(|at| cluster.nodes[*at].pause());
     let late = with_id(put("/v1/kv/a?timeout=300ms", "1"), "late");
-    assert_eq!(cluster.nodes[leader].send(&late).expect_status(504).outcome(), "unknown");
+    assert_eq!(
+        cluster.nodes[leader]
+            .send(&late)
+            .expect_status(504)
+            .outcome(),
+        "unknown"
+    );
     // The leader knows that it has no majority, so only a stale read is served.
     let found = get("/v1/writes/late?consistency=stale");
     let found = cluster.nodes[leader].send(&found).expect_status(200);
@@ -70,7 +89,10 @@ fn an_uncommitted_write_is_reported_as_in_flight() {
     // `bitacora put` names the command that shows this.
     let url = cluster.nodes[leader].url();
     let mut cli = command(BITACORA);
-    let output = cli.args(["put", "b", "1", "--timeout", "1s", "--url", &url]).output().unwrap();
+    let output = cli
+        .args(["put", "b", "1", "--timeout", "1s", "--url", &url])
+        .output()
+        .unwrap();
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     let stderr = String::from_utf8(output.stderr).unwrap();
     let lookup = format!("{}?consistency=stale", stderr.rsplit('`').nth(1).unwrap());
@@ -81,7 +103,9 @@ fn an_uncommitted_write_is_reported_as_in_flight() {
     );
     followers.iter().for_each(|at| cluster.nodes[*at].resume());
     eventually("its outcome is known", DEFAULT_TIMEOUT, || {
-        let found = cluster.nodes[leader].try_send(&get("/v1/writes/late")).ok()?;
+        let found = cluster.nodes[leader]
+            .try_send(&get("/v1/writes/late"))
+            .ok()?;
         (found.status != 200 || found.field("state") == "applied").then_some(())
     });
 }
@@ -92,26 +116,45 @@ fn a_cancelled_write_is_never_applied_and_a_late_cancel_reports_the_outcome() {
     let [leader, follower] =
         [cluster.leader(), cluster.followers()[0]].map(|at| &cluster.nodes[at]);
     let unknown = leader.send(&get("/v1/writes/late")).expect_status(404);
-    assert!(unknown.text().contains("/v1/writes/late/cancel"), "{unknown}");
-    let cancelled =
-        follower.send(&with_id(post("/v1/writes/late/cancel", ""), "x")).expect_status(200);
+    assert!(
+        unknown.text().contains("/v1/writes/late/cancel"),
+        "{unknown}"
+    );
+    let cancelled = follower
+        .send(&with_id(post("/v1/writes/late/cancel", ""), "x"))
+        .expect_status(200);
     assert_eq!(cancelled.field("state"), json!("cancelled"));
-    let late = follower.send(&with_id(put("/v1/kv/a", "1"), "late")).expect_status(409);
-    assert_eq!((late.code().as_str(), late.outcome().as_str()), ("write_cancelled", "not_applied"));
+    let late = follower
+        .send(&with_id(put("/v1/kv/a", "1"), "late"))
+        .expect_status(409);
+    assert_eq!(
+        (late.code().as_str(), late.outcome().as_str()),
+        ("write_cancelled", "not_applied")
+    );
     leader.send(&get("/v1/kv/a")).expect_status(404);
 
-    let done = leader.send(&with_id(put("/v1/kv/a", "1"), "early")).expect_status(200);
+    let done = leader
+        .send(&with_id(put("/v1/kv/a", "1"), "early"))
+        .expect_status(200);
     leader.send(&get("/v1/writes/%65arly")).expect_status(200);
-    let too_late = follower.send(&post("/v1/writes/early/cancel", "")).expect_status(200);
+    let too_late = follower
+        .send(&post("/v1/writes/early/cancel", ""))
+        .expect_status(200);
     assert_eq!(
         (too_late.field("state"), too_late.field("index")),
         (json!("applied"), done.field("index"))
     );
     leader
-        .send(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no"))
+        .send(&with_id(
+            put("/v1/kv/a", "2").header("If-Match", "\"0\""),
+            "no",
+        ))
         .expect_status(412);
     leader
-        .send(&with_id(put("/v1/kv/a", "2").header("If-Match", "\"0\""), "no"))
+        .send(&with_id(
+            put("/v1/kv/a", "2").header("If-Match", "\"0\""),
+            "no",
+        ))
         .expect_status(412);
     let rejected = follower.send(&get("/v1/writes/no")).expect_status(200);
     assert_eq!(
@@ -120,9 +163,16 @@ fn a_cancelled_write_is_never_applied_and_a_late_cancel_reports_the_outcome() {
     );
 
     let log = leader.read_log(done.field("index").as_u64().unwrap());
-    assert_eq!((&log[0]["kind"], &log[0]["idempotency_key"]), (&json!("write"), &json!("early")));
-    leader.send(&get("/v1/writes/early?at=1")).expect_status(400);
+    assert_eq!(
+        (&log[0]["kind"], &log[0]["idempotency_key"]),
+        (&json!("write"), &json!("early"))
+    );
+    leader
+        .send(&get("/v1/writes/early?at=1"))
+        .expect_status(400);
     for wrong in ["", "a b", "a/b", "é", "..", &"x".repeat(129)] {
-        leader.send(&with_id(put("/v1/kv/a", "1"), wrong)).expect_status(400);
+        leader
+            .send(&with_id(put("/v1/kv/a", "1"), wrong))
+            .expect_status(400);
     }
 }

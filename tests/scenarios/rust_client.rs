@@ -42,10 +42,16 @@ fn no_write_is_duplicated_and_no_change_is_missed_when_the_leader_is_killed() {
             written.fetch_add(1, Ordering::Relaxed);
         }
         let miles = written.load(Ordering::Relaxed);
-        assert_eq!(kv.get("ship/miles").await.unwrap(), Some(miles.to_string().into()));
+        assert_eq!(
+            kv.get("ship/miles").await.unwrap(),
+            Some(miles.to_string().into())
+        );
         for mile in 1..=miles {
             let change = changes.next().await.unwrap();
-            assert_eq!((change.op.as_str(), change.item.value), ("put", Some(mile.to_string())));
+            assert_eq!(
+                (change.op.as_str(), change.item.value),
+                ("put", Some(mile.to_string()))
+            );
         }
     };
     thread::scope(|scope| {
@@ -68,10 +74,16 @@ fn an_error_reports_whether_the_write_may_have_been_applied() {
         cluster.nodes[0].pause();
         let error = kv.put("a", "1").await.unwrap_err();
         assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
-        assert!(error.to_string().contains("/v1/writes/"), "what to do next: {error}");
+        assert!(
+            error.to_string().contains("/v1/writes/"),
+            "what to do next: {error}"
+        );
         cluster.nodes[0].kill();
         let error = kv.put("a", "1").await.unwrap_err();
         assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
-        assert!(error.to_string().contains("is a node running there?"), "{error}");
+        assert!(
+            error.to_string().contains("is a node running there?"),
+            "{error}"
+        );
     });
 }

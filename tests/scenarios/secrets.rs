@@ -50,15 +50,24 @@ impl Writer {
             }
             errors
         };
-        let thread = std::thread::Builder::new().name("writer".to_owned()).spawn(run).unwrap();
-        Self { stop, done, thread: Some(thread) }
+        let thread = std::thread::Builder::new()
+            .name("writer".to_owned())
+            .spawn(run)
+            .unwrap();
+        Self {
+            stop,
+            done,
+            thread: Some(thread),
+        }
     }
 
     /// Waits until more writes are done.
     fn wait_for_writes(&self) {
         let done = || self.done.load(Ordering::Relaxed);
         let goal = done() + WRITES_PER_STEP;
-        eventually("writes continue", WAIT_TIMEOUT, || (done() >= goal).then_some(()));
+        eventually("writes continue", WAIT_TIMEOUT, || {
+            (done() >= goal).then_some(())
+        });
     }
 
     fn finish(mut self) -> WriteErrors {
@@ -76,7 +85,10 @@ impl Drop for Writer {
 
 /// Sends a write until it is done.
 fn write(ports: &[u16], token: &str, number: u64, errors: &mut WriteErrors) {
-    let write = put(format!("/v1/kv/load-{}?timeout=10s", number % 100), number.to_string());
+    let write = put(
+        format!("/v1/kv/load-{}?timeout=10s", number % 100),
+        number.to_string(),
+    );
     let write = write.header("Idempotency-Key", format!("load-{number}"));
     let write = write.token(token).timeout(WAIT_TIMEOUT);
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -91,9 +103,9 @@ fn write(ports: &[u16], token: &str, number: u64, errors: &mut WriteErrors) {
         };
         *errors.retries.entry(reason).or_default() += 1;
         if Instant::now() > deadline {
-            return errors
-                .failed
-                .push(format!("write {number} was not done within {WAIT_TIMEOUT:?}"));
+            return errors.failed.push(format!(
+                "write {number} was not done within {WAIT_TIMEOUT:?}"
+            ));
         }
         std::thread::sleep(PAUSE);
     }
@@ -107,7 +119,12 @@ fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
     let mut cluster = Cluster::start_secured(3, &SLOW_ELECTIONS, &old);
     // The admin token changes with the secret, so this client has a token of its own.
     let token = cluster.nodes[0].send(&post("/v1/tokens", r#"{"name":"load","write":["load"]}"#));
-    let token = token.expect_status(200).field("token").as_str().unwrap().to_owned();
+    let token = token
+        .expect_status(200)
+        .field("token")
+        .as_str()
+        .unwrap()
+        .to_owned();
     let writer = Writer::start(&cluster, &token);
     let passes = [format!("{old}{new}"), format!("{new}{old}"), new.clone()];
     for (pass, text) in passes.iter().enumerate() {
@@ -125,12 +142,17 @@ fn a_secret_is_rotated_in_three_passes_and_no_request_fails() {
     }
     assert_eq!(writer.finish(), WriteErrors::default());
 
-    cluster.nodes.iter_mut().for_each(|node| node.token = Some(secret::admin_token(&new)));
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.token = Some(secret::admin_token(&new)));
     let leader = cluster.leader();
     let out = cluster.followers()[0];
     let wait_for = |what: &str, status: u16| {
         let ready = || http::send_request(cluster.nodes[out].port, &get("/readyz")).unwrap();
-        eventually(what, WAIT_TIMEOUT, || (ready().status == status).then_some(()));
+        eventually(what, WAIT_TIMEOUT, || {
+            (ready().status == status).then_some(())
+        });
     };
     cluster.nodes[out].write_secret(&old);
     wait_for("a node with only the old secret is shut out", 503);
@@ -164,7 +186,11 @@ fn a_secret_is_added_and_removed_by_rolling_restarts_and_no_request_fails() {
         let requires_token = has_secret && insecure.is_empty();
         for node in &cluster.nodes {
             let anonymous = http::send_request(node.port, &get("/v1/kv/a")).unwrap();
-            assert_eq!(anonymous.status, if requires_token { 401 } else { 404 }, "{anonymous}");
+            assert_eq!(
+                anonymous.status,
+                if requires_token { 401 } else { 404 },
+                "{anonymous}"
+            );
         }
     }
     let errors = writer.finish();

@@ -54,7 +54,10 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 10] = [
             "POST /replicate",
         ],
     ),
-    ("both", &["POST /v1/kv/{key}", "POST /v1/txn", "POST /v1/locks/{key}"]),
+    (
+        "both",
+        &["POST /v1/kv/{key}", "POST /v1/txn", "POST /v1/locks/{key}"],
+    ),
     // Leases and ids belong to no key. The token must be able to write any.
     (
         "other writer both",
@@ -70,7 +73,10 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 10] = [
     ("other reader writer both all", &["GET /v1/log"]),
     ("other writer both", &["POST /v1/log/{index}/undo"]),
     // Each token has its own write ids, and may see its own leases.
-    ("other reader writer both all", &["GET /v1/writes/{id}", "GET /v1/leases/{lease}"]),
+    (
+        "other reader writer both all",
+        &["GET /v1/writes/{id}", "GET /v1/leases/{lease}"],
+    ),
     (
         "metrics",
         &[
@@ -93,8 +99,16 @@ const EXAMPLES: [(&str, &str, &str); 7] = [
     // The stream ends at once, because the data is always older.
     ("GET /v1/watch", "prefix=a&max_staleness=1ms", ""),
     ("POST /v1/locks/{key}", "ttl=1s&timeout=1s", ""),
-    ("POST /v1/cluster/members/{name}/replace", "", r#"{"with":"nobody"}"#),
-    ("POST /v1/faults", "", r#"{"kind":"slow-disk","for":"100ms","delay":"1ms"}"#),
+    (
+        "POST /v1/cluster/members/{name}/replace",
+        "",
+        r#"{"with":"nobody"}"#,
+    ),
+    (
+        "POST /v1/faults",
+        "",
+        r#"{"kind":"slow-disk","for":"100ms","delay":"1ms"}"#,
+    ),
 ];
 
 /// An endpoint, with an example of a request that changes no member.
@@ -118,18 +132,33 @@ fn endpoints() -> Vec<Endpoint> {
             let takes = |name: &str| parameters.iter().any(|parameter| parameter["name"] == name);
             let more = [("timeout", "20s"), ("dry_run", "true")].into_iter();
             let more = more.filter(|(name, _)| takes(name) && !query.contains(name));
-            let more: String = more.map(|(name, value)| format!("&{name}={value}")).collect();
+            let more: String = more
+                .map(|(name, value)| format!("&{name}={value}"))
+                .collect();
             let path = path.replace("{key}", "a").replace("{name}", "nobody");
             let path = path.replace("{id}", "w1").replace("{lease}", "1");
             let path = path.replace("{call}", "kv/range").replace("{index}", "0");
             let schema = &spec["requestBody"]["content"]["application/json"]["schema"]["$ref"];
-            let schema = schema.as_str().and_then(|reference| reference.rsplit('/').next());
+            let schema = schema
+                .as_str()
+                .and_then(|reference| reference.rsplit('/').next());
             let schema = &document["components"]["schemas"][schema.unwrap_or_default()];
-            let given = schema["examples"].get(0).map(Json::to_string).unwrap_or_default();
-            let body = if body.is_empty() { given } else { body.to_owned() };
+            let given = schema["examples"]
+                .get(0)
+                .map(Json::to_string)
+                .unwrap_or_default();
+            let body = if body.is_empty() {
+                given
+            } else {
+                body.to_owned()
+            };
             let request = Request::new(&method, format!("{path}?{query}{more}"));
             let request = request.body(body).timeout(WAIT_TIMEOUT);
-            endpoints.push(Endpoint { name, request, is_public: spec["security"] == json!([]) });
+            endpoints.push(Endpoint {
+                name,
+                request,
+                is_public: spec["security"] == json!([]),
+            });
         }
     }
     endpoints
@@ -149,7 +178,8 @@ fn expected_refusal(endpoint: &Endpoint, token: &str) -> Option<u16> {
 }
 
 fn revoke(node: &Node, name: &str) -> Response {
-    node.send(&delete(format!("/v1/tokens/{name}"))).expect_status(200)
+    node.send(&delete(format!("/v1/tokens/{name}")))
+        .expect_status(200)
 }
 
 /// Every kind of token, with its text.
@@ -164,7 +194,10 @@ fn tokens(node: &Node, secret: &str) -> Vec<(&'static str, Option<String>)> {
     });
     let others = [
         ("none", None),
-        ("wrong", Some(TokenText::generate(7).unwrap().as_str().to_owned())),
+        (
+            "wrong",
+            Some(TokenText::generate(7).unwrap().as_str().to_owned()),
+        ),
         ("expired", Some(expired)),
         ("revoked", Some(revoked)),
         ("of the secret", Some(secret::admin_token(secret))),
@@ -198,7 +231,9 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
                 continue;
             }
             let request = endpoint.request.clone();
-            let request = text.iter().fold(request, |request, text| request.token(text));
+            let request = text
+                .iter()
+                .fold(request, |request, text| request.token(text));
             let mut connection = Connection::open_tls(cluster.nodes[at].port, &trust).unwrap();
             let response = connection.exchange(&request).unwrap();
             let refused = Some(response.status).filter(|status| [401, 403].contains(status));
@@ -255,7 +290,13 @@ fn a_refusal_does_not_reveal_whether_a_key_exists() {
             (&writer, put(&path, "2").header("If-None-Match", "*")),
             (&writer, delete(&path).header("If-Match", "*")),
             (&writer, post(format!("{path}?op=add"), "1")),
-            (&writer, post("/v1/txn", json!({"then": [{"op": "get", "key": key}]}).to_string())),
+            (
+                &writer,
+                post(
+                    "/v1/txn",
+                    json!({"then": [{"op": "get", "key": key}]}).to_string(),
+                ),
+            ),
         ]
     };
     for node in &cluster.nodes {
@@ -270,7 +311,10 @@ fn a_refusal_does_not_reveal_whether_a_key_exists() {
         };
         assert_eq!(refused("there"), refused("empty"));
     }
-    assert_eq!(node.send(&get("/v1/kv/there")).expect_status(200).text(), "1");
+    assert_eq!(
+        node.send(&get("/v1/kv/there")).expect_status(200).text(),
+        "1"
+    );
     node.send(&get("/v1/kv/empty")).expect_status(404);
 }
 
@@ -300,12 +344,14 @@ fn a_revoked_token_ends_its_streams_and_writes_nothing_more_on_any_node() {
         assert_eq!(refused.outcome(), "not_applied", "{refused}");
     }
     for stream in &mut streams {
-        let last = eventually("the stream reports why it ends", WAIT_TIMEOUT, || {
-            match stream.next(DEFAULT_TIMEOUT).unwrap() {
+        let last = eventually(
+            "the stream reports why it ends",
+            WAIT_TIMEOUT,
+            || match stream.next(DEFAULT_TIMEOUT).unwrap() {
                 StreamItem::Entry(line) => line["error"].is_string().then_some(line),
                 StreamItem::End => panic!("the stream has ended without a reason"),
-            }
-        });
+            },
+        );
         assert_eq!(last["error"], "unauthenticated", "{last}");
         assert_eq!(stream.next(DEFAULT_TIMEOUT).unwrap(), StreamItem::End);
     }
@@ -336,8 +382,11 @@ fn a_new_token_is_valid_at_once_on_every_node() {
         let issuer = &cluster.nodes[round % 3];
         let token = create_token(issuer, &name, r#""write":["a"]"#);
         for node in &cluster.nodes {
-            node.send(&put("/v1/kv/a", "1").token(&token)).expect_status(200);
-            let own = node.send(&get("/v1/token").token(&token)).expect_status(200);
+            node.send(&put("/v1/kv/a", "1").token(&token))
+                .expect_status(200);
+            let own = node
+                .send(&get("/v1/token").token(&token))
+                .expect_status(200);
             assert_eq!(own.field("name"), json!(name));
         }
     }
@@ -347,7 +396,11 @@ fn a_new_token_is_valid_at_once_on_every_node() {
 fn peer_tls_config(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig> {
     let file = cluster.path().join("peer.secret");
     std::fs::write(&file, secret).unwrap();
-    let files = KeyFiles { secret: file, custom_certificate: None, client_ca: None };
+    let files = KeyFiles {
+        secret: file,
+        custom_certificate: None,
+        client_ca: None,
+    };
     let keyring = Keyring::open(files, Vec::new(), false, Os::system()).unwrap();
     Arc::new(keyring.current_tls().peer_client_config())
 }
@@ -368,14 +421,18 @@ fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
     for receiver in &cluster.nodes {
         let routes = Rpc::ALL.map(|rpc| (rpc.path(), 404));
         // These are routes for clients.
-        for (route, refused) in routes.into_iter().chain([("/replicar", 401), ("/replicate", 401)])
+        for (route, refused) in routes
+            .into_iter()
+            .chain([("/replicar", 401), ("/replicate", 401)])
         {
             let message = post(route, "no message");
             let encrypted = |config| {
                 let connection = Connection::open_tls(receiver.port, config);
                 connection.and_then(|mut connection| connection.exchange(&message))
             };
-            http::send_request(receiver.port, &message).unwrap().expect_status(refused);
+            http::send_request(receiver.port, &message)
+                .unwrap()
+                .expect_status(refused);
             encrypted(&client).unwrap().expect_status(refused);
             for config in [&impostor, &foreign] {
                 let response = encrypted(config);
@@ -393,7 +450,11 @@ fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
         node.send(&put("/v1/kv/a?acks=all&timeout=20s", "1").timeout(WAIT_TIMEOUT))
             .expect_status(200);
     }
-    assert_eq!(cluster.agreed_leadership(), before, "the messages have disturbed the cluster");
+    assert_eq!(
+        cluster.agreed_leadership(),
+        before,
+        "the messages have disturbed the cluster"
+    );
 }
 
 #[test]
@@ -406,7 +467,10 @@ fn an_unknown_host_is_refused_to_prevent_dns_rebinding() {
         [get("/v1/kv"), write].map(|request| request.header("Host", &host))
     };
     for request in requests("evil.example") {
-        assert_eq!(node.send(&request).expect_status(421).code(), "unknown_host");
+        assert_eq!(
+            node.send(&request).expect_status(421).code(),
+            "unknown_host"
+        );
     }
     for request in ["localhost", "127.0.0.1"].into_iter().flat_map(requests) {
         node.send(&request).expect_status(200);

@@ -79,7 +79,11 @@ impl Disk for SlowDisk {
         let name = path.file_name().unwrap().to_str().unwrap();
         let file = SystemDisk.open(path, mode)?;
         let is_checkpoint = name.ends_with(".checkpoint");
-        Ok(Arc::new(SlowFile { file, delays: self.0.clone(), is_checkpoint }))
+        Ok(Arc::new(SlowFile {
+            file,
+            delays: self.0.clone(),
+            is_checkpoint,
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -145,7 +149,13 @@ impl InProcessNode {
     fn new(config: Config) -> Self {
         let port = config.node.listen.port();
         let delays = DiskDelays::default();
-        let mut node = Self { config, port, delays, stop: None, thread: None };
+        let mut node = Self {
+            config,
+            port,
+            delays,
+            stop: None,
+            thread: None,
+        };
         node.start();
         node
     }
@@ -153,15 +163,25 @@ impl InProcessNode {
     fn start(&mut self) {
         let config = self.config.clone();
         let delays = self.delays.clone();
-        let os = Os { disk: Arc::new(SlowDisk(delays)), ..Os::system() };
+        let os = Os {
+            disk: Arc::new(SlowDisk(delays)),
+            ..Os::system()
+        };
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let telemetry =
-                Telemetry { metrics: Arc::new(Metrics::new()), traces: Traces::disabled() };
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build();
+            let telemetry = Telemetry {
+                metrics: Arc::new(Metrics::new()),
+                traces: Traces::disabled(),
+            };
             let stopped = async { drop(stopped.await) };
             let system = Arc::new(node::environment::SystemEnvironment::new(false));
-            runtime.unwrap().block_on(node::run(config, os, system, telemetry, stopped)).unwrap();
+            runtime
+                .unwrap()
+                .block_on(node::run(config, os, system, telemetry, stopped))
+                .unwrap();
         };
         self.stop = Some(stop);
         self.thread = Some(std::thread::spawn(run));
@@ -183,15 +203,20 @@ impl InProcessNode {
     }
 
     fn is_leader(&self) -> bool {
-        self.heartbeat().is_some_and(|beat| beat["role"] == "leader")
+        self.heartbeat()
+            .is_some_and(|beat| beat["role"] == "leader")
     }
 
     /// Returns a counter or gauge, summed over its labels.
     fn metric(&self, name: &str) -> f64 {
-        let text = http::send_request(self.port, &get("/metrics")).unwrap().text();
+        let text = http::send_request(self.port, &get("/metrics"))
+            .unwrap()
+            .text();
         let name = format!("bitacora_{name}");
-        let is_match =
-            |line: &&str| line.strip_prefix(&name).is_some_and(|rest| rest.starts_with(['{', ' ']));
+        let is_match = |line: &&str| {
+            line.strip_prefix(&name)
+                .is_some_and(|rest| rest.starts_with(['{', ' ']))
+        };
         let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap();
         text.lines().filter(is_match).map(value).sum()
     }
@@ -213,7 +238,10 @@ fn start_three_with(
 ) -> Vec<InProcessNode> {
     let url = |n: usize| format!("http://127.0.0.1:{}", ports.at(n)).parse().unwrap();
     let name = |n: usize| format!("node{}", n + 1);
-    let peers = (0..3).map(|n| Peer { name: name(n).parse().unwrap(), url: url(n) });
+    let peers = (0..3).map(|n| Peer {
+        name: name(n).parse().unwrap(),
+        url: url(n),
+    });
     let peers: Vec<Peer> = peers.collect();
     let config = |n: usize| {
         let node = NodeConfig {
@@ -223,7 +251,10 @@ fn start_three_with(
             is_advertised: true,
             advertise_client: None,
             data_dir: dir.join(name(n)),
-            bootstrap: Bootstrap::Static { members: peers.clone(), join_urls: Vec::new() },
+            bootstrap: Bootstrap::Static {
+                members: peers.clone(),
+                join_urls: Vec::new(),
+            },
             join_as: JoinAs::Voter,
         };
         let mut config = Config::new(node);
@@ -251,7 +282,9 @@ fn wait_for_heartbeats(followers: &[&InProcessNode]) {
     for follower in followers {
         let received = || follower.metric("leader_heartbeats_received_total");
         let goal = received() + 40.0;
-        eventually("heartbeats arrive", WAIT_TIMEOUT, || (received() >= goal).then_some(()));
+        eventually("heartbeats arrive", WAIT_TIMEOUT, || {
+            (received() >= goal).then_some(())
+        });
     }
 }
 
@@ -265,7 +298,9 @@ fn a_hung_disk_blocks_neither_heartbeats_nor_reads() {
         nodes.iter().position(InProcessNode::is_leader)
     });
     let leader_node = &nodes[leader];
-    http::send_request(leader_node.port, &put("/v1/kv/k", "1")).unwrap().expect_status(200);
+    http::send_request(leader_node.port, &put("/v1/kv/k", "1"))
+        .unwrap()
+        .expect_status(200);
     let elections = || nodes.iter().map(InProcessNode::elections).sum::<f64>();
     let before = elections();
     nodes.iter().for_each(|node| node.set_sync_delay(HANGS));
@@ -278,13 +313,22 @@ fn a_hung_disk_blocks_neither_heartbeats_nor_reads() {
     for _ in 0..50 {
         let read = get("/v1/kv/k?timeout=20s").timeout(WAIT_TIMEOUT);
         assert_eq!(
-            http::send_request(leader_node.port, &read).unwrap().expect_status(200).text(),
+            http::send_request(leader_node.port, &read)
+                .unwrap()
+                .expect_status(200)
+                .text(),
             "1"
         );
     }
-    let followers: Vec<_> = nodes.iter().filter(|node| node.port != leader_node.port).collect();
+    let followers: Vec<_> = nodes
+        .iter()
+        .filter(|node| node.port != leader_node.port)
+        .collect();
     wait_for_heartbeats(&followers);
-    assert!(leader_node.is_leader() && elections() == before, "an election started");
+    assert!(
+        leader_node.is_leader() && elections() == before,
+        "an election started"
+    );
     nodes.iter().for_each(|node| node.set_sync_delay(0));
     load.finish();
     stop(nodes);
@@ -302,7 +346,9 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     let addresses: Vec<u16> = nodes.iter().map(|node| node.port).collect();
     // On a busy machine, a write may need more than the usual 2 s.
     let load = WriteLoad::with_timeout("10s", "slow", &addresses, 8);
-    eventually("writes continue", WAIT_TIMEOUT, || (load.acked() > 100).then_some(()));
+    eventually("writes continue", WAIT_TIMEOUT, || {
+        (load.acked() > 100).then_some(())
+    });
     let term = nodes[slow].heartbeat().unwrap()["term"].as_u64().unwrap();
     let started = Instant::now();
     // The followers must be clearly faster. On a busy machine, they are slow too.
@@ -312,7 +358,10 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     let next = eventually("another node leads", WAIT_TIMEOUT, || {
         (0..nodes.len()).find(|at| *at != slow && nodes[*at].metric("raft_is_leader") > 0.0)
     });
-    eprintln!("leadership left the slow disk after {:.1?}", started.elapsed());
+    eprintln!(
+        "leadership left the slow disk after {:.1?}",
+        started.elapsed()
+    );
     let after = nodes[next].heartbeat().unwrap()["term"].as_u64().unwrap();
     assert_eq!(after, term + 1, "a transfer takes exactly one term");
     // A node responds to its new leader only when its vote is on its disk.
@@ -330,7 +379,10 @@ fn leadership_leaves_a_slow_disk_once_and_a_follower_whose_disk_hangs_costs_no_e
     eventually("writes do not wait for that disk", WAIT_TIMEOUT, || {
         (load.acked() > acked + 100).then_some(())
     });
-    assert!(nodes[next].is_leader() && elections() == before, "an election started");
+    assert!(
+        nodes[next].is_leader() && elections() == before,
+        "an election started"
+    );
     assert_eq!(load.refusal_reasons(), std::collections::BTreeMap::new());
     load.finish();
     stop(nodes);
@@ -348,22 +400,36 @@ fn a_leader_with_a_hung_disk_enforces_the_in_flight_byte_limit() {
         nodes.iter().position(InProcessNode::is_leader)
     });
     let leader_node = &nodes[leader];
-    http::send_request(leader_node.port, &put("/v1/kv/k", "small")).unwrap().expect_status(200);
+    http::send_request(leader_node.port, &put("/v1/kv/k", "small"))
+        .unwrap()
+        .expect_status(200);
     leader_node.set_sync_delay(HANGS);
     // The followers are a majority: each write is acknowledged. The leader holds all writes in
     // memory.
     let value = vec![b'v'; 512 << 10];
     let most = (IN_FLIGHT_MAX_BYTES as usize).div_ceil(value.len());
     let write = || {
-        http::send_request(leader_node.port, &put("/v1/kv/k", value.clone()).timeout(WAIT_TIMEOUT))
-            .unwrap()
+        http::send_request(
+            leader_node.port,
+            &put("/v1/kv/k", value.clone()).timeout(WAIT_TIMEOUT),
+        )
+        .unwrap()
     };
     let accepted = (0..=most).take_while(|_| write().status == 200).count();
-    assert!((1..=most).contains(&accepted), "{accepted} of at most {most} writes were accepted");
+    assert!(
+        (1..=most).contains(&accepted),
+        "{accepted} of at most {most} writes were accepted"
+    );
     let refused = write();
-    assert_eq!((refused.status, refused.code().as_str()), (503, "overloaded"), "{refused}");
+    assert_eq!(
+        (refused.status, refused.code().as_str()),
+        (503, "overloaded"),
+        "{refused}"
+    );
     leader_node.set_sync_delay(0);
-    eventually("writes are accepted again", WAIT_TIMEOUT, || (write().status == 200).then_some(()));
+    eventually("writes are accepted again", WAIT_TIMEOUT, || {
+        (write().status == 200).then_some(())
+    });
     stop(nodes);
 }
 
@@ -406,7 +472,9 @@ fn a_leader_enforces_the_in_flight_byte_limit_when_follower_disks_hang() {
     });
     let followers = || nodes.iter().enumerate().filter(|(at, _)| *at != leader);
     let port = nodes[leader].port;
-    http::send_request(port, &put("/v1/kv/k", "small")).unwrap().expect_status(200);
+    http::send_request(port, &put("/v1/kv/k", "small"))
+        .unwrap()
+        .expect_status(200);
     followers().for_each(|(_, node)| node.set_sync_delay(HANGS));
     // The followers respond to heartbeats, so the leader stays. Each write has an unknown outcome.
     let value = vec![b'v'; 512 << 10];
@@ -424,7 +492,10 @@ fn a_leader_enforces_the_in_flight_byte_limit_when_follower_disks_hang() {
         (response.status == 503).then_some(response)
     });
     assert_eq!(refused.code(), "overloaded", "{refused}");
-    assert!((1..=most).contains(&accepted), "{accepted} of at most {most} writes were accepted");
+    assert!(
+        (1..=most).contains(&accepted),
+        "{accepted} of at most {most} writes were accepted"
+    );
     followers().for_each(|(_, node)| node.set_sync_delay(0));
     eventually("writes are accepted again", WAIT_TIMEOUT, || {
         (write("5s").status == 200).then_some(())
@@ -442,7 +513,9 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
     let mut nodes = start_three_with(dir.path(), &ports, [400, 600], |config| {
         config.log.snapshot_entries = 20;
         config.log.keep_bytes = 0;
-        let Bootstrap::Static { members, .. } = &mut config.node.bootstrap else { unreachable!() };
+        let Bootstrap::Static { members, .. } = &mut config.node.bootstrap else {
+            unreachable!()
+        };
         members.truncate(1);
         let voter = members[0].clone();
         if config.node.name != voter.name {
@@ -462,11 +535,15 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
         let read = get(format!("/v1/kv/{key}?consistency=stale"));
         (http::send_request(follower, &read).ok()?.status == 200).then_some(())
     };
-    eventually("the first node leads", WAIT_TIMEOUT, || nodes[leader].is_leader().then_some(()));
+    eventually("the first node leads", WAIT_TIMEOUT, || {
+        nodes[leader].is_leader().then_some(())
+    });
     write(0);
     eventually("the other one follows", WAIT_TIMEOUT, || has(0));
     nodes[lagging].shut_down();
-    let last = nodes[leader].heartbeat().unwrap()["commit_index"].as_f64().unwrap();
+    let last = nodes[leader].heartbeat().unwrap()["commit_index"]
+        .as_f64()
+        .unwrap();
     // Write until the log begins after the next entry that the stopped node needs.
     let mut written = 0;
     eventually("a snapshot covers what it lacks", WAIT_TIMEOUT, || {
@@ -474,7 +551,10 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
         write(written);
         (nodes[leader].metric("raft_first_log_index") > last + 1.0).then_some(())
     });
-    nodes[lagging].delays.decoding.store(HANGS, Ordering::SeqCst);
+    nodes[lagging]
+        .delays
+        .decoding
+        .store(HANGS, Ordering::SeqCst);
     nodes[lagging].start();
     let name = nodes[lagging].config.node.name.to_string();
     let mut leader_reports = false;
@@ -494,7 +574,10 @@ fn decoding_a_snapshot_may_take_longer_than_the_rpc_timeout() {
         (leader_reports && follower_reports).then_some(())
     });
     // The node reads twice: the content, and the end of the file.
-    nodes[lagging].delays.decoding.store(3_000, Ordering::SeqCst);
+    nodes[lagging]
+        .delays
+        .decoding
+        .store(3_000, Ordering::SeqCst);
     eventually("the snapshot is installed", WAIT_TIMEOUT, || has(written));
     stop(nodes);
 }

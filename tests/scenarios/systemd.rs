@@ -18,14 +18,20 @@ fn started_notification(cluster: &mut Cluster) -> String {
         let length = socket.recv(&mut buffer).unwrap();
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
-    (0..200).map(receive).find(|text| text.contains("READY=1")).unwrap()
+    (0..200)
+        .map(receive)
+        .find(|text| text.contains("READY=1"))
+        .unwrap()
 }
 
 #[test]
 fn a_node_has_started_when_it_is_ready() {
     let mut cluster = Cluster::unstarted(1, &[]);
     let text = started_notification(&mut cluster);
-    assert!(text.starts_with("STATUS=ready: leader") && cluster.nodes[0].is_ready(), "{text}");
+    assert!(
+        text.starts_with("STATUS=ready: leader") && cluster.nodes[0].is_ready(),
+        "{text}"
+    );
 }
 
 #[test]

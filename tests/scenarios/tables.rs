@@ -30,7 +30,9 @@ fn start_with_table_and_log(nodes: usize, log_keep_bytes: &str) -> Cluster {
     let flags = [&SMALL_LIMITS[..], &["--log-keep-bytes", log_keep_bytes]].concat();
     let cluster = Cluster::start(nodes, &flags);
     for key in 0..3 {
-        cluster.nodes[0].send(&put(format!("/v1/kv/{key}"), value(key))).expect_status(200);
+        cluster.nodes[0]
+            .send(&put(format!("/v1/kv/{key}"), value(key)))
+            .expect_status(200);
     }
     for node in &cluster.nodes {
         wait_for_log(node, "snapshot_created");
@@ -39,12 +41,18 @@ fn start_with_table_and_log(nodes: usize, log_keep_bytes: &str) -> Cluster {
 }
 
 fn wait_for_log(node: &Node, event: &str) {
-    eventually(event, WAIT_TIMEOUT, || node.log_text().contains(event).then_some(()));
+    eventually(event, WAIT_TIMEOUT, || {
+        node.log_text().contains(event).then_some(())
+    });
 }
 
 fn only_value_table(node: &Node) -> PathBuf {
-    let mut files = fs::read_dir(node.data_dir.join("state")).unwrap().map(|it| it.unwrap().path());
-    files.find(|path| path.extension().is_some_and(|it| it == "values")).unwrap()
+    let mut files = fs::read_dir(node.data_dir.join("state"))
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    files
+        .find(|path| path.extension().is_some_and(|it| it == "values"))
+        .unwrap()
 }
 
 /// Stops a node, and flips a bit in the value of this key.
@@ -69,7 +77,9 @@ fn txn_that_reads(key: u64) -> Request {
 fn all_nodes_with_different_damage_repair_each_other_also_if_their_replay_needs_it() {
     let mut cluster = start_with_table(3);
     for key in [0, 1, 2, 0] {
-        cluster.nodes[0].send(&txn_that_reads(key)).expect_status(200);
+        cluster.nodes[0]
+            .send(&txn_that_reads(key))
+            .expect_status(200);
     }
     (0..3).for_each(|at| damage(&mut cluster.nodes[at], at));
     cluster.nodes.iter_mut().for_each(Node::start);
@@ -86,7 +96,9 @@ fn all_nodes_with_different_damage_repair_each_other_also_if_their_replay_needs_
 fn a_lost_table_with_the_largest_value_is_repaired_as_soon_as_a_peer_responds() {
     let mut cluster = Cluster::start(3, &["--snapshot-log-bytes=1MiB"]);
     let large = Alphanumeric.sample_string(&mut StdRng::seed_from_u64(0), VALUE_MAX_BYTES);
-    cluster.nodes[0].send(&put("/v1/kv/large?acks=all", large.clone())).expect_status(200);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/large?acks=all", large.clone()))
+        .expect_status(200);
     for node in &cluster.nodes {
         wait_for_log(node, "snapshot_created");
     }
@@ -99,7 +111,13 @@ fn a_lost_table_with_the_largest_value_is_repaired_as_soon_as_a_peer_responds() 
     cluster.wait_until_ready();
     let repaired = &cluster.nodes[2];
     wait_for_log(repaired, "table_repaired");
-    assert!(repaired.send(&get("/v1/kv/large")).expect_status(200).text() == large);
+    assert!(
+        repaired
+            .send(&get("/v1/kv/large"))
+            .expect_status(200)
+            .text()
+            == large
+    );
     assert!(!repaired.data_dir.join("quarantine").exists());
 }
 
@@ -111,15 +129,21 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
     let damaged = (leader + 1) % 3;
     let peers = [leader, (leader + 2) % 3];
     let tables = peers.map(|at| only_value_table(&cluster.nodes[at]));
-    cluster.nodes[leader].send(&txn_that_reads(1)).expect_status(200);
+    cluster.nodes[leader]
+        .send(&txn_that_reads(1))
+        .expect_status(200);
     cluster.wait_all_caught_up();
     damage(&mut cluster.nodes[damaged], 1);
     let write_megabyte = |node: &Node| {
-        let written = node.send(&put("/v1/kv/hot", random_bytes(1 << 20))).expect_status(200);
+        let written = node
+            .send(&put("/v1/kv/hot", random_bytes(1 << 20)))
+            .expect_status(200);
         written.field("index").as_u64().unwrap()
     };
     for key in 0..3 {
-        cluster.nodes[leader].send(&delete(format!("/v1/kv/{key}"))).expect_status(200);
+        cluster.nodes[leader]
+            .send(&delete(format!("/v1/kv/{key}")))
+            .expect_status(200);
     }
     eventually("the peers have dropped the values", WAIT_TIMEOUT, || {
         write_megabyte(&cluster.nodes[leader]);
@@ -141,7 +165,10 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
     let missed = write_megabyte(peers[0]);
     eventually("the peers have purged their logs", WAIT_TIMEOUT, || {
         write_megabyte(peers[0]);
-        peers.iter().all(|peer| peer.first_log_index() > missed).then_some(())
+        peers
+            .iter()
+            .all(|peer| peer.first_log_index() > missed)
+            .then_some(())
     });
     cluster.nodes[damaged].resume();
     wait_for_log(&cluster.nodes[damaged], "apply_restart");
@@ -164,8 +191,11 @@ fn an_etcd_watch_omits_a_damaged_previous_value() {
         JsonStream::from_request(node.port, post("/v3/watch", all.to_string()), false).unwrap();
     watch.next(WAIT_TIMEOUT).unwrap();
     for (key, previous) in [(1, None), (2, Some(BASE64_STANDARD.encode(value(2))))] {
-        node.send(&put(format!("/v1/kv/{key}"), "new")).expect_status(200);
-        let StreamItem::Entry(line) = watch.next(WAIT_TIMEOUT).unwrap() else { panic!() };
+        node.send(&put(format!("/v1/kv/{key}"), "new"))
+            .expect_status(200);
+        let StreamItem::Entry(line) = watch.next(WAIT_TIMEOUT).unwrap() else {
+            panic!()
+        };
         let event = &line["result"]["events"][0];
         assert_eq!(event["kv"]["value"], BASE64_STANDARD.encode("new"));
         assert_eq!(event["prev_kv"]["value"], json!(previous));
@@ -178,18 +208,33 @@ fn a_single_node_fails_only_the_reads_of_a_damaged_value() {
     damage(&mut cluster.nodes[0], 1);
     let node = &mut cluster.nodes[0];
     node.shell(
-        &format!("bitacora check '{}' | grep 'damaged: .*values'", node.data_dir.display()),
+        &format!(
+            "bitacora check '{}' | grep 'damaged: .*values'",
+            node.data_dir.display()
+        ),
         0,
     );
     node.start();
     cluster.wait_until_ready();
     let node = &cluster.nodes[0];
     for request in [get("/v1/kv/1"), get("/v1/kv"), txn_that_reads(1)] {
-        assert_eq!(node.send(&request).expect_status(503).code(), "data_damaged");
+        assert_eq!(
+            node.send(&request).expect_status(503).code(),
+            "data_damaged"
+        );
     }
-    assert!(node.send(&get("/v1/cluster/doctor")).text().contains("damaged_data"));
+    assert!(
+        node.send(&get("/v1/cluster/doctor"))
+            .text()
+            .contains("damaged_data")
+    );
     assert_eq!(node.send(&get("/v1/kv/2")).text(), value(2));
-    for request in [get("/v1/kv?keys_only"), delete("/v1/kv/1"), get("/v1/kv"), get("/v1/backup")] {
+    for request in [
+        get("/v1/kv?keys_only"),
+        delete("/v1/kv/1"),
+        get("/v1/kv"),
+        get("/v1/backup"),
+    ] {
         node.send(&request).expect_status(200);
     }
 }
@@ -206,12 +251,17 @@ fn a_single_node_that_cannot_apply_stops_cleanly_and_its_other_keys_are_saved() 
     assert!(!node.is_ready());
     assert_eq!(node.stop(), 0);
     let dir = node.data_dir.display().to_string();
-    let (_, warnings) =
-        node.shell(&format!("bitacora backup --data-dir '{dir}' --skip-damaged '{dir}.bak'"), 0);
+    let (_, warnings) = node.shell(
+        &format!("bitacora backup --data-dir '{dir}' --skip-damaged '{dir}.bak'"),
+        0,
+    );
     assert!(warnings.contains("damaged key \"1\""), "{warnings}");
     fs::remove_dir_all(&dir).unwrap();
     node.shell(
-        &format!("bitacora restore '{dir}.bak' --data-dir '{dir}' --advertise {}", node.url()),
+        &format!(
+            "bitacora restore '{dir}.bak' --data-dir '{dir}' --advertise {}",
+            node.url()
+        ),
         0,
     );
     node.start();
@@ -225,17 +275,26 @@ fn a_single_node_that_cannot_apply_stops_cleanly_and_its_other_keys_are_saved() 
 
 #[test]
 fn a_range_beyond_the_memory_for_requests_is_streamed_also_from_the_history() {
-    let mut cluster =
-        Cluster::start(1, &[LEAST_MEMORY[0], LEAST_MEMORY[1], "--snapshot-log-bytes=1"]);
+    let mut cluster = Cluster::start(
+        1,
+        &[LEAST_MEMORY[0], LEAST_MEMORY[1], "--snapshot-log-bytes=1"],
+    );
     let node = &mut cluster.nodes[0];
     let mut revision = json!(0);
     let value = |key: u64| format!("{key:04}").repeat(2500);
     for batch in 0..15 {
         let pairs = (100 * batch..100 * (batch + 1)).map(|key| (format!("{key:04}"), value(key)));
         let body = pairs.collect::<serde_json::Value>().to_string();
-        revision = node.send(&post("/write", body)).expect_status(200).field("index");
+        revision = node
+            .send(&post("/write", body))
+            .expect_status(200)
+            .field("index");
     }
-    node.send(&post("/v1/txn", r#"{"then":[{"op":"delete","prefix":"0"}]}"#)).expect_status(200);
+    node.send(&post(
+        "/v1/txn",
+        r#"{"then":[{"op":"delete","prefix":"0"}]}"#,
+    ))
+    .expect_status(200);
     node.stop();
     node.start();
     cluster.wait_until_ready();
@@ -244,6 +303,10 @@ fn a_range_beyond_the_memory_for_requests_is_streamed_also_from_the_history() {
         .send(&post("/v3/kv/range", all.to_string()).timeout(4 * WAIT_TIMEOUT))
         .expect_status(200)
         .field("kvs");
-    let found = kvs.as_array().unwrap().iter().map(|kv| kv["value"].as_str().unwrap());
+    let found = kvs
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|kv| kv["value"].as_str().unwrap());
     assert!(found.eq((0..1499).map(|key| BASE64_STANDARD.encode(value(key)))));
 }

@@ -13,7 +13,10 @@ use support::http::{get, post, put};
 use support::{WAIT_TIMEOUT, eventually, secret};
 
 fn issue(node: &Node, arguments: &str) -> String {
-    node.shell(&format!("bitacora token {arguments}"), 0).0.trim().to_owned()
+    node.shell(&format!("bitacora token {arguments}"), 0)
+        .0
+        .trim()
+        .to_owned()
 }
 
 fn write_status(node: &Node, token: &str) -> u16 {
@@ -25,23 +28,46 @@ fn both_tokens_work_after_a_rotation_until_the_grace_period_or_a_revocation_ends
     let cluster = Cluster::start_secured(3, &[], &secret::new());
     let node = &cluster.nodes[cluster.followers()[0]];
     let first = issue(node, "create web --write app/ --ttl 30d");
-    let grant = node.send(&post("/v1/leases", r#"{"ttl":"1h"}"#).token(&first)).field("lease");
+    let grant = node
+        .send(&post("/v1/leases", r#"{"ttl":"1h"}"#).token(&first))
+        .field("lease");
     let second = issue(node, "rotate web");
-    assert_eq!([&first, &second].map(|token| write_status(node, token)), [200; 2]);
-    let keep_alive = post(format!("/v1/leases/{}/keepalive", grant.as_str().unwrap()), "");
+    assert_eq!(
+        [&first, &second].map(|token| write_status(node, token)),
+        [200; 2]
+    );
+    let keep_alive = post(
+        format!("/v1/leases/{}/keepalive", grant.as_str().unwrap()),
+        "",
+    );
     node.send(&keep_alive.token(&second)).expect_status(200);
 
     let third = issue(node, "rotate web --grace 0s");
     for old in [&first, &second] {
         let has_expired = || (write_status(node, old) != 200).then_some(());
-        eventually("the grace period ends for all old tokens", WAIT_TIMEOUT, has_expired);
+        eventually(
+            "the grace period ends for all old tokens",
+            WAIT_TIMEOUT,
+            has_expired,
+        );
     }
     let fourth = issue(node, "rotate web");
-    assert_eq!([&third, &fourth].map(|token| write_status(node, token)), [200; 2]);
-    node.send(&post("/v1/tokens/web/rotate", "").token(&third)).expect_status(403);
+    assert_eq!(
+        [&third, &fourth].map(|token| write_status(node, token)),
+        [200; 2]
+    );
+    node.send(&post("/v1/tokens/web/rotate", "").token(&third))
+        .expect_status(403);
     node.shell("bitacora token revoke web", 0);
-    assert!([&third, &fourth].iter().all(|token| matches!(write_status(node, token), 401 | 403)));
-    assert_eq!(node.send(&post("/v1/tokens/web/renew", "")).code(), "token_not_found");
+    assert!(
+        [&third, &fourth]
+            .iter()
+            .all(|token| matches!(write_status(node, token), 401 | 403))
+    );
+    assert_eq!(
+        node.send(&post("/v1/tokens/web/renew", "")).code(),
+        "token_not_found"
+    );
     let (status, _) = node.shell("bitacora status", 0);
     assert_eq!(status.matches("  https://").count(), 3, "{status}");
 }
@@ -49,13 +75,25 @@ fn both_tokens_work_after_a_rotation_until_the_grace_period_or_a_revocation_ends
 #[test]
 fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renews_it() {
     const DAY_MS: u64 = 86_400_000;
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    let now_ms = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap()
+        .as_millis() as u64;
     // A token that was created 87 days ago.
     let mut state = bitacora_state::State::new();
-    let expiry = TokenExpiry { ttl_ms: 90 * DAY_MS, unix_ms: now_ms + 3 * DAY_MS };
+    let expiry = TokenExpiry {
+        ttl_ms: 90 * DAY_MS,
+        unix_ms: now_ms + 3 * DAY_MS,
+    };
     let id = TokenId::new(7);
     let name = "web".parse().unwrap();
-    let new = NewToken { id, name, hash: [7; 32], rights: Rights::ADMIN, expiry };
+    let new = NewToken {
+        id,
+        name,
+        hash: [7; 32],
+        rights: Rights::ADMIN,
+        expiry,
+    };
     let origin = "a".parse().unwrap();
     let command = Command::Token(TokenChange::Create(new));
     let proposal = Proposal {
@@ -65,7 +103,15 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
         annotation: Annotation::default(),
         command,
     };
-    state.apply(Position { term: Term::new(3), index: Index::new(5) }, Some(proposal)).unwrap();
+    state
+        .apply(
+            Position {
+                term: Term::new(3),
+                index: Index::new(5),
+            },
+            Some(proposal),
+        )
+        .unwrap();
     let mut cluster = Cluster::unstarted(1, &[]);
     let node = &mut cluster.nodes[0];
     let data_dir = &node.data_dir;
@@ -85,19 +131,39 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
     issue(node, "create short --admin --ttl 1h");
     let expires_after = |days: u64| {
         let seconds = node.metric("bitacora_token_expires_seconds", "");
-        let left = Duration::from_secs_f64(seconds).as_millis().saturating_sub(now_ms.into());
+        let left = Duration::from_secs_f64(seconds)
+            .as_millis()
+            .saturating_sub(now_ms.into());
         ((left as u64 + 1000) / DAY_MS == days).then_some(())
     };
-    eventually("the metric shows the expiry", WAIT_TIMEOUT, || expires_after(3));
+    eventually("the metric shows the expiry", WAIT_TIMEOUT, || {
+        expires_after(3)
+    });
     let finding = || {
         let findings = node.send(&get("/v1/cluster/doctor")).field("findings");
-        findings.as_array().unwrap().iter().find(|it| it["code"] == "token_expires").cloned()
+        findings
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["code"] == "token_expires")
+            .cloned()
     };
     let found = finding().unwrap();
-    assert!(found["message"].as_str().unwrap().ends_with("refused: web in 2 days"), "{found}");
-    node.shell(found["action"].as_str().unwrap().split('`').nth(1).unwrap(), 0);
+    assert!(
+        found["message"]
+            .as_str()
+            .unwrap()
+            .ends_with("refused: web in 2 days"),
+        "{found}"
+    );
+    node.shell(
+        found["action"].as_str().unwrap().split('`').nth(1).unwrap(),
+        0,
+    );
     assert_eq!(finding(), None);
-    eventually("the metric shows the renewal", WAIT_TIMEOUT, || expires_after(90));
+    eventually("the metric shows the renewal", WAIT_TIMEOUT, || {
+        expires_after(90)
+    });
 }
 
 #[test]
@@ -108,7 +174,8 @@ fn a_lost_majority_is_recovered_from_a_stopped_node_and_clients_keep_their_token
     let node = &cluster.nodes[leader];
     let token = issue(node, "create web --read app/ --write app/");
     for number in 0..50 {
-        node.send(&put("/v1/kv/app/n", number.to_string()).token(&token)).expect_status(200);
+        node.send(&put("/v1/kv/app/n", number.to_string()).token(&token))
+            .expect_status(200);
     }
     let dir = node.data_dir.display().to_string();
     let backup = format!("bitacora backup saved --data-dir '{dir}'");
@@ -117,17 +184,29 @@ fn a_lost_majority_is_recovered_from_a_stopped_node_and_clients_keep_their_token
 
     let node = &mut cluster.nodes[leader];
     node.shell(&backup, 0);
-    node.shell(&format!("bitacora backup '{dir}/identity' --force --data-dir '{dir}'"), 64);
+    node.shell(
+        &format!("bitacora backup '{dir}/identity' --force --data-dir '{dir}'"),
+        64,
+    );
     node.shell(&format!("cp -a '{dir}' copy && rm copy/log/*"), 0);
     node.shell("bitacora check copy", 74);
     node.shell("bitacora backup other --data-dir copy", 74);
-    let restore =
-        format!("bitacora restore saved --node-id {} --advertise {}", node.name, node.url());
+    let restore = format!(
+        "bitacora restore saved --node-id {} --advertise {}",
+        node.name,
+        node.url()
+    );
     let (printed, _) = node.shell(&format!("{restore} --data-dir 'new dir'"), 0);
-    assert!(printed.contains("\nweb ") && printed.contains("valid again"), "{printed}");
+    assert!(
+        printed.contains("\nweb ") && printed.contains("valid again"),
+        "{printed}"
+    );
     // The printed commands start the node.
     std::fs::write(node.log_file.with_file_name("cluster.secret"), &text).unwrap();
-    let commands: Vec<_> = printed.lines().filter(|line| line.starts_with("  bitacora")).collect();
+    let commands: Vec<_> = printed
+        .lines()
+        .filter(|line| line.starts_with("  bitacora"))
+        .collect();
     let read = format!("BITACORA_TOKEN={token} bitacora get app/n");
     let script = format!(
         "{} --exit-with-parent $$ >&2 &
@@ -141,7 +220,9 @@ fn a_lost_majority_is_recovered_from_a_stopped_node_and_clients_keep_their_token
     let (printed, _) = node.shell(&format!("{restore} --data-dir '{dir}' --drop-tokens"), 0);
     assert!(printed.contains("left out"), "{printed}");
     node.start();
-    eventually("the node is ready", WAIT_TIMEOUT, || node.is_ready().then_some(()));
+    eventually("the node is ready", WAIT_TIMEOUT, || {
+        node.is_ready().then_some(())
+    });
     assert_eq!(write_status(node, &token), 401);
     assert_eq!(node.metric("bitacora_backup_timestamp_seconds", ""), 0.0);
     node.send(&get("/v1/backup")).expect_status(200);

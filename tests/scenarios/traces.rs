@@ -24,7 +24,9 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
         std::thread::scope(|scope| {
             for writer in 0..32 {
                 scope.spawn(move || {
-                    leader.send(&put(format!("/v1/kv/{round}-{writer}"), "v")).expect_status(200)
+                    leader
+                        .send(&put(format!("/v1/kv/{round}-{writer}"), "v"))
+                        .expect_status(200)
                 });
             }
         });
@@ -36,7 +38,10 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
         let spans = collector.spans();
         let came_after = |(_, id): &(String, String)| {
             let is_write_span = |span: &&Span| span.id == *id && span.name == "kv.write";
-            spans.iter().find(is_write_span).is_some_and(|write| write.events.contains(&on_leader))
+            spans
+                .iter()
+                .find(is_write_span)
+                .is_some_and(|write| write.events.contains(&on_leader))
         };
         let several = |s: &&Span| {
             s.name == "raft.append" && s.links.len() > 1 && s.links.iter().all(came_after)
@@ -44,14 +49,19 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
         spans.iter().find(several).cloned()
     });
     let linked = |span: &Span, to: &Span| {
-        span.links.iter().any(|(trace, id)| *trace == to.trace && *id == to.id)
+        span.links
+            .iter()
+            .any(|(trace, id)| *trace == to.trace && *id == to.id)
     };
     for (trace, id) in &batch.links {
         let is_write_span = |span: &Span| span.id == *id && span.name == "kv.write";
         let spans = collector.wait_for_trace(trace, |spans| spans.iter().any(is_write_span));
         let write = find_one(&spans, "the write of a link", is_write_span);
         let is_child = batch.parent == write.id && batch.trace == write.trace;
-        assert!(is_child || linked(write, &batch), "{write:#?} knows nothing of {batch:#?}");
+        assert!(
+            is_child || linked(write, &batch),
+            "{write:#?} knows nothing of {batch:#?}"
+        );
     }
 }
 
@@ -59,16 +69,29 @@ fn a_batch_links_the_writes_it_carries_and_they_link_it() {
 fn heartbeats_votes_probes_and_scrapes_have_no_spans() {
     let collector = Collector::start();
     let cluster = start_traced(&collector.url(), &[("OTEL_TRACES_SAMPLER", "always_on")]);
-    for target in ["/metrics", "/livez", "/readyz", "/heartbeat", "/", "/v1/cluster", "/nothing"] {
+    for target in [
+        "/metrics",
+        "/livez",
+        "/readyz",
+        "/heartbeat",
+        "/",
+        "/v1/cluster",
+        "/nothing",
+    ] {
         let request = get(target).header("traceparent", TRACEPARENT);
         cluster.nodes[0].send(&request);
     }
     // The spans of this later write have arrived. Spans of the earlier requests would have arrived
     // too.
-    cluster.nodes[0].send(&put("/v1/kv/last", "v")).expect_status(200);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/last", "v"))
+        .expect_status(200);
     let all = eventually("the write's spans", WAIT_TIMEOUT, || {
         let spans = collector.spans();
-        spans.iter().any(|span| span.name == "raft.apply").then_some(spans)
+        spans
+            .iter()
+            .any(|span| span.name == "raft.apply")
+            .then_some(spans)
     });
     let names: BTreeSet<_> = all.iter().map(|span| span.name.as_str()).collect();
     let known: BTreeSet<_> = [
@@ -91,7 +114,9 @@ fn a_linearizable_read_shows_its_barrier_and_a_stale_one_has_none() {
     let collector = Collector::start();
     let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
-    leader.send(&get("/v1/kv/none").header("traceparent", TRACEPARENT)).expect_status(404);
+    leader
+        .send(&get("/v1/kv/none").header("traceparent", TRACEPARENT))
+        .expect_status(404);
     let stale = TRACEPARENT.replace("4bf9", "5bf9");
     leader
         .send(&get("/v1/kv/none?consistency=stale").header("traceparent", stale))
@@ -101,7 +126,10 @@ fn a_linearizable_read_shows_its_barrier_and_a_stale_one_has_none() {
     let barrier = find_one(&spans, "the barrier", |s| s.name == "raft.read_barrier");
     assert_eq!(barrier.parent, request.id);
     assert_eq!(request.attributes["error.type"], "key_not_found");
-    assert!(!request.is_error, "a missing key is not the server's failure");
+    assert!(
+        !request.is_error,
+        "a missing key is not the server's failure"
+    );
     let spans =
         collector.wait_for_trace(&TRACE_ID.replace("4bf9", "5bf9"), |spans| !spans.is_empty());
     assert_eq!(spans.len(), 1, "{spans:#?}");
@@ -113,8 +141,9 @@ fn an_unsampled_trace_id_is_echoed_but_not_recorded() {
     let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
     let unsampled = TRACEPARENT.replace("-01", "-00");
-    let receipt =
-        leader.send(&put("/v1/kv/k", "v").header("traceparent", &unsampled)).expect_status(200);
+    let receipt = leader
+        .send(&put("/v1/kv/k", "v").header("traceparent", &unsampled))
+        .expect_status(200);
     assert_eq!(receipt.field("trace_id"), TRACE_ID);
     let problem = leader.send(&post("/write", "no json").header("traceparent", &unsampled));
     let problem = problem.expect_status(400);
@@ -122,8 +151,9 @@ fn an_unsampled_trace_id_is_echoed_but_not_recorded() {
     assert_eq!(problem.header("trace-id"), Some(TRACE_ID));
     let recorded = leader.send(&put("/v1/kv/k", "v")).expect_status(200);
     let recorded = recorded.field("trace_id");
-    let spans =
-        collector.wait_for_trace(recorded.as_str().unwrap(), |s| named(s, "raft.apply").len() == 3);
+    let spans = collector.wait_for_trace(recorded.as_str().unwrap(), |s| {
+        named(s, "raft.apply").len() == 3
+    });
     assert!(!spans.is_empty());
     assert!(collector.spans().iter().all(|span| span.trace != TRACE_ID));
 }
@@ -133,18 +163,26 @@ fn open_metrics_histograms_have_trace_exemplars() {
     let collector = Collector::start();
     let cluster = start_traced(&collector.url(), &[]);
     let leader = &cluster.nodes[cluster.leader()];
-    leader.send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT)).expect_status(200);
-    leader.send(&get("/v1/kv/k").header("traceparent", TRACEPARENT)).expect_status(200);
+    leader
+        .send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT))
+        .expect_status(200);
+    leader
+        .send(&get("/v1/kv/k").header("traceparent", TRACEPARENT))
+        .expect_status(200);
     let scrape =
         get("/metrics").header("accept", "application/openmetrics-text;version=1.0.0;q=0.9");
     let has_exemplar = |text: &str, metric: &str| {
         let exemplar = format!(" # {{trace_id=\"{TRACE_ID}\"}} ");
-        text.lines().any(|line| line.starts_with(metric) && line.contains(&exemplar))
+        text.lines()
+            .any(|line| line.starts_with(metric) && line.contains(&exemplar))
     };
     let text = eventually("both followers' acknowledgements", WAIT_TIMEOUT, || {
         let response = leader.send(&scrape).expect_status(200);
         let media = response.header("content-type").unwrap().to_owned();
-        assert_eq!(media, "application/openmetrics-text; version=1.0.0; charset=utf-8");
+        assert_eq!(
+            media,
+            "application/openmetrics-text; version=1.0.0; charset=utf-8"
+        );
         let text = response.text();
         has_exemplar(&text, "bitacora_replication_ack_duration_seconds_bucket").then_some(text)
     });
@@ -154,9 +192,15 @@ fn open_metrics_histograms_have_trace_exemplars() {
             "{text}"
         );
     }
-    assert!(text.ends_with("\n# EOF\n") && !text.contains("\n\n"), "{text}");
+    assert!(
+        text.ends_with("\n# EOF\n") && !text.contains("\n\n"),
+        "{text}"
+    );
     let plain = leader.send(&get("/metrics")).expect_status(200);
-    assert_eq!(plain.header("content-type").unwrap(), "text/plain; version=0.0.4; charset=utf-8");
+    assert_eq!(
+        plain.header("content-type").unwrap(),
+        "text/plain; version=0.0.4; charset=utf-8"
+    );
     assert!(!plain.text().contains("trace_id") && !plain.text().contains("# EOF"));
 }
 
@@ -164,25 +208,39 @@ fn open_metrics_histograms_have_trace_exemplars() {
 fn without_a_collector_there_are_no_traces_and_a_clients_own_trace_still_comes_back() {
     let cluster = Cluster::start_three();
     let follower = &cluster.nodes[cluster.followers()[0]];
-    let receipt =
-        follower.send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT)).expect_status(200);
-    assert_eq!(receipt.field("trace_id"), TRACE_ID, "through the leader, too");
+    let receipt = follower
+        .send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT))
+        .expect_status(200);
+    assert_eq!(
+        receipt.field("trace_id"),
+        TRACE_ID,
+        "through the leader, too"
+    );
     let receipt = follower.send(&put("/v1/kv/k", "v")).expect_status(200);
     assert_eq!(receipt.field("trace_id"), serde_json::Value::Null);
     let broken = put("/v1/kv/k", "v").header("traceparent", "00-zz-zz-01");
-    assert_eq!(follower.send(&broken).expect_status(200).header("trace-id"), None);
+    assert_eq!(
+        follower.send(&broken).expect_status(200).header("trace-id"),
+        None
+    );
 }
 
 #[test]
 fn an_unreachable_collector_only_drops_spans() {
     // A port without a listener.
     let live = Collector::start().port;
-    let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let dead = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     assert_ne!(live, dead);
     let mut cluster = start_traced(&format!("http://127.0.0.1:{dead}"), &[]);
     let leader = cluster.leader();
     for key in 0..50 {
-        cluster.nodes[leader].send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
+        cluster.nodes[leader]
+            .send(&put(format!("/v1/kv/{key}"), "v"))
+            .expect_status(200);
     }
     let dropped =
         |cluster: &Cluster| cluster.nodes[leader].metric("bitacora_trace_spans_dropped_total", "");
@@ -192,20 +250,36 @@ fn an_unreachable_collector_only_drops_spans() {
     // The node counts the loss first, then logs it.
     let (logged, lines) = eventually("the loss is logged", WAIT_TIMEOUT, || {
         let lines = cluster.nodes[leader].log_text();
-        let logged = lines.lines().filter(|line| line.contains("traces_lost")).count();
+        let logged = lines
+            .lines()
+            .filter(|line| line.contains("traces_lost"))
+            .count();
         (logged > 0).then_some((logged, lines))
     });
     assert_eq!(logged, 1, "logged once, not with every batch: {lines}");
-    assert_eq!(cluster.nodes[leader].stop(), 0, "and it still stops cleanly");
+    assert_eq!(
+        cluster.nodes[leader].stop(),
+        0,
+        "and it still stops cleanly"
+    );
 }
 
 #[test]
 fn an_unsupported_setting_is_logged_and_does_not_prevent_startup() {
-    let cluster = start_traced("http://127.0.0.1:9", &[("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
-    let by_node: HashMap<_, _> =
-        cluster.nodes.iter().map(|node| (&node.name, node.log_text())).collect();
+    let cluster = start_traced(
+        "http://127.0.0.1:9",
+        &[("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")],
+    );
+    let by_node: HashMap<_, _> = cluster
+        .nodes
+        .iter()
+        .map(|node| (&node.name, node.log_text()))
+        .collect();
     for (name, text) in by_node {
-        assert!(text.contains("traces are off") && text.contains("4318"), "{name}: {text}");
+        assert!(
+            text.contains("traces are off") && text.contains("4318"),
+            "{name}: {text}"
+        );
     }
 }
 
@@ -228,20 +302,31 @@ fn a_write_with_acks_all_has_a_durability_event_per_node() {
 #[test]
 fn a_forwarded_request_inherits_the_sampling_decision() {
     let collector = Collector::start();
-    let half =
-        [("OTEL_TRACES_SAMPLER", "parentbased_traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", "0.5")];
+    let half = [
+        ("OTEL_TRACES_SAMPLER", "parentbased_traceidratio"),
+        ("OTEL_TRACES_SAMPLER_ARG", "0.5"),
+    ];
     let cluster = start_traced(&collector.url(), &half);
     let leader = cluster.nodes[cluster.leader()].name.clone();
     let follower = &cluster.nodes[cluster.followers()[0]];
     for key in 0..60 {
-        follower.send(&put(format!("/v1/kv/{key}"), "v")).expect_status(200);
+        follower
+            .send(&put(format!("/v1/kv/{key}"), "v"))
+            .expect_status(200);
     }
     let is_leader_span = |span: &Span| span.kind == SpanKind::Server && span.node == leader;
     let served = eventually("some of sixty writes are recorded", WAIT_TIMEOUT, || {
-        let spans: Vec<_> = collector.spans().into_iter().filter(is_leader_span).collect();
+        let spans: Vec<_> = collector
+            .spans()
+            .into_iter()
+            .filter(is_leader_span)
+            .collect();
         (spans.len() >= 10).then_some(spans)
     });
-    assert!(served.iter().all(|span| !span.parent.is_empty()), "{served:#?}");
+    assert!(
+        served.iter().all(|span| !span.parent.is_empty()),
+        "{served:#?}"
+    );
 }
 
 #[test]
@@ -253,9 +338,15 @@ fn an_invalid_peer_message_creates_no_span() {
         let response = cluster.nodes[0].send(&junk);
         assert!(response.status >= 400, "{response}");
     }
-    cluster.nodes[0].send(&put("/v1/kv/last", "v")).expect_status(200);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/last", "v"))
+        .expect_status(200);
     eventually("what came after it", WAIT_TIMEOUT, || {
-        collector.spans().iter().any(|span| span.name == "raft.apply").then_some(())
+        collector
+            .spans()
+            .iter()
+            .any(|span| span.name == "raft.apply")
+            .then_some(())
     });
     assert!(collector.spans().iter().all(|span| span.trace != TRACE_ID));
 }
@@ -270,12 +361,20 @@ fn a_client_disconnect_leaves_a_failed_span_and_is_counted() {
     }
     let node = &cluster.nodes[leader];
     let request = put("/v1/kv/k", "v").header("traceparent", TRACEPARENT);
-    node.try_send(&request.timeout(Duration::from_millis(500))).unwrap_err();
-    let spans =
-        collector.wait_for_trace(TRACE_ID, |spans| !named(spans, "PUT /v1/kv/{key}").is_empty());
+    node.try_send(&request.timeout(Duration::from_millis(500)))
+        .unwrap_err();
+    let spans = collector.wait_for_trace(TRACE_ID, |spans| {
+        !named(spans, "PUT /v1/kv/{key}").is_empty()
+    });
     assert!(named(&spans, "PUT /v1/kv/{key}")[0].is_error, "{spans:#?}");
-    assert_eq!(node.metric("bitacora_http_requests_total", "code=\"499\""), 1.0);
-    assert_eq!(node.metric("bitacora_writes_total", "op=\"put\",result=\"unknown\""), 1.0);
+    assert_eq!(
+        node.metric("bitacora_http_requests_total", "code=\"499\""),
+        1.0
+    );
+    assert_eq!(
+        node.metric("bitacora_writes_total", "op=\"put\",result=\"unknown\""),
+        1.0
+    );
 }
 
 #[test]
@@ -286,15 +385,23 @@ fn retries_to_a_dead_follower_add_a_bounded_number_of_spans() {
     let gone = cluster.followers()[0];
     cluster.nodes[gone].kill();
     let leader = &cluster.nodes[leader];
-    leader.send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT)).expect_status(200);
+    leader
+        .send(&put("/v1/kv/k", "v").header("traceparent", TRACEPARENT))
+        .expect_status(200);
     let peer = format!("peer=\"{}\"", cluster.nodes[gone].name);
     let failed = || leader.metric("bitacora_replication_acks_total", &peer);
     let before = failed();
-    eventually("many more attempts", WAIT_TIMEOUT, || (failed() >= before + 12.0).then_some(()));
+    eventually("many more attempts", WAIT_TIMEOUT, || {
+        (failed() >= before + 12.0).then_some(())
+    });
     let tries = collector.spans();
-    let tries =
-        tries.iter().filter(|s| s.trace == TRACE_ID && s.name == "POST /append" && s.is_error);
-    assert!((1..=8).contains(&tries.count()), "of a dozen attempts those of the first two seconds");
+    let tries = tries
+        .iter()
+        .filter(|s| s.trace == TRACE_ID && s.name == "POST /append" && s.is_error);
+    assert!(
+        (1..=8).contains(&tries.count()),
+        "of a dozen attempts those of the first two seconds"
+    );
 }
 
 #[test]
@@ -305,7 +412,10 @@ fn spans_reach_a_collector_over_tls() {
     std::fs::write(&file, certificate).unwrap();
     let url = collector.url().replace("http:", "https:");
     let cluster = start_traced(&url, &[("SSL_CERT_FILE", file.path().to_str().unwrap())]);
-    let written = cluster.nodes[0].send(&put("/v1/kv/colour", "blue")).expect_status(200);
-    collector
-        .wait_for_trace(written.field("trace_id").as_str().unwrap(), |spans| !spans.is_empty());
+    let written = cluster.nodes[0]
+        .send(&put("/v1/kv/colour", "blue"))
+        .expect_status(200);
+    collector.wait_for_trace(written.field("trace_id").as_str().unwrap(), |spans| {
+        !spans.is_empty()
+    });
 }

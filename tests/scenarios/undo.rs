@@ -25,9 +25,16 @@ fn contents(node: &Node, prefix: &str) -> Vec<Json> {
 
 /// A time after all writes so far, and before all later ones.
 fn now(node: &Node) -> String {
-    let clock = || node.send(&get("/v1/node")).field("clock_unix_ms").as_u64().unwrap();
+    let clock = || {
+        node.send(&get("/v1/node"))
+            .field("clock_unix_ms")
+            .as_u64()
+            .unwrap()
+    };
     let now = clock();
-    eventually("the clock advances", WAIT_TIMEOUT, || (clock() > now).then_some(()));
+    eventually("the clock advances", WAIT_TIMEOUT, || {
+        (clock() > now).then_some(())
+    });
     rfc3339(now)
 }
 
@@ -37,13 +44,24 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     let cluster = Cluster::start(1, &[]);
     let other = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    let many: Json = (0..2500).map(|n| (format!("app/many/{n}"), json!(n))).collect();
+    let many: Json = (0..2500)
+        .map(|n| (format!("app/many/{n}"), json!(n)))
+        .collect();
     write(node, &post("/write", many.to_string()));
-    write(node, &put("/v1/kv/app/%ff", b"\xff\0".to_vec()).header("Content-Type", "image/png"));
+    write(
+        node,
+        &put("/v1/kv/app/%ff", b"\xff\0".to_vec()).header("Content-Type", "image/png"),
+    );
     write(node, &put("/v1/kv/app/large", vec![1; 3 << 19]));
     write(node, &put("/v1/kv/app/session?ttl=1h", "open"));
     let lease = write(node, &post("/v1/leases", r#"{"ttl":"2h"}"#))["lease"].clone();
-    write(node, &put(format!("/v1/kv/app/worker?lease={}", lease.as_str().unwrap()), "busy"));
+    write(
+        node,
+        &put(
+            format!("/v1/kv/app/worker?lease={}", lease.as_str().unwrap()),
+            "busy",
+        ),
+    );
     let before = contents(node, "app/");
     let time = now(node);
     assert!(before.contains(
@@ -51,7 +69,11 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     ));
 
     node.shell("bitacora del --prefix ''", 64);
-    assert!(node.shell("bitacora put app/a --file /dev/zero", 1).1.contains("no node accepts"));
+    assert!(
+        node.shell("bitacora put app/a --file /dev/zero", 1)
+            .1
+            .contains("no node accepts")
+    );
     let (_, advice) = node.shell("bitacora del --prefix app/", 0);
     let rollback = advice.strip_prefix("to undo: ").unwrap().trim_end();
     let (shown, _) = node.shell(&format!("{rollback} --yes"), 0);
@@ -61,14 +83,27 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
         0,
     );
     assert_eq!(contents(node, "app/"), before);
-    assert_eq!(node.send(&get("/v1/kv?key=app/worker")).field("items")[0]["lease"], lease);
+    assert_eq!(
+        node.send(&get("/v1/kv?key=app/worker")).field("items")[0]["lease"],
+        lease
+    );
 
-    node.shell("bitacora put app/new 1 && bitacora put app/many/7 x && bitacora put apple 1", 0);
+    node.shell(
+        "bitacora put app/new 1 && bitacora put app/many/7 x && bitacora put apple 1",
+        0,
+    );
     let undo = format!("bitacora rollback --prefix app/ --to {time} --prune -o json");
     let (_, planned) = node.shell(&format!("{undo} --dry-run"), 0);
-    assert!(planned.contains("--- app/new\n+++ (none)\n-1\n"), "{planned}");
+    assert!(
+        planned.contains("--- app/new\n+++ (none)\n-1\n"),
+        "{planned}"
+    );
     let summary: Json = serde_json::from_str(&node.shell(&format!("{undo} --yes"), 0).0).unwrap();
-    assert_eq!((&summary["written"], &summary["deleted"]), (&json!(1), &json!(1)), "{summary}");
+    assert_eq!(
+        (&summary["written"], &summary["deleted"]),
+        (&json!(1), &json!(1)),
+        "{summary}"
+    );
     assert_eq!(contents(node, "app/"), before);
     node.send(&get("/v1/kv/apple")).expect_status(200);
 
@@ -89,8 +124,9 @@ fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
         // Leaves less than 1 MiB of the index.
         (0..15).for_each(|n| drop(write(node, &index_filler(n))));
         let hundred = |folder, first, value: &str| {
-            let pairs: Json =
-                (0..100).map(|n| (format!("app/{folder}/{first}/{n}"), value)).collect();
+            let pairs: Json = (0..100)
+                .map(|n| (format!("app/{folder}/{first}/{n}"), value))
+                .collect();
             post("/write", pairs.to_string())
         };
         (0..40).for_each(|n| drop(write(node, &hundred("old", n, "v"))));
@@ -98,8 +134,18 @@ fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
         let before = contents(node, "app/");
         write(node, &put("/v1/kv/app/config", "bad"));
         let fill = |n| node.send(&hundred(folder, n, &"x".repeat(256)));
-        assert_eq!((0..40).map(fill).find(|it| it.status != 200).unwrap().code(), "state_full");
-        node.shell(&format!("bitacora rollback --prefix app/ --to {index} --prune --yes"), 0);
+        assert_eq!(
+            (0..40)
+                .map(fill)
+                .find(|it| it.status != 200)
+                .unwrap()
+                .code(),
+            "state_full"
+        );
+        node.shell(
+            &format!("bitacora rollback --prefix app/ --to {index} --prune --yes"),
+            0,
+        );
         assert_eq!(contents(node, "app/"), before);
     }
 }
@@ -108,15 +154,30 @@ fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
 fn a_failed_export_deletes_nothing_and_a_refused_line_fails_the_import() {
     let cluster = Cluster::start_secured(1, &[], &secret::new());
     let node = &cluster.nodes[0];
-    node.shell(r#"bitacora write '{"app/a/1":1,"app/b/1":1,"app/c/1":1}'"#, 0);
-    let (_, error) = node.shell("bitacora export app/ --at soon | bitacora import - --prune", 1);
+    node.shell(
+        r#"bitacora write '{"app/a/1":1,"app/b/1":1,"app/c/1":1}'"#,
+        0,
+    );
+    let (_, error) = node.shell(
+        "bitacora export app/ --at soon | bitacora import - --prune",
+        1,
+    );
     assert!(error.contains("Nothing was imported"), "{error}");
-    node.shell("bitacora export app/ >all && head -n 2 all | bitacora import - --prune", 1);
-    node.shell("bitacora export app/ --at 1h | bitacora import - --prune", 1);
+    node.shell(
+        "bitacora export app/ >all && head -n 2 all | bitacora import - --prune",
+        1,
+    );
+    node.shell(
+        "bitacora export app/ --at 1h | bitacora import - --prune",
+        1,
+    );
     node.shell("bitacora del --prefix app/ | grep '3 keys deleted'", 0);
     let token = "bitacora token create a --read app/ --write app/a/ --write app/c/";
     let (summary, error) = node.shell(&format!("BITACORA_TOKEN=$({token}) bitacora import all"), 1);
-    assert!(summary.starts_with("2 written") && summary.contains("1 failed"), "{summary}");
+    assert!(
+        summary.starts_with("2 written") && summary.contains("1 failed"),
+        "{summary}"
+    );
     assert!(error.contains("cannot write app/b/1"), "{error}");
 }
 
@@ -136,10 +197,19 @@ fn a_time_outside_of_the_history_is_refused() {
 fn folders_count_their_keys_on_each_page() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    write(node, &post("/write", r#"{"a/b/1":1,"a/b/c/2":1,"a/b0":1,"a/c/":1,"a/d":1,"b":1}"#));
+    write(
+        node,
+        &post(
+            "/write",
+            r#"{"a/b/1":1,"a/b/c/2":1,"a/b0":1,"a/c/":1,"a/d":1,"b":1}"#,
+        ),
+    );
     let page = write(node, &get("/v1/kv?prefix=a/&folders=true&limit=3"));
     let folders = json!([{"prefix": "a/b/", "count": 2}, {"prefix": "a/c/", "count": 1}]);
-    assert_eq!((&page["folders"], &page["items"][0]["key"]), (&folders, &json!("a/b0")));
+    assert_eq!(
+        (&page["folders"], &page["items"][0]["key"]),
+        (&folders, &json!("a/b0"))
+    );
     assert_eq!(page["next_cursor"], "a/d");
 }
 
@@ -162,14 +232,29 @@ fn an_import_does_not_use_a_shorter_lease_that_has_the_old_id() {
 fn a_rollback_and_an_import_leave_the_keys_of_leases_alone() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
-    node.shell("bitacora put db/leader old --lease $(bitacora lease grant 1h)", 0);
-    node.shell("bitacora put db/left 1 --lease $(bitacora lease grant 1h)", 0);
+    node.shell(
+        "bitacora put db/leader old --lease $(bitacora lease grant 1h)",
+        0,
+    );
+    node.shell(
+        "bitacora put db/left 1 --lease $(bitacora lease grant 1h)",
+        0,
+    );
     let index = &write(node, &put("/v1/kv/db/config", "good"))["index"];
     node.shell("bitacora export db/ >saved && bitacora del db/left", 0);
-    node.shell("bitacora put db/leader new --lease $(bitacora lease grant 1h)", 0);
-    node.shell("bitacora put db/joined 1 --lease $(bitacora lease grant 1h)", 0);
+    node.shell(
+        "bitacora put db/leader new --lease $(bitacora lease grant 1h)",
+        0,
+    );
+    node.shell(
+        "bitacora put db/joined 1 --lease $(bitacora lease grant 1h)",
+        0,
+    );
     let expected = contents(node, "db/");
-    for command in [&format!("rollback --prefix db/ --to {index} --yes"), "import saved"] {
+    for command in [
+        &format!("rollback --prefix db/ --to {index} --yes"),
+        "import saved",
+    ] {
         write(node, &put("/v1/kv/db/config", "wrong"));
         let (shown, _) = node.shell(&format!("bitacora {command} --prune 2>&1"), 0);
         for key in ["joined", "leader", "left"] {
@@ -177,7 +262,10 @@ fn a_rollback_and_an_import_leave_the_keys_of_leases_alone() {
         }
         assert_eq!(contents(node, "db/"), expected);
     }
-    node.shell(&format!("bitacora rollback db/leader --to {index} --yes"), 5);
+    node.shell(
+        &format!("bitacora rollback db/leader --to {index} --yes"),
+        5,
+    );
 }
 
 #[test]
@@ -200,11 +288,17 @@ fn a_rollback_obeys_its_globs_and_needs_its_history() {
     let keys = "r/pods/new/e\nr/pods/shop/a\nr/svc/specs/shop/b\n";
     assert_eq!(node.shell("bitacora list --keys-only", 0).0, keys);
     node.shell(&format!("bitacora rollback typo --to {index} --yes"), 3);
-    node.shell(&format!("{rollback} --exclude typo 2>&1 | grep 'typo matches no key'"), 0);
+    node.shell(
+        &format!("{rollback} --exclude typo 2>&1 | grep 'typo matches no key'"),
+        0,
+    );
 
     let last = &write(node, &put("/v1/kv/x", ""))["index"];
     node.shell(&format!("bitacora discard --until {last}"), 0);
-    node.shell(&format!("bitacora rollback --prefix r/ --to {index} --prune --yes"), 1);
+    node.shell(
+        &format!("bitacora rollback --prefix r/ --to {index} --prune --yes"),
+        1,
+    );
     assert_eq!(node.shell("bitacora list r/ --keys-only", 0).0, keys);
 }
 
@@ -235,12 +329,22 @@ fn a_rollback_does_not_overwrite_a_write_that_its_diff_has_not_shown() {
         )
     };
     rollback("app/1 app/2", "app/2");
-    assert_eq!(node.scan_keys().len(), 1, "one transaction changes all keys or none");
+    assert_eq!(
+        node.scan_keys().len(),
+        1,
+        "one transaction changes all keys or none"
+    );
     assert_eq!(node.shell("ls copies", 0).0, "");
 
     let (_, error) = rollback("--prefix app/", "app/7");
-    assert!(error.contains("cannot write app/7") && error.contains("2099 written"), "{error}");
+    assert!(
+        error.contains("cannot write app/7") && error.contains("2099 written"),
+        "{error}"
+    );
     assert_eq!(node.send(&get("/v1/kv/app/7")).text(), "late");
-    node.shell("ls -l copies | grep '^-rw-------' && bitacora import copies/*", 0);
+    node.shell(
+        "ls -l copies | grep '^-rw-------' && bitacora import copies/*",
+        0,
+    );
     assert_eq!(node.send(&get("/v1/kv/app/7")).text(), "old");
 }

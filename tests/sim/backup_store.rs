@@ -47,12 +47,18 @@ impl BackupStore {
             has_slow_full_backups: false,
             late: Vec::new(),
         };
-        Self { disk, faults: Arc::new(Mutex::new(faults)) }
+        Self {
+            disk,
+            faults: Arc::new(Mutex::new(faults)),
+        }
     }
 
     /// The same files, without faults.
     pub fn reliable(&self) -> Self {
-        Self { disk: self.disk.clone(), ..Self::new(0) }
+        Self {
+            disk: self.disk.clone(),
+            ..Self::new(0)
+        }
     }
 
     /// So many of 1000 calls fail.
@@ -70,17 +76,28 @@ impl BackupStore {
         let generation = |entry: &DirEntry| {
             GenerationName::of_full(&entry.name.replace(".segments", ".bitacora"))
         };
-        let Some(highest) = entries.iter().filter_map(generation).max() else { return };
+        let Some(highest) = entries.iter().filter_map(generation).max() else {
+            return;
+        };
         let number = highest.number + 1;
         let cluster_id = "f".repeat(32);
-        let claim = GenerationName { number, timeline: number, cluster_id, ..highest };
-        self.disk.create_dir_all(&Path::new(FOLDER).join(claim.folder())).unwrap();
+        let claim = GenerationName {
+            number,
+            timeline: number,
+            cluster_id,
+            ..highest
+        };
+        self.disk
+            .create_dir_all(&Path::new(FOLDER).join(claim.folder()))
+            .unwrap();
     }
 
     /// Returns how many late files have arrived.
     pub fn deliver_late_files(&self) -> usize {
         let late = &mut self.faults.lock().unwrap().late;
-        let arrived: Vec<_> = late.extract_if(.., |file| file.arrives <= Instant::now()).collect();
+        let arrived: Vec<_> = late
+            .extract_if(.., |file| file.arrives <= Instant::now())
+            .collect();
         for LateFile { path, bytes, .. } in &arrived {
             self.disk.create_dir_all(path.parent().unwrap()).unwrap();
             self.disk.put(path, bytes);
@@ -98,7 +115,9 @@ impl BackupStore {
 
     fn times_out(&self, path: &Path) -> bool {
         let faults = &mut *self.faults.lock().unwrap();
-        let is_full_backup = path.extension().is_some_and(|extension| extension == "bitacora");
+        let is_full_backup = path
+            .extension()
+            .is_some_and(|extension| extension == "bitacora");
         is_full_backup && faults.has_slow_full_backups && faults.random.random_ratio(2, 3)
     }
 
@@ -111,9 +130,17 @@ impl BackupStore {
         let file = self.disk.open(from, OpenMode::Read)?;
         let bytes = disk::read_exact_at(&*file, 0, file.len()? as usize)?;
         let faults = &mut *self.faults.lock().unwrap();
-        let delay_max_ms = if faults.random.random() { 4_000 } else { 20_000 };
+        let delay_max_ms = if faults.random.random() {
+            4_000
+        } else {
+            20_000
+        };
         let delay = Duration::from_millis(faults.random.random_range(0..delay_max_ms));
-        faults.late.push(LateFile { path: to.to_owned(), bytes, arrives: Instant::now() + delay });
+        faults.late.push(LateFile {
+            path: to.to_owned(),
+            bytes,
+            arrives: Instant::now() + delay,
+        });
         Err(error)
     }
 }
@@ -126,7 +153,11 @@ pub struct MountedDisk {
 
 impl MountedDisk {
     fn of(&self, path: &Path) -> io::Result<&dyn Disk> {
-        if path.starts_with(FOLDER) { self.store.call() } else { Ok(&self.local) }
+        if path.starts_with(FOLDER) {
+            self.store.call()
+        } else {
+            Ok(&self.local)
+        }
     }
 }
 

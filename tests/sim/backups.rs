@@ -70,22 +70,43 @@ impl BackupChecker {
 
     fn observe(&mut self, consensus: &Consensus) {
         let view = consensus.raft.view();
-        let next = self.hashes.last_key_value().map_or(Index::default(), |(last, _)| last.next());
+        let next = self
+            .hashes
+            .last_key_value()
+            .map_or(Index::default(), |(last, _)| last.next());
         for index in (next.get()..view.next_index().get()).map(Index::new) {
-            self.hashes.extend(trusted_hash(&consensus.raft, index).map(|hash| (index, hash)));
+            self.hashes
+                .extend(trusted_hash(&consensus.raft, index).map(|hash| (index, hash)));
         }
-        let next = self.records.last_key_value().map_or(Index::default(), |(last, _)| last.next());
+        let next = self
+            .records
+            .last_key_value()
+            .map_or(Index::default(), |(last, _)| last.next());
         // A record that has left the memory stays unknown.
-        let items =
-            view.recent_items(next, 0).or_else(|| view.recent_items(view.applied()?.index, 0));
-        for item in items.into_iter().flatten().filter(|item| item.index() >= next) {
-            self.records.entry(item.index()).or_default().push(without_value_ids(item.clone()));
+        let items = view
+            .recent_items(next, 0)
+            .or_else(|| view.recent_items(view.applied()?.index, 0));
+        for item in items
+            .into_iter()
+            .flatten()
+            .filter(|item| item.index() >= next)
+        {
+            self.records
+                .entry(item.index())
+                .or_default()
+                .push(without_value_ids(item.clone()));
         }
     }
 
     fn restore(&self, os: &Os, target: Target) -> Result<Loaded, Error> {
-        let disk = MountedDisk { local: MemDisk::new(), store: self.store.reliable() };
-        let os = Os { disk: Arc::new(disk), ..os.clone() };
+        let disk = MountedDisk {
+            local: MemDisk::new(),
+            store: self.store.reliable(),
+        };
+        let os = Os {
+            disk: Arc::new(disk),
+            ..os.clone()
+        };
         let tasks = Tasks::new();
         let folder = Folder::open(&Location::Local(FOLDER.into()), &os, &tasks.stop_token())?;
         let source = Source::open_folder(&folder, folder.list()?, target, &|_| {})?;
@@ -104,15 +125,28 @@ impl BackupChecker {
         let view = restored.state.view().blocking();
         let last = restored.last().index;
         let hash = self.hashes.get(&last);
-        ensure(hash.is_none_or(|hash| *hash == view.hash()), &format!("another state at {last}"))?;
-        let Archive::Backup(backup) = &restored.archive else { unreachable!() };
+        ensure(
+            hash.is_none_or(|hash| *hash == view.hash()),
+            &format!("another state at {last}"),
+        )?;
+        let Archive::Backup(backup) = &restored.archive else {
+            unreachable!()
+        };
         let start = view.records_start();
         let is_complete = start == view.cutoff().index || backup.history.unwrap().is_damaged;
-        ensure(is_complete, &format!("the records before {start} are missing"))?;
+        ensure(
+            is_complete,
+            &format!("the records before {start} are missing"),
+        )?;
         let (items, _) = read_records(&view, start).map_err(|error| error.to_string())?;
         let items: Vec<_> = items.into_iter().map(without_value_ids).collect();
-        let records: Vec<_> = items.chunk_by(|one, next| one.index() == next.index()).collect();
-        ensure(records.len() as u64 == last.next().get() - start.get(), "a record is missing")?;
+        let records: Vec<_> = items
+            .chunk_by(|one, next| one.index() == next.index())
+            .collect();
+        ensure(
+            records.len() as u64 == last.next().get() - start.get(),
+            "a record is missing",
+        )?;
         for record in records {
             let expected = self.records.get(&record[0].index());
             if expected.is_some_and(|expected| expected != record) {
@@ -152,10 +186,15 @@ impl Simulation {
             self.net.count("backup_files_late");
         }
         let backups = &mut self.backups;
-        if backups.next_fault.is_some_and(|next| Instant::now() >= next) {
-            backups
-                .store
-                .set_errors(*[0, 0, 0, 20, 100, 1000].choose(&mut backups.random).unwrap());
+        if backups
+            .next_fault
+            .is_some_and(|next| Instant::now() >= next)
+        {
+            backups.store.set_errors(
+                *[0, 0, 0, 20, 100, 1000]
+                    .choose(&mut backups.random)
+                    .unwrap(),
+            );
             backups.store.set_slow_full_backups(backups.saved.is_some());
             if backups.random.random() {
                 backups.store.add_foreign_claim();
@@ -172,7 +211,14 @@ impl Simulation {
     }
 
     fn reported_as_saved(&self, at: usize) -> Option<Index> {
-        let store = self.hosts[at].process.as_ref()?.internals.lock().unwrap().store.clone();
+        let store = self.hosts[at]
+            .process
+            .as_ref()?
+            .internals
+            .lock()
+            .unwrap()
+            .store
+            .clone();
         store?.backup_status()?.saved
     }
 
@@ -186,15 +232,25 @@ impl Simulation {
 
     fn restore_now(&mut self) -> Checked {
         let disk = Arc::new(MemDisk::new());
-        let os = Os { clock: self.hosts[0].clock(), disk, random: Random::from_seed(0) };
+        let os = Os {
+            clock: self.hosts[0].clock(),
+            disk,
+            random: Random::from_seed(0),
+        };
         let saved = self.backups.saved;
         let restored = match self.backups.restore(&os, Target::Latest) {
             Err(Error::Empty { .. } | Error::Corrupt { .. }) if saved.is_none() => return Ok(()),
             restored => restored.map_err(|error| format!("{error}; saved is {saved:?}"))?,
         };
         let last = restored.last().index;
-        ensure(Some(last) >= saved, &format!("it ends at {last}, but {saved:?} was saved"))?;
-        ensure(last.get() <= self.checks.applied(), &format!("{last} is not committed"))?;
+        ensure(
+            Some(last) >= saved,
+            &format!("it ends at {last}, but {saved:?} was saved"),
+        )?;
+        ensure(
+            last.get() <= self.checks.applied(),
+            &format!("{last} is not committed"),
+        )?;
         if self.backups.compare(&restored)? {
             self.net.count("backups_restored");
         }
@@ -204,7 +260,10 @@ impl Simulation {
                 Index::new(last.get() - self.backups.random.random_range(1..replayed.entries));
             let earlier = self.backups.restore(&os, Target::Index(index));
             let earlier = earlier.map_err(|error| format!("to {index}: {error}"))?;
-            ensure(earlier.last().index == index, &format!("it does not stop at {index}"))?;
+            ensure(
+                earlier.last().index == index,
+                &format!("it does not stop at {index}"),
+            )?;
             self.backups.compare(&earlier)?;
             self.net.count("backups_restored_to_an_index");
         }
@@ -217,7 +276,10 @@ impl Simulation {
             return;
         }
         let applied = Some(Index::new(self.checks.applied()));
-        if !self.wait_until(CATCH_UP_TIMEOUT, |run| run.backups.saved >= applied).await {
+        if !self
+            .wait_until(CATCH_UP_TIMEOUT, |run| run.backups.saved >= applied)
+            .await
+        {
             let saved = self.backups.saved;
             self.report_violation(format!("the backups stay at {saved:?}, before {applied:?}"));
         }

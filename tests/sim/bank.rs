@@ -92,12 +92,17 @@ impl BankClient {
             self.balances[from] -= amount;
             self.balances[to] += amount;
         }
-        if self.balances.iter().any(|balances| *balances >= RESET_THRESHOLD) {
+        if self
+            .balances
+            .iter()
+            .any(|balances| *balances >= RESET_THRESHOLD)
+        {
             self.balances = [INITIAL_BALANCE; ACCOUNTS];
             self.clients.net.count("accounts_reset");
         }
-        let listed =
-            response["results"].as_array().and_then(|results| Some(balances(results.last()?)));
+        let listed = response["results"]
+            .as_array()
+            .and_then(|results| Some(balances(results.last()?)));
         // A discard has come between the transaction and its retry.
         let is_evicted = response["results"][0]["evicted"] == true;
         let is_right = is_evicted || listed.as_deref() == Some(&self.balances[..]);
@@ -115,7 +120,10 @@ impl BankClient {
             .header("idempotency-key", format!("bank-{}", self.txn_count))
             .body(Bytes::from(txn.to_string()))
             .unwrap();
-        self.clients.send_with_retry(&mut self.random, &request).await.1
+        self.clients
+            .send_with_retry(&mut self.random, &request)
+            .await
+            .1
     }
 }
 
@@ -130,13 +138,20 @@ async fn audit(clients: ClientContext) {
             continue;
         }
         let list = Request::get(format!("/v1/kv?prefix={PREFIX}&timeout=900ms"));
-        let Some(response) = clients.send_once(node, list.body(Bytes::new()).unwrap()).await else {
+        let Some(response) = clients
+            .send_once(node, list.body(Bytes::new()).unwrap())
+            .await
+        else {
             continue;
         };
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let sum: i64 = balances(&body).iter().sum();
         if response.status == 200 && sum != INITIAL_BALANCE * ACCOUNTS as i64 {
-            clients.violations.lock().unwrap().push(format!("bank: {node} has {sum} in {body}"));
+            clients
+                .violations
+                .lock()
+                .unwrap()
+                .push(format!("bank: {node} has {sum} in {body}"));
         }
     }
 }
@@ -148,15 +163,22 @@ async fn audit_by_ranges(clients: &ClientContext, node: usize) -> Option<()> {
         json!({"request_range": {"key": start, "range_end": end}})
     };
     let txn = json!({"success": [range(0, 2), range(2, ACCOUNTS)]}).to_string();
-    let txn = Request::post("/v3/kv/txn?timeout=900ms").body(txn.into()).unwrap();
-    let response = clients.send_once(node, txn).await.filter(|response| response.status == 200)?;
+    let txn = Request::post("/v3/kv/txn?timeout=900ms")
+        .body(txn.into())
+        .unwrap();
+    let response = clients
+        .send_once(node, txn)
+        .await
+        .filter(|response| response.status == 200)?;
     let body: TxnResponse = serde_json::from_slice(&response.body).unwrap();
     let accounts = body.responses.iter().flat_map(|one| match &one.response {
         Some(ResponseRange(range)) => &range.kvs[..],
         _ => &[],
     });
     let parse_balance = |value: &[u8]| String::from_utf8_lossy(value).parse::<i64>().unwrap();
-    if accounts.map(|account| parse_balance(&account.value)).sum::<i64>()
+    if accounts
+        .map(|account| parse_balance(&account.value))
+        .sum::<i64>()
         != INITIAL_BALANCE * ACCOUNTS as i64
     {
         clients
@@ -182,5 +204,7 @@ fn key(account: usize) -> String {
 /// The values of a list.
 fn balances(list: &Value) -> Vec<i64> {
     let items = list["items"].as_array().into_iter().flatten();
-    items.map(|item| item["value"].as_str().unwrap().parse().unwrap()).collect()
+    items
+        .map(|item| item["value"].as_str().unwrap().parse().unwrap())
+        .collect()
 }

@@ -44,7 +44,10 @@ impl ClientContext {
     /// second.
     pub async fn send_once(&self, node: usize, request: Request<Bytes>) -> Option<SimResponse> {
         let exchange = self.net.exchange((EXTERNAL, node), request);
-        tokio::time::timeout(Duration::from_secs(1), exchange).await.ok()?.ok()
+        tokio::time::timeout(Duration::from_secs(1), exchange)
+            .await
+            .ok()?
+            .ok()
     }
 
     /// Retries an idempotent request at random nodes until its outcome is known. Returns the status
@@ -66,7 +69,11 @@ impl ClientContext {
                 );
             }
             let is_read = request.method() == Method::GET;
-            self.net.count(if is_read { "reads_retried" } else { "writes_retried" });
+            self.net.count(if is_read {
+                "reads_retried"
+            } else {
+                "writes_retried"
+            });
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -93,7 +100,9 @@ impl ClientContext {
             let (outcome, served_by) = self.execute(number, preferred_node, action).await;
             match outcome {
                 Outcome::Changed { index, .. } => last_seen = Some(index),
-                Outcome::Read { found: Some(found), .. } => self.last_read = read.zip(Some(found)),
+                Outcome::Read {
+                    found: Some(found), ..
+                } => self.last_read = read.zip(Some(found)),
                 _ => {}
             }
             preferred_node = served_by.unwrap_or_else(|| random.random_range(0..self.plan.nodes()));
@@ -116,15 +125,25 @@ impl ClientContext {
         };
         let value = format!("{number}-{sequence}");
         match random.random_range(0..20) {
-            0..=8 => Action::Change(Change::Put { key, value, condition }),
+            0..=8 => Action::Change(Change::Put {
+                key,
+                value,
+                condition,
+            }),
             9 => {
                 let other = format!("k{epoch}-other");
                 let pairs = vec![(key, value.clone()), (other, format!("{value}b"))];
                 Action::Change(Change::Write { pairs })
             }
             10..=11 => Action::Change(Change::Delete { key, condition }),
-            12..=17 => Action::Get { key, consistency: Consistency::Linearizable },
-            _ => Action::Get { key, consistency: Consistency::Stale },
+            12..=17 => Action::Get {
+                key,
+                consistency: Consistency::Linearizable,
+            },
+            _ => Action::Get {
+                key,
+                consistency: Consistency::Stale,
+            },
         }
     }
 
@@ -151,7 +170,9 @@ impl ClientContext {
         };
         if let Action::Get { key, .. } = &action
             && let Some(known) = self.last_read(key)
-            && let Outcome::Read { found: Some(found), .. } = &outcome
+            && let Outcome::Read {
+                found: Some(found), ..
+            } = &outcome
         {
             // A node that does not wait responds sooner, and one that is not woken up responds
             // later.
@@ -182,7 +203,14 @@ impl ClientContext {
         });
         let node = Some(Plan::name(target).to_string());
         let recorded = outcome.clone();
-        let operation = Operation { client, node, call_ns, return_ns, action, outcome: recorded };
+        let operation = Operation {
+            client,
+            node,
+            call_ns,
+            return_ns,
+            action,
+            outcome: recorded,
+        };
         self.history.lock().unwrap().operations.push(operation);
         (outcome, served.then_some(target))
     }
@@ -204,7 +232,9 @@ impl ClientContext {
             };
             let request = request.unwrap_or_else(|| self.request(action, forward));
             let response = self.net.exchange((EXTERNAL, *target), request).await?;
-            let leader = (response.status == 307).then(|| location(&response)).flatten();
+            let leader = (response.status == 307)
+                .then(|| location(&response))
+                .flatten();
             match leader.and_then(|url| self.find_node(&url)) {
                 Some(leader) => *target = leader,
                 None => return Ok(response),
@@ -221,7 +251,9 @@ impl ClientContext {
 
     /// The same change as a transaction. `None` for a read.
     fn txn_request(&self, action: &Action, forward: bool) -> Option<Request<Bytes>> {
-        let Action::Change(change) = action else { return None };
+        let Action::Change(change) = action else {
+            return None;
+        };
         let (key, _) = change.effects().next()?;
         // No other key begins with this one, so a range is the same as the key.
         let then = change.effects().map(|(key, value)| match value {
@@ -253,7 +285,11 @@ impl ClientContext {
             }
         };
         let (builder, body) = match action {
-            Action::Change(Change::Put { key, value, condition }) => {
+            Action::Change(Change::Put {
+                key,
+                value,
+                condition,
+            }) => {
                 let builder = Request::put(format!("/v1/kv/{key}?{timeout}"));
                 (conditional(builder, *condition), Bytes::from(value.clone()))
             }
@@ -262,11 +298,16 @@ impl ClientContext {
                 (conditional(builder, *condition), Bytes::new())
             }
             Action::Change(Change::Write { pairs }) => {
-                let object: serde_json::Map<String, Value> =
-                    pairs.iter().map(|(key, value)| (key.clone(), value.clone().into())).collect();
+                let object: serde_json::Map<String, Value> = pairs
+                    .iter()
+                    .map(|(key, value)| (key.clone(), value.clone().into()))
+                    .collect();
                 let body = serde_json::to_vec(&object).unwrap();
                 let builder = Request::post(format!("/write?{timeout}"));
-                (builder.header(header::CONTENT_TYPE, "application/json"), body.into())
+                (
+                    builder.header(header::CONTENT_TYPE, "application/json"),
+                    body.into(),
+                )
             }
             Action::Get { key, consistency } => {
                 let level = match consistency {
@@ -286,7 +327,10 @@ impl ClientContext {
     }
 
     fn last_read(&self, key: &str) -> Option<&VersionedValue> {
-        self.last_read.as_ref().filter(|(read_key, _)| read_key == key).map(|(_, found)| found)
+        self.last_read
+            .as_ref()
+            .filter(|(read_key, _)| read_key == key)
+            .map(|(_, found)| found)
     }
 
     fn parse_outcome(&self, action: &Action, response: &SimResponse) -> Outcome {
@@ -300,17 +344,21 @@ impl ClientContext {
         let first = &json["results"][0];
         match (status, json["outcome"].as_str()) {
             // The `else` of a transaction reads the key.
-            (200, None) if json["succeeded"] == false => {
-                Outcome::PreconditionFailed { actual: first["item"]["modify_index"].as_u64() }
-            }
+            (200, None) if json["succeeded"] == false => Outcome::PreconditionFailed {
+                actual: first["item"]["modify_index"].as_u64(),
+            },
             (200, None) if json["succeeded"] == true => {
-                let is_one = json["results"].as_array().is_some_and(|results| results.len() == 1);
+                let is_one = json["results"]
+                    .as_array()
+                    .is_some_and(|results| results.len() == 1);
                 let existed = first["created"].as_bool().map(|created| !created);
                 let existed = existed.or_else(|| Some(first["deleted"].as_u64()? == 1));
                 match (json["index"].as_u64(), json["term"].as_u64()) {
-                    (Some(index), Some(term)) => {
-                        Outcome::Changed { index, term, existed: existed.filter(|_| is_one) }
-                    }
+                    (Some(index), Some(term)) => Outcome::Changed {
+                        index,
+                        term,
+                        existed: existed.filter(|_| is_one),
+                    },
                     _ => self.report_violation(action, response),
                 }
             }
@@ -335,28 +383,46 @@ impl ClientContext {
 
     /// `known` is what the client had read before, if it waited for a change.
     fn parse_get_outcome(&self, known: Option<&VersionedValue>, response: &SimResponse) -> Outcome {
-        let number =
-            |name: &str| response.headers.get(name)?.to_str().ok()?.trim_matches('"').parse().ok();
+        let number = |name: &str| {
+            response
+                .headers
+                .get(name)?
+                .to_str()
+                .ok()?
+                .trim_matches('"')
+                .parse()
+                .ok()
+        };
         let json = || serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
         let known_index = known.map(|known| known.modify_index);
         match response.status {
             200 => match (number("bitacora-index"), number("etag")) {
                 (Some(index), Some(modify_index)) if known_index != Some(modify_index) => {
                     let value = String::from_utf8_lossy(&response.body).into_owned();
-                    Outcome::Read { index, found: Some(VersionedValue { value, modify_index }) }
+                    Outcome::Read {
+                        index,
+                        found: Some(VersionedValue {
+                            value,
+                            modify_index,
+                        }),
+                    }
                 }
                 _ => self.report_violation(&"get", response),
             },
             304 => match (number("bitacora-index"), known) {
-                (Some(index), Some(known)) if number("etag") == known_index => {
-                    Outcome::Read { index, found: Some(known.clone()) }
-                }
+                (Some(index), Some(known)) if number("etag") == known_index => Outcome::Read {
+                    index,
+                    found: Some(known.clone()),
+                },
                 _ => self.report_violation(&"get", response),
             },
             404 if json()["code"] == "key_not_found" => match number("bitacora-index") {
                 Some(index) => Outcome::Read { index, found: None },
                 // The node has not applied any entry yet.
-                None => Outcome::Read { index: 0, found: None },
+                None => Outcome::Read {
+                    index: 0,
+                    found: None,
+                },
             },
             // 500: the node's disk has failed, and the node is about to exit.
             307 | 408 | 421 | 429 | 500 | 503 | 504 => Outcome::Unknown,
@@ -374,5 +440,12 @@ impl ClientContext {
 
 fn location(response: &SimResponse) -> Option<String> {
     // The simulated network has no TLS. A node with a secret names an `https` URL.
-    Some(response.headers.get(header::LOCATION)?.to_str().ok()?.replacen("https:", "http:", 1))
+    Some(
+        response
+            .headers
+            .get(header::LOCATION)?
+            .to_str()
+            .ok()?
+            .replacen("https:", "http:", 1),
+    )
 }

@@ -29,11 +29,19 @@ impl Simulation {
     }
 
     async fn read_with_wrong_clocks(&mut self) -> Checked {
-        self.wait_until(SETUP_TIMEOUT, |run| run.converged_members().is_some()).await;
+        self.wait_until(SETUP_TIMEOUT, |run| run.converged_members().is_some())
+            .await;
         let leader = self.leader().ok_or("no leader")?;
         let nodes = [0, 1, 2].map(|offset| (leader + offset) % 3);
         let follower = nodes[1];
-        let status = send(&self.net, leader, "PUT", "/v1/kv/recent?acks=all", String::new()).await;
+        let status = send(
+            &self.net,
+            leader,
+            "PUT",
+            "/v1/kv/recent?acks=all",
+            String::new(),
+        )
+        .await;
         ensure(status == 200, "the key was not written")?;
         self.wait_until(TWO_POLLS, |_| false).await;
         self.expect_reads(nodes, [200, 200, 200]).await?;
@@ -66,7 +74,10 @@ impl Simulation {
         })
         .await;
         let status = send(&self.net, node, "GET", "/v1/kv/recent?at=1s", String::new()).await;
-        ensure(status != 200, "a node with a wrong clock accepts an age after its start")
+        ensure(
+            status != 200,
+            "a node with a wrong clock accepts an age after its start",
+        )
     }
 
     async fn elect_a_wrong_clock(&mut self, leader: usize, follower: usize) -> Checked {
@@ -74,15 +85,27 @@ impl Simulation {
         let to = format!(r#"{{"to":"{}"}}"#, Plan::name(follower));
         let status = send(&self.net, leader, "POST", "/v1/cluster/transfer", to).await;
         ensure(status == 200, &format!("the transfer gives {status}"))?;
-        let status = send(&self.net, follower, "GET", "/v1/kv/recent?at=1s", String::new()).await;
-        ensure(status == 409, &format!("a new leader with a wrong clock returns {status}"))
+        let status = send(
+            &self.net,
+            follower,
+            "GET",
+            "/v1/kv/recent?at=1s",
+            String::new(),
+        )
+        .await;
+        ensure(
+            status == 409,
+            &format!("a new leader with a wrong clock returns {status}"),
+        )
     }
 
     /// The removed records have right times, which seem to be in the future during the cut.
     async fn cut_while_clocks_are_behind(&mut self, leader: usize) -> Checked {
         let consensus = self.consensus(leader).ok_or("the leader is down")?;
         let right_end = consensus.raft.with_state(StateView::next_index);
-        self.hosts.iter().for_each(|host| host.jump_clock(-2 * HOUR_MS));
+        self.hosts
+            .iter()
+            .for_each(|host| host.jump_clock(-2 * HOUR_MS));
         for _ in 0..WRITES_MAX {
             self.expect_write(&[leader], SETUP_TIMEOUT).await?;
             self.wait_until(Duration::from_millis(100), |_| false).await;
@@ -90,16 +113,31 @@ impl Simulation {
                 break;
             }
         }
-        self.hosts.iter().for_each(|host| host.jump_clock(2 * HOUR_MS));
+        self.hosts
+            .iter()
+            .for_each(|host| host.jump_clock(2 * HOUR_MS));
         self.wait_until(TWO_POLLS, |_| false).await;
-        let status = send(&self.net, leader, "GET", "/v1/kv/recent?at=30m", String::new()).await;
-        ensure(status == 410, &format!("a time before the history gives {status}"))
+        let status = send(
+            &self.net,
+            leader,
+            "GET",
+            "/v1/kv/recent?at=30m",
+            String::new(),
+        )
+        .await;
+        ensure(
+            status == 410,
+            &format!("a time before the history gives {status}"),
+        )
     }
 
     async fn expect_reads(&self, nodes: [usize; 3], statuses: [u16; 3]) -> Checked {
         for (node, expected) in nodes.into_iter().zip(statuses) {
             let status = send(&self.net, node, "GET", "/v1/kv/recent?at=1s", String::new()).await;
-            ensure(status == expected, &format!("{node} returns {status}, not {expected}"))?;
+            ensure(
+                status == expected,
+                &format!("{node} returns {status}, not {expected}"),
+            )?;
         }
         Ok(())
     }

@@ -35,7 +35,12 @@ pub struct CounterClient {
 impl CounterClient {
     pub fn new(clients: &ClientContext) -> Self {
         let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x636f_756e_7400));
-        Self { clients: clients.clone(), random, id: 0, applied: Vec::new() }
+        Self {
+            clients: clients.clone(),
+            random,
+            id: 0,
+            applied: Vec::new(),
+        }
     }
 
     /// Counts until the clients must stop, and finishes the last addition. Returns the number that
@@ -61,7 +66,10 @@ impl CounterClient {
             let cancel = cancel.body(Bytes::new()).unwrap();
             let node = self.random.random_range(0..self.clients.plan.nodes());
             self.clients.send_once(node, add.clone()).await;
-            let (status, body) = self.clients.send_with_retry(&mut self.random, &cancel).await;
+            let (status, body) = self
+                .clients
+                .send_with_retry(&mut self.random, &cancel)
+                .await;
             if status == 200 && body["state"] == "cancelled" {
                 self.clients.net.count("writes_cancelled");
                 let (status, body) = self.clients.send_with_retry(&mut self.random, &add).await;
@@ -89,7 +97,9 @@ impl CounterClient {
 
     /// Whether it has undone the newest addition. The next one shows whether that is true.
     async fn undo(&mut self) -> bool {
-        let Some(&index) = self.applied.last() else { return false };
+        let Some(&index) = self.applied.last() else {
+            return false;
+        };
         let undo = Request::post(format!("/v1/log/{index}/undo?timeout=900ms"))
             .header("idempotency-key", format!("undo-{}-{index}", self.id))
             .body(Bytes::new())

@@ -36,7 +36,10 @@ impl Simulation {
         self.bootstrap().await;
         self.expect_valid(&revoked).await?;
         let response = self.send(Request::delete("/v1/tokens/app")).await;
-        ensure(response.status == 200, &format!("the revocation has failed: {response:?}"))?;
+        ensure(
+            response.status == 200,
+            &format!("the revocation has failed: {response:?}"),
+        )?;
         for _ in 0..self.random.random_range(0..12) {
             self.expect_write(&[0], SETUP_TIMEOUT).await?;
         }
@@ -49,14 +52,20 @@ impl Simulation {
         self.wait_until(Duration::from_secs(2), |_| false).await;
         let next = self.declare(8);
         self.expect_valid(&next).await?;
-        ensure(self.write_with(&revoked).await == 401, "a revoked token is valid again")
+        ensure(
+            self.write_with(&revoked).await == 401,
+            "a revoked token is valid again",
+        )
     }
 
     /// The secret comes from real random numbers, so it must not be part of an event.
     fn declare(&self, number: u64) -> TokenText {
         let token = TokenText::generate(TokenId::declared(number).get()).unwrap();
         for host in &self.hosts {
-            host.disk.put(Path::new(FILE), b"[tokens.app]\ntoken_file = 'app'\nwrite = ['app/']");
+            host.disk.put(
+                Path::new(FILE),
+                b"[tokens.app]\ntoken_file = 'app'\nwrite = ['app/']",
+            );
             host.disk.put(Path::new("/app"), token.as_str().as_bytes());
         }
         token
@@ -65,11 +74,16 @@ impl Simulation {
     async fn expect_valid(&mut self, token: &TokenText) -> Checked {
         let is_applied = |run: &Self| {
             let views = run.views(&run.converged_members().unwrap_or_default());
-            views.iter().any(|view| view.token(TokenId::new(token.id())).is_some())
+            views
+                .iter()
+                .any(|view| view.token(TokenId::new(token.id())).is_some())
         };
         self.wait_until(SETUP_TIMEOUT, is_applied).await;
         let status = self.write_with(token).await;
-        ensure(status == 200, &format!("a declared token is refused with {status}"))
+        ensure(
+            status == 200,
+            &format!("a declared token is refused with {status}"),
+        )
     }
 
     async fn write_with(&self, token: &TokenText) -> u16 {

@@ -38,7 +38,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// anywhere after a crash, so corruption at its end can look like a torn write.
 fn corruptible_files(files: &[(PathBuf, u64)]) -> Vec<(PathBuf, u64)> {
     let is_log = |path: &Path| path.extension().is_some_and(|extension| extension == "wal");
-    let newest = files.iter().map(|(path, _)| path).rfind(|path| is_log(path)).cloned();
+    let newest = files
+        .iter()
+        .map(|(path, _)| path)
+        .rfind(|path| is_log(path))
+        .cloned();
     let matters = |path: &PathBuf| {
         let name = path.file_name().unwrap().to_string_lossy();
         (is_log(path) && Some(path) != newest.as_ref())
@@ -46,7 +50,11 @@ fn corruptible_files(files: &[(PathBuf, u64)]) -> Vec<(PathBuf, u64)> {
             || name == "manifest"
             || name == identity::FILE_NAME
     };
-    files.iter().filter(|(path, length)| *length > 0 && matters(path)).cloned().collect()
+    files
+        .iter()
+        .filter(|(path, length)| *length > 0 && matters(path))
+        .cloned()
+        .collect()
 }
 
 impl Simulation {
@@ -87,7 +95,9 @@ impl Simulation {
         if self.lost_disk.is_some() || voters.len() < 3 || !voters.contains(&at) {
             return false;
         }
-        let Some(node) = self.raft_id(at) else { return false };
+        let Some(node) = self.raft_id(at) else {
+            return false;
+        };
         let keeps_running: bool = self.random.random();
         if !keeps_running {
             self.kill_node(at, TearPolicy::Everything).await;
@@ -109,8 +119,16 @@ impl Simulation {
         ));
         self.lost_disk = Some(at);
         self.checks.on_disk_corrupted(at);
-        self.bit_flip =
-            Some(BitFlip { at, node, path, offset, bit, original, repair_at, repaired_at: None });
+        self.bit_flip = Some(BitFlip {
+            at,
+            node,
+            path,
+            offset,
+            bit,
+            original,
+            repair_at,
+            repaired_at: None,
+        });
         true
     }
 
@@ -118,7 +136,9 @@ impl Simulation {
     /// running node exits when it reads corrupt data, and rejoins on restart. The operator wipes
     /// its disk only if the identity file is corrupt.
     pub async fn handle_corruption_exit(&mut self, at: usize, error: &NodeError) -> bool {
-        let Some(flip) = self.bit_flip.as_mut().filter(|flip| flip.at == at) else { return false };
+        let Some(flip) = self.bit_flip.as_mut().filter(|flip| flip.at == at) else {
+            return false;
+        };
         if flip.path.ends_with(identity::FILE_NAME) {
             self.net.count("corruption_detected");
             self.bit_flip = None;
@@ -155,14 +175,20 @@ impl Simulation {
             }
             return;
         }
-        if id.is_some() && flip.repair_at.is_none_or(|deadline| deadline <= Instant::now()) {
+        if id.is_some()
+            && flip
+                .repair_at
+                .is_none_or(|deadline| deadline <= Instant::now())
+        {
             self.undo_bit_flip();
         }
     }
 
     /// Repairs the byte, if the file still exists and no new data was written there.
     fn undo_bit_flip(&mut self) {
-        let Some(flip) = &mut self.bit_flip else { return };
+        let Some(flip) = &mut self.bit_flip else {
+            return;
+        };
         flip.repaired_at = Some(Instant::now());
         let disk = &self.hosts[flip.at].disk;
         if disk
@@ -177,15 +203,24 @@ impl Simulation {
     /// longer list the old id. Until then, the loss of another disk could lose committed entries.
     pub fn poll_disk_replacement(&mut self) {
         self.poll_bit_flip();
-        let Some(at) = self.lost_disk.filter(|_| self.bit_flip.is_none()) else { return };
-        let Some(process) = &self.hosts[at].process else { return };
-        let Some(consensus) = process.internals.lock().unwrap().consensus.clone() else { return };
+        let Some(at) = self.lost_disk.filter(|_| self.bit_flip.is_none()) else {
+            return;
+        };
+        let Some(process) = &self.hosts[at].process else {
+            return;
+        };
+        let Some(consensus) = process.internals.lock().unwrap().consensus.clone() else {
+            return;
+        };
         let me = consensus.cluster.identity().node;
         if self.rolled_back == Some(me) {
             return;
         }
         let is_replaced = |status: Status| {
-            let named = status.members.iter().filter(|member| member.name == Plan::name(at));
+            let named = status
+                .members
+                .iter()
+                .filter(|member| member.name == Plan::name(at));
             let ids: Vec<_> = named.map(|member| (member.node, member.is_voter)).collect();
             ids == [(me, true)]
         };

@@ -57,7 +57,11 @@ impl Simulation {
         if self.lost_disk.is_some() || voters.len() < 3 || !voters.contains(&at) {
             return false;
         }
-        let disk = if self.random.random() { image.disk } else { self.with_zeroed_log_tail(at) };
+        let disk = if self.random.random() {
+            image.disk
+        } else {
+            self.with_zeroed_log_tail(at)
+        };
         let others = voters.iter().filter(|voter| **voter != at);
         // Use the lowest index that another voter knows, because perhaps only that voter will
         // respond.
@@ -93,7 +97,9 @@ impl Simulation {
     /// Checks that a node reports lost entries only if the simulator has removed them.
     pub fn check_no_false_loss_reports(&mut self) {
         for at in 0..self.hosts.len() {
-            let Some(consensus) = self.consensus(at) else { continue };
+            let Some(consensus) = self.consensus(at) else {
+                continue;
+            };
             let is_expected = self.rolled_back == Some(consensus.cluster.identity().node);
             if let Some(lost) = consensus.cluster.lost_entries().filter(|_| !is_expected) {
                 self.report_violation(format!("{at} falsely reports lost entries: {lost}"));
@@ -117,14 +123,20 @@ impl Simulation {
     /// A copy of a node's disk. The newest log file has only zeros from one of its last batches on.
     fn with_zeroed_log_tail(&mut self, at: usize) -> MemDisk {
         let disk = self.hosts[at].disk.after_crash(TearPolicy::Everything, 1);
-        let Some(name) =
-            disk.list(Path::new(LOG_DIR)).unwrap().into_iter().rfind(|n| n.ends_with(".wal"))
+        let Some(name) = disk
+            .list(Path::new(LOG_DIR))
+            .unwrap()
+            .into_iter()
+            .rfind(|n| n.ends_with(".wal"))
         else {
             return disk;
         };
         let path = Path::new(LOG_DIR).join(name);
         let mut bytes = disk.file_content(&path).unwrap();
-        let batches = bytes.windows(4).enumerate().filter(|(_, word)| *word == b"BTCH");
+        let batches = bytes
+            .windows(4)
+            .enumerate()
+            .filter(|(_, word)| *word == b"BTCH");
         let batches: Vec<usize> = batches.map(|(at, _)| at).collect();
         let last = batches.len().min(20);
         if last > 0 {
@@ -142,6 +154,11 @@ fn last_index(disk: &MemDisk) -> Option<Index> {
     if matches!(log.verdict, bitacora_wal::Verdict::Refused(_)) {
         return None;
     }
-    let os = Os { disk: Arc::new(disk.clone()), ..Os::system() };
-    log.last.max(log.purged).max(newest_snapshot_index(&os, Path::new("/data")))
+    let os = Os {
+        disk: Arc::new(disk.clone()),
+        ..Os::system()
+    };
+    log.last
+        .max(log.purged)
+        .max(newest_snapshot_index(&os, Path::new("/data")))
 }

@@ -18,7 +18,10 @@ pub const PREFIX: &str = "doc-";
 
 /// Some keys change rarely, so that old tables keep some of their values.
 fn any_key(random: &mut StdRng) -> String {
-    format!("{PREFIX}{}", random.random_range(0..6) * random.random_range(1..6))
+    format!(
+        "{PREFIX}{}",
+        random.random_range(0..6) * random.random_range(1..6)
+    )
 }
 
 /// Writes and reads until the clients must stop.
@@ -33,28 +36,38 @@ pub async fn run(clients: ClientContext) {
         let other = any_key(&mut random);
         let length = random.random_range(250..400);
         let value = Alphanumeric.sample_string(&mut random, length);
-        let unchanged =
-            Vec::from_iter(current.get(&key).map(|old| json!({"key": key, "value": old})));
+        let unchanged = Vec::from_iter(
+            current
+                .get(&key)
+                .map(|old| json!({"key": key, "value": old})),
+        );
         let then = json!([{"op": "get", "key": other}, {"key": key, "value": value}]);
         let body = json!({"if": unchanged, "then": then}).to_string();
         let request = Request::post("/v1/txn?timeout=900ms")
             .header("idempotency-key", format!("{PREFIX}{}", written.len()));
-        let (status, body) =
-            clients.send_with_retry(&mut random, &request.body(body.into()).unwrap()).await;
+        let (status, body) = clients
+            .send_with_retry(&mut random, &request.body(body.into()).unwrap())
+            .await;
         // A discard evicts the results.
-        let expected = current.get(&other).filter(|_| body["results"][0]["evicted"] != true);
+        let expected = current
+            .get(&other)
+            .filter(|_| body["results"][0]["evicted"] != true);
         if body["succeeded"] != true || expected.is_some_and(|it| !body.to_string().contains(it)) {
             return report(format!("documents: the write of {key} got {status} {body}"));
         }
         current.insert(key.clone(), value.clone());
         written.push((key, body["index"].as_u64().unwrap(), value));
 
-        let (key, index, value) =
-            written[written.len().saturating_sub(100)..].choose(&mut random).unwrap();
+        let (key, index, value) = written[written.len().saturating_sub(100)..]
+            .choose(&mut random)
+            .unwrap();
         let request = Request::get(format!("/v1/kv/{key}?at={index}&timeout=200ms"))
             .body(Bytes::new())
             .unwrap();
-        match clients.send_once(random.random_range(0..clients.plan.nodes()), request).await {
+        match clients
+            .send_once(random.random_range(0..clients.plan.nodes()), request)
+            .await
+        {
             Some(it) if it.status == 200 && it.body == *value => {
                 clients.net.count("old_documents_read")
             }

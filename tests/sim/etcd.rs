@@ -25,7 +25,10 @@ pub fn request(action: &Action, timeout_ms: u128) -> Request<Bytes> {
     let (call, body) = match action {
         Action::Get { key, consistency } => {
             let serializable = *consistency == Consistency::Stale;
-            ("range", json!({"key": BASE64.encode(key), "serializable": serializable}))
+            (
+                "range",
+                json!({"key": BASE64.encode(key), "serializable": serializable}),
+            )
         }
         Action::Change(change) => ("txn", txn(change)),
     };
@@ -34,7 +37,10 @@ pub fn request(action: &Action, timeout_ms: u128) -> Request<Bytes> {
 }
 
 fn txn(change: &Change) -> Value {
-    let keys: Vec<_> = change.effects().map(|(key, _)| BASE64.encode(key)).collect();
+    let keys: Vec<_> = change
+        .effects()
+        .map(|(key, _)| BASE64.encode(key))
+        .collect();
     let compare = match change.condition() {
         Condition::None => json!([]),
         Condition::Absent => json!([{"key": keys[0], "target": "VERSION"}]),
@@ -74,10 +80,18 @@ pub fn parse_outcome(action: &Action, response: &SimResponse) -> Option<Outcome>
     let revision = |kv: &Value| kv["mod_revision"].as_str()?.parse().ok();
     if let Action::Get { .. } = action {
         let kv = &json["kvs"][0];
-        let value = BASE64.decode(kv["value"].as_str().unwrap_or_default()).ok()?;
+        let value = BASE64
+            .decode(kv["value"].as_str().unwrap_or_default())
+            .ok()?;
         let value = String::from_utf8(value).ok()?;
-        let found = revision(kv).map(|modify_index| VersionedValue { value, modify_index });
-        return Some(Outcome::Read { index: number("bitacora-index").unwrap_or(0), found });
+        let found = revision(kv).map(|modify_index| VersionedValue {
+            value,
+            modify_index,
+        });
+        return Some(Outcome::Read {
+            index: number("bitacora-index").unwrap_or(0),
+            found,
+        });
     }
     let first = &json["responses"][0];
     if json["succeeded"] != true {
@@ -93,13 +107,19 @@ pub fn parse_outcome(action: &Action, response: &SimResponse) -> Option<Outcome>
     if revision > index || (existed != Some(false) && revision != index) {
         return None;
     }
-    Some(Outcome::Changed { index, term, existed })
+    Some(Outcome::Changed {
+        index,
+        term,
+        existed,
+    })
 }
 
 /// Compacts the history before a revision.
 pub fn compact_request(revision: u64) -> Request<Bytes> {
     let body = json!({"revision": revision}).to_string();
-    Request::post("/v3/kv/compaction").body(body.into()).unwrap()
+    Request::post("/v3/kv/compaction")
+        .body(body.into())
+        .unwrap()
 }
 
 /// A linearizable read of one key at `revision`.
@@ -117,14 +137,21 @@ pub fn watch_request(from: u64) -> Request<Bytes> {
         prev_kv: true,
         ..WatchCreateRequest::default()
     };
-    let create = WatchRequest { request: Some(CreateRequest(create)) };
-    let progress = WatchRequest { request: Some(ProgressRequest(Empty {})) };
+    let create = WatchRequest {
+        request: Some(CreateRequest(create)),
+    };
+    let progress = WatchRequest {
+        request: Some(ProgressRequest(Empty {})),
+    };
     stream_request("/v3/watch", [create, progress])
 }
 
 /// Renews leases in one gRPC stream.
 pub fn keep_alive_request(ids: &[i64]) -> Request<Bytes> {
-    let request = |id: &i64| LeaseRequest { id: *id, keys: false };
+    let request = |id: &i64| LeaseRequest {
+        id: *id,
+        keys: false,
+    };
     stream_request("/v3/lease/keepalive", ids.iter().map(request))
 }
 
@@ -141,7 +168,10 @@ fn stream_request(path: &str, messages: impl IntoIterator<Item = impl Message>) 
         message.encode(&mut body).unwrap();
     }
     let request = Request::post(path).version(Version::HTTP_2);
-    request.header(header::CONTENT_TYPE, "application/grpc").body(body.into()).unwrap()
+    request
+        .header(header::CONTENT_TYPE, "application/grpc")
+        .body(body.into())
+        .unwrap()
 }
 
 /// The connection may have ended within a frame.
@@ -159,7 +189,10 @@ pub fn to_watch_lines(frames: &[u8], from: u64) -> Bytes {
     let mut out = String::new();
     for response in decode_stream::<WatchResponse>(frames) {
         let revision = |event: &Event| event.kv.as_ref().map(|key| key.mod_revision);
-        for events in response.events.chunk_by(|one, other| revision(one) == revision(other)) {
+        for events in response
+            .events
+            .chunk_by(|one, other| revision(one) == revision(other))
+        {
             let changes: Vec<_> = events.iter().map(|event| change(event, from)).collect();
             let line = json!({"index": revision(&events[0]), "changes": changes});
             out.push_str(&format!("{line}\n"));
@@ -180,7 +213,11 @@ fn change(event: &Event, from: u64) -> Value {
         EventType::Put => item(key),
         EventType::Delete => json!({"key": String::from_utf8_lossy(&key.key)}),
     };
-    change["op"] = json!(if event.r#type() == EventType::Put { "put" } else { "delete" });
+    change["op"] = json!(if event.r#type() == EventType::Put {
+        "put"
+    } else {
+        "delete"
+    });
     if let Some(before) = &event.prev_kv {
         change["prev"] = item(before);
     } else if key.mod_revision.unsigned_abs() == from {

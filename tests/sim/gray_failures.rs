@@ -28,13 +28,19 @@ pub const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 pub type Checked = Result<(), String>;
 
 pub fn ensure(holds: bool, violation: &str) -> Checked {
-    if holds { Ok(()) } else { Err(violation.to_owned()) }
+    if holds {
+        Ok(())
+    } else {
+        Err(violation.to_owned())
+    }
 }
 
 /// The status of the response; 0 if there is none.
 pub async fn send(net: &Net, at: usize, method: &str, target: &str, body: String) -> u16 {
-    let request =
-        Request::builder().method(method).uri(target).header("content-length", body.len());
+    let request = Request::builder()
+        .method(method)
+        .uri(target)
+        .header("content-length", body.len());
     let exchange = net.exchange((EXTERNAL, at), request.body(Bytes::from(body)).unwrap());
     timeout(Duration::from_mins(1), exchange)
         .await
@@ -56,9 +62,12 @@ impl Simulation {
         let mut run = Self::new(Arc::new(plan));
         run.bootstrap().await;
         run.wait_until(Duration::from_secs(3), |_| false).await;
-        run.wait_until(SETUP_TIMEOUT, |run| run.converged_members().is_some()).await;
+        run.wait_until(SETUP_TIMEOUT, |run| run.converged_members().is_some())
+            .await;
         let leader = run.leader().unwrap_or_default();
-        let mut others: Vec<_> = (0..run.plan.initial_members).filter(|at| *at != leader).collect();
+        let mut others: Vec<_> = (0..run.plan.initial_members)
+            .filter(|at| *at != leader)
+            .collect();
         others.shuffle(&mut run.random);
         (run, leader, others)
     }
@@ -85,18 +94,33 @@ impl Simulation {
             }
         }
         run.kill_nodes(&[&others[..], &[leader]].concat()).await;
-        self.net.record_event(&format!("overlapping reads: {:?}", net.digest()));
-        run.violations().into_iter().for_each(|violation| self.report_violation(violation));
+        self.net
+            .record_event(&format!("overlapping reads: {:?}", net.digest()));
+        run.violations()
+            .into_iter()
+            .for_each(|violation| self.report_violation(violation));
     }
 
     pub async fn check_gray_failure(&mut self) {
         let (mut run, leader, others) = self.start_healthy_cluster().await;
         let (name, result) = match self.plan.seed % 5 {
-            0 => ("liveness: slow disks", run.slow_disks(leader, &others).await),
+            0 => (
+                "liveness: slow disks",
+                run.slow_disks(leader, &others).await,
+            ),
             1 => ("liveness: thin link", run.thin_link(leader, &others).await),
-            2 => ("liveness: one way links", run.one_way_links(leader, &others).await),
-            3 => ("liveness: loss by size", run.loss_by_size(leader, &others).await),
-            _ => ("liveness: corrupt state", run.corrupt_state(leader, &others).await),
+            2 => (
+                "liveness: one way links",
+                run.one_way_links(leader, &others).await,
+            ),
+            3 => (
+                "liveness: loss by size",
+                run.loss_by_size(leader, &others).await,
+            ),
+            _ => (
+                "liveness: corrupt state",
+                run.corrupt_state(leader, &others).await,
+            ),
         };
         self.finish_check(name, run, result).await;
     }
@@ -105,7 +129,8 @@ impl Simulation {
     pub async fn finish_check(&mut self, name: &'static str, mut run: Self, result: Checked) {
         run.kill_nodes(&Vec::from_iter(0..run.hosts.len())).await;
         self.net.count(name);
-        self.net.record_event(&format!("{name}: {:?}", run.net.digest()));
+        self.net
+            .record_event(&format!("{name}: {:?}", run.net.digest()));
         for violation in result.err().into_iter().chain(run.violations()) {
             self.report_violation(format!("{name}: {violation}"));
         }
@@ -155,12 +180,26 @@ impl Simulation {
 
     async fn slow_disks(&mut self, leader: usize, others: &[usize]) -> Checked {
         let sync_us = self.random.random_range(300_000..4_000_000);
-        let min_us = if self.random.random() { sync_us } else { sync_us / 4 };
-        self.hosts.iter().for_each(|host| host.disk_latency.set((min_us, sync_us)));
-        let tear = if self.random.random() { TearPolicy::Everything } else { TearPolicy::Nothing };
+        let min_us = if self.random.random() {
+            sync_us
+        } else {
+            sync_us / 4
+        };
+        self.hosts
+            .iter()
+            .for_each(|host| host.disk_latency.set((min_us, sync_us)));
+        let tear = if self.random.random() {
+            TearPolicy::Everything
+        } else {
+            TearPolicy::Nothing
+        };
         self.kill_node(leader, tear).await;
         // Three elections with two syncs and a backoff of four each.
-        self.expect_write(others, self.failover_bound() + Duration::from_micros(sync_us) * 18).await
+        self.expect_write(
+            others,
+            self.failover_bound() + Duration::from_micros(sync_us) * 18,
+        )
+        .await
     }
 
     /// The majority needs a follower that is behind a thin link, and lacks many entries.
@@ -170,34 +209,64 @@ impl Simulation {
         let rate = self.random.random_range(10_000..20_000);
         self.kill_nodes(&[behind]).await;
         for _ in 0..VALUES {
-            ensure(self.put(leader, &"x".repeat(VALUE_BYTES)).await == 200, "a write failed")?;
+            ensure(
+                self.put(leader, &"x".repeat(VALUE_BYTES)).await == 200,
+                "a write failed",
+            )?;
         }
-        self.net.degrade_links((0..self.hosts.len()).map(|at| (at, behind)), LinkFault::Thin(rate));
+        self.net.degrade_links(
+            (0..self.hosts.len()).map(|at| (at, behind)),
+            LinkFault::Thin(rate),
+        );
         self.start_node(behind);
         self.kill_nodes(&others[others.len() / 2..]).await;
         let transfer = Duration::from_secs((VALUES * VALUE_BYTES) as u64) / rate;
-        self.expect_write(&[leader], self.failover_bound() + transfer * 3 / 2).await
+        self.expect_write(&[leader], self.failover_bound() + transfer * 3 / 2)
+            .await
     }
 
     async fn one_way_links(&mut self, leader: usize, others: &[usize]) -> Checked {
-        self.net.degrade_links([(others[0], leader)], LinkFault::NoRequests);
-        self.wait_until(DETECTION + self.election_timeout_max(), |_| false).await;
-        ensure(self.get(others[0], "/readyz").await == 503, "a node that cannot serve is ready")?;
-        ensure(self.get(others[1], "/readyz").await == 200, "a node that serves is not ready")?;
-        ensure(self.leader() == Some(leader), "one follower has deposed the leader")?;
-        self.net.degrade_links(others.iter().map(|at| (*at, leader)), LinkFault::NoRequests);
-        self.expect_write(others, DETECTION + self.failover_bound()).await
+        self.net
+            .degrade_links([(others[0], leader)], LinkFault::NoRequests);
+        self.wait_until(DETECTION + self.election_timeout_max(), |_| false)
+            .await;
+        ensure(
+            self.get(others[0], "/readyz").await == 503,
+            "a node that cannot serve is ready",
+        )?;
+        ensure(
+            self.get(others[1], "/readyz").await == 200,
+            "a node that serves is not ready",
+        )?;
+        ensure(
+            self.leader() == Some(leader),
+            "one follower has deposed the leader",
+        )?;
+        self.net
+            .degrade_links(others.iter().map(|at| (*at, leader)), LinkFault::NoRequests);
+        self.expect_write(others, DETECTION + self.failover_bound())
+            .await
     }
 
     async fn loss_by_size(&mut self, leader: usize, others: &[usize]) -> Checked {
         // A minority may still get the entries.
         let blocked = &others[self.random.random_range(0..others.len() / 2)..];
         let fault = LinkFault::MaxSize(VALUE_BYTES);
-        self.net.degrade_links(blocked.iter().map(|at| (leader, *at)), fault);
-        ensure(self.put(leader, &"x".repeat(VALUE_BYTES)).await != 200, "the fault has no effect")?;
+        self.net
+            .degrade_links(blocked.iter().map(|at| (leader, *at)), fault);
+        ensure(
+            self.put(leader, &"x".repeat(VALUE_BYTES)).await != 200,
+            "the fault has no effect",
+        )?;
         // Two transfers stall first.
-        self.expect_write(others, self.election_timeout_max() * 5 + self.failover_bound()).await?;
-        let leads_again = self.wait_until(DETECTION, |run| run.leader() == Some(leader)).await;
+        self.expect_write(
+            others,
+            self.election_timeout_max() * 5 + self.failover_bound(),
+        )
+        .await?;
+        let leads_again = self
+            .wait_until(DETECTION, |run| run.leader() == Some(leader))
+            .await;
         ensure(!leads_again, "the leader that could not commit leads again")
     }
 
@@ -225,21 +294,38 @@ impl Simulation {
             ensure(status != 400, "the transaction is not valid")?;
             let next = |run: &Self, at| run.consensus(at).unwrap().raft.view().next_index();
             let end = next(self, via).max(next(self, self.leader().unwrap_or(via)));
-            self.wait_until(DETECTION, |run| victims.iter().all(|at| next(run, *at) >= end)).await;
+            self.wait_until(DETECTION, |run| {
+                victims.iter().all(|at| next(run, *at) >= end)
+            })
+            .await;
             self.tamper_with_account(victims, 1000);
         }
         for at in victims {
-            let knows =
-                |run: &Self| run.consensus(*at).unwrap().raft.divergence().describe().is_some();
-            ensure(self.wait_until(DETECTION, knows).await, "the corruption was not noticed")?;
+            let knows = |run: &Self| {
+                run.consensus(*at)
+                    .unwrap()
+                    .raft
+                    .divergence()
+                    .describe()
+                    .is_some()
+            };
+            ensure(
+                self.wait_until(DETECTION, knows).await,
+                "the corruption was not noticed",
+            )?;
         }
         Ok(())
     }
 
     async fn expect_data_kept(&mut self, at: usize, why: &str) -> Checked {
         let id = self.raft_id(at);
-        let has_rejoined = self.wait_until(DETECTION * 2, |run| run.raft_id(at) != id).await;
-        ensure(!has_rejoined, &format!("a node has discarded its data {why}"))
+        let has_rejoined = self
+            .wait_until(DETECTION * 2, |run| run.raft_id(at) != id)
+            .await;
+        ensure(
+            !has_rejoined,
+            &format!("a node has discarded its data {why}"),
+        )
     }
 
     async fn corrupt_state(&mut self, leader: usize, others: &[usize]) -> Checked {
@@ -248,10 +334,14 @@ impl Simulation {
         victims.shuffle(&mut self.random);
         let intact = victims.pop().unwrap();
         victims.truncate(2);
-        let old_ids: Vec<_> = victims.iter().map(|at| self.raft_id(*at).unwrap()).collect();
+        let old_ids: Vec<_> = victims
+            .iter()
+            .map(|at| self.raft_id(*at).unwrap())
+            .collect();
         self.kill_nodes(minority).await;
         self.corrupt(&victims, intact).await?;
-        self.expect_data_kept(victims[0], "without a majority").await?;
+        self.expect_data_kept(victims[0], "without a majority")
+            .await?;
         // The returning nodes may now get a snapshot, which must not have the wrong state.
         for _ in 0..self.plan.snapshot_entries * 2 {
             self.expect_write(&[intact], self.failover_bound()).await?;
@@ -263,8 +353,13 @@ impl Simulation {
         loop {
             self.tick().await;
             let status = self.status(intact).unwrap();
-            let voting = victims.iter().zip(&old_ids).filter(|it| status.member(*it.1).is_some());
-            let away = voting.clone().filter(|(at, id)| self.raft_id(**at) != Some(**id));
+            let voting = victims
+                .iter()
+                .zip(&old_ids)
+                .filter(|it| status.member(*it.1).is_some());
+            let away = voting
+                .clone()
+                .filter(|(at, id)| self.raft_id(**at) != Some(**id));
             ensure(away.count() <= 1, "two nodes rejoin at once")?;
             if voting.count() == 0 && self.converged_members().is_some() {
                 break;
@@ -273,8 +368,11 @@ impl Simulation {
         }
 
         self.corrupt(&victims[..1], intact).await?;
-        self.expect_data_kept(victims[0], "for the second time").await?;
-        let read = self.get(victims[0], "/v1/kv/account?consistency=stale").await;
+        self.expect_data_kept(victims[0], "for the second time")
+            .await?;
+        let read = self
+            .get(victims[0], "/v1/kv/account?consistency=stale")
+            .await;
         ensure(read == 503, "a corrupt node serves its data")?;
         self.expect_write(&[intact], self.failover_bound()).await
     }

@@ -30,7 +30,9 @@ pub fn read_records(view: &StateView, start: Index) -> Result<Logbook, ReadError
         scan.indexes = page.rest;
     }
     let changes = items.iter().filter_map(HistoryItem::as_change);
-    let changes = changes.map(|change| change.load(view.values())).collect::<Result<_, _>>()?;
+    let changes = changes
+        .map(|change| change.load(view.values()))
+        .collect::<Result<_, _>>()?;
     Ok((items, changes))
 }
 
@@ -41,12 +43,15 @@ impl Simulation {
             // The backup may lack records that were damaged.
             return;
         }
-        let nodes: Vec<_> =
-            (0..self.hosts.len()).filter_map(|at| Some((at, self.consensus(at)?))).collect();
+        let nodes: Vec<_> = (0..self.hosts.len())
+            .filter_map(|at| Some((at, self.consensus(at)?)))
+            .collect();
         for (_, consensus) in &nodes {
             let applied = consensus.raft.with_state(StateView::cutoff).index;
-            self.highest_cutoff =
-                self.highest_cutoff.max(applied).max(consensus.raft.storage().cutoff());
+            self.highest_cutoff = self
+                .highest_cutoff
+                .max(applied)
+                .max(consensus.raft.storage().cutoff());
         }
         for (at, consensus) in nodes {
             let start = consensus.raft.with_state(StateView::records_start);
@@ -62,7 +67,11 @@ impl Simulation {
     /// For the views of all members after the last entry.
     pub fn compare_logbooks(&mut self, views: &[StateView]) {
         let Some(first) = views.first() else { return };
-        let cutoff = views.iter().map(|view| view.cutoff().index).max().unwrap_or_default();
+        let cutoff = views
+            .iter()
+            .map(|view| view.cutoff().index)
+            .max()
+            .unwrap_or_default();
         if self.highest_cutoff > cutoff {
             return self.report_violation(format!(
                 "a node has removed the records before {}, but the cutoff is {cutoff}",
@@ -70,7 +79,9 @@ impl Simulation {
             ));
         }
         // The leader may write entries of its own at any time.
-        let same = views.iter().filter(|view| view.applied() == first.applied());
+        let same = views
+            .iter()
+            .filter(|view| view.applied() == first.applied());
         let logbooks: Vec<_> = same.map(read_logbook).collect();
         if let Some(error) = logbooks.iter().find_map(|logbook| logbook.as_ref().err()) {
             return self.report_violation(format!("a record is not readable: {error}"));

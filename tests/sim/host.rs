@@ -167,13 +167,17 @@ impl Host {
 
     fn write_secret(&self) {
         if let Some(text) = &self.secret {
-            self.disk.put(Path::new(secret_rotation::FILE), text.as_bytes());
+            self.disk
+                .put(Path::new(secret_rotation::FILE), text.as_bytes());
         }
     }
 
     /// Whether the disk belongs to a cluster.
     pub fn has_identity(&self) -> bool {
-        self.disk.file_lengths().iter().any(|(path, _)| path.ends_with(identity::FILE_NAME))
+        self.disk
+            .file_lengths()
+            .iter()
+            .any(|(path, _)| path.ends_with(identity::FILE_NAME))
     }
 
     /// Starts a node with the current disk. With `joins`, an initial member joins instead of
@@ -185,7 +189,11 @@ impl Host {
         let scope = SimulatedProcess::new(seed);
         scope.set_blocking_duration("snapshot-decode", self.plan.snapshot_decode_time);
         // Long enough for the next leader to begin meanwhile.
-        let uploads = [("backup-full", 12_000), ("backup-claim", 1_500), ("backup-segment", 500)];
+        let uploads = [
+            ("backup-full", 12_000),
+            ("backup-claim", 1_500),
+            ("backup-segment", 500),
+        ];
         for (name, max_ms) in uploads {
             scope.set_blocking_duration(
                 name,
@@ -194,7 +202,10 @@ impl Host {
         }
         let os = Os {
             clock: self.clock(),
-            disk: Arc::new(MountedDisk { local: self.disk.clone(), store: backups.clone() }),
+            disk: Arc::new(MountedDisk {
+                local: self.disk.clone(),
+                store: backups.clone(),
+            }),
             random: Random::from_seed(derive_seed(seed, 1)),
         };
         let internals = Arc::new(Mutex::new(NodeInternals::default()));
@@ -213,7 +224,10 @@ impl Host {
         let exit = Arc::new(Mutex::new(None));
         let config = self.plan.config(self.index, joins);
         let exited = exit.clone();
-        let telemetry = Telemetry { metrics: self.metrics.clone(), traces: Traces::disabled() };
+        let telemetry = Telemetry {
+            metrics: self.metrics.clone(),
+            traces: Traces::disabled(),
+        };
         let net = self.net.clone();
         let me = self.index;
         let _main = scope.spawn(async move {
@@ -228,18 +242,27 @@ impl Host {
             *exited.lock().unwrap() = Some(result);
         });
         self.net.record_event(&format!("{} starts", self.index));
-        self.process = Some(Process { scope, internals, stop: Some(stop), exit });
+        self.process = Some(Process {
+            scope,
+            internals,
+            stop: Some(stop),
+            exit,
+        });
     }
 
     /// Kills the process, like `kill -9` or a power loss.
     pub async fn kill(&mut self, tear: TearPolicy) {
-        let Some(process) = self.process.take() else { return };
+        let Some(process) = self.process.take() else {
+            return;
+        };
         let has_power = tear == TearPolicy::Everything;
-        self.net.record_event(&format!("{} killed with {tear:?}", self.index));
+        self.net
+            .record_event(&format!("{} killed with {tear:?}", self.index));
         process.scope.kill();
         self.net.on_process_exit(self.index, has_power);
-        self.disk =
-            self.disk.after_crash(tear, derive_seed(self.plan.seed, self.incarnation << 8 | 7));
+        self.disk = self
+            .disk
+            .after_crash(tear, derive_seed(self.plan.seed, self.incarnation << 8 | 7));
         // Breaks a cycle, which would keep the whole node: consensus holds its environment.
         let consensus = process.internals.lock().unwrap().consensus.take();
         drop(consensus);
@@ -250,7 +273,11 @@ impl Host {
         for _ in (0..TURNS_MAX).take_while(|turn| !is_clean(*turn)) {
             tokio::task::yield_now().await;
         }
-        assert_eq!(process.scope.live_tasks(), 0, "nothing of a crashed node runs");
+        assert_eq!(
+            process.scope.live_tasks(),
+            0,
+            "nothing of a crashed node runs"
+        );
     }
 }
 
@@ -270,18 +297,27 @@ impl Environment for SimEnvironment {
         let consensus = self.internals.lock().unwrap().consensus.clone();
         let incoming = consensus.and_then(|it| it.raft.incoming_snapshot());
         let is_decoding = incoming.is_some_and(|it| it.received >= it.total);
-        let own =
-            if is_decoding && !self.fits_two_states { MEMORY_MIN_BYTES / 100 * 85 } else { 0 };
+        let own = if is_decoding && !self.fits_two_states {
+            MEMORY_MIN_BYTES / 100 * 85
+        } else {
+            0
+        };
         Some(self.net.memory_bytes().max(own))
     }
 
     fn transport(&self, _: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         self.net.set_keyring(self.me, keyring.cloned());
-        Arc::new(SimTransport { net: self.net.clone(), me: self.me })
+        Arc::new(SimTransport {
+            net: self.net.clone(),
+            me: self.me,
+        })
     }
 
     fn forwarder(&self, _: Option<&Keyring>, _: Duration) -> Arc<dyn Forwarder> {
-        Arc::new(SimTransport { net: self.net.clone(), me: self.me })
+        Arc::new(SimTransport {
+            net: self.net.clone(),
+            me: self.me,
+        })
     }
 
     fn listen(&self, _at: SocketAddr) -> BoxFuture<io::Result<Listener>> {
@@ -299,12 +335,22 @@ impl Environment for SimEnvironment {
         let disk_latency = self.disk_latency.clone();
         let process = SimulatedProcess::current().unwrap();
         let synced_term = self.internals.lock().unwrap().synced_term.clone();
-        let disk =
-            WalDisk { files: self.disk.clone(), segment_bytes: self.segment_bytes, synced_term };
+        let disk = WalDisk {
+            files: self.disk.clone(),
+            segment_bytes: self.segment_bytes,
+            synced_term,
+        };
         let (handle, task) =
             wal_driver::spawn(opened, &process, disk, move || disk_latency.sample());
         self.internals.lock().unwrap().log = Some(handle.clone());
-        Ok((handle, Box::new(ClosingLog { task, net: self.net.clone(), me: self.me })))
+        Ok((
+            handle,
+            Box::new(ClosingLog {
+                task,
+                net: self.net.clone(),
+                me: self.me,
+            }),
+        ))
     }
 
     fn observe_store(&self, store: &Store) {

@@ -205,7 +205,9 @@ impl InvariantChecker {
         if !is_write || response.status != 200 {
             return;
         }
-        let Some(index) = number("bitacora-index") else { return };
+        let Some(index) = number("bitacora-index") else {
+            return;
+        };
         let mut state = self.0.lock().unwrap();
         state.check_node(node);
         if !state.is_durable(index) {
@@ -217,8 +219,10 @@ impl InvariantChecker {
 
     /// Called for each response to a candidate. A vote that is granted must be on the node's disk.
     pub fn check_vote(&self, node: usize, response: &SimResponse) {
-        let Ok(VoteResponse { vote: Some(Vote { term }), is_granted }) =
-            prost::Message::decode(response.body.clone())
+        let Ok(VoteResponse {
+            vote: Some(Vote { term }),
+            is_granted,
+        }) = prost::Message::decode(response.body.clone())
         else {
             return;
         };
@@ -226,7 +230,11 @@ impl InvariantChecker {
         let Some(internals) = state.nodes[node].internals.clone().filter(|_| is_granted) else {
             return;
         };
-        let synced = internals.lock().unwrap().synced_term.load(Ordering::Relaxed);
+        let synced = internals
+            .lock()
+            .unwrap()
+            .synced_term
+            .load(Ordering::Relaxed);
         if synced < term {
             state.report_violation(format!(
                 "{node} voted in term {term}, but its disk has term {synced}"
@@ -250,12 +258,20 @@ impl InvariantChecker {
     /// Checks what a node shows in the web UI. Makes openraft check its own state, in a task of the
     /// node.
     pub fn check_internals(&self, process: &Process) {
-        let Some(consensus) = process.internals.lock().unwrap().consensus.clone() else { return };
-        self.0.lock().unwrap().check_activity(&consensus.raft.activity());
+        let Some(consensus) = process.internals.lock().unwrap().consensus.clone() else {
+            return;
+        };
+        self.0
+            .lock()
+            .unwrap()
+            .check_activity(&consensus.raft.activity());
         let state = self.0.clone();
         let _task = process.scope.spawn(async move {
             if let Err(error) = consensus.raft.validate_state().await {
-                state.lock().unwrap().report_violation(format!("openraft invariant: {error}"));
+                state
+                    .lock()
+                    .unwrap()
+                    .report_violation(format!("openraft invariant: {error}"));
             }
         });
     }
@@ -270,8 +286,12 @@ impl State {
     }
 
     fn check_node(&mut self, node: usize) {
-        let Some(internals) = self.nodes[node].internals.clone() else { return };
-        let Some(consensus) = internals.lock().unwrap().consensus.clone() else { return };
+        let Some(internals) = self.nodes[node].internals.clone() else {
+            return;
+        };
+        let Some(consensus) = internals.lock().unwrap().consensus.clone() else {
+            return;
+        };
         let status = consensus.raft.status();
         let view = consensus.raft.view();
         let applied = view.applied().map(|at| at.index.get());
@@ -333,7 +353,12 @@ impl State {
         }
         let now = (tokio::time::Instant::now() - self.started).as_secs_f64();
         let entry_term = view.applied().map_or(0, |at| at.term.get());
-        let sample = StateSample { hash: view.hash().to_string(), entry_term, node, now };
+        let sample = StateSample {
+            hash: view.hash().to_string(),
+            entry_term,
+            node,
+            now,
+        };
         let known = self.hashes.entry(applied).or_insert_with(|| sample.clone());
         if known.hash != sample.hash {
             let one = node;
@@ -377,7 +402,11 @@ impl State {
                 return format!("they differ at {index}: {:?} and {:?}", read(&a), read(&b));
             }
         }
-        format!("their logs are the same from {from}; {:?} and {:?}", a.bounds(), b.bounds())
+        format!(
+            "their logs are the same from {from}; {:?} and {:?}",
+            a.bounds(),
+            b.bounds()
+        )
     }
 
     fn record_voters(&mut self, status: &bitacora_consensus::Status) {
@@ -412,6 +441,8 @@ impl State {
         }
         let on: Vec<_> = self.nodes.iter().map(NodeRecord::durable).collect();
         let voters = self.voter_sets.back().cloned();
-        self.report_violation(format!("{message}, but the disks have {on:?} of {voters:?}"));
+        self.report_violation(format!(
+            "{message}, but the disks have {on:?} of {voters:?}"
+        ));
     }
 }

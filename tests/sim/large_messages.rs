@@ -29,7 +29,8 @@ impl Simulation {
 
     /// A follower repairs a value of the largest allowed length from its peers.
     async fn repair_largest_value(&mut self) -> Checked {
-        self.wait_until(SETUP_TIMEOUT, |run| run.converged_members().is_some()).await;
+        self.wait_until(SETUP_TIMEOUT, |run| run.converged_members().is_some())
+            .await;
         let leader = self.leader().ok_or("no leader")?;
         let follower = (leader + 1) % self.plan.initial_members;
         let value = Alphanumeric.sample_string(&mut self.random, VALUE_MAX_BYTES);
@@ -39,10 +40,15 @@ impl Simulation {
             self.expect_write(&[leader], SETUP_TIMEOUT).await?;
         }
         self.wait_until(Duration::from_secs(5), |_| false).await;
-        let table = self.table_with_largest_value(follower).ok_or("the value is in no table")?;
+        let table = self
+            .table_with_largest_value(follower)
+            .ok_or("the value is in no table")?;
 
         self.kill_node(follower, TearPolicy::Everything).await;
-        self.hosts[follower].disk.flip_bits(&table, VALUE_MAX_BYTES as u64 / 2, 1).unwrap();
+        self.hosts[follower]
+            .disk
+            .flip_bits(&table, VALUE_MAX_BYTES as u64 / 2, 1)
+            .unwrap();
         self.start_node(follower);
         self.wait_for_repairs().await;
         let is_replaced = |run: &Self| run.hosts[follower].disk.metadata(&table).is_err();
@@ -53,7 +59,8 @@ impl Simulation {
     fn table_with_largest_value(&self, at: usize) -> Option<PathBuf> {
         let mut files = self.hosts[at].disk.file_lengths().into_iter();
         let (path, _) = files.find(|(path, length)| {
-            path.extension().is_some_and(|extension| extension == "values")
+            path.extension()
+                .is_some_and(|extension| extension == "values")
                 && *length > VALUE_MAX_BYTES as u64
         })?;
         Some(path)

@@ -34,7 +34,12 @@ impl LeaseClient {
         [true, false].map(|uses_leases| {
             let salt = 0x6c65_6173_6500 + u64::from(!uses_leases);
             let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, salt));
-            Self { clients: clients.clone(), random, uses_leases, rounds: 0 }
+            Self {
+                clients: clients.clone(),
+                random,
+                uses_leases,
+                rounds: 0,
+            }
         })
     }
 
@@ -58,7 +63,8 @@ impl LeaseClient {
         let mut valid_until = Instant::now();
         for _ in 0..2 {
             valid_until = Instant::now() + ttl - ttl / DRIFT_DIVISOR;
-            self.send_with_retry(Method::PUT, &put, "x".to_owned(), &[200]).await;
+            self.send_with_retry(Method::PUT, &put, "x".to_owned(), &[200])
+                .await;
             let next = Instant::now() + Duration::from_millis(self.random.random_range(0..4000));
             while Instant::now() < next {
                 let pause = Duration::from_millis(self.random.random_range(0..1000));
@@ -82,7 +88,8 @@ impl LeaseClient {
             {"op": "put", "key": format!("held-{lease}"), "value": "x", "lease": lease},
         ]});
         let mut valid_until = Instant::now() + ttl - ttl / DRIFT_DIVISOR;
-        self.send_with_retry(Method::POST, "/v1/txn", txn.to_string(), &[200]).await;
+        self.send_with_retry(Method::POST, "/v1/txn", txn.to_string(), &[200])
+            .await;
         let release_at = Instant::now() + Duration::from_millis(self.random.random_range(0..8000));
         while Instant::now() < release_at {
             let pause = Duration::from_millis(self.random.random_range(0..1000));
@@ -110,7 +117,11 @@ impl LeaseClient {
                 &[200, 404],
             )
             .await;
-            if self.send_with_retry(Method::GET, &key, String::new(), &[200, 404]).await == 200 {
+            if self
+                .send_with_retry(Method::GET, &key, String::new(), &[200, 404])
+                .await
+                == 200
+            {
                 self.report_violation(format!(
                     "the key of lease {lease} has survived the revocation of its lease"
                 ));
@@ -130,10 +141,15 @@ impl LeaseClient {
         // The node serves them as one batch. The other lease has ended.
         let id = i64::try_from(self.rounds).unwrap();
         let node = self.random.random_range(0..self.clients.plan.nodes());
-        let response = self.clients.send_once(node, etcd::keep_alive_request(&[id - 1, id])).await;
+        let response = self
+            .clients
+            .send_once(node, etcd::keep_alive_request(&[id - 1, id]))
+            .await;
         let is_renewed =
             response.is_some_and(|it| it.status == 200 && etcd::is_renewed(&it.body, id));
-        self.clients.net.count_many("leases_kept_alive_in_streams", is_renewed.into());
+        self.clients
+            .net
+            .count_many("leases_kept_alive_in_streams", is_renewed.into());
         is_renewed
     }
 
@@ -141,7 +157,11 @@ impl LeaseClient {
     async fn wait_for_expiry(&mut self, key: &str, valid_until: Instant) {
         // During faults, a new leader may restart the TTL.
         let mut deadline: Option<Instant> = None;
-        while self.send_with_retry(Method::GET, key, String::new(), &[200, 404]).await == 200 {
+        while self
+            .send_with_retry(Method::GET, key, String::new(), &[200, 404])
+            .await
+            == 200
+        {
             if !*self.clients.running.borrow() {
                 deadline.get_or_insert(Instant::now() + EXPIRY_TIMEOUT);
             }
@@ -157,7 +177,11 @@ impl LeaseClient {
     }
 
     fn report_violation(&self, message: String) {
-        self.clients.violations.lock().unwrap().push(format!("lease client: {message}"));
+        self.clients
+            .violations
+            .lock()
+            .unwrap()
+            .push(format!("lease client: {message}"));
     }
 
     /// Sends a request with an id until its outcome is known, which must be one of these.
@@ -169,7 +193,10 @@ impl LeaseClient {
         expected: &[u16],
     ) -> u16 {
         let request = self.request(method.clone(), path, body);
-        let (status, _) = self.clients.send_with_retry(&mut self.random, &request).await;
+        let (status, _) = self
+            .clients
+            .send_with_retry(&mut self.random, &request)
+            .await;
         if !expected.contains(&status) {
             self.report_violation(format!("{method} {path} got {status}"));
         }
@@ -186,8 +213,12 @@ impl LeaseClient {
     fn request(&mut self, method: Method, path: &str, body: String) -> Request<Bytes> {
         let id = format!("hold-{:x}", self.random.random::<u64>());
         let separator = if path.contains('?') { '&' } else { '?' };
-        let request =
-            Request::builder().method(method).uri(format!("{path}{separator}timeout=900ms"));
-        request.header("idempotency-key", id).body(Bytes::from(body)).unwrap()
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{path}{separator}timeout=900ms"));
+        request
+            .header("idempotency-key", id)
+            .body(Bytes::from(body))
+            .unwrap()
     }
 }

@@ -18,9 +18,13 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_secs(30);
 impl Simulation {
     pub async fn check_lease_handover(&mut self, clients: &ClientContext) {
         let put = Request::put(format!("/v1/kv/abandoned?ttl={}s", TTL.as_secs()));
-        let put = put.header("content-length", 0).header("idempotency-key", "abandoned");
+        let put = put
+            .header("content-length", 0)
+            .header("idempotency-key", "abandoned");
         let started = Instant::now();
-        clients.send_with_retry(&mut self.random, &put.body(Bytes::new()).unwrap()).await;
+        clients
+            .send_with_retry(&mut self.random, &put.body(Bytes::new()).unwrap())
+            .await;
         // Every node has the key by then.
         self.wait_until(TRANSFER_INTERVAL, |_| false).await;
         let key = Key::new("abandoned").unwrap();

@@ -66,13 +66,22 @@ impl Simulation {
     pub async fn check_journals(&mut self, clients: &ClientContext) {
         let members = self.converged_members().unwrap_or_default();
         let Some(first) = members.first() else { return };
-        let end = self.consensus(*first).unwrap().raft.view().next_index().get();
+        let end = self
+            .consensus(*first)
+            .unwrap()
+            .raft
+            .view()
+            .next_index()
+            .get();
         // Longer than the pause after a failed write.
         self.wait_until(Duration::from_secs(3), |_| false).await;
         let mut journals = BTreeMap::new();
         for at in members {
             match Journal::parse(
-                &self.hosts[at].disk.file_content(Path::new(JOURNAL_PATH)).unwrap_or_default(),
+                &self.hosts[at]
+                    .disk
+                    .file_content(Path::new(JOURNAL_PATH))
+                    .unwrap_or_default(),
             ) {
                 Ok(journal) => _ = journals.insert(at, journal),
                 Err(problem) => self.report_violation(format!("journal of {at}: {problem}")),
@@ -80,14 +89,25 @@ impl Simulation {
         }
         let mut expected = BTreeSet::new();
         for operation in &clients.history.lock().unwrap().operations {
-            if let Outcome::Changed { index, existed: Some(true), .. } = operation.outcome {
+            if let Outcome::Changed {
+                index,
+                existed: Some(true),
+                ..
+            } = operation.outcome
+            {
                 expected.insert(index);
             }
         }
-        let all: BTreeMap<_, _> = journals.values().flat_map(|it| it.lines.range(..end)).collect();
+        let all: BTreeMap<_, _> = journals
+            .values()
+            .flat_map(|it| it.lines.range(..end))
+            .collect();
         expected.extend(all.keys().copied());
         for (at, journal) in &journals {
-            journal.skipped.iter().for_each(|_| self.net.count("journal_gaps_reported"));
+            journal
+                .skipped
+                .iter()
+                .for_each(|_| self.net.count("journal_gaps_reported"));
             for index in expected.iter().filter(|index| !journal.skips(**index)) {
                 self.net.count("journal_lines_checked");
                 let line = journal.lines.get(index);
@@ -99,17 +119,28 @@ impl Simulation {
     }
 
     pub async fn check_preferred_leader(&mut self) {
-        let Some(status) = self.leader().and_then(|leader| self.status(leader)) else { return };
-        let is_voter = status.members.iter().any(|it| it.is_voter && it.name.as_str() == "node1");
+        let Some(status) = self.leader().and_then(|leader| self.status(leader)) else {
+            return;
+        };
+        let is_voter = status
+            .members
+            .iter()
+            .any(|it| it.is_voter && it.name.as_str() == "node1");
         if !is_voter || status.voter_count() < 3 {
             return;
         }
         self.kill_node(0, TearPolicy::Everything).await;
-        if !self.wait_until(LEADER_TIMEOUT, |run| run.leader().is_some()).await {
+        if !self
+            .wait_until(LEADER_TIMEOUT, |run| run.leader().is_some())
+            .await
+        {
             return self.report_violation("no leader without the preferred one".to_owned());
         }
         self.start_node(0);
-        if !self.wait_until(LEADER_TIMEOUT, |run| run.leader() == Some(0)).await {
+        if !self
+            .wait_until(LEADER_TIMEOUT, |run| run.leader() == Some(0))
+            .await
+        {
             return self.report_violation(
                 "the preferred leader has returned, but does not lead".to_owned(),
             );

@@ -74,7 +74,11 @@ impl LockClient {
                 self.node = None;
             } else {
                 // Half of the time, the node chooses the lease.
-                let lease = if self.random.random() { self.grant().await } else { None };
+                let lease = if self.random.random() {
+                    self.grant().await
+                } else {
+                    None
+                };
                 self.acquire_and_hold(lease).await;
             }
             let pause = self.random.random_range(0..=500);
@@ -112,21 +116,36 @@ impl LockClient {
         if acquired_at >= valid_until {
             return;
         }
-        self.check_exclusion(Owner { token, acquired_at, valid_until });
+        self.check_exclusion(Owner {
+            token,
+            acquired_at,
+            valid_until,
+        });
         self.hold(lease, token, valid_until).await;
         // If this request is lost, the lease expires.
-        self.send_once(Method::DELETE, &format!("/v1/leases/{lease}?"), String::new()).await;
+        self.send_once(
+            Method::DELETE,
+            &format!("/v1/leases/{lease}?"),
+            String::new(),
+        )
+        .await;
     }
 
     /// Takes the lock as a client of etcd, which keeps its lease alive by itself. Each call that
     /// gets no response in time leaves the queue, while the next one enters it at another node.
     async fn campaign(&mut self) -> Option<()> {
-        let id = self.call_etcd("lease/grant", &json!({"TTL": TTL.as_secs()})).await?["ID"].take();
+        let id = self
+            .call_etcd("lease/grant", &json!({"TTL": TTL.as_secs()}))
+            .await?["ID"]
+            .take();
         let candidate = json!({"name": BASE64.encode("lock-1"), "lease": id});
         let (leader, sent_at) = loop {
             let won = self.call_etcd("election/campaign", &candidate).await;
             let sent_at = Instant::now();
-            match (won, self.call_etcd("lease/keepalive", &json!({"ID": id})).await) {
+            match (
+                won,
+                self.call_etcd("lease/keepalive", &json!({"ID": id})).await,
+            ) {
                 (_, Some(kept)) if kept["result"]["TTL"].is_null() => return None,
                 (Some(mut won), Some(_)) => break (won["leader"].take(), sent_at),
                 _ if !*self.clients.running.borrow() => return None,
@@ -136,11 +155,19 @@ impl LockClient {
         let number = |number: &Value| number.as_str().unwrap().parse::<u64>().unwrap();
         let token = number(&leader["rev"]);
         let valid_until = sent_at + TTL - TTL / DRIFT_DIVISOR;
-        self.check_exclusion(Owner { token, acquired_at: Instant::now(), valid_until });
+        self.check_exclusion(Owner {
+            token,
+            acquired_at: Instant::now(),
+            valid_until,
+        });
         self.clients.net.count("etcd_elections");
-        self.hold(&format!("{:x}", number(&id)), token, valid_until).await;
-        self.call_etcd("election/resign", &json!({"leader": leader})).await;
-        self.call_etcd("lease/revoke", &json!({"ID": id})).await.map(drop)
+        self.hold(&format!("{:x}", number(&id)), token, valid_until)
+            .await;
+        self.call_etcd("election/resign", &json!({"leader": leader}))
+            .await;
+        self.call_etcd("lease/revoke", &json!({"ID": id}))
+            .await
+            .map(drop)
     }
 
     /// Holds a lock, and deletes the key of a second call that waits for it. That call must fail.
@@ -150,13 +177,18 @@ impl LockClient {
         let valid_until = Instant::now() + TTL - TTL / DRIFT_DIVISOR;
         let holder = self.call_etcd("lease/grant", &grant).await?["ID"].take();
         let waiter = self.call_etcd("lease/grant", &grant).await?["ID"].take();
-        self.call_etcd("lock/lock", &json!({"name": name, "lease": holder})).await?;
+        self.call_etcd("lock/lock", &json!({"name": name, "lease": holder}))
+            .await?;
         let key = format!("lock-3/{:x}", waiter.as_str()?.parse::<u64>().ok()?);
         let lock = json!({"name": name, "lease": waiter});
         let unlock = json!({"key": BASE64.encode(key)});
         let random = StdRng::seed_from_u64(self.random.random());
-        let mut other =
-            Self { clients: self.clients.clone(), random, owners: Arc::default(), ..*self };
+        let mut other = Self {
+            clients: self.clients.clone(),
+            random,
+            owners: Arc::default(),
+            ..*self
+        };
         let delete = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             other.call_etcd("lock/unlock", &unlock).await
@@ -171,8 +203,9 @@ impl LockClient {
 
     /// The response to a call of etcd's API, if the call succeeds.
     async fn call_etcd(&mut self, name: &str, message: &Value) -> Option<Value> {
-        let (status, body) =
-            self.send_once(Method::POST, &format!("/v3/{name}?"), message.to_string()).await?;
+        let (status, body) = self
+            .send_once(Method::POST, &format!("/v3/{name}?"), message.to_string())
+            .await?;
         (status == 200).then_some(body)
     }
 
@@ -224,7 +257,10 @@ impl LockClient {
 
     fn set_valid_until(&self, token: u64, deadline: Instant) {
         let mut owners = self.owners.lock().unwrap();
-        let owner = owners.iter_mut().find(|owner| owner.token == token).unwrap();
+        let owner = owners
+            .iter_mut()
+            .find(|owner| owner.token == token)
+            .unwrap();
         owner.valid_until = deadline;
     }
 
@@ -234,10 +270,17 @@ impl LockClient {
         path: &str,
         body: String,
     ) -> Option<(u16, Value)> {
-        let node = self.node.unwrap_or(self.random.random_range(0..self.clients.plan.nodes()));
-        let request = Request::builder().method(method).uri(format!("{path}timeout=900ms"));
+        let node = self
+            .node
+            .unwrap_or(self.random.random_range(0..self.clients.plan.nodes()));
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{path}timeout=900ms"));
         let request = request.body(Bytes::from(body)).unwrap();
         let response = self.clients.send_once(node, request).await?;
-        Some((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
+        Some((
+            response.status,
+            serde_json::from_slice(&response.body).unwrap_or_default(),
+        ))
     }
 }

@@ -47,13 +47,25 @@ impl LogReader {
         let seen = vec![Vec::new()];
         let hashes = BTreeMap::new();
         let applied = BTreeMap::new();
-        Self { clients: clients.clone(), random, number, next, seen, hashes, applied }
+        Self {
+            clients: clients.clone(),
+            random,
+            number,
+            next,
+            seen,
+            hashes,
+            applied,
+        }
     }
 
     /// Reads until the clients must stop. The second reader is slow, so that entries are trimmed
     /// before it reads them.
     pub async fn run(mut self) -> Self {
-        let pause_ms = if self.number == 0 { 100..=500 } else { 1_000..=20_000 };
+        let pause_ms = if self.number == 0 {
+            100..=500
+        } else {
+            1_000..=20_000
+        };
         while *self.clients.running.borrow() {
             let pause = self.random.random_range(pause_ms.clone());
             tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -91,19 +103,39 @@ impl LogReader {
                 self.report_violation(&format!("{member} does not return the entry at {last}"));
             }
         }
-        let parts = self.seen.into_iter().filter(|part| !part.is_empty()).enumerate();
+        let parts = self
+            .seen
+            .into_iter()
+            .filter(|part| !part.is_empty())
+            .enumerate();
         let node = |part| format!("reader {}, part {part}", self.number);
-        parts.map(|(part, entries)| NodeLog { node: node(part), entries }).collect()
+        parts
+            .map(|(part, entries)| NodeLog {
+                node: node(part),
+                entries,
+            })
+            .collect()
     }
 
     /// Reads the newest records again, backwards and from any node.
     async fn compare_page(&mut self) {
-        let Some(last) = self.next.checked_sub(1) else { return };
+        let Some(last) = self.next.checked_sub(1) else {
+            return;
+        };
         let node = self.random.random_range(0..self.clients.plan.nodes());
         let request = Request::get(format!("/v1/log?reverse=true&from={last}&limit=10"));
-        let response = self.clients.send_once(node, request.body(Bytes::new()).unwrap()).await;
-        let Some(response) = response.filter(|response| response.status == 200) else { return };
-        for line in response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let response = self
+            .clients
+            .send_once(node, request.body(Bytes::new()).unwrap())
+            .await;
+        let Some(response) = response.filter(|response| response.status == 200) else {
+            return;
+        };
+        for line in response
+            .body
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+        {
             self.check_record(&serde_json::from_slice(line).unwrap(), line);
         }
     }
@@ -112,7 +144,9 @@ impl LogReader {
         let limit = self.random.random_range(1..=PAGE_MAX);
         let request = Request::get(format!("/v1/log?from={}&limit={limit}", self.next));
         let request = request.body(Bytes::new()).unwrap();
-        let Some(response) = self.clients.send_once(node, request).await else { return };
+        let Some(response) = self.clients.send_once(node, request).await else {
+            return;
+        };
         match response.status {
             200 => self.process_page(&response, limit),
             410 => self.resume_after_trim(&response),
@@ -123,7 +157,10 @@ impl LogReader {
     }
 
     fn process_page(&mut self, response: &SimResponse, limit: u64) {
-        let lines = response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        let lines = response
+            .body
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty());
         let mut count = 0;
         for line in lines {
             let record: Record = serde_json::from_slice(line).unwrap();
@@ -150,10 +187,15 @@ impl LogReader {
     fn check_record(&mut self, record: &Record, line: &[u8]) {
         let text = String::from_utf8_lossy(line);
         let hash = xxh3_64(line);
-        let mut items = record.changes.iter().flat_map(|it| it.prev.iter().chain([&it.item]));
+        let mut items = record
+            .changes
+            .iter()
+            .flat_map(|it| it.prev.iter().chain([&it.item]));
         let is_damaged = items.any(|item| item.damaged == Some(true));
         if !is_damaged && *self.hashes.entry(record.index).or_insert(hash) != hash {
-            self.report_violation(&format!("another node has shown another record: {text:.300}"));
+            self.report_violation(&format!(
+                "another node has shown another record: {text:.300}"
+            ));
         }
         if record.outcome != "applied" && !record.changes.is_empty() || record.time_ms == 0 {
             self.report_violation(&format!("a record is not valid: {text:.300}"));
@@ -170,10 +212,18 @@ impl LogReader {
     }
 
     fn is_repeated(&mut self, record: &Record) -> bool {
-        let Some(id) = record.idempotency_key.clone().filter(|_| record.kind != "cancel") else {
+        let Some(id) = record
+            .idempotency_key
+            .clone()
+            .filter(|_| record.kind != "cancel")
+        else {
             return false;
         };
-        *self.applied.entry((record.author.clone(), id)).or_insert(record.index) != record.index
+        *self
+            .applied
+            .entry((record.author.clone(), id))
+            .or_insert(record.index)
+            != record.index
     }
 
     fn record(&mut self, entry: Entry) {
@@ -199,9 +249,10 @@ impl LogReader {
                 self.next = first;
                 self.seen.push(Vec::new());
             }
-            first => {
-                self.report_violation(&format!("{} was trimmed, but {first:?} is first", self.next))
-            }
+            first => self.report_violation(&format!(
+                "{} was trimmed, but {first:?} is first",
+                self.next
+            )),
         }
     }
 
@@ -218,7 +269,9 @@ pub fn contiguous_suffix(mut parts: Vec<NodeLog>, last: u64) -> Vec<NodeLog> {
     let bounds = |part: &NodeLog| (part.entries[0].index, part.entries.last().unwrap().index);
     parts.sort_by_key(|part| std::cmp::Reverse(bounds(part).1));
     let end = parts.first().map(|part| bounds(part).1);
-    let Some(end) = end.filter(|end| *end >= last) else { return Vec::new() };
+    let Some(end) = end.filter(|end| *end >= last) else {
+        return Vec::new();
+    };
     let mut from = end + 1;
     let joins = |part: &NodeLog| {
         let (first, last) = bounds(part);
@@ -233,8 +286,14 @@ pub fn contiguous_suffix(mut parts: Vec<NodeLog>, last: u64) -> Vec<NodeLog> {
 fn parse_entry(mut record: Record) -> Entry {
     // The writes of `bank`, `counter`, `quota_client`, `lease_client` and `lock_client` are checked
     // there, and so is the end of a lease.
-    let is_lock = record.changes.iter().any(|change| change.item.key.starts_with("lock-"));
-    let has_lease = record.changes.iter().any(|change| change.item.lease.is_some());
+    let is_lock = record
+        .changes
+        .iter()
+        .any(|change| change.item.key.starts_with("lock-"));
+    let has_lease = record
+        .changes
+        .iter()
+        .any(|change| change.item.lease.is_some());
     if record.kind != "write" || record.idempotency_key.is_some() || is_lock || has_lease {
         record.changes.clear();
     }

@@ -178,10 +178,15 @@ impl Args {
                 return Err(format!("{argument}: expected name=value"));
             };
             if name == "faults" {
-                args.faults = value.split(',').map(Fault::from_name).collect::<Result<_, _>>()?;
+                args.faults = value
+                    .split(',')
+                    .map(Fault::from_name)
+                    .collect::<Result<_, _>>()?;
                 continue;
             }
-            let number: u64 = value.parse().map_err(|_| format!("{argument}: not a number"))?;
+            let number: u64 = value
+                .parse()
+                .map_err(|_| format!("{argument}: not a number"))?;
             match name {
                 "seed" => {
                     args.first = number;
@@ -276,7 +281,10 @@ fn main() -> ExitCode {
             });
         }
     });
-    total.into_inner().unwrap().print_summary(started.elapsed(), &args)
+    total
+        .into_inner()
+        .unwrap()
+        .print_summary(started.elapsed(), &args)
 }
 
 fn run_seed(seed: u64, args: &Args, twice: bool, total: &Mutex<Totals>) {
@@ -329,7 +337,11 @@ fn run_seed(seed: u64, args: &Args, twice: bool, total: &Mutex<Totals>) {
         count("membership_changes"),
         count("snapshot_installs"),
         report.digest,
-        if report.violations.is_empty() { "" } else { "  RED" },
+        if report.violations.is_empty() {
+            ""
+        } else {
+            "  RED"
+        },
     );
     for violation in &report.violations {
         println!("  {violation}");
@@ -387,7 +399,11 @@ impl Totals {
             elapsed.as_secs_f64(),
             (self.simulated + self.rerun_simulated).as_secs_f64() / 60.0 / cpu,
         );
-        let missing = if args.checks_coverage { self.coverage_gaps(hours) } else { Vec::new() };
+        let missing = if args.checks_coverage {
+            self.coverage_gaps(hours)
+        } else {
+            Vec::new()
+        };
         for missing in &missing {
             println!("RED: {missing}");
         }
@@ -403,10 +419,19 @@ impl Totals {
     /// Lists what happened too rarely for a meaningful result.
     fn coverage_gaps(&self, hours: f64) -> Vec<String> {
         let count = |names: &[&str]| -> u64 {
-            names.iter().map(|name| self.counts.get(name).copied().unwrap_or(0)).sum()
+            names
+                .iter()
+                .map(|name| self.counts.get(name).copied().unwrap_or(0))
+                .sum()
         };
-        let requests =
-            ["acknowledged", "read", "precondition_failed", "not_applied", "unknown", "unanswered"];
+        let requests = [
+            "acknowledged",
+            "read",
+            "precondition_failed",
+            "not_applied",
+            "unknown",
+            "unanswered",
+        ];
         let floors: [(&str, u64, u64); 9] = [
             ("cluster-hours", hours as u64, 20),
             ("seeds", self.runs, 240),

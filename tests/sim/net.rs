@@ -123,7 +123,11 @@ impl Net {
         urls: &[NodeUrl],
         checks: &InvariantChecker,
     ) -> Self {
-        let hosts_by_url = urls.iter().enumerate().map(|(at, url)| (url.to_string(), at)).collect();
+        let hosts_by_url = urls
+            .iter()
+            .enumerate()
+            .map(|(at, url)| (url.to_string(), at))
+            .collect();
         Self(Arc::new(Mutex::new(Inner {
             memory_bytes: 0,
             start: Instant::now(),
@@ -207,7 +211,9 @@ impl Net {
     }
 
     pub fn degrade_links(&self, links: impl IntoIterator<Item = (usize, usize)>, fault: LinkFault) {
-        self.inner().link_faults.extend(links.into_iter().map(|link| (link, fault)));
+        self.inner()
+            .link_faults
+            .extend(links.into_iter().map(|link| (link, fault)));
     }
 
     fn link_fault(&self, link: (usize, usize)) -> Option<LinkFault> {
@@ -223,7 +229,10 @@ impl Net {
         if !matches!(self.link_fault(link), Some(LinkFault::Thin(_))) {
             return body.into();
         }
-        let packets: Vec<_> = body.chunks(PACKET_BYTES).map(|it| body.slice_ref(it)).collect();
+        let packets: Vec<_> = body
+            .chunks(PACKET_BYTES)
+            .map(|it| body.slice_ref(it))
+            .collect();
         let net = self.clone();
         Body::from_stream(futures_util::stream::iter(packets).then(move |packet| {
             let mut arrival = Instant::now();
@@ -233,7 +242,10 @@ impl Net {
                 arrival += Duration::from_secs(packet.len() as u64) / rate;
                 busy_until.insert(link, arrival);
             }
-            let packet = sender.upgrade().map(|_| packet).ok_or("the sender has given up");
+            let packet = sender
+                .upgrade()
+                .map(|_| packet)
+                .ok_or("the sender has given up");
             tokio::time::sleep_until(arrival).map(|()| packet)
         }))
     }
@@ -266,8 +278,16 @@ impl Net {
 
     /// The keys that a node trusts now. It presents the first one.
     pub fn keys(&self, node: usize) -> Vec<KeyId> {
-        let Some(keyring) = self.inner().hosts[node].keyring.clone() else { return Vec::new() };
-        keyring.current_tls().secret().keys().iter().map(|key| key.id()).collect()
+        let Some(keyring) = self.inner().hosts[node].keyring.clone() else {
+            return Vec::new();
+        };
+        keyring
+            .current_tls()
+            .secret()
+            .keys()
+            .iter()
+            .map(|key| key.id())
+            .collect()
     }
 
     /// Gives clients and the operator another token.
@@ -278,10 +298,17 @@ impl Net {
     /// Called when a process has exited.
     pub fn on_process_exit(&self, node: usize, has_power: bool) {
         let mut inner = self.inner();
-        inner.hosts[node] = Host { has_power, ..Host::default() };
+        inner.hosts[node] = Host {
+            has_power,
+            ..Host::default()
+        };
         if has_power {
             // The machine closes the connections of a process that has exited.
-            for lost in inner.hosts.iter().filter_map(|host| host.disconnects.as_ref()) {
+            for lost in inner
+                .hosts
+                .iter()
+                .filter_map(|host| host.disconnects.as_ref())
+            {
                 lost.send_modify(|count| *count += 1);
             }
         }
@@ -297,10 +324,15 @@ impl Net {
         request: &mut Request<Bytes>,
     ) -> bool {
         let receiver = self.keys(to);
-        let Some(receiver_key) = receiver.first() else { return true };
+        let Some(receiver_key) = receiver.first() else {
+            return true;
+        };
         let via = if from == EXTERNAL {
             if let Some(token) = self.inner().token.clone() {
-                request.headers_mut().entry(header::AUTHORIZATION).or_insert(token);
+                request
+                    .headers_mut()
+                    .entry(header::AUTHORIZATION)
+                    .or_insert(token);
             }
             ConnectionTrust::Private
         } else {
@@ -326,11 +358,16 @@ impl Net {
             let lost = inner.cuts.contains(&(from, to))
                 || (conditions.loss_per_mille > 0
                     && inner.random.random_range(0..1000) < conditions.loss_per_mille);
-            let delay =
-                inner.random.random_range(conditions.delay_min_us..=conditions.delay_max_us);
+            let delay = inner
+                .random
+                .random_range(conditions.delay_min_us..=conditions.delay_max_us);
             let is_slow = conditions.slow_one_in > 0
                 && inner.random.random_range(0..conditions.slow_one_in) == 0;
-            if lost { None } else { Some(if is_slow { delay * 50 } else { delay }) }
+            if lost {
+                None
+            } else {
+                Some(if is_slow { delay * 50 } else { delay })
+            }
         };
         let Some(delay) = delay else { return false };
         let mut delay = Duration::from_micros(delay);
@@ -352,7 +389,11 @@ impl Net {
         if from != EXTERNAL && self.inner().hosts[from].process.is_none() {
             return std::future::pending().await;
         }
-        let sender = if from == EXTERNAL { Vec::new() } else { self.keys(from) };
+        let sender = if from == EXTERNAL {
+            Vec::new()
+        } else {
+            self.keys(from)
+        };
         if self.link_fault((from, to)) == Some(LinkFault::NoRequests)
             || self.is_too_large((from, to), request.body())
             || !self.transmit(from, to).await
@@ -410,18 +451,35 @@ impl Net {
     async fn send(
         self,
         link: (usize, usize),
-        HttpRequest { method, path_and_query, mut headers, body }: HttpRequest,
+        HttpRequest {
+            method,
+            path_and_query,
+            mut headers,
+            body,
+        }: HttpRequest,
         response_max_bytes: usize,
     ) -> Result<HttpResponse, PeerError> {
         // Without it, the receiver allows only small messages.
         headers.insert(header::CONTENT_LENGTH, body.len().into());
-        let mut request = Request::builder().method(method).uri(path_and_query).body(body).unwrap();
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path_and_query)
+            .body(body)
+            .unwrap();
         *request.headers_mut() = headers;
         match self.exchange(link, request).await {
             Ok(response) if response.body.len() > response_max_bytes => {
                 Err(PeerError::Broken("the response is too large".to_owned()))
             }
-            Ok(SimResponse { status, headers, body }) => Ok(HttpResponse { status, headers, body }),
+            Ok(SimResponse {
+                status,
+                headers,
+                body,
+            }) => Ok(HttpResponse {
+                status,
+                headers,
+                body,
+            }),
             Err(ConnectionError::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
             Err(ConnectionError::Reset) => Err(PeerError::Broken("reset".to_owned())),
         }
@@ -451,9 +509,15 @@ async fn serve(
     let body = if is_stream {
         collect_stream(body).await
     } else {
-        axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default()
+        axum::body::to_bytes(body, usize::MAX)
+            .await
+            .unwrap_or_default()
     };
-    let response = SimResponse { status: parts.status.as_u16(), headers: parts.headers, body };
+    let response = SimResponse {
+        status: parts.status.as_u16(),
+        headers: parts.headers,
+        body,
+    };
     checks.check_response(node, is_write, &response);
     if is_vote {
         checks.check_vote(node, &response);
@@ -495,7 +559,9 @@ impl Transport for SimTransport {
         let may_duplicate = message.rpc != Rpc::Control;
         let request = HttpRequest::from(message);
         if net.should_duplicate() && may_duplicate {
-            let duplicate = net.clone().send((me, to), request.clone(), RESPONSE_MAX_BYTES);
+            let duplicate = net
+                .clone()
+                .send((me, to), request.clone(), RESPONSE_MAX_BYTES);
             let duplicate = async move {
                 let _ = tokio::time::timeout(Duration::from_secs(5), duplicate).await;
             };
@@ -506,7 +572,9 @@ impl Transport for SimTransport {
         Box::pin(async move {
             let response = net.send((me, to), request, RESPONSE_MAX_BYTES);
             let response = tokio::time::timeout(timeout, response).await;
-            response.unwrap_or(Err(PeerError::Timeout(timeout)))?.into_body()
+            response
+                .unwrap_or(Err(PeerError::Timeout(timeout)))?
+                .into_body()
         })
     }
 
@@ -543,8 +611,12 @@ impl Forwarder for SimTransport {
         let to = self.net.find_host(leader);
         Box::pin(async move {
             let to = to.ok_or_else(|| PeerError::Unreachable("no such host".to_owned()))?;
-            net.count_many("forwarded", (request.path_and_query != Rpc::Control.path()).into());
-            net.send((me, to), request, FORWARDED_RESPONSE_MAX_BYTES).await
+            net.count_many(
+                "forwarded",
+                (request.path_and_query != Rpc::Control.path()).into(),
+            );
+            net.send((me, to), request, FORWARDED_RESPONSE_MAX_BYTES)
+                .await
         })
     }
 }

@@ -33,8 +33,11 @@ impl Simulation {
     /// Starts a node that is not a member, so that it joins.
     pub fn add_node(&mut self) -> bool {
         let voters = self.checks.voters();
-        let awaited =
-            |run: &Self, at| run.scheduled.iter().any(|(_, l)| *l == ScheduledEvent::Start(at));
+        let awaited = |run: &Self, at| {
+            run.scheduled
+                .iter()
+                .any(|(_, l)| *l == ScheduledEvent::Start(at))
+        };
         let idle = (0..self.hosts.len())
             .find(|at| !voters.contains(at) && !self.is_up(*at) && !awaited(self, *at));
         let Some(at) = idle else { return false };
@@ -76,12 +79,18 @@ impl Simulation {
     pub fn start_churn(&mut self, at: usize) -> bool {
         let voters = self.stable_voters();
         let other = voters.iter().find(|voter| **voter != at).copied();
-        let (true, Some(other)) = (voters.contains(&at), other) else { return false };
+        let (true, Some(other)) = (voters.contains(&at), other) else {
+            return false;
+        };
         if voters.len() < 5 || self.lost_disk.is_some() {
             return false;
         }
-        self.leaving.extend([at, other].map(|victim| (victim, Instant::now())));
-        self.continue_churn(MembershipChurn { victims: [at, other], remaining: CHURN_REQUESTS });
+        self.leaving
+            .extend([at, other].map(|victim| (victim, Instant::now())));
+        self.continue_churn(MembershipChurn {
+            victims: [at, other],
+            remaining: CHURN_REQUESTS,
+        });
         true
     }
 
@@ -91,21 +100,32 @@ impl Simulation {
         if self.random.random_range(0..3) > 0 {
             self.request_removal(victim);
         } else {
-            self.send_to_leader("POST", TRANSFER, format!(r#"{{"to":"{}"}}"#, Plan::name(victim)));
+            self.send_to_leader(
+                "POST",
+                TRANSFER,
+                format!(r#"{{"to":"{}"}}"#, Plan::name(victim)),
+            );
         }
         if remaining > 0 {
             let wait = self.random_duration(0, 100);
             self.schedule(
                 wait,
-                ScheduledEvent::Churn(MembershipChurn { victims, remaining: remaining - 1 }),
+                ScheduledEvent::Churn(MembershipChurn {
+                    victims,
+                    remaining: remaining - 1,
+                }),
             );
         }
     }
 
     /// Sends a request to the leader, if there is one. Does not wait for the response.
     fn send_to_leader(&self, method: &'static str, path: &str, body: String) -> bool {
-        let Some(leader) = self.leader() else { return false };
-        let request = Request::builder().method(method).uri(format!("{path}&forward=false"));
+        let Some(leader) = self.leader() else {
+            return false;
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{path}&forward=false"));
         let request = request.body(Bytes::from(body)).unwrap();
         let net = self.net.clone();
         let operator = SimulatedProcess::new(derive_seed(self.plan.seed, 0x6f70));

@@ -161,7 +161,11 @@ impl Fault {
     pub fn from_name(name: &str) -> Result<Self, String> {
         let wanted = format!("fault: {}", name.replace('-', " "));
         let is_match = |fault: &&Self| fault.name() == wanted;
-        Self::ALL.iter().find(is_match).copied().ok_or_else(|| format!("{name}: no such fault"))
+        Self::ALL
+            .iter()
+            .find(is_match)
+            .copied()
+            .ok_or_else(|| format!("{name}: no such fault"))
     }
 
     const fn default_weight(self) -> u32 {
@@ -211,8 +215,10 @@ impl Plan {
             duplicates_per_mille: [0, 10, 50][random.random_range(0..3)],
         };
         let snapshot_entries = [25, 100, 400, 2_000][random.random_range(0..4)];
-        let mut faults: Vec<_> =
-            Fault::ALL.iter().map(|fault| (*fault, fault.default_weight())).collect();
+        let mut faults: Vec<_> = Fault::ALL
+            .iter()
+            .map(|fault| (*fault, fault.default_weight()))
+            .collect();
         // Leave out some faults, because they could hide the effects of others.
         for (fault, weight) in &mut faults {
             if *fault != Fault::Heal && random.random_range(0..5) == 0 {
@@ -235,8 +241,11 @@ impl Plan {
             keys: random.random_range(2..6),
             think_time: ms([25, 80, 250][random.random_range(0..3)]),
             request_timeout: ms([200, 500, 2_000][random.random_range(0..3)]),
-            fault_interval: [(ms(100), ms(1_500)), (ms(500), ms(4_000)), (ms(1_000), ms(8_000))]
-                [random.random_range(0..3)],
+            fault_interval: [
+                (ms(100), ms(1_500)),
+                (ms(500), ms(4_000)),
+                (ms(1_000), ms(8_000)),
+            ][random.random_range(0..3)],
             fault_duration,
             faults: FaultWeights(faults),
             snapshot_decode_time: ms([0, 0, 2_000, 30_000][random.random_range(0..4)]),
@@ -280,7 +289,9 @@ impl Plan {
     }
 
     pub fn url(at: usize) -> NodeUrl {
-        format!("http://node{}.simulated:5000", at + 1).parse().unwrap()
+        format!("http://node{}.simulated:5000", at + 1)
+            .parse()
+            .unwrap()
     }
 
     pub fn urls(&self) -> Vec<NodeUrl> {
@@ -289,8 +300,14 @@ impl Plan {
 
     /// The configuration of a node. With `joins`, an initial member joins instead of bootstrapping.
     pub fn config(&self, at: usize, joins: bool) -> Config {
-        let member = |at| Peer { name: Self::name(at), url: Self::url(at) };
-        let others = (0..self.nodes()).filter(|other| *other != at).map(Self::url).collect();
+        let member = |at| Peer {
+            name: Self::name(at),
+            url: Self::url(at),
+        };
+        let others = (0..self.nodes())
+            .filter(|other| *other != at)
+            .map(Self::url)
+            .collect();
         let bootstrap = if at < self.initial_members && !joins {
             Bootstrap::Static {
                 members: (0..self.initial_members).map(member).collect(),
@@ -329,13 +346,18 @@ impl Plan {
         }
         config.limits.drain_timeout = ms(500);
         config.security.secret_file = self.has_secret.then(|| secret_rotation::FILE.into());
-        config.security.credentials_file =
-            self.has_credentials_file.then(|| crate::credentials::FILE.into());
-        config.backups.dir = self.has_backups.then(|| Location::Local(backup_store::FOLDER.into()));
+        config.security.credentials_file = self
+            .has_credentials_file
+            .then(|| crate::credentials::FILE.into());
+        config.backups.dir = self
+            .has_backups
+            .then(|| Location::Local(backup_store::FOLDER.into()));
         config.backups.interval = ms(1_000);
         config.backups.kept = 1 + self.seed / 2 % 3;
         config.backups.restore_from.clone_from(&self.restore_from);
-        config.journal = self.is_legacy_mode.then(|| crate::legacy_mode::JOURNAL_PATH.into());
+        config.journal = self
+            .is_legacy_mode
+            .then(|| crate::legacy_mode::JOURNAL_PATH.into());
         config.is_preferred_leader = self.is_legacy_mode && at == 0;
         config
     }

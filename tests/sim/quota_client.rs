@@ -28,11 +28,13 @@ pub async fn run(clients: ClientContext) {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let first = next;
         loop {
-            let keys: Value =
-                (0..KEYS_PER_WRITE).map(|at| (format!("{PREFIX}{next}-{at}"), "x")).collect();
+            let keys: Value = (0..KEYS_PER_WRITE)
+                .map(|at| (format!("{PREFIX}{next}-{at}"), "x"))
+                .collect();
             let node = random.random_range(0..clients.plan.nodes());
-            let response =
-                clients.send_once(node, request("/write", format!("fill-{next}"), &keys)).await;
+            let response = clients
+                .send_once(node, request("/write", format!("fill-{next}"), &keys))
+                .await;
             let body = response.and_then(|response| serde_json::from_slice(&response.body).ok());
             let body: Value = body.unwrap_or_default();
             if body["index"].is_u64() {
@@ -50,8 +52,12 @@ pub async fn run(clients: ClientContext) {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let delete = json!({"then": [{"op": "delete", "prefix": PREFIX}]});
         let delete = request("/v1/txn", format!("empty-{next}"), &delete);
-        delete_at_memory_limit(&clients, random.random_range(0..clients.plan.nodes()), &delete)
-            .await;
+        delete_at_memory_limit(
+            &clients,
+            random.random_range(0..clients.plan.nodes()),
+            &delete,
+        )
+        .await;
         let (status, body) = clients.send_with_retry(&mut random, &delete).await;
         assert_eq!(status, 200, "{body}");
     }
@@ -62,11 +68,23 @@ async fn delete_at_memory_limit(clients: &ClientContext, node: usize, delete: &R
     tokio::time::sleep(Duration::from_millis(20)).await;
     if let Some(response) = clients.send_once(node, delete.clone()).await {
         let text = String::from_utf8_lossy(&response.body);
-        assert!(!text.contains("memory limit"), "a delete was refused for memory: {text}");
+        assert!(
+            !text.contains("memory limit"),
+            "a delete was refused for memory: {text}"
+        );
     }
-    let read = Request::get("/v1/kv?consistency=stale").body(Bytes::new()).unwrap();
-    let status = clients.send_once(node, read).await.map(|response| response.status);
-    assert_ne!(status, Some(200), "a node at its memory limit has admitted a read");
+    let read = Request::get("/v1/kv?consistency=stale")
+        .body(Bytes::new())
+        .unwrap();
+    let status = clients
+        .send_once(node, read)
+        .await
+        .map(|response| response.status);
+    assert_ne!(
+        status,
+        Some(200),
+        "a node at its memory limit has admitted a read"
+    );
     clients.net.set_memory_bytes(0);
 }
 

@@ -42,14 +42,26 @@ impl Simulation {
         let now_unix_ms = self.hosts[leader].clock().wall_unix_ms();
         let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms).unwrap();
         // The leader may have a damaged table.
-        let bytes = backup.chunks().collect::<Result<Vec<_>, _>>().ok()?.concat();
+        let bytes = backup
+            .chunks()
+            .collect::<Result<Vec<_>, _>>()
+            .ok()?
+            .concat();
         let header = backup.header.clone();
         let permanent_keys = self.permanent_keys(leader);
-        Some(TakenBackup { bytes, header, taken_at: Instant::now(), permanent_keys })
+        Some(TakenBackup {
+            bytes,
+            header,
+            taken_at: Instant::now(),
+            permanent_keys,
+        })
     }
 
     fn permanent_keys(&self, at: usize) -> usize {
-        self.views(&[at])[0].iter().filter(|(_, it)| it.metadata().lease.is_none()).count()
+        self.views(&[at])[0]
+            .iter()
+            .filter(|(_, it)| it.metadata().lease.is_none())
+            .count()
     }
 
     pub async fn check_restores(&mut self, backup: &TakenBackup) {
@@ -73,7 +85,11 @@ impl Simulation {
     /// Empty nodes with `restore_from`. Their clocks agree with that of the backup.
     fn new_cluster(&self, initial_members: usize, backup: &TakenBackup, file: &Path) -> Self {
         let restore_from = Some(Location::Local(file.to_owned()));
-        let plan = Plan { initial_members, restore_from, ..self.plan.without_faults() };
+        let plan = Plan {
+            initial_members,
+            restore_from,
+            ..self.plan.without_faults()
+        };
         let run = Self::new(Arc::new(plan));
         let now = Duration::from_millis(backup.header.created_unix_ms) + backup.taken_at.elapsed();
         for host in &run.hosts {
@@ -86,11 +102,22 @@ impl Simulation {
     async fn restore_above(&mut self, used: u64) -> Result<u64, String> {
         self.bootstrap().await;
         let put = self.send(Request::put("/v1/kv/restored")).await;
-        let index = put.headers.get("bitacora-index").map(|it| it.to_str().unwrap().parse());
+        let index = put
+            .headers
+            .get("bitacora-index")
+            .map(|it| it.to_str().unwrap().parse());
         let index: u64 = index.unwrap_or(Ok(0)).unwrap();
-        ensure(index > used, &format!("a restore uses index {index} again: {put:?}"))?;
-        let watch = self.send(Request::get(format!("/v1/watch?from={used}"))).await;
-        ensure(watch.status == 410, &format!("a watch resumes across a restore: {watch:?}"))?;
+        ensure(
+            index > used,
+            &format!("a restore uses index {index} again: {put:?}"),
+        )?;
+        let watch = self
+            .send(Request::get(format!("/v1/watch?from={used}")))
+            .await;
+        ensure(
+            watch.status == 410,
+            &format!("a watch resumes across a restore: {watch:?}"),
+        )?;
         Ok(index)
     }
 
@@ -104,9 +131,12 @@ impl Simulation {
 
         fs::write(file, &backup.bytes).unwrap();
         self.wipe_disk(0).await;
-        self.hosts[0].disk.crash_at_call(self.random.random_range(0..RESTORE_CALLS));
+        self.hosts[0]
+            .disk
+            .crash_at_call(self.random.random_range(0..RESTORE_CALLS));
         self.start_node(0);
-        self.wait_until(OBSERVATION, |run| run.hosts[0].disk.has_crashed()).await;
+        self.wait_until(OBSERVATION, |run| run.hosts[0].disk.has_crashed())
+            .await;
         let tear = self.random_tear();
         self.kill_node(0, tear).await;
         self.start_node(0);
@@ -116,7 +146,9 @@ impl Simulation {
         self.wipe_disk(0).await;
         self.net.cut_links([(0, 1), (0, 2), (1, 0), (2, 0)]);
         self.start_node(0);
-        let has_restored = self.wait_until(OBSERVATION, |run| run.hosts[0].has_identity()).await;
+        let has_restored = self
+            .wait_until(OBSERVATION, |run| run.hosts[0].has_identity())
+            .await;
         ensure(!has_restored, "a node has restored beside its cluster")?;
         self.net.heal();
         self.expect_keys(backup.permanent_keys + 1).await
@@ -127,13 +159,22 @@ impl Simulation {
             let has_all_voters = |at| run.status(at).is_some_and(|it| it.voter_count() == 3);
             run.converged_members().is_some() && (0..3).all(has_all_voters)
         };
-        ensure(self.wait_until(SETUP_TIMEOUT, is_complete).await, "there are no three voters")?;
-        ensure((0..3).all(|at| self.permanent_keys(at) == count), "keys are missing")
+        ensure(
+            self.wait_until(SETUP_TIMEOUT, is_complete).await,
+            "there are no three voters",
+        )?;
+        ensure(
+            (0..3).all(|at| self.permanent_keys(at) == count),
+            "keys are missing",
+        )
     }
 
     /// Sends a request without a body to the first node.
     pub async fn send(&self, request: axum::http::request::Builder) -> SimResponse {
-        let request = request.header("content-length", 0).body(Bytes::new()).unwrap();
+        let request = request
+            .header("content-length", 0)
+            .body(Bytes::new())
+            .unwrap();
         self.net.exchange((EXTERNAL, 0), request).await.unwrap()
     }
 }

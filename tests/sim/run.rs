@@ -139,14 +139,16 @@ pub async fn run(plan: Plan) -> Report {
     let counter = client_scope.spawn(CounterClient::new(&clients).run());
     let bank = client_scope.spawn(BankClient::new(&clients).run());
     let lease_clients = LeaseClient::pair(&clients).map(|holder| client_scope.spawn(holder.run()));
-    let lock_clients =
-        LockClient::all(&clients).into_iter().map(|locker| client_scope.spawn(locker.run()));
+    let lock_clients = LockClient::all(&clients)
+        .into_iter()
+        .map(|locker| client_scope.spawn(locker.run()));
     let documents = client_scope.spawn(documents::run(clients.clone()));
     let lock_clients: Vec<_> = lock_clients.chain([documents]).collect();
     let filler =
         (plan.state_max_bytes > 0).then(|| client_scope.spawn(quota_client::run(clients.clone())));
-    let token_client =
-        plan.has_secret.then(|| client_scope.spawn(TokenClient::new(&clients).run()));
+    let token_client = plan
+        .has_secret
+        .then(|| client_scope.spawn(TokenClient::new(&clients).run()));
     run.run_fault_phase().await;
     run.heal_all().await;
     running.send_replace(false);
@@ -161,12 +163,16 @@ pub async fn run(plan: Plan) -> Report {
         let watcher = watcher.await.unwrap();
         let counted = counter.await.unwrap();
         let balances = bank.await.unwrap();
-        for client in
-            lease_clients.into_iter().chain(lock_clients).chain(filler).chain(token_client)
+        for client in lease_clients
+            .into_iter()
+            .chain(lock_clients)
+            .chain(filler)
+            .chain(token_client)
         {
             client.await.unwrap();
         }
-        run.check_final_state(&clients, last_readers, watcher, (counted, balances)).await;
+        run.check_final_state(&clients, last_readers, watcher, (counted, balances))
+            .await;
         if plan.is_legacy_mode {
             run.check_journals(&clients).await;
             run.check_preferred_leader().await;
@@ -200,7 +206,14 @@ pub async fn run(plan: Plan) -> Report {
     violations.extend(clients.violations.lock().unwrap().drain(..));
     let (digest, trace) = net.digest();
     let history = std::mem::take(&mut *history.lock().unwrap());
-    Report { counts, violations, digest, trace, simulated: started.elapsed(), history }
+    Report {
+        counts,
+        violations,
+        digest,
+        trace,
+        simulated: started.elapsed(),
+        history,
+    }
 }
 
 /// Counters from the metrics of the nodes.
@@ -215,9 +228,18 @@ fn from_metrics(metrics: &Metrics) -> BTreeMap<&'static str, u64> {
     };
     let snapshots = "bitacora_snapshots_total";
     BTreeMap::from([
-        ("value_cache_misses", sum("bitacora_value_cache_misses_total", &[])),
-        ("snapshots", sum(snapshots, &["op=\"create\"", "result=\"ok\""])),
-        ("snapshot_installs", sum(snapshots, &["op=\"install\"", "result=\"ok\""])),
+        (
+            "value_cache_misses",
+            sum("bitacora_value_cache_misses_total", &[]),
+        ),
+        (
+            "snapshots",
+            sum(snapshots, &["op=\"create\"", "result=\"ok\""]),
+        ),
+        (
+            "snapshot_installs",
+            sum(snapshots, &["op=\"install\"", "result=\"ok\""]),
+        ),
     ])
 }
 
@@ -225,11 +247,17 @@ impl Simulation {
     /// No node runs yet.
     pub fn new(plan: Arc<Plan>) -> Self {
         let checks = InvariantChecker::new(plan.nodes());
-        let net =
-            Net::new(derive_seed(plan.seed, 0x6e65_7400), plan.network, &plan.urls(), &checks);
+        let net = Net::new(
+            derive_seed(plan.seed, 0x6e65_7400),
+            plan.network,
+            &plan.urls(),
+            &checks,
+        );
         let metrics = Arc::new(Metrics::new());
         Self {
-            hosts: (0..plan.nodes()).map(|at| Host::new(at, &plan, &net, &metrics)).collect(),
+            hosts: (0..plan.nodes())
+                .map(|at| Host::new(at, &plan, &net, &metrics))
+                .collect(),
             random: StdRng::seed_from_u64(derive_seed(plan.seed, 0xfa17)),
             backups: BackupChecker::new(derive_seed(plan.seed, 0xbac0)),
             plan,
@@ -280,7 +308,8 @@ impl Simulation {
     pub async fn kill_node(&mut self, at: usize, tear: TearPolicy) {
         self.hosts[at].kill(tear).await;
         self.checks.on_process_exit(at, true);
-        self.scheduled.retain(|(_, pending)| *pending != ScheduledEvent::Resume(at));
+        self.scheduled
+            .retain(|(_, pending)| *pending != ScheduledEvent::Resume(at));
     }
 
     pub fn schedule(&mut self, wait: Duration, pending: ScheduledEvent) {
@@ -296,11 +325,19 @@ impl Simulation {
     }
 
     fn is_leader(&self, at: usize) -> bool {
-        self.status(at).is_some_and(|status| status.role == Role::Leader)
+        self.status(at)
+            .is_some_and(|status| status.role == Role::Leader)
     }
 
     pub fn consensus(&self, at: usize) -> Option<Consensus> {
-        self.hosts[at].process.as_ref()?.internals.lock().unwrap().consensus.clone()
+        self.hosts[at]
+            .process
+            .as_ref()?
+            .internals
+            .lock()
+            .unwrap()
+            .consensus
+            .clone()
     }
 
     pub fn status(&self, at: usize) -> Option<Status> {
@@ -335,22 +372,31 @@ impl Simulation {
         tokio::time::sleep(TICK).await;
         self.checks.check_all();
         if self.checks.rounds().is_multiple_of(OPENRAFT_EVERY) {
-            self.hosts.iter().filter_map(|host| host.process.as_ref()).for_each(|process| {
-                self.checks.check_internals(process);
-            });
+            self.hosts
+                .iter()
+                .filter_map(|host| host.process.as_ref())
+                .for_each(|process| {
+                    self.checks.check_internals(process);
+                });
         }
         self.check_no_false_loss_reports();
         self.check_cutoffs();
         self.check_backups();
         self.handle_exits().await;
         let now = Instant::now();
-        let crashed: Vec<_> = self.hosts.iter().map(|host| host.disk.has_crashed()).collect();
+        let crashed: Vec<_> = self
+            .hosts
+            .iter()
+            .map(|host| host.disk.has_crashed())
+            .collect();
         let is_due = |event: &ScheduledEvent| match event {
             ScheduledEvent::CrashedMidWrite(at, _) => crashed[*at],
             _ => false,
         };
-        let (due, pending) =
-            self.scheduled.drain(..).partition(|(at, event)| *at <= now || is_due(event));
+        let (due, pending) = self
+            .scheduled
+            .drain(..)
+            .partition(|(at, event)| *at <= now || is_due(event));
         self.scheduled = pending;
         for (_, event) in due {
             self.handle_event(event).await;
@@ -378,8 +424,11 @@ impl Simulation {
                 if self.is_up(at) {
                     if self.hosts[at].disk.has_crashed() {
                         let is_killed = tear == TearPolicy::Everything;
-                        let mid_write =
-                            if is_killed { "kills_mid_write" } else { "power_losses_mid_write" };
+                        let mid_write = if is_killed {
+                            "kills_mid_write"
+                        } else {
+                            "power_losses_mid_write"
+                        };
                         self.net.count(mid_write);
                     }
                     self.kill_node(at, tear).await;
@@ -418,8 +467,11 @@ impl Simulation {
                     // In half of the cases the machine keeps its power. Then the data of the failed
                     // call is only in its memory.
                     let keeps_power: bool = self.random.random();
-                    let tear =
-                        if keeps_power { TearPolicy::Everything } else { self.random_tear() };
+                    let tear = if keeps_power {
+                        TearPolicy::Everything
+                    } else {
+                        self.random_tear()
+                    };
                     self.kill_node(at, tear).await;
                     let wait = self.random_duration(50, 2_000);
                     self.schedule(wait, ScheduledEvent::Start(at));
@@ -483,7 +535,11 @@ impl Simulation {
             return Some(leader);
         }
         let up: Vec<_> = (0..self.hosts.len()).filter(|at| self.is_up(*at)).collect();
-        if up.is_empty() { None } else { Some(up[self.random.random_range(0..up.len())]) }
+        if up.is_empty() {
+            None
+        } else {
+            Some(up[self.random.random_range(0..up.len())])
+        }
     }
 
     async fn inject(&mut self, fault: Fault) {
@@ -605,8 +661,15 @@ impl Simulation {
     /// Degrades all links from a node, or all links to it.
     fn degrade_links(&mut self, at: usize, fault: LinkFault) {
         let is_outbound: bool = self.random.random();
-        let link = |other| if is_outbound { (at, other) } else { (other, at) };
-        self.net.degrade_links((0..self.hosts.len()).map(link), fault);
+        let link = |other| {
+            if is_outbound {
+                (at, other)
+            } else {
+                (other, at)
+            }
+        };
+        self.net
+            .degrade_links((0..self.hosts.len()).map(link), fault);
         let wait = self.random_duration(2_000, 15_000);
         self.schedule(wait, ScheduledEvent::Heal);
     }
@@ -615,7 +678,9 @@ impl Simulation {
         let all = 0..self.hosts.len();
         let others = all.clone().filter(|other| *other != at);
         let cuts: Vec<_> = match fault {
-            Fault::Isolate => others.flat_map(|other| [(at, other), (other, at)]).collect(),
+            Fault::Isolate => others
+                .flat_map(|other| [(at, other), (other, at)])
+                .collect(),
             Fault::IsolateOneWay if self.random.random() => {
                 others.map(|other| (at, other)).collect()
             }
@@ -697,7 +762,10 @@ impl Simulation {
             members.push(at);
         }
         let is_stray = |at: &usize| self.is_up(*at) && !members.contains(at);
-        (0..self.hosts.len()).find(is_stray).is_none().then_some(members)
+        (0..self.hosts.len())
+            .find(is_stray)
+            .is_none()
+            .then_some(members)
     }
 
     /// Waits until the cluster has recovered. Returns whether it did.
@@ -746,15 +814,26 @@ impl Simulation {
                 let key = format!("end-{number}");
                 let value = format!("end-{at}-{number}");
                 let condition = Condition::None;
-                let put = Change::Put { key: key.clone(), value: value.clone(), condition };
+                let put = Change::Put {
+                    key: key.clone(),
+                    value: value.clone(),
+                    condition,
+                };
                 // Clients with an odd number ask the node to forward requests, the others do not.
                 let client = 1000 + number;
                 let (put, _) = clients.execute(client, *at, Action::Change(put)).await;
                 let key_again = key.clone();
                 let condition = Condition::Absent;
-                let refused = Change::Put { key: key_again, value: value + "b", condition };
+                let refused = Change::Put {
+                    key: key_again,
+                    value: value + "b",
+                    condition,
+                };
                 let (refused, _) = clients.execute(client, *at, Action::Change(refused)).await;
-                let get = Action::Get { key, consistency: Consistency::Linearizable };
+                let get = Action::Get {
+                    key,
+                    consistency: Consistency::Linearizable,
+                };
                 let (get, _) = clients.execute(client, *at, get).await;
                 let served = matches!(put, Outcome::Changed { .. })
                     && matches!(refused, Outcome::PreconditionFailed { .. })
@@ -773,7 +852,9 @@ impl Simulation {
     /// Adds a read of every key at the end of the history, with the final state of one node. The
     /// effects of entries must be there even if the log was trimmed.
     fn append_final_reads(&self, history: &mut History) {
-        let Some(scan) = history.scans.first() else { return };
+        let Some(scan) = history.scans.first() else {
+            return;
+        };
         let mut keys = BTreeSet::new();
         for operation in &history.operations {
             match &operation.action {
@@ -798,8 +879,14 @@ impl Simulation {
                 node: Some(scan.node.clone()),
                 call_ns: at_ns,
                 return_ns: at_ns + 1,
-                action: Action::Get { key, consistency: Consistency::Linearizable },
-                outcome: Outcome::Read { index: scan.index, found },
+                action: Action::Get {
+                    key,
+                    consistency: Consistency::Linearizable,
+                },
+                outcome: Outcome::Read {
+                    index: scan.index,
+                    found,
+                },
             }
         });
         let reads: Vec<_> = reads.collect();
@@ -808,11 +895,18 @@ impl Simulation {
 
     fn has_leases(&self) -> bool {
         let members = self.converged_members().unwrap_or_default();
-        members.is_empty() || self.views(&members).iter().any(|view| view.leases_len() > 0)
+        members.is_empty()
+            || self
+                .views(&members)
+                .iter()
+                .any(|view| view.leases_len() > 0)
     }
 
     pub fn views(&self, members: &[usize]) -> Vec<StateView> {
-        members.iter().map(|at| self.consensus(*at).unwrap().raft.view().blocking()).collect()
+        members
+            .iter()
+            .map(|at| self.consensus(*at).unwrap().raft.view().blocking())
+            .collect()
     }
 
     /// Collects the log and the final state of every member, and checks the history.
@@ -883,8 +977,11 @@ impl Simulation {
                     scan.node
                 ));
             }
-            scan.items.retain(|item| !item.key.starts_with(documents::PREFIX));
-            let accounts = scan.items.extract_if(.., |item| item.key.starts_with(bank::PREFIX));
+            scan.items
+                .retain(|item| !item.key.starts_with(documents::PREFIX));
+            let accounts = scan
+                .items
+                .extract_if(.., |item| item.key.starts_with(bank::PREFIX));
             let accounts: Vec<i64> = accounts.map(|item| item.value.parse().unwrap()).collect();
             if accounts != balances {
                 self.report_violation(format!("{} has {accounts:?}, not {balances:?}", scan.node));

@@ -29,7 +29,11 @@ impl Key {
         let secret = Secret::parse(text.as_bytes()).unwrap();
         let ca = &secret.keys()[0];
         let token = format!("Bearer {}", ca.admin_token().as_str());
-        Self { id: ca.id(), token: token.parse().unwrap(), text }
+        Self {
+            id: ca.id(),
+            token: token.parse().unwrap(),
+            text,
+        }
     }
 }
 
@@ -49,7 +53,11 @@ impl Simulation {
         if self.plan.has_secret {
             let keys = vec![Key::new()];
             let next = Instant::now();
-            self.distribute_secret(SecretRotation { keys, passes: 0, next });
+            self.distribute_secret(SecretRotation {
+                keys,
+                passes: 0,
+                next,
+            });
         }
     }
 
@@ -62,7 +70,9 @@ impl Simulation {
             };
             Instant::now() >= secrets.next && self.hosts.iter().all(has_read)
         };
-        let Some(mut secrets) = self.secrets.take_if(is_done) else { return };
+        let Some(mut secrets) = self.secrets.take_if(is_done) else {
+            return;
+        };
         match secrets.passes % 3 {
             0 => secrets.keys.push(Key::new()),
             1 => secrets.keys.reverse(),
@@ -79,7 +89,9 @@ impl Simulation {
     /// one.
     fn distribute_secret(&mut self, mut secrets: SecretRotation) {
         let text: String = secrets.keys.iter().map(|key| key.text.as_str()).collect();
-        self.hosts.iter_mut().for_each(|host| host.set_secret(&text));
+        self.hosts
+            .iter_mut()
+            .for_each(|host| host.set_secret(&text));
         self.net.set_token(secrets.keys[0].token.clone());
         let (min_ms, max_ms) = PAUSE_MS;
         secrets.next = Instant::now() + self.random_duration(min_ms, max_ms);

@@ -20,12 +20,18 @@ use crate::run::Simulation;
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn read_values(view: &StateView) -> Result<(), ReadError> {
-    view.iter().try_for_each(|(key, entry)| view.values().load(key, entry).map(drop))
+    view.iter()
+        .try_for_each(|(key, entry)| view.values().load(key, entry).map(drop))
 }
 
 /// Garbage collection is most likely to be wrong about the oldest changes.
 fn read_oldest_changes(view: &StateView) -> Result<(), ReadError> {
-    let page = view.change_page(view.history_start(), &KeyRange::all(), usize::MAX, usize::MAX)?;
+    let page = view.change_page(
+        view.history_start(),
+        &KeyRange::all(),
+        usize::MAX,
+        usize::MAX,
+    )?;
     page.changes.load(view.values()).map(drop)
 }
 
@@ -45,7 +51,9 @@ impl Simulation {
         {
             return false;
         }
-        let kind = ["values", "values", "history"].choose(&mut self.random).unwrap();
+        let kind = ["values", "values", "history"]
+            .choose(&mut self.random)
+            .unwrap();
         let mut files = self.hosts[at].disk.file_lengths();
         files.retain(|(path, length)| {
             *length > 0
@@ -56,7 +64,10 @@ impl Simulation {
         else {
             return false;
         };
-        self.hosts[at].disk.flip_bits(path, self.random.random_range(0..*length), 1).unwrap();
+        self.hosts[at]
+            .disk
+            .flip_bits(path, self.random.random_range(0..*length), 1)
+            .unwrap();
         self.net.record_event(&format!("{at} damaged: {path:?}"));
         self.damaged_table = Some((at, path.clone()));
         true
@@ -76,11 +87,16 @@ impl Simulation {
         let Some(storage) = Storage::open(&os, dir, 0).ok().filter(|_| !is_quarantining) else {
             return;
         };
-        let (Ok(state), Some(snapshot)) = (storage.load(), storage.snapshot()) else { return };
-        if let Some((path, ..)) =
-            snapshot.verify_tables().find(|it| os.disk.metadata(it.0).is_err())
+        let (Ok(state), Some(snapshot)) = (storage.load(), storage.snapshot()) else {
+            return;
+        };
+        if let Some((path, ..)) = snapshot
+            .verify_tables()
+            .find(|it| os.disk.metadata(it.0).is_err())
         {
-            self.report_violation(format!("the manifest of {at} names a removed file: {path:?}"));
+            self.report_violation(format!(
+                "the manifest of {at} names a removed file: {path:?}"
+            ));
         }
         let view = state.view().blocking();
         if read_values(&view).and_then(|()| read_oldest_changes(&view)) == Err(ReadError::Removed) {

@@ -40,7 +40,12 @@ struct TokenRound {
 impl TokenClient {
     pub fn new(clients: &ClientContext) -> Self {
         let random = StdRng::seed_from_u64(derive_seed(clients.plan.seed, 0x7669_7369_7400));
-        Self { clients: clients.clone(), random, rounds: 0, writes: 0 }
+        Self {
+            clients: clients.clone(),
+            random,
+            rounds: 0,
+            writes: 0,
+        }
     }
 
     /// Runs rounds until the clients must stop, and leaves no key.
@@ -51,7 +56,15 @@ impl TokenClient {
             let name = format!("visitor-{}", self.rounds);
             let prefix = format!("visit-{}/", self.rounds);
             if let Some(token) = self.create_token(&name, &prefix).await {
-                self.run_round(&name, TokenRound { token, prefix, ..TokenRound::default() }).await;
+                self.run_round(
+                    &name,
+                    TokenRound {
+                        token,
+                        prefix,
+                        ..TokenRound::default()
+                    },
+                )
+                .await;
             }
         }
     }
@@ -72,7 +85,8 @@ impl TokenClient {
                 self.report_violation(format!("{name} got no token: {status} {reply}"))
             }
         }
-        self.send_with_retry(Method::DELETE, &format!("/v1/tokens/{name}"), String::new()).await;
+        self.send_with_retry(Method::DELETE, &format!("/v1/tokens/{name}"), String::new())
+            .await;
         None
     }
 
@@ -143,7 +157,9 @@ impl TokenClient {
             ));
         }
         let path = format!("/v1/kv?limit=1000&prefix={}", round.prefix);
-        let (_, list) = self.send_with_retry(Method::GET, &path, String::new()).await;
+        let (_, list) = self
+            .send_with_retry(Method::GET, &path, String::new())
+            .await;
         for item in list["items"].as_array().into_iter().flatten() {
             let is_late = item["modify_index"].as_u64() > Some(revoked_at);
             if is_late || round.refused.iter().any(|key| item["key"] == **key) {
@@ -185,10 +201,15 @@ impl TokenClient {
         let id = format!("host-{:x}", self.random.random::<u64>());
         let grant = Request::post("/v1/leases?timeout=900ms").header("idempotency-key", &id);
         let grant = grant.body(Bytes::from_static(br#"{"ttl":"20s"}"#)).unwrap();
-        let (200, granted) = self.send_once(grant).await else { return };
+        let (200, granted) = self.send_once(grant).await else {
+            return;
+        };
         let key = format!("{}own", round.prefix);
         let lease = granted["lease"].as_str().unwrap();
-        if let (200, reply) = self.put(&format!("{key}?lease={lease}&"), &round.token).await {
+        if let (200, reply) = self
+            .put(&format!("{key}?lease={lease}&"), &round.token)
+            .await
+        {
             self.report_violation(format!("a key was attached to a foreign lease: {reply}"));
         }
         if let (422, reply) = self.put_with_id(&format!("{key}?"), &round.token, id).await {
@@ -215,7 +236,10 @@ impl TokenClient {
     async fn send_once(&mut self, request: Request<Bytes>) -> (u16, Value) {
         let node = self.random.random_range(0..self.clients.plan.nodes());
         match self.clients.send_once(node, request).await {
-            Some(reply) => (reply.status, serde_json::from_slice(&reply.body).unwrap_or_default()),
+            Some(reply) => (
+                reply.status,
+                serde_json::from_slice(&reply.body).unwrap_or_default(),
+            ),
             None => (0, Value::Null),
         }
     }
@@ -223,14 +247,22 @@ impl TokenClient {
     /// Sends a request of the administrator until its outcome is known.
     async fn send_with_retry(&mut self, method: Method, path: &str, body: String) -> (u16, Value) {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let request =
-            Request::builder().method(&method).uri(format!("{path}{separator}timeout=900ms"));
+        let request = Request::builder()
+            .method(&method)
+            .uri(format!("{path}{separator}timeout=900ms"));
         // Only writes of keys have an id.
         let id = format!("host-{:x}", self.random.random::<u64>());
         let is_write = method == Method::POST;
-        let request = if is_write { request.header("idempotency-key", id) } else { request };
+        let request = if is_write {
+            request.header("idempotency-key", id)
+        } else {
+            request
+        };
         let request = request.body(Bytes::from(body)).unwrap();
-        let (status, reply) = self.clients.send_with_retry(&mut self.random, &request).await;
+        let (status, reply) = self
+            .clients
+            .send_with_retry(&mut self.random, &request)
+            .await;
         if !matches!(status, 200 | 404) {
             self.report_violation(format!("{method} {path} got {status} {reply}"));
         }
@@ -238,6 +270,10 @@ impl TokenClient {
     }
 
     fn report_violation(&self, message: String) {
-        self.clients.violations.lock().unwrap().push(format!("token client: {message}"));
+        self.clients
+            .violations
+            .lock()
+            .unwrap()
+            .push(format!("token client: {message}"));
     }
 }

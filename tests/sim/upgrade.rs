@@ -11,12 +11,17 @@ use crate::run::Simulation;
 
 impl Simulation {
     pub async fn check_upgrade_gate(&mut self) {
-        let Some(leader) = self.leader().and_then(|at| self.consensus(at)) else { return };
+        let Some(leader) = self.leader().and_then(|at| self.consensus(at)) else {
+            return;
+        };
         if leader.raft.status().members.len() == 1 {
             return;
         }
         let next = Format::new(Format::NEWEST.get() + 1);
-        match leader.ensure_cluster_format(next, Instant::now() + Duration::from_secs(1)).await {
+        match leader
+            .ensure_cluster_format(next, Instant::now() + Duration::from_secs(1))
+            .await
+        {
             Err(ProposeError::NotUpgraded { .. }) => self.net.count("upgrades_refused"),
             // Leadership has changed while the leader waited for the formats of its followers.
             Err(ProposeError::NotProposed(reason)) if reason.contains("does not lead") => {}

@@ -41,14 +41,19 @@ fn decode_term(vote: &[u8]) -> u64 {
 
 impl WalDisk {
     fn record_synced_term(&self, log: &Handle) {
-        let term = log.saved_slot(Slot::Vote).map_or(0, |vote| decode_term(&vote));
+        let term = log
+            .saved_slot(Slot::Vote)
+            .map_or(0, |vote| decode_term(&vote));
         self.synced_term.store(term, Ordering::Relaxed);
     }
 
     /// Whether the disk has space for new files with this many bytes.
     fn has_space(&self, bytes: u64) -> bool {
         let files = bytes / (self.segment_bytes / 2) + 2;
-        let free = self.files.space(Path::new("")).map_or(0, |space| space.free);
+        let free = self
+            .files
+            .space(Path::new(""))
+            .map_or(0, |space| space.free);
         free / self.segment_bytes >= files
     }
 }
@@ -82,7 +87,12 @@ pub fn spawn(
     let OpenedLog { writer, log, .. } = opened;
     let queue = Mutex::default();
     let wakeup = Notify::new();
-    let shared = Arc::new(Shared { queue, wakeup, writer: Mutex::new(Some(writer)), disk });
+    let shared = Arc::new(Shared {
+        queue,
+        wakeup,
+        writer: Mutex::new(Some(writer)),
+        disk,
+    });
     let handle = log.handle(Arc::new(TaskQueue(shared.clone())));
     shared.disk.record_synced_term(&handle);
     let driven = shared.clone();
@@ -134,9 +144,15 @@ impl Shared {
     fn batch_limit(&self, log: &Handle) -> Option<u64> {
         let waiting = self.queue.lock().unwrap();
         // Records have headers, and do not fill a file to its end.
-        let mut bytes = waiting.requests.iter().map(|request| request.payload_bytes() * 2);
+        let mut bytes = waiting
+            .requests
+            .iter()
+            .map(|request| request.payload_bytes() * 2);
         // The last request of a batch may be of any size.
-        if self.disk.has_space(BATCH_BYTES + bytes.clone().sum::<u64>()) {
+        if self
+            .disk
+            .has_space(BATCH_BYTES + bytes.clone().sum::<u64>())
+        {
             return Some(BATCH_BYTES);
         }
         let next = bytes.next().unwrap_or(0) + FRAMING_BYTES;
@@ -169,7 +185,9 @@ impl Driver for LogTask {
             waiting.requests.drain(..).chain(hint).collect()
         };
         self.0.wakeup.notify_one();
-        let Some(mut writer) = self.0.writer.lock().unwrap().take() else { return Ok(()) };
+        let Some(mut writer) = self.0.writer.lock().unwrap().take() else {
+            return Ok(());
+        };
         writer.process(&mut rest);
         writer.close()
     }
@@ -186,7 +204,9 @@ impl Queue for TaskQueue {
         if waiting.requests.len() >= QUEUE_MAX {
             return Err(SubmitError::Full(request));
         }
-        let Some(request) = waiting.hints.defer(request) else { return Ok(()) };
+        let Some(request) = waiting.hints.defer(request) else {
+            return Ok(());
+        };
         let hint = waiting.hints.take();
         waiting.requests.extend(hint.into_iter().chain([request]));
         drop(waiting);

@@ -82,12 +82,16 @@ impl Watcher {
             }
         }
         let next = self.mirror.as_ref().map(|(next, _)| next);
-        self.report_violation(&format!("it never got past {next:?}, the log ends at {last}"));
+        self.report_violation(&format!(
+            "it never got past {next:?}, the log ends at {last}"
+        ));
         Keys::new()
     }
 
     async fn watch_via_etcd(&mut self, node: usize, next: u64) {
-        let Some(response) = self.send_once(node, etcd::watch_request(next)).await else { return };
+        let Some(response) = self.send_once(node, etcd::watch_request(next)).await else {
+            return;
+        };
         self.clients.net.count("etcd_watches");
         // The lines lack the times of the changes.
         self.lines.clear();
@@ -101,14 +105,23 @@ impl Watcher {
     /// Compacts up to the older copy. Afterwards no node may serve it through etcd's API.
     async fn compact(&mut self, node: usize) {
         // In etcd's API, revision 0 means the newest.
-        let Some((index @ 1.., _)) = self.old_mirror.take() else { return };
+        let Some((index @ 1.., _)) = self.old_mirror.take() else {
+            return;
+        };
         let Some(response) = self.send_once(node, etcd::compact_request(index + 1)).await else {
             return;
         };
-        let applied = response.headers.get("bitacora-index").filter(|_| response.status == 200);
-        let Some(applied) = applied.map(|index| index.to_str().unwrap()) else { return };
+        let applied = response
+            .headers
+            .get("bitacora-index")
+            .filter(|_| response.status == 200);
+        let Some(applied) = applied.map(|index| index.to_str().unwrap()) else {
+            return;
+        };
         let node = self.random.random_range(0..self.clients.plan.nodes());
-        let Some(read) = self.send_once(node, etcd::past_read_request(index)).await else { return };
+        let Some(read) = self.send_once(node, etcd::past_read_request(index)).await else {
+            return;
+        };
         if String::from_utf8_lossy(&read.body).contains("has been compacted") {
             self.clients.net.count("compactions");
         }
@@ -121,19 +134,28 @@ impl Watcher {
 
     /// Discards the records up to the oldest known change. Afterwards no node may show it.
     async fn discard(&mut self, node: usize) {
-        let Some(line) = self.lines.front() else { return };
+        let Some(line) = self.lines.front() else {
+            return;
+        };
         let index = line["index"].as_u64().unwrap();
         let key = key(&line["changes"][0]);
         let request = Request::delete(format!("/v1/log?until={index}")).body(Bytes::new());
         let response = self.send_once(node, request.unwrap()).await;
-        let Some(response) = response.filter(|response| response.status == 200) else { return };
+        let Some(response) = response.filter(|response| response.status == 200) else {
+            return;
+        };
         // A read at an index needs no barrier.
         let applied = response.headers["bitacora-index"].to_str().unwrap();
         self.clients.net.count("discards");
         let history = format!("/v1/history/{key}?before={}", index + 1);
-        for target in [history, format!("/v1/kv/{key}?at={}&min_index={applied}", index - 1)] {
+        for target in [
+            history,
+            format!("/v1/kv/{key}?at={}&min_index={applied}", index - 1),
+        ] {
             let node = self.random.random_range(0..self.clients.plan.nodes());
-            let Some(response) = self.get(node, &target).await else { continue };
+            let Some(response) = self.get(node, &target).await else {
+                continue;
+            };
             let is_empty = response.body.starts_with(br#"{"changes":[]"#);
             if matches!(response.status, 200 | 404) && !is_empty {
                 self.report_violation(&format!("node {node} serves {target}, which is discarded"));
@@ -142,12 +164,16 @@ impl Watcher {
     }
 
     async fn get(&self, node: usize, target: &str) -> Option<SimResponse> {
-        self.send_once(node, Request::get(target).body(Bytes::new()).unwrap()).await
+        self.send_once(node, Request::get(target).body(Bytes::new()).unwrap())
+            .await
     }
 
     async fn send_once(&self, node: usize, request: Request<Bytes>) -> Option<SimResponse> {
         let exchange = self.clients.net.exchange((EXTERNAL, node), request);
-        tokio::time::timeout(RESPONSE_TIMEOUT + WATCH_DURATION, exchange).await.ok()?.ok()
+        tokio::time::timeout(RESPONSE_TIMEOUT + WATCH_DURATION, exchange)
+            .await
+            .ok()?
+            .ok()
     }
 
     async fn watch(&mut self, node: usize) {
@@ -181,14 +207,21 @@ impl Watcher {
     fn process_events(&mut self, response: &SimResponse) {
         // The state is complete when the first line with an index follows it.
         let mut state = Keys::new();
-        for line in response.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        for line in response
+            .body
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+        {
             // The connection may have ended within a line.
-            let Ok(line) = serde_json::from_slice::<Value>(line) else { return };
+            let Ok(line) = serde_json::from_slice::<Value>(line) else {
+                return;
+            };
             if let Some(items) = line["state"].as_array() {
                 state.extend(items.iter().map(|item| (key(item), item.clone())));
             } else if let Some(index) = line["index"].as_u64() {
-                let (next, keys) =
-                    self.mirror.get_or_insert_with(|| (0, std::mem::take(&mut state)));
+                let (next, keys) = self
+                    .mirror
+                    .get_or_insert_with(|| (0, std::mem::take(&mut state)));
                 let mismatch = match line["changes"].as_array() {
                     Some(changes) if index >= *next => change(keys, changes, index),
                     None if index + 1 >= *next => None,
@@ -215,7 +248,9 @@ impl Watcher {
     /// Reads the keys at an old index, then remembers the newest copy for the next time.
     async fn check_past_read(&mut self, node: usize) {
         if let Some((index, keys)) = &self.old_mirror
-            && let Some(response) = self.get(node, &format!("/v1/kv?limit=1000&at={index}")).await
+            && let Some(response) = self
+                .get(node, &format!("/v1/kv?limit=1000&at={index}"))
+                .await
             && response.status == 200
         {
             let list: Value = serde_json::from_slice(&response.body).unwrap();
@@ -232,7 +267,9 @@ impl Watcher {
 
     /// Reads one of the changes again, and all changes of its key.
     async fn check_key_history(&mut self, node: usize) {
-        let (Some(first), Some(last)) = (self.lines.front(), self.lines.back()) else { return };
+        let (Some(first), Some(last)) = (self.lines.front(), self.lines.back()) else {
+            return;
+        };
         let first = first["index"].as_u64();
         let last = last["index"].as_u64();
         let line = &self.lines[self.random.random_range(0..self.lines.len())];
@@ -240,7 +277,9 @@ impl Watcher {
         let change = &line["changes"][0];
         let key = key(change);
         let at = format!("/v1/kv/{key}?at={index}");
-        let Some(SimResponse { status, body, .. }) = self.get(node, &at).await else { return };
+        let Some(SimResponse { status, body, .. }) = self.get(node, &at).await else {
+            return;
+        };
         let value = Some(String::from_utf8_lossy(&body)).filter(|_| status == 200);
         if matches!(status, 200 | 404) && value.as_deref() != change["value"].as_str() {
             self.report_violation(&format!(
@@ -250,14 +289,21 @@ impl Watcher {
         // Every node gives the same response up to the index that it has applied.
         let query = format!("limit=1000&consistency=stale&min_index={}", last.unwrap());
         let response = self.get(node, &format!("/v1/history/{key}?{query}")).await;
-        let Some(response) = response.filter(|response| response.status == 200) else { return };
+        let Some(response) = response.filter(|response| response.status == 200) else {
+            return;
+        };
         let reported: Value = serde_json::from_slice(&response.body).unwrap();
         // Older changes are compacted, or on the next page.
-        let first =
-            first.max(reported["complete_from"].as_u64()).max(reported["next_before"].as_u64());
+        let first = first
+            .max(reported["complete_from"].as_u64())
+            .max(reported["next_before"].as_u64());
         let is_known = |it: &&Value| (first..=last).contains(&it["index"].as_u64());
-        let reported: Vec<_> =
-            reported["changes"].as_array().unwrap().iter().filter(is_known).collect();
+        let reported: Vec<_> = reported["changes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(is_known)
+            .collect();
         let mut seen = Vec::new();
         for line in self.lines.iter().rev().filter(is_known) {
             let changes = line["changes"].as_array().unwrap().iter();
@@ -278,7 +324,11 @@ impl Watcher {
     }
 
     fn report_violation(&self, message: &str) {
-        self.clients.violations.lock().unwrap().push(format!("watcher: {message}"));
+        self.clients
+            .violations
+            .lock()
+            .unwrap()
+            .push(format!("watcher: {message}"));
     }
 }
 

@@ -14,15 +14,23 @@ use super::{BITACORA, WAIT_TIMEOUT, eventually};
 
 /// Long election timeouts: followers do not start an election while the leader runs, even on a busy
 /// machine. Every test cluster uses these timeouts unless its flags set others.
-pub const SLOW_ELECTIONS: [&str; 4] =
-    ["--election-timeout-min", "3s", "--election-timeout-max", "6s"];
+pub const SLOW_ELECTIONS: [&str; 4] = [
+    "--election-timeout-min",
+    "3s",
+    "--election-timeout-max",
+    "6s",
+];
 /// The least memory: 16 MiB for the state, 12.8 MiB for requests, and 8 MiB for the history.
 pub const LEAST_MEMORY: [&str; 2] = ["--memory-max-bytes", "67108864"];
 /// The default election timeouts, for tests in which the leader hangs, is partitioned or loses its
 /// majority, and the cluster must notice soon. If the machine pauses for a second, an election may
 /// start.
-pub const FAST_ELECTIONS: [&str; 4] =
-    ["--election-timeout-min", "500ms", "--election-timeout-max", "1s"];
+pub const FAST_ELECTIONS: [&str; 4] = [
+    "--election-timeout-min",
+    "500ms",
+    "--election-timeout-max",
+    "1s",
+];
 
 /// A node's paths and address, and its process while it runs.
 pub struct Node {
@@ -52,15 +60,26 @@ pub fn random_bytes(length: usize) -> Vec<u8> {
 /// A write of long keys that take 1 MiB of the index. Large values would take almost none.
 pub fn index_filler(prefix: impl std::fmt::Display) -> Request {
     let pair = |number| (format!("{:x<3904}", format!("{prefix}/{number}")), "");
-    http::post("/write", (0..256).map(pair).collect::<serde_json::Value>().to_string())
+    http::post(
+        "/write",
+        (0..256)
+            .map(pair)
+            .collect::<serde_json::Value>()
+            .to_string(),
+    )
 }
 
 impl Node {
     /// With [`SHORT_HISTORY`]: overwrites the key `hot` until the entry `index` is pruned.
     pub fn prune_history(&self, index: u64) {
         eventually("the history is pruned", WAIT_TIMEOUT, || {
-            self.send(&http::put("/v1/kv/hot", random_bytes(1 << 20))).expect_status(200);
-            (self.send(&get("/v1/history/none")).field("complete_from").as_u64()? > index)
+            self.send(&http::put("/v1/kv/hot", random_bytes(1 << 20)))
+                .expect_status(200);
+            (self
+                .send(&get("/v1/history/none"))
+                .field("complete_from")
+                .as_u64()?
+                > index)
                 .then_some(())
         });
     }
@@ -70,7 +89,11 @@ impl Node {
         // Tests can also run another build of the binary, such as a release.
         let program =
             std::env::var("BITACORA_TEST_PROGRAM").unwrap_or_else(|_| BITACORA.to_owned());
-        let mut words = self.wrapper.iter().map(String::as_str).chain([program.as_str()]);
+        let mut words = self
+            .wrapper
+            .iter()
+            .map(String::as_str)
+            .chain([program.as_str()]);
         let mut command = process::command(words.next().unwrap());
         command.args(words);
         command.current_dir(self.log_file.parent().unwrap());
@@ -109,14 +132,21 @@ impl Node {
                 self.arguments.drain(position..position + 2);
             }
         }
-        let listen = self.arguments.iter().position(|flag| flag == "--listen").unwrap();
+        let listen = self
+            .arguments
+            .iter()
+            .position(|flag| flag == "--listen")
+            .unwrap();
         self.arguments[listen + 1] = format!("127.0.0.1:{port}");
-        self.arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        self.arguments
+            .extend(flags.iter().map(|flag| (*flag).to_owned()));
         self.port = port;
     }
 
     fn process(&mut self) -> &mut Process {
-        self.process.as_mut().unwrap_or_else(|| panic!("{} is not running", self.name))
+        self.process
+            .as_mut()
+            .unwrap_or_else(|| panic!("{} is not running", self.name))
     }
 
     pub fn pid(&self) -> u32 {
@@ -150,7 +180,10 @@ impl Node {
 
     pub fn send(&self, request: &Request) -> Response {
         self.try_send(request).unwrap_or_else(|error| {
-            panic!("{} {} on {}: {error:?}", request.method, request.target, self.name)
+            panic!(
+                "{} {} on {}: {error:?}",
+                request.method, request.target, self.name
+            )
         })
     }
 
@@ -176,19 +209,22 @@ impl Node {
     }
 
     pub fn is_live(&self) -> bool {
-        self.try_send(&get("/livez").timeout(Duration::from_secs(5))).is_ok_and(|r| r.status == 200)
+        self.try_send(&get("/livez").timeout(Duration::from_secs(5)))
+            .is_ok_and(|r| r.status == 200)
     }
 
     pub fn is_ready(&self) -> bool {
         let request = get("/readyz").timeout(Duration::from_secs(2));
-        self.try_send(&request).is_ok_and(|response| response.status == 200)
+        self.try_send(&request)
+            .is_ok_and(|response| response.status == 200)
     }
 
     /// A counter or gauge of `GET /metrics`: the sum of all series whose labels contain `label`.
     pub fn metric(&self, name: &str, label: &str) -> f64 {
         let text = self.send(&get("/metrics")).text();
         let line = |line: &&str| {
-            line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' ']))
+            line.strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with(['{', ' ']))
                 && line.contains(label)
         };
         let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap();
@@ -202,7 +238,8 @@ impl Node {
 
     /// All records from `from` on, read page by page. The node must not prune them during the read.
     pub fn read_log(&self, from: u64) -> Vec<Json> {
-        self.try_read_log(from).unwrap_or_else(|trimmed| panic!("{trimmed:?}"))
+        self.try_read_log(from)
+            .unwrap_or_else(|trimmed| panic!("{trimmed:?}"))
     }
 
     /// All records that the node still has. The node may prune its history during the read.
@@ -214,7 +251,10 @@ impl Node {
                 Err(trimmed) => trimmed,
             };
             let first = trimmed.field("first_index").as_u64().unwrap();
-            assert!(first > from, "read from {from} on, and the response is {trimmed:?}");
+            assert!(
+                first > from,
+                "read from {from} on, and the response is {trimmed:?}"
+            );
             from = first;
         }
     }
@@ -271,11 +311,19 @@ impl Node {
         let programs = Path::new(BITACORA).parent().unwrap().display();
         let mut shell = process::command("sh");
         shell.args(["-c", &format!("PATH='{programs}':$PATH; {script}")]);
-        shell.current_dir(self.log_file.parent().unwrap()).env("BITACORA_URL", self.url());
-        let output =
-            shell.envs(self.token.iter().map(|it| ("BITACORA_TOKEN", it))).output().unwrap();
+        shell
+            .current_dir(self.log_file.parent().unwrap())
+            .env("BITACORA_URL", self.url());
+        let output = shell
+            .envs(self.token.iter().map(|it| ("BITACORA_TOKEN", it)))
+            .output()
+            .unwrap();
         let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-        assert_eq!(output.status.code(), Some(expected_code), "{script}\n{out}{err}");
+        assert_eq!(
+            output.status.code(),
+            Some(expected_code),
+            "{script}\n{out}{err}"
+        );
         (out, err)
     }
 
@@ -296,7 +344,9 @@ fn global_flags() -> Vec<String> {
 
 /// Adds [`SLOW_ELECTIONS`] to the flags of `count` nodes, unless they set the election timeouts.
 pub fn with_slow_elections<'a>(count: usize, flags: &[&'a str]) -> Vec<&'a str> {
-    let sets_timers = flags.iter().any(|flag| flag.starts_with("--election-timeout"));
+    let sets_timers = flags
+        .iter()
+        .any(|flag| flag.starts_with("--election-timeout"));
     // A single node has no rival. With long timeouts, the node would only wait after each start.
     if sets_timers || count == 1 {
         return flags.to_vec();
@@ -374,7 +424,10 @@ impl Cluster {
             node.wrapper = network.wrapper(position);
             // The other nodes connect to the node's address. This test connects to the loopback
             // interface of the node's namespace.
-            let listen = node.arguments.iter().position(|argument| argument == "--listen");
+            let listen = node
+                .arguments
+                .iter()
+                .position(|argument| argument == "--listen");
             node.arguments[listen.unwrap() + 1] = format!("0.0.0.0:{}", node.port);
             // Nobody else is on this network.
             node.set_flag("--insecure", "all");
@@ -388,7 +441,9 @@ impl Cluster {
         let name = |position: usize| format!("node{}", position + 1);
         let url =
             |position: usize| format!("http://{}:{}", addresses[position], ports.at(position));
-        let peers: Vec<_> = (0..count).map(|i| format!("{}={}", name(i), url(i))).collect();
+        let peers: Vec<_> = (0..count)
+            .map(|i| format!("{}={}", name(i), url(i)))
+            .collect();
         let peers = peers.join(",");
         let dir = tempfile::tempdir().unwrap();
         let node = |position: usize| {
@@ -405,7 +460,12 @@ impl Cluster {
             ]
             .map(str::to_owned)
             .to_vec();
-            arguments.extend(flags.iter().map(|flag| (*flag).to_owned()).chain(global_flags()));
+            arguments.extend(
+                flags
+                    .iter()
+                    .map(|flag| (*flag).to_owned())
+                    .chain(global_flags()),
+            );
             Node {
                 name: name(position),
                 port: ports.at(position),
@@ -418,14 +478,20 @@ impl Cluster {
                 wrapper: Vec::new(),
             }
         };
-        Self { nodes: (0..count).map(node).collect(), ports, dir }
+        Self {
+            nodes: (0..count).map(node).collect(),
+            ports,
+            dir,
+        }
     }
 
     /// Adds a node with an empty disk after the last node, without starting it. The node looks for
     /// the cluster at the nodes in `via`.
     pub fn add_joiner(&mut self, via: &[usize], flags: &[&str]) -> usize {
-        let urls: Vec<_> =
-            via.iter().map(|at| format!("http://127.0.0.1:{}", self.nodes[*at].port)).collect();
+        let urls: Vec<_> = via
+            .iter()
+            .map(|at| format!("http://127.0.0.1:{}", self.nodes[*at].port))
+            .collect();
         self.add_joiner_with_urls(&urls.join(","), flags)
     }
 
@@ -447,7 +513,12 @@ impl Cluster {
         ]
         .map(str::to_owned)
         .to_vec();
-        arguments.extend(flags.iter().map(|flag| (*flag).to_owned()).chain(global_flags()));
+        arguments.extend(
+            flags
+                .iter()
+                .map(|flag| (*flag).to_owned())
+                .chain(global_flags()),
+        );
         self.nodes.push(Node {
             log_file: self.dir.path().join(format!("{name}.log")),
             name,
@@ -467,7 +538,12 @@ impl Cluster {
     pub fn from_environments(ports: Ports, nodes: Vec<(u16, Vec<(String, String)>)>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let nodes = nodes.into_iter().map(|(port, environment)| {
-            let name = environment.iter().find(|(name, _)| name == "NODE_ID").unwrap().1.clone();
+            let name = environment
+                .iter()
+                .find(|(name, _)| name == "NODE_ID")
+                .unwrap()
+                .1
+                .clone();
             Node {
                 port,
                 data_dir: dir.path().join("bitacora-data").join(&name),
@@ -480,7 +556,11 @@ impl Cluster {
                 name,
             }
         });
-        Self { nodes: nodes.collect(), ports, dir }
+        Self {
+            nodes: nodes.collect(),
+            ports,
+            dir,
+        }
     }
 
     /// Sets environment variables for all nodes. Call this before the nodes start.
@@ -508,17 +588,26 @@ impl Cluster {
                 .then(|| heartbeat["term"].as_u64().unwrap())
         };
         let runs = |position: &usize| self.nodes[*position].process.is_some();
-        let terms = (0..self.nodes.len()).filter(runs).map(|at| (leader_term(&self.nodes[at]), at));
-        terms.filter_map(|(term, at)| Some((term?, at))).max().map(|(_, at)| at)
+        let terms = (0..self.nodes.len())
+            .filter(runs)
+            .map(|at| (leader_term(&self.nodes[at]), at));
+        terms
+            .filter_map(|(term, at)| Some((term?, at)))
+            .max()
+            .map(|(_, at)| at)
     }
 
     pub fn leader(&self) -> usize {
-        eventually("a node leads a majority", WAIT_TIMEOUT, || self.find_leader())
+        eventually("a node leads a majority", WAIT_TIMEOUT, || {
+            self.find_leader()
+        })
     }
 
     pub fn followers(&self) -> Vec<usize> {
         let leader = self.leader();
-        (0..self.nodes.len()).filter(|position| *position != leader).collect()
+        (0..self.nodes.len())
+            .filter(|position| *position != leader)
+            .collect()
     }
 
     pub fn wait_until_ready(&self) {
@@ -562,12 +651,20 @@ impl Cluster {
     pub fn wait_until_all_follow(&self, timeout: Duration) -> Leadership {
         let index = |node: &Node, name: &str| node.try_heartbeat()?[name].as_u64();
         let goal = eventually("a node responds", timeout, || {
-            self.nodes.iter().filter_map(|node| index(node, "commit_index")).max()
+            self.nodes
+                .iter()
+                .filter_map(|node| index(node, "commit_index"))
+                .max()
         });
-        eventually("all nodes follow one leader and have caught up", timeout, || {
-            let is_caught_up = |node: &Node| index(node, "applied_index") >= Some(goal);
-            self.agreed_leadership().filter(|_| self.nodes.iter().all(is_caught_up))
-        })
+        eventually(
+            "all nodes follow one leader and have caught up",
+            timeout,
+            || {
+                let is_caught_up = |node: &Node| index(node, "applied_index") >= Some(goal);
+                self.agreed_leadership()
+                    .filter(|_| self.nodes.iter().all(is_caught_up))
+            },
+        )
     }
 
     pub fn wait_for_majority(&self) {
@@ -583,7 +680,10 @@ impl Drop for Cluster {
         for node in &self.nodes {
             let text = node.log_text();
             let lines: Vec<_> = text.lines().collect();
-            eprintln!("--- the last lines of {} (port {}) ---", node.name, node.port);
+            eprintln!(
+                "--- the last lines of {} (port {}) ---",
+                node.name, node.port
+            );
             for line in lines.iter().skip(lines.len().saturating_sub(25)) {
                 eprintln!("{line}");
             }

@@ -49,14 +49,19 @@ impl Collector {
         let chain = vec![own.cert.der().clone()];
         let key = own.signing_key.into();
         bitacora_security::install_crypto_provider();
-        let provider = rustls::crypto::CryptoProvider::get_default().unwrap().clone();
+        let provider = rustls::crypto::CryptoProvider::get_default()
+            .unwrap()
+            .clone();
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth();
         let config = Arc::new(config.with_single_cert(chain, key).unwrap());
         let accept = move |stream| {
-            rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), stream)
+            rustls::StreamOwned::new(
+                rustls::ServerConnection::new(config.clone()).unwrap(),
+                stream,
+            )
         };
         (Self::listen(accept), own.cert.pem())
     }
@@ -88,7 +93,11 @@ impl Collector {
     /// Waits until `wanted` accepts the spans of a trace, and returns these spans.
     pub fn wait_for_trace(&self, trace: &str, wanted: impl Fn(&[Span]) -> bool) -> Vec<Span> {
         eventually(&format!("the spans of trace {trace}"), WAIT_TIMEOUT, || {
-            let spans: Vec<_> = self.spans().into_iter().filter(|s| s.trace == trace).collect();
+            let spans: Vec<_> = self
+                .spans()
+                .into_iter()
+                .filter(|s| s.trace == trace)
+                .collect();
             wanted(&spans).then_some(spans)
         })
     }
@@ -107,7 +116,9 @@ fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>) {
         loop {
             let mut line = String::new();
             reader.read_line(&mut line).unwrap();
-            let Some((name, value)) = line.trim_end().split_once(": ") else { break };
+            let Some((name, value)) = line.trim_end().split_once(": ") else {
+                break;
+            };
             headers.insert(name.to_ascii_lowercase(), value.to_owned());
         }
         assert_eq!(headers["content-type"], "application/x-protobuf");
@@ -127,7 +138,11 @@ fn decode_spans(request: ExportTraceServiceRequest) -> Vec<Span> {
     let mut all = Vec::new();
     for resource in request.resource_spans {
         let resource_attributes = attributes(&resource.resource.unwrap().attributes);
-        for span in resource.scope_spans.into_iter().flat_map(|scope| scope.spans) {
+        for span in resource
+            .scope_spans
+            .into_iter()
+            .flat_map(|scope| scope.spans)
+        {
             all.push(decode_span(&resource_attributes, &span));
         }
     }
@@ -162,7 +177,10 @@ fn attributes(pairs: &[KeyValue]) -> HashMap<String, String> {
         Some(Value::BoolValue(flag)) => flag.to_string(),
         other => panic!("an attribute of another type: {other:?}"),
     };
-    pairs.iter().map(|pair| (pair.key.clone(), text(&pair.value))).collect()
+    pairs
+        .iter()
+        .map(|pair| (pair.key.clone(), text(&pair.value)))
+        .collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

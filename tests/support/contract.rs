@@ -34,7 +34,9 @@ fn is_peer_request(request: &Request, path: &str) -> bool {
 fn find_operation(method: &str, path: &str) -> Option<&'static Json> {
     // A key and a call may contain slashes.
     let rest = |template: &'static str| {
-        template.strip_suffix("{key}").or_else(|| template.strip_suffix("{call}"))
+        template
+            .strip_suffix("{key}")
+            .or_else(|| template.strip_suffix("{call}"))
     };
     let matches_path = |template: &'static str| match rest(template) {
         Some(before) => path.starts_with(before),
@@ -46,7 +48,11 @@ fn find_operation(method: &str, path: &str) -> Option<&'static Json> {
     };
     let mut paths = OPENAPI["paths"].as_object().unwrap().iter();
     let (_, operations) = paths.find(|(template, _)| matches_path(template))?;
-    operations.get(if method == "HEAD" { "get".to_owned() } else { method.to_lowercase() })
+    operations.get(if method == "HEAD" {
+        "get".to_owned()
+    } else {
+        method.to_lowercase()
+    })
 }
 
 /// Fails if the document does not describe the response.
@@ -63,7 +69,11 @@ pub fn assert_documented(request: &Request, response: &Response) {
         return;
     }
     // Without a key, this request lists all keys.
-    let path = if request.method == "GET" && path == "/v1/kv/" { "/v1/kv" } else { path };
+    let path = if request.method == "GET" && path == "/v1/kv/" {
+        "/v1/kv"
+    } else {
+        path
+    };
     let path = &path.replace("/v3beta/", "/v3/");
     let what = format!("not described: {} {path} with {response}", request.method);
     let Some(operation) = find_operation(&request.method, path) else {
@@ -73,11 +83,17 @@ pub fn assert_documented(request: &Request, response: &Response) {
     let documented = &operation["responses"][response.status.to_string()];
     assert!(documented.is_object(), "{what}");
     let is_documented = |media: &str| documented["content"][media].is_object();
-    assert!(media.is_empty() || is_documented(media) || is_documented("*/*"), "{media}, {what}");
+    assert!(
+        media.is_empty() || is_documented(media) || is_documented("*/*"),
+        "{media}, {what}"
+    );
     if media == "application/problem+json" {
         let codes =
             &documented["content"][media]["schema"]["allOf"][1]["properties"]["code"]["enum"];
-        assert!(codes.as_array().unwrap().iter().any(|one| one == code), "{code}, {what}");
+        assert!(
+            codes.as_array().unwrap().iter().any(|one| one == code),
+            "{code}, {what}"
+        );
         let is_read = ["GET", "HEAD"].contains(&request.method.as_str());
         let has_outcome = || response.body.is_empty() || response.field("outcome").is_string();
         assert!(is_read || has_outcome(), "no outcome, {what}");

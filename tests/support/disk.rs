@@ -28,14 +28,24 @@ pub fn flags() -> [String; 4] {
     let number = |number: u64| number.to_string();
     let segment = "--segment-size-bytes";
     let reserve = "--disk-reserve-bytes";
-    [segment.to_owned(), number(SEGMENT_BYTES), reserve.to_owned(), number(RESERVE_BYTES)]
+    [
+        segment.to_owned(),
+        number(SEGMENT_BYTES),
+        reserve.to_owned(),
+        number(RESERVE_BYTES),
+    ]
 }
 
 /// A directory for the disk images. It is in memory if possible, because other
 /// programs also use the disk of this machine.
 pub fn image_dir() -> TempDir {
     let base = Path::new("/dev/shm");
-    if base.is_dir() { TempDir::new_in(base) } else { TempDir::new() }.unwrap()
+    if base.is_dir() {
+        TempDir::new_in(base)
+    } else {
+        TempDir::new()
+    }
+    .unwrap()
 }
 
 /// An ext4 file system in a file. It stays mounted until this value is dropped.
@@ -52,9 +62,16 @@ impl LoopDisk {
         let mount_point = image_dir.join(name);
         let image = image_dir.join(format!("{name}.img"));
         File::create(&image).unwrap().set_len(DISK_BYTES).unwrap();
-        run_tool("mkfs.ext4", &["-q", "-F", "-m", "0", image.to_str().unwrap()]);
+        run_tool(
+            "mkfs.ext4",
+            &["-q", "-F", "-m", "0", image.to_str().unwrap()],
+        );
         fs::create_dir_all(&mount_point).unwrap();
-        let disk = Self { mount_point, image, power_losses: 0 };
+        let disk = Self {
+            mount_point,
+            image,
+            power_losses: 0,
+        };
         disk.mount();
         // The node gets its own directory on the disk, which does not contain the ballast file.
         fs::create_dir(disk.data_dir()).unwrap();
@@ -68,7 +85,12 @@ impl LoopDisk {
     fn mount(&self) {
         run_tool(
             "mount",
-            &["-o", "loop", self.image.to_str().unwrap(), self.mount_point.to_str().unwrap()],
+            &[
+                "-o",
+                "loop",
+                self.image.to_str().unwrap(),
+                self.mount_point.to_str().unwrap(),
+            ],
         );
     }
 
@@ -83,13 +105,22 @@ impl LoopDisk {
 
     /// Fills the disk until only `left` bytes are free, as another program could.
     pub fn fill(&self, left: u64) {
-        let mut file = File::options().create(true).append(true).open(self.ballast()).unwrap();
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open(self.ballast())
+            .unwrap();
         let chunk = vec![7; 256 << 10];
         while self.free_bytes() > left {
-            let wanted =
-                usize::try_from(self.free_bytes() - left).unwrap().clamp(4096, chunk.len());
+            let wanted = usize::try_from(self.free_bytes() - left)
+                .unwrap()
+                .clamp(4096, chunk.len());
             // If a write fails, the disk is as full as possible.
-            if file.write_all(&chunk[..wanted]).and_then(|()| file.sync_data()).is_err() {
+            if file
+                .write_all(&chunk[..wanted])
+                .and_then(|()| file.sync_data())
+                .is_err()
+            {
                 return;
             }
         }
@@ -103,7 +134,8 @@ impl LoopDisk {
 
     /// A file that is written just before the power loss and never synced.
     fn unsynced_canary(&self) -> PathBuf {
-        self.mount_point.join(format!("canary-{}", self.power_losses))
+        self.mount_point
+            .join(format!("canary-{}", self.power_losses))
     }
 
     /// Mounts the file system again with what is on its device, like a machine that is switched on.
@@ -112,13 +144,20 @@ impl LoopDisk {
         run_tool("umount", &[self.mount_point.to_str().unwrap()]);
         self.mount();
         let canary = fs::read(self.unsynced_canary()).unwrap_or_default();
-        assert_eq!(canary.is_empty(), after != PowerLoss::BetweenWrites, "{after:?}: {canary:?}");
+        assert_eq!(
+            canary.is_empty(),
+            after != PowerLoss::BetweenWrites,
+            "{after:?}: {canary:?}"
+        );
     }
 }
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.mount_point).status();
+        let _ = Command::new("umount")
+            .arg("-l")
+            .arg(&self.mount_point)
+            .status();
         let _ = fs::remove_file(&self.image);
     }
 }
@@ -182,7 +221,11 @@ pub fn assert_power_loss_is_real(image_dir: &Path) {
     cut_power(&mut disk, PowerLoss::Sudden);
     disk[0].power_on(PowerLoss::Sudden);
     let left = fs::read(&file).unwrap();
-    assert!(left == [1; 8192], "of 8192 synced bytes and as many others {} are left", left.len());
+    assert!(
+        left == [1; 8192],
+        "of 8192 synced bytes and as many others {} are left",
+        left.len()
+    );
 }
 
 /// Runs a system tool. Panics if the tool is missing or fails.
@@ -207,8 +250,20 @@ impl Strace {
         // Delete the output of an earlier strace.
         let _ = fs::remove_file(&calls);
         let mut command = process::command("strace");
-        command.args(["-f", "-qq", "-o", calls.to_str().unwrap(), "-e", &format!("trace={call}")]);
-        command.args(["-e", &format!("inject={fault}"), "-p", &node.pid().to_string()]);
+        command.args([
+            "-f",
+            "-qq",
+            "-o",
+            calls.to_str().unwrap(),
+            "-e",
+            &format!("trace={call}"),
+        ]);
+        command.args([
+            "-e",
+            &format!("inject={fault}"),
+            "-p",
+            &node.pid().to_string(),
+        ]);
         Self {
             process: Process::start(command, &node.log_file.with_extension("strace-output")),
             calls,
@@ -248,10 +303,21 @@ pub fn rerun_in_mount_namespace() -> bool {
     let dir = tempfile::tempdir().unwrap();
     let marker = dir.path().join("ran");
     let mut inside = Command::new("setpriv");
-    inside.args(["--pdeathsig", "KILL", "unshare", "--mount", "--propagation", "private"]);
+    inside.args([
+        "--pdeathsig",
+        "KILL",
+        "unshare",
+        "--mount",
+        "--propagation",
+        "private",
+    ]);
     inside.arg(std::env::current_exe().unwrap());
-    inside.args(["--exact", "--nocapture", test]).env(INSIDE, &marker);
-    let status = inside.status().unwrap_or_else(|error| panic!("setpriv is needed: {error}"));
+    inside
+        .args(["--exact", "--nocapture", test])
+        .env(INSIDE, &marker);
+    let status = inside
+        .status()
+        .unwrap_or_else(|error| panic!("setpriv is needed: {error}"));
     assert!(status.success() && marker.exists(), "{test}: {status}");
     false
 }

@@ -56,13 +56,19 @@ impl Client {
                 None => handshake(&runtime, stream).await,
                 Some(tls_config) => {
                     let name = "localhost".try_into().unwrap();
-                    let stream =
-                        TlsConnector::from(tls_config).connect(name, stream).await.unwrap();
+                    let stream = TlsConnector::from(tls_config)
+                        .connect(name, stream)
+                        .await
+                        .unwrap();
                     handshake(&runtime, stream).await
                 }
             }
         });
-        Self { runtime, requests, token }
+        Self {
+            runtime,
+            requests,
+            token,
+        }
     }
 
     /// Starts a call like `KV/Range`.
@@ -82,11 +88,18 @@ impl Client {
         }
         let requests = self.requests.clone();
         let mut requests = self.runtime.block_on(requests.ready()).unwrap();
-        let (response, send_stream) =
-            requests.send_request(request.body(()).unwrap(), false).unwrap();
+        let (response, send_stream) = requests
+            .send_request(request.body(()).unwrap(), false)
+            .unwrap();
         let runtime = self.runtime.clone();
         let response = Some(response);
-        Stream { runtime, send_stream, response, responses: None, unread: BytesMut::new() }
+        Stream {
+            runtime,
+            send_stream,
+            response,
+            responses: None,
+            unread: BytesMut::new(),
+        }
     }
 
     /// A unary call.
@@ -108,7 +121,9 @@ async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> SendRequest<Bytes> {
     // Like etcd's clients, this one takes any number of short messages at a time.
-    let connecting = h2::client::Builder::new().data_frame_budget(usize::MAX).handshake(stream);
+    let connecting = h2::client::Builder::new()
+        .data_frame_budget(usize::MAX)
+        .handshake(stream);
     let (requests, connection) = connecting.await.unwrap();
     runtime.spawn(connection);
     requests
@@ -129,14 +144,18 @@ impl Stream {
         gzip.write_all(&message.encode_to_vec()).unwrap();
         let bytes = gzip.finish().unwrap();
         let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
-        self.send_stream.send_data([&[1][..], &length, &bytes].concat().into(), true).unwrap();
+        self.send_stream
+            .send_data([&[1][..], &length, &bytes].concat().into(), true)
+            .unwrap();
     }
 
     /// The next response, or the status at the end.
     pub fn next<A: Message + Default + std::fmt::Debug>(&mut self) -> Result<A, Status> {
         let runtime = self.runtime.clone();
         let next = async { tokio::time::timeout(DEFAULT_TIMEOUT, self.read()).await };
-        let frame = runtime.block_on(next).expect("a response arrives in time")?;
+        let frame = runtime
+            .block_on(next)
+            .expect("a response arrives in time")?;
         Ok(A::decode(frame).unwrap())
     }
 
@@ -160,7 +179,10 @@ impl Stream {
             match responses.data().await {
                 Some(data) => {
                     let data = data.unwrap();
-                    responses.flow_control().release_capacity(data.len()).unwrap();
+                    responses
+                        .flow_control()
+                        .release_capacity(data.len())
+                        .unwrap();
                     self.unread.extend_from_slice(&data);
                 }
                 None => {

@@ -29,20 +29,28 @@ pub fn request(action: &Action, timeout: &str) -> Request {
     };
     let key_target = |key: &str| format!("/v1/kv/{key}?timeout={timeout}");
     match action {
-        Action::Get { key, consistency: Consistency::Stale } => {
-            get(key_target(key) + "&consistency=stale")
-        }
+        Action::Get {
+            key,
+            consistency: Consistency::Stale,
+        } => get(key_target(key) + "&consistency=stale"),
         Action::Get { key, .. } => get(key_target(key)),
-        Action::Change(Change::Put { key, value, condition }) => {
-            conditional(put(key_target(key), value.clone()), *condition)
-        }
+        Action::Change(Change::Put {
+            key,
+            value,
+            condition,
+        }) => conditional(put(key_target(key), value.clone()), *condition),
         Action::Change(Change::Delete { key, condition }) => {
             conditional(delete(key_target(key)), *condition)
         }
         Action::Change(Change::Write { pairs }) => {
-            let pairs = pairs.iter().map(|(key, value)| (key.clone(), value.clone().into()));
+            let pairs = pairs
+                .iter()
+                .map(|(key, value)| (key.clone(), value.clone().into()));
             let object: serde_json::Map<_, _> = pairs.collect();
-            post(format!("/write?timeout={timeout}"), Json::Object(object).to_string())
+            post(
+                format!("/write?timeout={timeout}"),
+                Json::Object(object).to_string(),
+            )
         }
     }
 }
@@ -57,40 +65,61 @@ pub fn outcome(action: &Action, response: &Response) -> Option<Outcome> {
             (408 | 412 | 503 | 507, "not_applied") | (500 | 503 | 504, "unknown")
         ),
     };
-    Outcome::from_response(action, response.status, |name| response.header(name), &response.body)
-        .filter(|_| is_expected)
+    Outcome::from_response(
+        action,
+        response.status,
+        |name| response.header(name),
+        &response.body,
+    )
+    .filter(|_| is_expected)
 }
 
 /// Reads the whole log and all keys of every running node, and checks them together with the
 /// responses that clients got. Panics on any contradiction. The nodes must not trim their logs.
 pub fn check_history(cluster: &Cluster, operations: Vec<Operation>) -> Verdict {
-    let mut history = History { operations, ..History::default() };
+    let mut history = History {
+        operations,
+        ..History::default()
+    };
     history.head.log_from = Some(0);
     // A request may still arrive after the client gave up.
     let (applied, hash) = eventually("no late write arrives any more", WAIT_TIMEOUT, || {
         let before = cluster.wait_all_caught_up();
         history.logs = cluster.running().map(read_node_log).collect();
-        history.scans = cluster.running().map(|node| scan_keys(node, before.0)).collect();
+        history.scans = cluster
+            .running()
+            .map(|node| scan_keys(node, before.0))
+            .collect();
         (cluster.wait_all_caught_up() == before).then_some(before)
     });
     let verdict = bitacora_verify::check_history(&history);
     eprintln!("state {hash} at index {applied} on all nodes\n{verdict}");
     assert!(verdict.violations.is_empty(), "{verdict}");
     assert!(verdict.log.replayed && verdict.log.entries > 0, "{verdict}");
-    assert_eq!((verdict.log.complete, verdict.log.last), (history.logs.len(), Some(applied)));
+    assert_eq!(
+        (verdict.log.complete, verdict.log.last),
+        (history.logs.len(), Some(applied))
+    );
     verdict
 }
 
 /// All entries that a node still has in its log.
 pub fn read_node_log(node: &Node) -> NodeLog {
     let entries = node.read_retained_log().iter().map(parse_entry).collect();
-    NodeLog { node: node.name.clone(), entries }
+    NodeLog {
+        node: node.name.clone(),
+        entries,
+    }
 }
 
 /// All keys of a node that has applied `index` and receives no more entries.
 pub fn scan_keys(node: &Node, index: u64) -> Scan {
     let item = |line: &Json| Item::deserialize(line).unwrap().into();
-    Scan { node: node.name.clone(), index, items: node.scan_keys().iter().map(item).collect() }
+    Scan {
+        node: node.name.clone(),
+        index,
+        items: node.scan_keys().iter().map(item).collect(),
+    }
 }
 
 /// Converts a line of `GET /v1/log`.

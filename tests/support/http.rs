@@ -46,7 +46,9 @@ impl Request {
     }
 
     pub fn has_header(&self, header: &str) -> bool {
-        self.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(header))
+        self.headers
+            .iter()
+            .any(|(name, _)| name.eq_ignore_ascii_case(header))
     }
 
     pub fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
@@ -104,7 +106,10 @@ pub struct Response {
 
 impl Response {
     pub fn header(&self, name: &str) -> Option<&str> {
-        let mut named = self.headers.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name));
+        let mut named = self
+            .headers
+            .iter()
+            .filter(|(other, _)| other.eq_ignore_ascii_case(name));
         named.next().map(|(_, value)| value.as_str())
     }
 
@@ -131,7 +136,10 @@ impl Response {
     }
 
     pub fn outcome(&self) -> String {
-        self.field("outcome").as_str().unwrap_or_default().to_owned()
+        self.field("outcome")
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
     }
 
     #[track_caller]
@@ -192,7 +200,12 @@ impl Connection {
         let stream = connector.map_or_else(|| connect(port), |connector| connector(port))?;
         stream.set_nodelay(true)?;
         let deadline = Instant::now() + DEFAULT_TIMEOUT;
-        Ok(Self { stream, tls: None, unread: Vec::new(), deadline })
+        Ok(Self {
+            stream,
+            tls: None,
+            unread: Vec::new(),
+            deadline,
+        })
     }
 
     /// Like `follow_log`, but with TLS. If the node does not trust this client, the first response
@@ -287,15 +300,24 @@ impl Connection {
     /// Reads the status and the headers. The body of the returned response is empty.
     pub fn read_head(&mut self) -> io::Result<Response> {
         let first = self.read_line()?;
-        let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
+        let status = first
+            .split(' ')
+            .nth(1)
+            .and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, first.clone()))?;
         let mut headers = Vec::new();
         loop {
             let line = self.read_line()?;
-            let Some((name, value)) = line.split_once(':') else { break };
+            let Some((name, value)) = line.split_once(':') else {
+                break;
+            };
             headers.push((name.to_owned(), value.trim().to_owned()));
         }
-        Ok(Response { status, headers, body: Vec::new() })
+        Ok(Response {
+            status,
+            headers,
+            body: Vec::new(),
+        })
     }
 
     pub fn read_response(&mut self, method: &str) -> io::Result<Response> {
@@ -363,7 +385,10 @@ impl JsonStream {
     /// Opens `GET /v1/log?follow=true&from=`, without its bookmarks.
     pub fn follow_log(port: u16, from: u64, is_sse: bool) -> io::Result<Self> {
         let stream = Self::get(port, &format!("/v1/log?follow=true&from={from}"), is_sse)?;
-        Ok(Self { skips_bookmarks: true, ..stream })
+        Ok(Self {
+            skips_bookmarks: true,
+            ..stream
+        })
     }
 
     /// Opens the streaming response of `GET target`.
@@ -391,8 +416,16 @@ impl JsonStream {
             false if request.target.starts_with("/v3/") => "application/json",
             false => "application/x-ndjson",
         };
-        assert_eq!((head.status, head.header("content-type")), (200, Some(media)));
-        Ok(Self { connection, text: String::new(), is_sse, skips_bookmarks: false })
+        assert_eq!(
+            (head.status, head.header("content-type")),
+            (200, Some(media))
+        );
+        Ok(Self {
+            connection,
+            text: String::new(),
+            is_sse,
+            skips_bookmarks: false,
+        })
     }
 
     pub fn next(&mut self, timeout: Duration) -> io::Result<StreamItem> {
@@ -429,8 +462,11 @@ impl JsonStream {
         if !self.is_sse {
             return Some(serde_json::from_str(text).unwrap());
         }
-        let field =
-            |name: &str| text.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
+        let field = |name: &str| {
+            text.lines()
+                .find_map(|line| line.strip_prefix(name))
+                .map(str::to_owned)
+        };
         let entry: Json = serde_json::from_str(&field("data: ")?).unwrap();
         assert_eq!(field("id: ").unwrap(), entry["index"].to_string(), "{text}");
         Some(entry)

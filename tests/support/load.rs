@@ -83,9 +83,14 @@ impl WriteLoad {
             let shared = shared.clone();
             let name = format!("{name}-{number}");
             let thread = std::thread::Builder::new().name(name.clone());
-            thread.spawn(move || Client::new(&shared, name, number).run()).unwrap()
+            thread
+                .spawn(move || Client::new(&shared, name, number).run())
+                .unwrap()
         };
-        Self { clients: (0..clients).map(client).collect(), shared }
+        Self {
+            clients: (0..clients).map(client).collect(),
+            shared,
+        }
     }
 
     pub fn acked(&self) -> u64 {
@@ -103,7 +108,9 @@ impl WriteLoad {
             && before < goal
         {
             let what = format!("a write is acknowledged {when}");
-            eventually(&what, WAIT_TIMEOUT, || (self.acked() > before).then_some(()));
+            eventually(&what, WAIT_TIMEOUT, || {
+                (self.acked() > before).then_some(())
+            });
         }
     }
 
@@ -113,7 +120,10 @@ impl WriteLoad {
         let acked = || (0..self.shared.ports.len()).map(|node| self.acked_by(node));
         let before: Vec<u64> = acked().collect();
         eventually("each node acknowledges a write", WAIT_TIMEOUT, || {
-            acked().zip(&before).all(|(now, before)| now > *before).then_some(())
+            acked()
+                .zip(&before)
+                .all(|(now, before)| now > *before)
+                .then_some(())
         });
     }
 
@@ -152,7 +162,9 @@ impl WriteLoad {
         // A deposed leader learns of a commit from the next leader, and knows fewer
         // acknowledgements than a majority. Then there is a newer term.
         let below_quorum = std::mem::take(&mut *self.shared.below_quorum.lock().unwrap());
-        let below_quorum = below_quorum.into_iter().filter(|(term, _)| *term >= self.newest_term());
+        let below_quorum = below_quorum
+            .into_iter()
+            .filter(|(term, _)| *term >= self.newest_term());
         violations.extend(
             below_quorum.map(|(_, response)| format!("acked without a majority: {response}")),
         );
@@ -183,7 +195,12 @@ struct Client<'a> {
 impl<'a> Client<'a> {
     fn new(shared: &'a Shared, name: String, number: usize) -> Self {
         let connections = shared.ports.iter().map(|_| None).collect();
-        Self { shared, name, number, connections }
+        Self {
+            shared,
+            name,
+            number,
+            connections,
+        }
     }
 
     fn run(mut self) -> Vec<Operation> {
@@ -200,7 +217,14 @@ impl<'a> Client<'a> {
                 self.record_ack(node, term);
             }
             let client = self.number as u64;
-            operations.push(Operation { client, node: None, call_ns, return_ns, action, outcome });
+            operations.push(Operation {
+                client,
+                node: None,
+                call_ns,
+                return_ns,
+                action,
+                outcome,
+            });
         }
         operations
     }
@@ -214,16 +238,32 @@ impl<'a> Client<'a> {
             let pairs = vec![(key, format!("{value}-a")), (other, format!("{value}-b"))];
             return Change::Write { pairs };
         }
-        Change::Put { key, value, condition: Condition::None }
+        Change::Put {
+            key,
+            value,
+            condition: Condition::None,
+        }
     }
 
     fn send(&mut self, node: usize, action: &Action) -> Outcome {
-        let reused = self.connections[node].take().filter(|connection| !connection.is_closed());
-        let lost = if reused.is_some() { "no response" } else { "no first answer" };
+        let reused = self.connections[node]
+            .take()
+            .filter(|connection| !connection.is_closed());
+        let lost = if reused.is_some() {
+            "no response"
+        } else {
+            "no first answer"
+        };
         let connection = reused.map_or_else(|| Connection::open(self.shared.ports[node]), Ok);
         let Ok(mut connection) = connection else {
             std::thread::sleep(PAUSE_AFTER_REFUSAL);
-            *self.shared.refused.lock().unwrap().entry(NO_CONNECTION.to_owned()).or_default() += 1;
+            *self
+                .shared
+                .refused
+                .lock()
+                .unwrap()
+                .entry(NO_CONNECTION.to_owned())
+                .or_default() += 1;
             return Outcome::NotApplied;
         };
         let started = Instant::now();
@@ -256,17 +296,35 @@ impl<'a> Client<'a> {
                 let durable = acks.iter().filter(|ack| ack["state"] == "durable").count() as u64;
                 if Some(durable) < json["quorum"].as_u64() {
                     let term = json["term"].as_u64().unwrap();
-                    self.shared.below_quorum.lock().unwrap().push((term, response.to_string()));
+                    self.shared
+                        .below_quorum
+                        .lock()
+                        .unwrap()
+                        .push((term, response.to_string()));
                 }
             }
             (_, Some(Outcome::NotApplied)) => {
                 let is_closed = response.status == 408 && response.code() == "shutting_down";
-                let reason = if is_closed { CLOSED.to_owned() } else { response.code() };
-                *self.shared.refused.lock().unwrap().entry(reason).or_default() += 1;
+                let reason = if is_closed {
+                    CLOSED.to_owned()
+                } else {
+                    response.code()
+                };
+                *self
+                    .shared
+                    .refused
+                    .lock()
+                    .unwrap()
+                    .entry(reason)
+                    .or_default() += 1;
             }
             (504, Some(Outcome::Unknown)) => {
                 // Remove ports, indexes and times, so that equal reasons are counted together.
-                let detail = response.field("detail").as_str().unwrap_or_default().to_owned();
+                let detail = response
+                    .field("detail")
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned();
                 self.record_unknown(
                     &detail.replace(|character: char| character.is_ascii_digit(), "0"),
                 );
@@ -285,12 +343,23 @@ impl<'a> Client<'a> {
         drop(pause);
         self.shared.acked_by[node].fetch_add(1, Ordering::Relaxed);
         if term > self.shared.newest_term.fetch_max(term, Ordering::Relaxed) {
-            self.shared.first_acks.lock().unwrap().entry(term).or_insert(now);
+            self.shared
+                .first_acks
+                .lock()
+                .unwrap()
+                .entry(term)
+                .or_insert(now);
         }
     }
 
     fn record_unknown(&self, reason: &str) -> Outcome {
-        *self.shared.unknown.lock().unwrap().entry(reason.to_owned()).or_default() += 1;
+        *self
+            .shared
+            .unknown
+            .lock()
+            .unwrap()
+            .entry(reason.to_owned())
+            .or_default() += 1;
         Outcome::Unknown
     }
 

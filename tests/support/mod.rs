@@ -84,7 +84,9 @@ pub(crate) use assert_when_timed;
 /// Reads a number from the environment, for suites that have a long version.
 pub fn count_from_environment(name: &str, default: usize) -> usize {
     match std::env::var(name) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")),
+        Ok(text) => text
+            .parse()
+            .unwrap_or_else(|_| panic!("{name}={text} is not a number")),
         Err(_) => default,
     }
 }

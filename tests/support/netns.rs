@@ -43,12 +43,20 @@ impl Namespace {
             entered.send(thread).unwrap();
             job_receiver.into_iter().for_each(|job| job());
         };
-        std::thread::Builder::new().name("namespace".to_owned()).spawn(run).unwrap();
-        let thread =
-            inside.recv().unwrap_or_else(|_| panic!("no network namespace: {REQUIREMENTS}"));
+        std::thread::Builder::new()
+            .name("namespace".to_owned())
+            .spawn(run)
+            .unwrap();
+        let thread = inside
+            .recv()
+            .unwrap_or_else(|_| panic!("no network namespace: {REQUIREMENTS}"));
         let path = Path::new("/proc").join(&thread).join("ns/net");
         let thread = thread.file_name().unwrap().to_str().unwrap().to_owned();
-        let namespace = Self { jobs: Mutex::new(jobs), path, thread };
+        let namespace = Self {
+            jobs: Mutex::new(jobs),
+            path,
+            thread,
+        };
         namespace.run("ip link set lo up");
         namespace
     }
@@ -81,14 +89,22 @@ impl Namespace {
 fn enter_new_namespace() {
     let mut unshare = Command::new("unshare");
     // `cat` exits when its input is closed: at the end of this function, or with this process.
-    unshare.args(["--net", "cat"]).stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut unshare =
-        unshare.spawn().unwrap_or_else(|error| panic!("unshare: {error}: {REQUIREMENTS}"));
+    unshare
+        .args(["--net", "cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null());
+    let mut unshare = unshare
+        .spawn()
+        .unwrap_or_else(|error| panic!("unshare: {error}: {REQUIREMENTS}"));
     let theirs = format!("/proc/{}/ns/net", unshare.id());
     let ours = std::fs::read_link("/proc/self/ns/net").unwrap();
     let namespace = eventually("unshare creates a network namespace", WAIT_TIMEOUT, || {
         let exit_status = unshare.try_wait().unwrap();
-        assert!(exit_status.is_none(), "unshare --net: {}: {REQUIREMENTS}", exit_status.unwrap());
+        assert!(
+            exit_status.is_none(),
+            "unshare --net: {}: {REQUIREMENTS}",
+            exit_status.unwrap()
+        );
         let new = std::fs::read_link(&theirs).ok()? != ours;
         new.then(|| File::open(&theirs).unwrap())
     });
@@ -128,7 +144,9 @@ pub fn format_dropped(dropped: &[DroppedPackets]) -> String {
 pub fn assert_packets_dropped(dropped: &[DroppedPackets]) {
     assert!(!dropped.is_empty(), "nothing was cut");
     for cut in dropped {
-        let back = dropped.iter().find(|back| (back.to, back.from) == (cut.from, cut.to));
+        let back = dropped
+            .iter()
+            .find(|back| (back.to, back.from) == (cut.from, cut.to));
         assert!(
             cut.packets + back.map_or(0, |back| back.packets) > 0,
             "{}",
@@ -163,7 +181,11 @@ impl Network {
             node.run("iptables -w -L INPUT -n");
             Arc::new(node)
         });
-        Self { nodes: nodes.collect(), _switch: switch, expose: Mutex::default() }
+        Self {
+            nodes: nodes.collect(),
+            _switch: switch,
+            expose: Mutex::default(),
+        }
     }
 
     pub fn addresses(&self) -> Vec<String> {
@@ -190,7 +212,10 @@ impl Network {
 
     /// The command prefix that runs a program in the node's namespace.
     pub fn wrapper(&self, node_index: usize) -> Vec<String> {
-        vec!["nsenter".to_owned(), format!("--net={}", self.nodes[node_index].path.display())]
+        vec![
+            "nsenter".to_owned(),
+            format!("--net={}", self.nodes[node_index].path.display()),
+        ]
     }
 
     /// Drops everything that node `from` sends to node `to` from now on.
@@ -236,7 +261,11 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.expose.lock().unwrap().iter().for_each(|port| http::set_connector(*port, None));
+        self.expose
+            .lock()
+            .unwrap()
+            .iter()
+            .for_each(|port| http::set_connector(*port, None));
     }
 }
 

@@ -19,7 +19,15 @@ pub fn bytes(tag: u32, value: &[u8]) -> Vec<u8> {
 
 /// The first field of every request.
 pub fn vote(term: u64, raft_id: u64, is_leader: bool) -> Vec<u8> {
-    bytes(1, &[number(1, term), number(2, raft_id), number(3, is_leader.into())].concat())
+    bytes(
+        1,
+        &[
+            number(1, term),
+            number(2, raft_id),
+            number(3, is_leader.into()),
+        ]
+        .concat(),
+    )
 }
 
 pub fn log_id(tag: u32, (term, index): (u64, u64)) -> Vec<u8> {

@@ -20,8 +20,14 @@ impl Process {
     /// Starts the program. Both outputs are appended to `log`.
     pub fn start(mut command: Command, log: &Path) -> Self {
         let out = File::options().create(true).append(true).open(log).unwrap();
-        command.stdin(Stdio::null()).stdout(out.try_clone().unwrap()).stderr(out);
-        Self { child: command.spawn().unwrap(), paused: false }
+        command
+            .stdin(Stdio::null())
+            .stdout(out.try_clone().unwrap())
+            .stderr(out);
+        Self {
+            child: command.spawn().unwrap(),
+            paused: false,
+        }
     }
 
     pub fn pid(&self) -> u32 {

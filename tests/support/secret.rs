@@ -24,8 +24,16 @@ pub fn admin_token(secret: &str) -> String {
 
 /// Creates a token, and returns its text.
 pub fn create_token(node: &Node, name: &str, rights: &str) -> String {
-    let created = node.send(&post("/v1/tokens", format!(r#"{{"name":"{name}",{rights}}}"#)));
-    created.expect_status(200).field("token").as_str().unwrap().to_owned()
+    let created = node.send(&post(
+        "/v1/tokens",
+        format!(r#"{{"name":"{name}",{rights}}}"#),
+    ));
+    created
+        .expect_status(200)
+        .field("token")
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
 /// A TLS configuration that trusts nodes with one of these keys.
@@ -63,7 +71,10 @@ impl Cluster {
     /// Starts nodes with this secret and these flags, and waits until they are ready.
     pub fn start_secured(count: usize, flags: &[&str], secret: &str) -> Self {
         let mut cluster = Self::unstarted(count, &with_slow_elections(count, flags));
-        cluster.nodes.iter_mut().for_each(|node| node.enable_security(secret));
+        cluster
+            .nodes
+            .iter_mut()
+            .for_each(|node| node.enable_security(secret));
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();
         cluster

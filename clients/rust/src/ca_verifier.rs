@@ -24,10 +24,16 @@ pub(crate) struct CaVerifier {
 
 impl CaVerifier {
     pub(crate) fn new(roots: RootCertStore, provider: Arc<CryptoProvider>) -> Result<Self, Error> {
-        let hint = roots.subjects().into_iter().find(|it| it.as_ref().ends_with(CLUSTER_CA_NAME));
+        let hint = roots
+            .subjects()
+            .into_iter()
+            .find(|it| it.as_ref().ends_with(CLUSTER_CA_NAME));
         let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
         let inner = inner.map_err(|error| Error::NotSent(format!("cannot use the CA: {error}")))?;
-        Ok(Self { inner, hint: hint.map(|name| [name]) })
+        Ok(Self {
+            inner,
+            hint: hint.map(|name| [name]),
+        })
     }
 }
 
@@ -44,7 +50,8 @@ impl ServerCertVerifier for CaVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.inner.verify_server_cert(certificate, intermediates, name, ocsp, now)
+        self.inner
+            .verify_server_cert(certificate, intermediates, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -53,7 +60,8 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, certificate, signature)
+        self.inner
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -62,7 +70,8 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, certificate, signature)
+        self.inner
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

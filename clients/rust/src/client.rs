@@ -96,7 +96,10 @@ impl RawResponse {
     /// The outcome of a write, if this is an error.
     fn outcome(&self) -> Outcome {
         let problem = serde_json::from_slice::<Problem>(&self.body).unwrap_or_default();
-        infer_outcome(&Problem { status: self.status, ..problem })
+        infer_outcome(&Problem {
+            status: self.status,
+            ..problem
+        })
     }
 }
 
@@ -108,7 +111,10 @@ impl TransportError {
             describe_tls_error(error).unwrap_or_else(|| root_cause(error))
         };
         // A request with an invalid header is never sent.
-        Self { sent: !error.is_connect() && !error.is_builder(), reason }
+        Self {
+            sent: !error.is_connect() && !error.is_builder(),
+            reason,
+        }
     }
 }
 
@@ -133,7 +139,9 @@ impl Response {
 
     /// The lines of the body.
     pub fn lines(&self) -> impl Iterator<Item = &[u8]> {
-        self.body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty())
+        self.body
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
     }
 }
 
@@ -180,7 +188,14 @@ impl Client {
             .map_err(|error| {
                 Error::NotSent(format!("HTTP client error: {}", root_cause(&error)))
             })?;
-        Ok(Self { http, urls, timeout, on_warning: |_| (), credentials, message: None })
+        Ok(Self {
+            http,
+            urls,
+            timeout,
+            on_warning: |_| (),
+            credentials,
+            message: None,
+        })
     }
 
     /// The same client for other nodes of the cluster, with another timeout.
@@ -190,7 +205,11 @@ impl Client {
         timeout: Duration,
     ) -> Result<Self, Error> {
         let timeout = timeout.min(TIMEOUT_MAX);
-        Ok(Self { urls: normalize_urls(urls, &self.credentials)?, timeout, ..self.clone() })
+        Ok(Self {
+            urls: normalize_urls(urls, &self.credentials)?,
+            timeout,
+            ..self.clone()
+        })
     }
 
     /// Sets a callback that receives a human-readable warning when a watch, a log stream or a lock
@@ -204,12 +223,18 @@ impl Client {
     /// at most 255 bytes; a write with any other fails, and changes nothing.
     #[must_use]
     pub fn with_message(&self, message: impl Into<String>) -> Self {
-        Self { message: Some(message.into()), ..self.clone() }
+        Self {
+            message: Some(message.into()),
+            ..self.clone()
+        }
     }
 
     /// The same client with another timeout for each request.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { timeout, ..self.clone() }
+        Self {
+            timeout,
+            ..self.clone()
+        }
     }
 
     /// The URLs of the nodes.
@@ -226,7 +251,11 @@ impl Client {
     pub fn member_url(&self, member: &ClusterMember) -> Result<String, Error> {
         let uses_tls = self.urls.iter().any(|url| url.starts_with(HTTPS));
         let url = &member.url;
-        let url = if uses_tls { url.replacen("http://", HTTPS, 1) } else { url.clone() };
+        let url = if uses_tls {
+            url.replacen("http://", HTTPS, 1)
+        } else {
+            url.clone()
+        };
         normalize_url(&url, &self.credentials)
     }
 
@@ -238,7 +267,8 @@ impl Client {
             is_about_cluster
                 && serde_json::from_slice::<Cluster>(&reply.body).is_ok_and(|it| it.view == "own")
         };
-        self.send_with_failover(request, |reply| reply.status < 500 && !is_stale(reply)).await
+        self.send_with_failover(request, |reply| reply.status < 500 && !is_stale(reply))
+            .await
     }
 
     /// Like `send`, but accepts the first response, even if that node cannot serve.
@@ -261,11 +291,18 @@ impl Client {
                 let try_node = |url| self.fetch(request, url, deadline);
                 let first =
                     hedge::first_good_response(&self.urls, deadline, try_node, is_acceptable).await;
-                first.map_err(|attempts| Error::Unreachable { attempts, kind: request.kind })?
+                first.map_err(|attempts| Error::Unreachable {
+                    attempts,
+                    kind: request.kind,
+                })?
             }
         };
         if (200..300).contains(&reply.status) {
-            return Ok(Response { url, body: reply.body, headers: reply.headers });
+            return Ok(Response {
+                url,
+                body: reply.body,
+                headers: reply.headers,
+            });
         }
         Err(error_from_response(url, &reply, request.kind))
     }
@@ -284,7 +321,9 @@ impl Client {
             RequestKind::Write => RequestKind::WriteWithId(id),
             other => other,
         };
-        let request = &request.clone().header("Idempotency-Key", Some(format!("{id:032x}")));
+        let request = &request
+            .clone()
+            .header("Idempotency-Key", Some(format!("{id:032x}")));
         // One URL and reason for each attempt that may still apply the write. A response proves
         // nothing about other attempts, unless it comes from the log.
         let in_doubt = Mutex::new(Vec::new());
@@ -311,7 +350,9 @@ impl Client {
             };
             let is_final = |reply: &RawResponse| is_conclusive(reply) || is_denied(reply.status);
             let first = hedge::first_good_response(&self.urls, deadline, try_node, is_final).await;
-            let is_last = first.as_ref().is_ok_and(|(_, reply)| is_denied(reply.status))
+            let is_last = first
+                .as_ref()
+                .is_ok_and(|(_, reply)| is_denied(reply.status))
                 || Instant::now() + WRITE_RETRY_DELAY >= deadline;
             let first_in_doubt = lock(&in_doubt).first().cloned();
             match (first, first_in_doubt) {
@@ -357,7 +398,11 @@ impl Client {
             match self.fetch(request, url.clone(), deadline).await {
                 Ok(reply) => return Ok((url, reply)),
                 Err(lost) if lost.sent => {
-                    return Err(Error::ConnectionLost { url, reason: lost.reason, kind });
+                    return Err(Error::ConnectionLost {
+                        url,
+                        reason: lost.reason,
+                        kind,
+                    });
                 }
                 Err(unsent) => attempts.push((url, unsent)),
             }
@@ -373,7 +418,9 @@ impl Client {
         deadline: Instant,
     ) -> Result<RawResponse, TransportError> {
         let left = deadline.saturating_duration_since(Instant::now());
-        let response = self.send_http(&request.with_remaining_time(left), &url, Some(left)).await?;
+        let response = self
+            .send_http(&request.with_remaining_time(left), &url, Some(left))
+            .await?;
         let status = response.status().as_u16();
         let headers = response.headers().clone();
         let body = response.bytes().await;
@@ -381,7 +428,11 @@ impl Client {
             sent: true,
             ..TransportError::from_reqwest(&error)
         })?;
-        Ok(RawResponse { status, headers, body })
+        Ok(RawResponse {
+            status,
+            headers,
+            body,
+        })
     }
 
     /// Sends a request to one node, once, and returns any response.
@@ -405,22 +456,42 @@ impl Client {
         let request = &request.with_remaining_time(self.timeout);
         let try_node = async |url: String| {
             let started = timeout_at(deadline, self.send_http(request, &url, None)).await;
-            let late = |_| TransportError { sent: true, reason: "no response in time".to_owned() };
+            let late = |_| TransportError {
+                sent: true,
+                reason: "no response in time".to_owned(),
+            };
             started.map_err(late)?
         };
         let is_acceptable = |response: &reqwest::Response| response.status().as_u16() < 500;
         let first = hedge::first_good_response(&self.urls, deadline, try_node, is_acceptable).await;
-        let unreachable = |attempts| Error::Unreachable { attempts, kind: request.kind };
+        let unreachable = |attempts| Error::Unreachable {
+            attempts,
+            kind: request.kind,
+        };
         let (url, response) = first.map_err(unreachable)?;
         if response.status().is_success() {
             let length = response.content_length();
-            return Ok(Download { url, length, response, idle_timeout, buffer: BytesMut::new() });
+            return Ok(Download {
+                url,
+                length,
+                response,
+                idle_timeout,
+                buffer: BytesMut::new(),
+            });
         }
         let status = response.status().as_u16();
         let headers = response.headers().clone();
         let body = timeout(self.timeout, response.bytes()).await;
         let body = body.ok().and_then(Result::ok).unwrap_or_default();
-        Err(error_from_response(url, &RawResponse { status, headers, body }, request.kind))
+        Err(error_from_response(
+            url,
+            &RawResponse {
+                status,
+                headers,
+                body,
+            },
+            request.kind,
+        ))
     }
 
     /// The heartbeat of the node at `url`, or why there is none. If nothing listens there, the
@@ -432,7 +503,10 @@ impl Client {
     ) -> Result<Heartbeat, TransportError> {
         let lost = |error: reqwest::Error| {
             let sent = !error.is_connect() || error.is_timeout();
-            TransportError { sent, ..TransportError::from_reqwest(&error) }
+            TransportError {
+                sent,
+                ..TransportError::from_reqwest(&error)
+            }
         };
         let request = self.http.get(format!("{url}/heartbeat")).timeout(timeout);
         let response = request.send().await.map_err(lost)?;
@@ -440,7 +514,10 @@ impl Client {
         let body = response.bytes().await.map_err(lost)?;
         if is_denied(status.as_u16()) {
             let Problem { code, detail, .. } = serde_json::from_slice(&body).unwrap_or_default();
-            return Err(TransportError { sent: true, reason: format!("{code}: {detail}") });
+            return Err(TransportError {
+                sent: true,
+                reason: format!("{code}: {detail}"),
+            });
         }
         serde_json::from_slice(&body).map_err(|error| TransportError {
             sent: true,
@@ -450,21 +527,32 @@ impl Client {
 
     /// The heartbeat at each URL of this client, in their order.
     pub async fn heartbeats(&self) -> Vec<Result<Heartbeat, TransportError>> {
-        join_all(self.urls.iter().map(|url| self.heartbeat(url, HEARTBEAT_TIMEOUT))).await
+        join_all(
+            self.urls
+                .iter()
+                .map(|url| self.heartbeat(url, HEARTBEAT_TIMEOUT)),
+        )
+        .await
     }
 
     /// The cluster as its leader describes it. Without a leader: as a node last knew it.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.send(&Request::new(Method::GET, "/v1/cluster")).await?.json()
+        self.send(&Request::new(Method::GET, "/v1/cluster"))
+            .await?
+            .json()
     }
 
     /// Adds the other cluster members as failover targets, and removes the URLs of nodes of another
     /// cluster. Returns whether a node returned the member list.
     pub async fn discover_members(&mut self) -> bool {
-        let Ok(mut cluster) = self.cluster().await else { return false };
+        let Ok(mut cluster) = self.cluster().await else {
+            return false;
+        };
         let heartbeats = self.heartbeats().await;
         for (url, heartbeat) in std::mem::take(&mut self.urls).into_iter().zip(heartbeats) {
-            let Heartbeat { node, cluster_id, .. } = heartbeat.unwrap_or_default();
+            let Heartbeat {
+                node, cluster_id, ..
+            } = heartbeat.unwrap_or_default();
             let is_member = cluster_id.as_ref() == Some(&cluster.cluster_id);
             // A node that is down, or belongs to no cluster yet, may be a member later.
             if is_member || cluster_id.is_none() {
@@ -504,22 +592,34 @@ impl Client {
         }
         if let Some(bytes) = &request.body {
             // Without this header, the node would think that an empty value was forgotten.
-            builder = builder.header(CONTENT_LENGTH, bytes.len()).body(bytes.clone());
+            builder = builder
+                .header(CONTENT_LENGTH, bytes.len())
+                .body(bytes.clone());
         }
         if let Some(timeout) = timeout {
             builder = builder.timeout(timeout);
         }
-        let response =
-            builder.send().await.map_err(|error| TransportError::from_reqwest(&error))?;
-        let is_from_node =
-            response.headers().keys().any(|name| name.as_str().starts_with(NODE_HEADER_PREFIX));
+        let response = builder
+            .send()
+            .await
+            .map_err(|error| TransportError::from_reqwest(&error))?;
+        let is_from_node = response
+            .headers()
+            .keys()
+            .any(|name| name.as_str().starts_with(NODE_HEADER_PREFIX));
         if is_from_node || PATHS_WITHOUT_NODE_HEADER.contains(&request.path.as_str()) {
             return Ok(response);
         }
         let status = response.status();
-        let reason = format!("another program seems to listen there (HTTP {})", status.as_u16());
+        let reason = format!(
+            "another program seems to listen there (HTTP {})",
+            status.as_u16()
+        );
         // A proxy may have sent the request to a node, unless it says that the request is wrong.
-        Err(TransportError { sent: !status.is_client_error(), reason })
+        Err(TransportError {
+            sent: !status.is_client_error(),
+            reason,
+        })
     }
 }
 
@@ -559,7 +659,9 @@ impl Download {
                 return Ok(Some(line));
             }
             searched = self.buffer.len();
-            let Some(chunk) = self.next_chunk().await? else { return Ok(None) };
+            let Some(chunk) = self.next_chunk().await? else {
+                return Ok(None);
+            };
             self.buffer.extend_from_slice(&chunk);
         }
     }
@@ -567,7 +669,11 @@ impl Download {
 
 /// The first `searched` bytes have no line end. Searching them again would take quadratic time.
 fn take_line(buffer: &mut BytesMut, searched: usize) -> Option<Bytes> {
-    let end = searched + buffer.get(searched..)?.iter().position(|byte| *byte == b'\n')?;
+    let end = searched
+        + buffer
+            .get(searched..)?
+            .iter()
+            .position(|byte| *byte == b'\n')?;
     let line = buffer.split_to(end.saturating_add(1)).freeze();
     Some(line.slice(..end))
 }
@@ -575,12 +681,16 @@ fn take_line(buffer: &mut BytesMut, searched: usize) -> Option<Bytes> {
 /// Whether the user listed the nodes explicitly. A single URL or the default is only used to
 /// discover the members.
 pub fn is_explicit_node_list(urls: &[impl AsRef<str>]) -> bool {
-    urls.len() > 1 && !LOCAL_NODES.split(',').eq(urls.iter().map(|url| authority(url.as_ref())))
+    urls.len() > 1
+        && !LOCAL_NODES
+            .split(',')
+            .eq(urls.iter().map(|url| authority(url.as_ref())))
 }
 
 /// What follows the scheme of a URL, like `host1:5000`.
 pub fn authority(url: &str) -> &str {
-    url.split_once("://").map_or(url, |(_, authority)| authority)
+    url.split_once("://")
+        .map_or(url, |(_, authority)| authority)
 }
 
 /// The headers that all requests have.
@@ -607,7 +717,9 @@ fn error_from_response(url: String, reply: &RawResponse, kind: RequestKind) -> E
         .header("content-type")
         .is_some_and(|text| text.starts_with("application/problem+json"));
     let body = String::from_utf8_lossy(&reply.body).into_owned();
-    let parsed = serde_json::from_str::<Problem>(&body).ok().filter(|_| is_problem);
+    let parsed = serde_json::from_str::<Problem>(&body)
+        .ok()
+        .filter(|_| is_problem);
     let excerpt = || body.chars().take(200).collect::<String>();
     let mut problem = parsed.unwrap_or_else(|| Problem {
         title: "The response is an error that does not come from bitacora".to_owned(),
@@ -617,7 +729,12 @@ fn error_from_response(url: String, reply: &RawResponse, kind: RequestKind) -> E
         ..Problem::default()
     });
     problem.status = reply.status;
-    Error::Refused { url, problem: Box::new(problem), body, kind }
+    Error::Refused {
+        url,
+        problem: Box::new(problem),
+        body,
+        kind,
+    }
 }
 
 /// The innermost cause. The outer errors only repeat "error sending request" and the URL.
@@ -660,23 +777,39 @@ mod tests {
         assert_eq!(both.urls(), ["http://host1:5000", "http://host2:5000"]);
         for invalid in ["", "ftp://host1:5000", "host1:x"] {
             let error = client(invalid).err().unwrap();
-            assert!(error.to_string().contains("is not the URL of a node"), "{invalid}: {error}");
+            assert!(
+                error.to_string().contains("is not the URL of a node"),
+                "{invalid}: {error}"
+            );
         }
     }
 
     #[test]
     fn a_token_goes_to_other_machines_only_over_tls() {
-        let token = || Credentials { token: Some("bita_0".to_owned()), ca: None };
+        let token = || Credentials {
+            token: Some("bita_0".to_owned()),
+            ca: None,
+        };
         let normalize = |url: &str| normalize_url(url, &token()).unwrap();
-        for local in ["localhost:5000", "http://127.0.0.1:5000", "http://[::1]:5000"] {
+        for local in [
+            "localhost:5000",
+            "http://127.0.0.1:5000",
+            "http://[::1]:5000",
+        ] {
             assert_eq!(normalize(local), format!("http://{}", authority(local)));
         }
         for url in ["host1:5000", "http://host1:5000", "HTTPS://host1:5000"] {
             assert_eq!(normalize(url), "https://host1:5000");
         }
         // A client with a CA also verifies local nodes.
-        let ca = Credentials { ca: Some("-----BEGIN…".to_owned()), ..token() };
-        assert_eq!(normalize_url("127.0.0.1:5000", &ca).unwrap(), "https://127.0.0.1:5000");
+        let ca = Credentials {
+            ca: Some("-----BEGIN…".to_owned()),
+            ..token()
+        };
+        assert_eq!(
+            normalize_url("127.0.0.1:5000", &ca).unwrap(),
+            "https://127.0.0.1:5000"
+        );
         assert_eq!(
             normalize_url("http://host1:5000", &Credentials::default()).unwrap(),
             "http://host1:5000"
@@ -685,21 +818,29 @@ mod tests {
 
     #[test]
     fn tls_client_uses_tls_for_discovered_members() {
-        let member =
-            ClusterMember { url: "http://127.0.0.1:5001".into(), ..ClusterMember::default() };
+        let member = ClusterMember {
+            url: "http://127.0.0.1:5001".into(),
+            ..ClusterMember::default()
+        };
         let member_url = |own: &str| {
             let client = Client::new(Vec::<String>::new(), TIMEOUT).unwrap();
             let client = client.with_urls([own], TIMEOUT).unwrap();
             client.member_url(&member).unwrap()
         };
         assert_eq!(member_url("http://127.0.0.1:5000"), "http://127.0.0.1:5001");
-        assert_eq!(member_url("https://127.0.0.1:5000"), "https://127.0.0.1:5001");
+        assert_eq!(
+            member_url("https://127.0.0.1:5000"),
+            "https://127.0.0.1:5001"
+        );
     }
 
     #[tokio::test]
     async fn requests_carry_token_and_denied_write_is_not_retried() {
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let credentials = Credentials { token: Some("bita_0\n".to_owned()), ca: None };
+        let credentials = Credentials {
+            token: Some("bita_0\n".to_owned()),
+            ca: None,
+        };
         let urls = [url(&node), url(&node)];
         let client = Client::with_credentials(urls, Duration::from_secs(5), credentials).unwrap();
         let requests = Arc::new(Mutex::new(Vec::new()));
@@ -714,7 +855,10 @@ mod tests {
             put = client.send(&put) => assert!(matches!(put, Err(Error::Refused { .. }))),
             _ = async { node.await } => panic!("the node ended"),
         }
-        assert_eq!(*lock(&requests), [Some(HeaderValue::from_static("Bearer bita_0"))]);
+        assert_eq!(
+            *lock(&requests),
+            [Some(HeaderValue::from_static("Bearer bita_0"))]
+        );
     }
 
     #[test]
@@ -735,7 +879,10 @@ mod tests {
         let client = Client::new(&urls, Duration::from_secs(5)).unwrap();
         let requests = async {
             for method in [Method::GET, Method::PUT] {
-                let response = client.send(&Request::new(method, "/v1/kv/k")).await.unwrap();
+                let response = client
+                    .send(&Request::new(method, "/v1/kv/k"))
+                    .await
+                    .unwrap();
                 assert_eq!(response.url, urls[1]);
             }
         };
@@ -755,8 +902,16 @@ mod tests {
         let client = Client::new([url(&listener)], Duration::from_secs(2)).unwrap();
         let requests = async {
             let request = |method| Request::new(method, "/v1/kv/k");
-            let stream = client.download(&request(Method::GET), Duration::from_secs(2)).await;
-            assert!(stream.err().unwrap().to_string().contains("another program"));
+            let stream = client
+                .download(&request(Method::GET), Duration::from_secs(2))
+                .await;
+            assert!(
+                stream
+                    .err()
+                    .unwrap()
+                    .to_string()
+                    .contains("another program")
+            );
             for (method, outcome) in [
                 (Method::GET, Outcome::NotApplied),
                 (Method::DELETE, Outcome::NotApplied),
@@ -798,18 +953,31 @@ mod tests {
     #[test]
     fn partial_line_stays_buffered() {
         let mut buffer = BytesMut::from(&b"{\"a\":1}\n{\"b\""[..]);
-        assert_eq!(take_line(&mut buffer, 0).as_deref(), Some(&b"{\"a\":1}"[..]));
+        assert_eq!(
+            take_line(&mut buffer, 0).as_deref(),
+            Some(&b"{\"a\":1}"[..])
+        );
         assert_eq!(take_line(&mut buffer, 0), None);
         buffer.extend_from_slice(b":2}\n");
-        assert_eq!(take_line(&mut buffer, 4).as_deref(), Some(&b"{\"b\":2}"[..]));
+        assert_eq!(
+            take_line(&mut buffer, 4).as_deref(),
+            Some(&b"{\"b\":2}"[..])
+        );
     }
 
     #[test]
     fn non_problem_error_leaves_write_outcome_unknown() {
         let body = Bytes::from_static(b"<html>bad gateway</html>");
-        let reply = RawResponse { status: 502, headers: HeaderMap::new(), body };
-        let error =
-            error_from_response("http://127.0.0.1:5000".to_owned(), &reply, RequestKind::Write);
+        let reply = RawResponse {
+            status: 502,
+            headers: HeaderMap::new(),
+            body,
+        };
+        let error = error_from_response(
+            "http://127.0.0.1:5000".to_owned(),
+            &reply,
+            RequestKind::Write,
+        );
         assert_eq!(error.outcome(), Outcome::Unknown);
         assert!(error.to_string().contains("bad gateway"));
     }
@@ -825,10 +993,18 @@ mod tests {
     #[tokio::test]
     async fn connection_refused_is_reported_per_url_as_not_applied() {
         // The port was bound and released, so nothing listens on it during the test.
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let urls = [port, port].map(|port| format!("http://127.0.0.1:{port}"));
         let client = Client::new(urls, Duration::from_secs(5)).unwrap();
-        let error = client.send(&Request::new(Method::PUT, "/v1/kv/k")).await.err().unwrap();
+        let error = client
+            .send(&Request::new(Method::PUT, "/v1/kv/k"))
+            .await
+            .err()
+            .unwrap();
         assert!(matches!(&error, Error::Unreachable { attempts, .. } if attempts.len() == 2));
         assert_eq!(error.outcome(), Outcome::NotApplied);
     }

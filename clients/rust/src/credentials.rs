@@ -39,7 +39,10 @@ impl Credentials {
             None => read_file_from_env("BITACORA_TOKEN_FILE")?,
             token => token,
         };
-        Ok(Self { token, ca: read_file_from_env("BITACORA_CA_FILE")? })
+        Ok(Self {
+            token,
+            ca: read_file_from_env("BITACORA_CA_FILE")?,
+        })
     }
 
     /// Whether there is neither a token nor a CA.
@@ -56,11 +59,15 @@ impl Credentials {
         };
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone());
-        let builder = builder.with_safe_default_protocol_versions().map_err(tls_error)?;
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .map_err(tls_error)?;
         let builder = match &self.ca {
             Some(ca) => {
                 let verifier = CaVerifier::new(root_store(ca)?, provider)?;
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+                builder
+                    .dangerous()
+                    .with_custom_certificate_verifier(Arc::new(verifier))
             }
             None if is_needed => builder.with_platform_verifier().map_err(tls_error)?,
             None => builder.with_root_certificates(RootCertStore::empty()),
@@ -71,14 +78,19 @@ impl Credentials {
 
 /// The value of an environment variable. An empty one counts as not set.
 pub(crate) fn env_var(name: &str) -> Option<String> {
-    #[expect(clippy::disallowed_methods, reason = "the variables are those of `bitacora` itself")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the variables are those of `bitacora` itself"
+    )]
     let value = std::env::var(name).ok();
     value.filter(|value| !value.is_empty())
 }
 
 /// Reads the file whose path is in an environment variable.
 fn read_file_from_env(name: &str) -> Result<Option<String>, Error> {
-    let Some(path) = env_var(name) else { return Ok(None) };
+    let Some(path) = env_var(name) else {
+        return Ok(None);
+    };
     let failed = |error| Error::NotSent(format!("cannot read {path} (from {name}): {error}"));
     fs::read_to_string(&path).map(Some).map_err(failed)
 }
@@ -91,9 +103,15 @@ fn root_store(ca: &str) -> Result<RootCertStore, Error> {
     };
     let mut root_store = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
-        root_store.add(certificate.map_err(|_| invalid_ca())?).map_err(|_| invalid_ca())?;
+        root_store
+            .add(certificate.map_err(|_| invalid_ca())?)
+            .map_err(|_| invalid_ca())?;
     }
-    if root_store.is_empty() { Err(invalid_ca()) } else { Ok(root_store) }
+    if root_store.is_empty() {
+        Err(invalid_ca())
+    } else {
+        Ok(root_store)
+    }
 }
 
 /// Returns a message with a hint if a connection failed because of TLS.
@@ -124,7 +142,10 @@ fn find_tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls:
             return Some(found);
         }
         // `source` of an I/O error leaves out the error that it contains.
-        next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        next = match error
+            .downcast_ref::<io::Error>()
+            .and_then(io::Error::get_ref)
+        {
             Some(inner) => Some(inner),
             None => error.source(),
         };
@@ -138,8 +159,14 @@ mod tests {
 
     #[test]
     fn invalid_ca_error_has_hint_and_debug_hides_token() {
-        for wrong in ["", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
-            let access = Credentials { token: Some("bita_secret".into()), ca: Some(wrong.into()) };
+        for wrong in [
+            "",
+            "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+        ] {
+            let access = Credentials {
+                token: Some("bita_secret".into()),
+                ca: Some(wrong.into()),
+            };
             let error = access.tls_config(true).err().unwrap().to_string();
             assert!(error.contains("bitacora secret ca"), "{error}");
             assert!(!format!("{access:?}").contains("secret"));

@@ -43,7 +43,10 @@ pub struct TransportError {
 
 /// Why a request failed. The message has a hint; [`Error::outcome`] returns the outcome of a write.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the texts of the variants show what their fields are")]
+#[expect(
+    missing_docs,
+    reason = "the texts of the variants show what their fields are"
+)]
 pub enum Error {
     /// A node returned an error.
     #[error("{}", format_refused(url, problem, *kind))]
@@ -56,10 +59,17 @@ pub enum Error {
     },
     /// No node responded. A write was not sent to any of them.
     #[error("{}", format_unreachable(attempts, *kind))]
-    Unreachable { attempts: Vec<(String, TransportError)>, kind: RequestKind },
+    Unreachable {
+        attempts: Vec<(String, TransportError)>,
+        kind: RequestKind,
+    },
     /// The connection failed after the request may have been sent.
     #[error("{}", format_connection_lost(url, reason, *kind))]
-    ConnectionLost { url: String, reason: String, kind: RequestKind },
+    ConnectionLost {
+        url: String,
+        reason: String,
+        kind: RequestKind,
+    },
     /// A successful response does not have the format that docs/reference/api.md describes.
     #[error("{url} sent a response that this version of bitacora does not understand: {reason}")]
     InvalidResponse { url: String, reason: String },
@@ -80,8 +90,14 @@ impl Error {
     /// always unknown.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Self::Refused { kind: RequestKind::Read, .. }
-            | Self::ConnectionLost { kind: RequestKind::Read, .. }
+            Self::Refused {
+                kind: RequestKind::Read,
+                ..
+            }
+            | Self::ConnectionLost {
+                kind: RequestKind::Read,
+                ..
+            }
             | Self::Unreachable { .. }
             | Self::NotSent(_) => Outcome::NotApplied,
             Self::Refused { problem, .. } => infer_outcome(problem),
@@ -105,7 +121,11 @@ impl Error {
         match self {
             Self::Unreachable { attempts, .. } => {
                 let reason = |(_, TransportError { sent, reason }): &(String, TransportError)| {
-                    if *sent { reason.clone() } else { format!("cannot connect: {reason}") }
+                    if *sent {
+                        reason.clone()
+                    } else {
+                        format!("cannot connect: {reason}")
+                    }
                 };
                 group_by_cause(attempts.iter().cloned())
                     .iter()
@@ -133,7 +153,11 @@ pub(crate) const fn is_denied(status: u16) -> bool {
 /// happened.
 pub(crate) fn infer_outcome(problem: &Problem) -> Outcome {
     let is_refused = (400..500).contains(&problem.status);
-    problem.outcome.unwrap_or(if is_refused { Outcome::NotApplied } else { Outcome::Unknown })
+    problem.outcome.unwrap_or(if is_refused {
+        Outcome::NotApplied
+    } else {
+        Outcome::Unknown
+    })
 }
 
 /// Groups the node URLs by the cause of their failure.
@@ -162,7 +186,10 @@ fn describe_outcome(outcome: Outcome, kind: RequestKind) -> String {
 }
 
 fn format_refused(url: &str, problem: &Problem, kind: RequestKind) -> String {
-    let mut lines = vec![format!("{} ({}, HTTP {})", problem.title, problem.code, problem.status)];
+    let mut lines = vec![format!(
+        "{} ({}, HTTP {})",
+        problem.title, problem.code, problem.status
+    )];
     // For a missing key, the detail is the title.
     let is_title = problem.detail.eq_ignore_ascii_case(&problem.title);
     // The detail of an unknown write says that the same request can be sent again. But the same
@@ -186,13 +213,22 @@ fn format_refused(url: &str, problem: &Problem, kind: RequestKind) -> String {
 
 fn format_unreachable(attempts: &[(String, TransportError)], kind: RequestKind) -> String {
     let text = |(urls, TransportError { sent, reason }): &(String, TransportError)| {
-        let what = if *sent { "no response from" } else { "cannot connect to" };
+        let what = if *sent {
+            "no response from"
+        } else {
+            "cannot connect to"
+        };
         format!("{what} {urls}: {reason}")
     };
-    let mut lines: Vec<String> =
-        group_by_cause(attempts.iter().cloned()).iter().map(text).collect();
+    let mut lines: Vec<String> = group_by_cause(attempts.iter().cloned())
+        .iter()
+        .map(text)
+        .collect();
     // Something that does not speak TLS, or has the wrong certificate, runs there.
-    if attempts.iter().all(|(_, no)| !no.sent && !no.reason.starts_with(TLS_FAILED)) {
+    if attempts
+        .iter()
+        .all(|(_, no)| !no.sent && !no.reason.starts_with(TLS_FAILED))
+    {
         lines.push(
             "is a node running there? `bitacora up` starts three nodes on this machine; \
              BITACORA_URL names other nodes"
@@ -220,14 +256,21 @@ fn format_unknown_outcome(url: &str, kind: RequestKind) -> String {
         RequestKind::Read | RequestKind::Write => "`bitacora log` or a read".to_owned(),
         RequestKind::WriteWithId(id) => {
             let credentials = r#" --cacert "$BITACORA_CA_FILE" --oauth2-bearer "$BITACORA_TOKEN""#;
-            let options = if url.starts_with("https:") { credentials } else { "" };
+            let options = if url.starts_with("https:") {
+                credentials
+            } else {
+                ""
+            };
             format!("`curl{options} {url}/v1/writes/{id:032x}`, with the URL of any node,")
         }
         RequestKind::KeepAlive => "`bitacora lease list`".to_owned(),
         RequestKind::ClusterChange => "`bitacora cluster members`".to_owned(),
         RequestKind::Token => "`bitacora token list`".to_owned(),
     };
-    format!("{}; {command} shows it", describe_outcome(Outcome::Unknown, kind))
+    format!(
+        "{}; {command} shows it",
+        describe_outcome(Outcome::Unknown, kind)
+    )
 }
 
 /// The prefix of every TLS error message.
@@ -248,11 +291,20 @@ mod tests {
             outcome: outcome.map(|word| serde_json::from_value(word.into()).unwrap()),
             ..Problem::default()
         };
-        Error::Refused { url: URL.into(), problem: Box::new(problem), body: String::new(), kind }
+        Error::Refused {
+            url: URL.into(),
+            problem: Box::new(problem),
+            body: String::new(),
+            kind,
+        }
     }
 
     fn lost(kind: RequestKind) -> Error {
-        Error::ConnectionLost { url: URL.into(), reason: "reset".into(), kind }
+        Error::ConnectionLost {
+            url: URL.into(),
+            reason: "reset".into(),
+            kind,
+        }
     }
 
     #[test]
@@ -263,12 +315,18 @@ mod tests {
         assert_eq!(outcome(504, Some("applied")), Outcome::Applied);
         assert_eq!(outcome(502, None), Outcome::Unknown);
         assert_eq!(outcome(413, None), Outcome::NotApplied);
-        assert_eq!(outcome(400, Some("a word of a later version")), Outcome::Unknown);
+        assert_eq!(
+            outcome(400, Some("a word of a later version")),
+            Outcome::Unknown
+        );
     }
 
     #[test]
     fn a_read_never_has_an_unknown_outcome() {
-        for error in [refused(504, "timeout", None, RequestKind::Read), lost(RequestKind::Read)] {
+        for error in [
+            refused(504, "timeout", None, RequestKind::Read),
+            lost(RequestKind::Read),
+        ] {
             assert_eq!(error.outcome(), Outcome::NotApplied);
             assert!(!error.to_string().contains("write"), "{error}");
         }
@@ -299,10 +357,19 @@ mod tests {
     fn lost_connection_is_unknown_and_failed_connect_is_not_applied() {
         let lost = lost(RequestKind::Write);
         assert_eq!(lost.outcome(), Outcome::Unknown);
-        assert!(lost.to_string().contains("it is not known whether the write happened"));
-        let refused = TransportError { sent: false, reason: "connection refused".into() };
+        assert!(
+            lost.to_string()
+                .contains("it is not known whether the write happened")
+        );
+        let refused = TransportError {
+            sent: false,
+            reason: "connection refused".into(),
+        };
         let attempts = vec![(URL.to_owned(), refused)];
-        let unreachable = Error::Unreachable { attempts, kind: RequestKind::Write };
+        let unreachable = Error::Unreachable {
+            attempts,
+            kind: RequestKind::Write,
+        };
         assert_eq!(unreachable.outcome(), Outcome::NotApplied);
         let text = unreachable.to_string();
         assert!(text.starts_with("cannot connect to http://127.0.0.1:5000: connection refused"));
@@ -313,11 +380,23 @@ mod tests {
     #[test]
     fn nodes_that_fail_for_the_same_reason_share_a_line() {
         let failed = |port: u16, sent, reason: &str| {
-            (format!("http://n:{port}"), TransportError { sent, reason: reason.to_owned() })
+            (
+                format!("http://n:{port}"),
+                TransportError {
+                    sent,
+                    reason: reason.to_owned(),
+                },
+            )
         };
-        let attempts =
-            vec![failed(1, false, "refused"), failed(2, true, "late"), failed(3, false, "refused")];
-        let unreachable = Error::Unreachable { attempts, kind: RequestKind::Read };
+        let attempts = vec![
+            failed(1, false, "refused"),
+            failed(2, true, "late"),
+            failed(3, false, "refused"),
+        ];
+        let unreachable = Error::Unreachable {
+            attempts,
+            kind: RequestKind::Read,
+        };
         let expected =
             "cannot connect to http://n:1, http://n:3: refused\nno response from http://n:2: late";
         assert_eq!(unreachable.to_string(), expected);
@@ -327,9 +406,18 @@ mod tests {
     #[test]
     fn tls_error_does_not_suggest_starting_a_node() {
         let text = |reason: &str| {
-            let attempts =
-                vec![(URL.to_owned(), TransportError { sent: false, reason: reason.to_owned() })];
-            Error::Unreachable { attempts, kind: RequestKind::Read }.to_string()
+            let attempts = vec![(
+                URL.to_owned(),
+                TransportError {
+                    sent: false,
+                    reason: reason.to_owned(),
+                },
+            )];
+            Error::Unreachable {
+                attempts,
+                kind: RequestKind::Read,
+            }
+            .to_string()
         };
         assert!(text("refused").contains("is a node running there?"));
         assert!(!text(&format!("{TLS_FAILED}x")).contains("is a node running there?"));
@@ -348,20 +436,45 @@ mod tests {
 
     #[test]
     fn unknown_write_does_not_suggest_retry() {
-        let unknown = refused(504, "timeout", Some("unknown"), RequestKind::WriteWithId(0xab));
+        let unknown = refused(
+            504,
+            "timeout",
+            Some("unknown"),
+            RequestKind::WriteWithId(0xab),
+        );
         // The node says here that it is safe to send the request again.
-        assert!(!unknown.to_string().contains("Start more nodes."), "{unknown}");
-        let page = refused(502, "no_problem_document", None, RequestKind::WriteWithId(0xab));
+        assert!(
+            !unknown.to_string().contains("Start more nodes."),
+            "{unknown}"
+        );
+        let page = refused(
+            502,
+            "no_problem_document",
+            None,
+            RequestKind::WriteWithId(0xab),
+        );
         assert!(page.to_string().contains("Start more nodes."), "{page}");
     }
 
     #[test]
     fn membership_change_is_not_called_a_write() {
-        let refused = refused(503, "no_leader", Some("not_applied"), RequestKind::ClusterChange);
-        assert!(refused.to_string().ends_with("the change did not happen"), "{refused}");
+        let refused = refused(
+            503,
+            "no_leader",
+            Some("not_applied"),
+            RequestKind::ClusterChange,
+        );
+        assert!(
+            refused.to_string().ends_with("the change did not happen"),
+            "{refused}"
+        );
         let lost = lost(RequestKind::ClusterChange);
         assert!(!lost.to_string().contains("write"), "{lost}");
-        assert!(lost.to_string().contains("`bitacora cluster members` shows it"), "{lost}");
+        assert!(
+            lost.to_string()
+                .contains("`bitacora cluster members` shows it"),
+            "{lost}"
+        );
         assert_eq!(lost.outcome(), Outcome::Unknown);
     }
 }

@@ -36,7 +36,11 @@ impl<T> Feed<T> {
         lines: ResumableStream,
         parse: fn(&[u8]) -> serde_json::Result<Vec<T>>,
     ) -> Self {
-        Self { lines, parse, pending: VecDeque::new() }
+        Self {
+            lines,
+            parse,
+            pending: VecDeque::new(),
+        }
     }
 
     /// Waits for the next change or record. Fails if no node sends anything within the client's
@@ -109,7 +113,9 @@ impl ResumableStream {
         let mut request = self.request.clone();
         if self.next.is_some() {
             // These say where only the first stream begins.
-            request.query.retain(|(name, _)| !["state", "from", "since"].contains(name));
+            request
+                .query
+                .retain(|(name, _)| !["state", "from", "since"].contains(name));
         }
         request.query("from", self.next)
     }
@@ -137,11 +143,17 @@ impl ResumableStream {
             self.opened = (Instant::now(), self.next);
             self.stream = Some(self.client.download(&self.request(), IDLE_TIMEOUT).await?);
         }
-        let Some(stream) = &mut self.stream else { return Ok(None) };
+        let Some(stream) = &mut self.stream else {
+            return Ok(None);
+        };
         let url = stream.url.clone();
         let Some(line) = stream.next_line().await? else {
             let reason = "closed the connection".to_owned();
-            return Err(Error::ConnectionLost { url, reason, kind: RequestKind::Read });
+            return Err(Error::ConnectionLost {
+                url,
+                reason,
+                kind: RequestKind::Read,
+            });
         };
         if !line.starts_with(SSE_DATA_PREFIX) {
             return Ok(None);
@@ -151,7 +163,10 @@ impl ResumableStream {
             return Err(convert_stream_error(url, stream_error));
         }
         self.deadline = None;
-        let bad = |reason| Error::InvalidResponse { url: url.clone(), reason };
+        let bad = |reason| Error::InvalidResponse {
+            url: url.clone(),
+            reason,
+        };
         let position = serde_json::from_slice::<EventIndex>(&text);
         if let Some(index) = position.map_err(|error| bad(error.to_string()))?.index {
             let after = index.saturating_add(1);
@@ -179,11 +194,17 @@ impl ResumableStream {
         }
         let (opened, before) = self.opened;
         let made_progress = self.next != before || opened.elapsed() > IDLE_TIMEOUT;
-        self.empty_streak = if made_progress { 0 } else { self.empty_streak.saturating_add(1) };
+        self.empty_streak = if made_progress {
+            0
+        } else {
+            self.empty_streak.saturating_add(1)
+        };
         // One line for each node, and no more until something works again.
         if self.empty_streak <= urls.len() {
             let node = url.map_or_else(String::new, |url| format!("{url}: "));
-            let resume = self.next.map_or_else(String::new, |next| format!(" at index {next}"));
+            let resume = self
+                .next
+                .map_or_else(String::new, |next| format!(" at index {next}"));
             (self.client.on_warning)(&format!("-- {node}{reason}; resuming{resume}"));
         }
         let now = Instant::now();
@@ -202,11 +223,26 @@ impl ResumableStream {
 fn convert_stream_error(url: String, InlineError { error, detail, .. }: InlineError) -> Error {
     let kind = RequestKind::Read;
     if error != FATAL_ERROR_CODE {
-        return Error::ConnectionLost { url, reason: detail, kind };
+        return Error::ConnectionLost {
+            url,
+            reason: detail,
+            kind,
+        };
     }
     let title = format!("{url} has ended the stream");
-    let problem = Problem { title, status: 410, detail, code: error, ..Problem::default() };
-    Error::Refused { url, problem: Box::new(problem), body: String::new(), kind }
+    let problem = Problem {
+        title,
+        status: 410,
+        detail,
+        code: error,
+        ..Problem::default()
+    };
+    Error::Refused {
+        url,
+        problem: Box::new(problem),
+        body: String::new(),
+        kind,
+    }
 }
 
 #[cfg(test)]
@@ -222,7 +258,9 @@ mod tests {
         let request = Request::new(Method::GET, "/v1/watch").query("state", Some(true));
         let target = |from| {
             let client = Client::connect().unwrap();
-            ResumableStream::new(client, request.clone(), from).request().target()
+            ResumableStream::new(client, request.clone(), from)
+                .request()
+                .target()
         };
         assert_eq!(target(None), "/v1/watch?state=true");
         assert_eq!(target(Some(9)), "/v1/watch?from=9");
@@ -261,6 +299,9 @@ mod tests {
         };
         assert!(convert_stream_error("not_ready").is_transient());
         let gone = convert_stream_error("compacted");
-        assert!(!gone.is_transient() && gone.to_string().contains("compacted"), "{gone}");
+        assert!(
+            !gone.is_transient() && gone.to_string().contains("compacted"),
+            "{gone}"
+        );
     }
 }

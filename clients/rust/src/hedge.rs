@@ -28,7 +28,9 @@ where
     F: Future<Output = Result<T, TransportError>>,
 {
     let started = Instant::now();
-    let shares = u32::try_from(urls.len()).unwrap_or(u32::MAX).saturating_add(1);
+    let shares = u32::try_from(urls.len())
+        .unwrap_or(u32::MAX)
+        .saturating_add(1);
     let share = deadline.saturating_duration_since(started) / shares;
     let hedge_delay = HEDGE_DELAY.min(share);
     let mut untried = urls.iter().cloned();
@@ -42,7 +44,11 @@ where
             let response = send(url.clone());
             in_flight.push(async move { (url, response.await) });
         }
-        let next_is_due = if untried.len() == 0 { deadline } else { Instant::now() + hedge_delay };
+        let next_is_due = if untried.len() == 0 {
+            deadline
+        } else {
+            Instant::now() + hedge_delay
+        };
         match timeout_at(next_is_due.min(deadline), in_flight.next()).await {
             Ok(Some((url, response))) => {
                 silent.retain(|other| *other != url);
@@ -70,7 +76,9 @@ mod tests {
     const DEADLINE: Duration = Duration::from_secs(5);
 
     fn urls(count: u16) -> Vec<String> {
-        (0..count).map(|at| format!("http://n:{}", 5000 + at)).collect()
+        (0..count)
+            .map(|at| format!("http://n:{}", 5000 + at))
+            .collect()
     }
 
     /// Simulates nodes that respond after a delay. Returns the result and the elapsed time.
@@ -82,12 +90,20 @@ mod tests {
             let (after_ms, response) = responses[at];
             async move {
                 tokio::time::sleep(Duration::from_millis(after_ms)).await;
-                response.map_err(|reason| TransportError { sent: false, reason: reason.to_owned() })
+                response.map_err(|reason| TransportError {
+                    sent: false,
+                    reason: reason.to_owned(),
+                })
             }
         };
         let result =
             first_good_response(&urls, started + DEADLINE, send, |status| *status != 503).await;
-        (result.map(|(_, response)| response).map_err(|reason| reason.len()), started.elapsed())
+        (
+            result
+                .map(|(_, response)| response)
+                .map_err(|reason| reason.len()),
+            started.elapsed(),
+        )
     }
 
     const NEVER: u64 = 3_600_000;
@@ -95,8 +111,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hedges_after_half_a_second_and_accepts_late_response() {
         let ms = Duration::from_millis;
-        assert_eq!(simulate(&[(NEVER, Ok(1)), (10, Ok(2)), (0, Ok(3))]).await, (Ok(2), ms(510)));
-        assert_eq!(simulate(&[(600, Ok(1)), (200, Ok(2))]).await, (Ok(1), ms(600)));
+        assert_eq!(
+            simulate(&[(NEVER, Ok(1)), (10, Ok(2)), (0, Ok(3))]).await,
+            (Ok(2), ms(510))
+        );
+        assert_eq!(
+            simulate(&[(600, Ok(1)), (200, Ok(2))]).await,
+            (Ok(1), ms(600))
+        );
         assert_eq!(
             simulate(&[(20, Ok(1)), (0, Ok(2))]).await,
             (Ok(1), ms(20)),
@@ -107,14 +129,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failed_node_triggers_immediate_failover() {
         let gone = Err("connection refused");
-        assert_eq!(simulate(&[(0, gone), (0, Ok(503)), (0, Ok(3))]).await, (Ok(3), Duration::ZERO));
-        assert_eq!(simulate(&[(0, gone), (0, Ok(503))]).await.0, Ok(503), "the only response");
-        assert_eq!(simulate(&[(0, gone), (0, gone)]).await, (Err(2), Duration::ZERO));
+        assert_eq!(
+            simulate(&[(0, gone), (0, Ok(503)), (0, Ok(3))]).await,
+            (Ok(3), Duration::ZERO)
+        );
+        assert_eq!(
+            simulate(&[(0, gone), (0, Ok(503))]).await.0,
+            Ok(503),
+            "the only response"
+        );
+        assert_eq!(
+            simulate(&[(0, gone), (0, gone)]).await,
+            (Err(2), Duration::ZERO)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn gives_up_at_deadline() {
-        assert_eq!(simulate(&[(NEVER, Ok(1)), (NEVER, Ok(2))]).await, (Err(2), DEADLINE));
+        assert_eq!(
+            simulate(&[(NEVER, Ok(1)), (NEVER, Ok(2))]).await,
+            (Err(2), DEADLINE)
+        );
         assert_eq!(simulate(&[(NEVER, Ok(1))]).await, (Err(1), DEADLINE));
     }
 }

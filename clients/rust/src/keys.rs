@@ -28,7 +28,9 @@ impl Client {
         value: impl AsRef<[u8]>,
     ) -> Result<Receipt, Error> {
         let value = Bytes::copy_from_slice(value.as_ref());
-        let request = Request::new(Method::PUT, path(key)?).timeout(self.timeout).body(value);
+        let request = Request::new(Method::PUT, path(key)?)
+            .timeout(self.timeout)
+            .body(value);
         self.send(&request).await?.json()
     }
 
@@ -86,7 +88,10 @@ impl Client {
         let request = Request::new(Method::GET, "/v1/log")
             .query("prefix", Some(prefix))
             .query("follow", Some(true));
-        Feed::new(ResumableStream::new(self.clone(), request, Some(from)), parse_event)
+        Feed::new(
+            ResumableStream::new(self.clone(), request, Some(from)),
+            parse_event,
+        )
     }
 
     /// Reverts the write with this index. Fails with the code `undo_refused` if one of its keys has
@@ -106,7 +111,10 @@ impl Client {
 
     /// A lock. [`Lock::run`] waits for it.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
-        Ok(Lock::new(self.clone(), path(name)?.replacen("/kv/", "/locks/", 1)))
+        Ok(Lock::new(
+            self.clone(),
+            path(name)?.replacen("/kv/", "/locks/", 1),
+        ))
     }
 }
 
@@ -121,10 +129,22 @@ fn parse_event(line: &[u8]) -> serde_json::Result<Vec<LogEvent>> {
 
 /// The changes in a line of a watch.
 fn changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
-    let WatchEvent { index, time_ms, author, state, changes, .. } = serde_json::from_slice(line)?;
+    let WatchEvent {
+        index,
+        time_ms,
+        author,
+        state,
+        changes,
+        ..
+    } = serde_json::from_slice(line)?;
     let state = state.into_iter().flatten().map(|item| {
         let index = item.modify_index;
-        KeyChange { index, op: "put".to_owned(), item, ..KeyChange::default() }
+        KeyChange {
+            index,
+            op: "put".to_owned(),
+            item,
+            ..KeyChange::default()
+        }
     });
     let changes = changes.into_iter().map(|change| KeyChange {
         index,
@@ -142,17 +162,34 @@ mod tests {
     #[test]
     fn a_watch_gives_one_change_after_the_other_each_with_its_index() {
         let text = |one: KeyChange| {
-            let KeyChange { index, op, item, .. } = one;
-            format!("{} {op} {} {}", index.unwrap(), item.key, item.value.unwrap_or_default())
+            let KeyChange {
+                index, op, item, ..
+            } = one;
+            format!(
+                "{} {op} {} {}",
+                index.unwrap(),
+                item.key,
+                item.value.unwrap_or_default()
+            )
         };
         let seen = |line: &str| -> Vec<String> {
-            changes(line.as_bytes()).unwrap().into_iter().map(text).collect()
+            changes(line.as_bytes())
+                .unwrap()
+                .into_iter()
+                .map(text)
+                .collect()
         };
-        assert_eq!(seen(r#"{"state":[{"key":"a","value":"1","modify_index":7}]}"#), ["7 put a 1"]);
+        assert_eq!(
+            seen(r#"{"state":[{"key":"a","value":"1","modify_index":7}]}"#),
+            ["7 put a 1"]
+        );
         let line = r#"{"index":9,"time_ms":5,"changes":[{"op":"put","key":"b","value":"2"},
             {"op":"delete","key":"a"}]}"#;
         assert_eq!(seen(line), ["9 put b 2", "9 delete a "]);
-        assert!(seen(r#"{"index":12,"staleness_ms":3}"#).is_empty(), "a bookmark");
+        assert!(
+            seen(r#"{"index":12,"staleness_ms":3}"#).is_empty(),
+            "a bookmark"
+        );
     }
 
     #[test]

@@ -61,7 +61,10 @@ impl Lock {
     /// Gives up if others still have the lock after this time. By default, waits for ever.
     #[must_use]
     pub fn wait(self, wait: Duration) -> Self {
-        Self { wait: Some(wait), ..self }
+        Self {
+            wait: Some(wait),
+            ..self
+        }
     }
 
     /// How many clients may have the lock at the same time. All clients must use the same number.
@@ -73,7 +76,10 @@ impl Lock {
     /// Sets the owner label that other clients see.
     #[must_use]
     pub fn owner(self, owner: impl Into<String>) -> Self {
-        Self { owner: owner.into(), ..self }
+        Self {
+            owner: owner.into(),
+            ..self
+        }
     }
 
     /// Acquires the lock, runs `work`, and releases the lock. `work` receives a fencing token that
@@ -130,7 +136,10 @@ impl Lock {
     /// Obtains a new lease to queue with.
     async fn grant_lease(&mut self) -> Result<(), Error> {
         let sent_at = Instant::now();
-        let granted = self.client.send(&lease::grant(&format_millis(self.ttl))).await?;
+        let granted = self
+            .client
+            .send(&lease::grant(&format_millis(self.ttl)))
+            .await?;
         self.lease = Some(granted.json::<Lease>()?.id);
         self.valid_until = Mutex::new(sent_at + self.ttl * 9 / 10);
         Ok(())
@@ -154,7 +163,9 @@ impl Lock {
                 .with_kind(RequestKind::Read);
             match self.client.send(&request).await {
                 Ok(response) => {
-                    return Ok(Some(response.json::<Item>()?.create_index.unwrap_or_default()));
+                    return Ok(Some(
+                        response.json::<Item>()?.create_index.unwrap_or_default(),
+                    ));
                 }
                 Err(Error::Refused { problem, .. })
                     if problem.code == "lock_held"
@@ -163,16 +174,23 @@ impl Lock {
                 Err(Error::Refused { problem, .. }) if problem.code == "lease_not_found" => {
                     return Ok(None);
                 }
-                Err(error) => self.back_off(error, retry_deadline, &mut has_warned).await?,
+                Err(error) => {
+                    self.back_off(error, retry_deadline, &mut has_warned)
+                        .await?
+                }
             }
         }
     }
 
     /// Sends keep-alives until the lock may have been lost, and returns the reason.
     pub async fn keep_alive_until_lost(&self) -> String {
-        let Some(lease) = &self.lease else { return "it was not taken".to_owned() };
+        let Some(lease) = &self.lease else {
+            return "it was not taken".to_owned();
+        };
         // A node that hangs must leave time to ask others.
-        let client = self.client.with_timeout(self.client.timeout.min(self.ttl / 4));
+        let client = self
+            .client
+            .with_timeout(self.client.timeout.min(self.ttl / 4));
         let mut reason = UNCONFIRMED_REASON.to_owned();
         loop {
             let sent_at = Instant::now();
@@ -205,7 +223,9 @@ impl Lock {
     /// Releases the lock or leaves the queue. If no node responds, the lease expires by itself.
     /// [`Error::LockLost`] means that the lease may have expired earlier.
     pub async fn release(self) -> Result<(), Error> {
-        let Some(lease) = &self.lease else { return Ok(()) };
+        let Some(lease) = &self.lease else {
+            return Ok(());
+        };
         let valid_until = *lock(&self.valid_until);
         let was_valid = Instant::now() < valid_until;
         match self.client.send(&lease::revoke(lease)).await {
@@ -251,15 +271,30 @@ mod tests {
     async fn work_that_outlives_its_lock_fails() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let deploy = Client::new([url], Duration::from_secs(5)).unwrap().lock("deploy").unwrap();
+        let deploy = Client::new([url], Duration::from_secs(5))
+            .unwrap()
+            .lock("deploy")
+            .unwrap();
         // The lease has expired when the client gives it back.
         let response = |method: Method| async move {
             let (status, kind, text) = if method == Method::DELETE {
-                (StatusCode::NOT_FOUND, "application/problem+json", r#"{"code":"lease_not_found"}"#)
+                (
+                    StatusCode::NOT_FOUND,
+                    "application/problem+json",
+                    r#"{"code":"lease_not_found"}"#,
+                )
             } else {
-                (StatusCode::OK, "application/json", r#"{"lease":"1","create_index":7}"#)
+                (
+                    StatusCode::OK,
+                    "application/json",
+                    r#"{"lease":"1","create_index":7}"#,
+                )
             };
-            (status, [("content-type", kind), ("bitacora-node", "node1")], text)
+            (
+                status,
+                [("content-type", kind), ("bitacora-node", "node1")],
+                text,
+            )
         };
         let node = axum::serve(listener, Router::new().fallback(response));
         let done = tokio::select! {
@@ -272,9 +307,16 @@ mod tests {
     #[tokio::test]
     async fn wait_accepts_duration_max() {
         // The port was bound and released, so nothing listens on it during the test.
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let url = format!("http://127.0.0.1:{port}");
-        let deploy = Client::new([url], Duration::from_secs(5)).unwrap().lock("deploy").unwrap();
+        let deploy = Client::new([url], Duration::from_secs(5))
+            .unwrap()
+            .lock("deploy")
+            .unwrap();
         let done = deploy.wait(Duration::MAX).run(async |_| ()).await;
         assert!(matches!(done, Err(Error::Unreachable { .. })), "{done:?}");
     }

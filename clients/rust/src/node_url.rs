@@ -14,7 +14,9 @@ pub(crate) fn normalize_urls(
     urls: impl IntoIterator<Item = impl ToString>,
     credentials: &Credentials,
 ) -> Result<Vec<String>, Error> {
-    urls.into_iter().map(|url| normalize_url(&url.to_string(), credentials)).collect()
+    urls.into_iter()
+        .map(|url| normalize_url(&url.to_string(), credentials))
+        .collect()
 }
 
 /// Normalizes a node URL, whose scheme is optional. For remote hosts, `http://` becomes `https://`
@@ -34,7 +36,10 @@ pub(crate) fn normalize_url(url: &str, credentials: &Credentials) -> Result<Stri
         "" => credentials.ca.is_some() || (!is_local && credentials.token.is_some()),
         _ => return Err(invalid()),
     };
-    Ok(format!("{}{authority}", if uses_tls { HTTPS } else { "http://" }))
+    Ok(format!(
+        "{}{authority}",
+        if uses_tls { HTTPS } else { "http://" }
+    ))
 }
 
 fn is_loopback(host: &str) -> bool {

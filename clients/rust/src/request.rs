@@ -9,8 +9,11 @@ use reqwest::Method;
 use crate::error::RequestKind;
 
 /// Encodes everything but the unreserved characters of RFC 3986.
-const EVERYTHING_RESERVED: AsciiSet =
-    NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const EVERYTHING_RESERVED: AsciiSet = NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 /// The same, but keeps the slashes of a path.
 const ALL_BUT_SLASH: AsciiSet = EVERYTHING_RESERVED.remove(b'/');
 
@@ -37,7 +40,11 @@ pub struct Request {
 impl Request {
     /// A request without parameters, headers or body.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
-        let kind = if method == Method::GET { RequestKind::Read } else { RequestKind::Write };
+        let kind = if method == Method::GET {
+            RequestKind::Read
+        } else {
+            RequestKind::Write
+        };
         Self {
             method,
             path: path.into(),
@@ -58,27 +65,35 @@ impl Request {
     /// Adds a query parameter if it has a value.
     #[must_use]
     pub fn query<T: ToString>(mut self, name: &'static str, value: Option<T>) -> Self {
-        self.query.extend(value.map(|value| (name, value.to_string())));
+        self.query
+            .extend(value.map(|value| (name, value.to_string())));
         self
     }
 
     /// Limits the time that the node may take.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
-        Self { timeout: Some(timeout), ..self }
+        Self {
+            timeout: Some(timeout),
+            ..self
+        }
     }
 
     /// Adds a header if it has a value.
     #[must_use]
     pub fn header<T: ToString>(mut self, name: &'static str, value: Option<T>) -> Self {
-        self.headers.extend(value.map(|value| (name, value.to_string())));
+        self.headers
+            .extend(value.map(|value| (name, value.to_string())));
         self
     }
 
     /// Sets the body.
     #[must_use]
     pub fn body(self, body: impl Into<Bytes>) -> Self {
-        Self { body: Some(body.into()), ..self }
+        Self {
+            body: Some(body.into()),
+            ..self
+        }
     }
 
     /// A copy for a client that waits only for `left`. The node gets a timeout that is 5 % shorter,
@@ -86,12 +101,17 @@ impl Request {
     #[must_use]
     pub(crate) fn with_remaining_time(&self, left: Duration) -> Self {
         let left = (left * 19 / 20).max(Duration::from_millis(1));
-        Self { timeout: self.timeout.map(|timeout| timeout.min(left)), ..self.clone() }
+        Self {
+            timeout: self.timeout.map(|timeout| timeout.min(left)),
+            ..self.clone()
+        }
     }
 
     /// Path and query, encoded.
     pub fn target(&self) -> String {
-        let timeout = self.timeout.map(|timeout| ("timeout", format_millis(timeout)));
+        let timeout = self
+            .timeout
+            .map(|timeout| ("timeout", format_millis(timeout)));
         let mut target = self.path.clone();
         for (at, (name, value)) in self.query.iter().chain(&timeout).enumerate() {
             target.push(if at == 0 { '?' } else { '&' });
@@ -117,8 +137,14 @@ pub fn key_path(key: impl AsRef<[u8]>) -> Option<String> {
         return None;
     }
     // Slashes stay readable, unless a client or a router could normalize the path.
-    let could_be_normalized = text.split('/').any(|segment| matches!(segment, "" | "." | ".."));
-    let set = if could_be_normalized { &EVERYTHING_RESERVED } else { &ALL_BUT_SLASH };
+    let could_be_normalized = text
+        .split('/')
+        .any(|segment| matches!(segment, "" | "." | ".."));
+    let set = if could_be_normalized {
+        &EVERYTHING_RESERVED
+    } else {
+        &ALL_BUT_SLASH
+    };
     Some(format!("/v1/kv/{}", percent_encode(key, set)))
 }
 
@@ -129,7 +155,10 @@ mod tests {
     #[test]
     fn a_key_is_encoded_but_its_slashes_stay_readable() {
         assert_eq!(key_path("app/colour").as_deref(), Some("/v1/kv/app/colour"));
-        assert_eq!(key_path("a b?c#d%e+ñ").as_deref(), Some("/v1/kv/a%20b%3Fc%23d%25e%2B%C3%B1"));
+        assert_eq!(
+            key_path("a b?c#d%e+ñ").as_deref(),
+            Some("/v1/kv/a%20b%3Fc%23d%25e%2B%C3%B1")
+        );
     }
 
     #[test]
@@ -142,8 +171,10 @@ mod tests {
     #[test]
     fn server_timeout_is_shorter_than_client_timeout() {
         let get = Request::new(Method::GET, "/v1/kv/k").timeout(Duration::from_secs(5));
-        let target =
-            |remaining_ms| get.with_remaining_time(Duration::from_millis(remaining_ms)).target();
+        let target = |remaining_ms| {
+            get.with_remaining_time(Duration::from_millis(remaining_ms))
+                .target()
+        };
         assert_eq!(target(5_000), "/v1/kv/k?timeout=4750ms");
         assert_eq!(target(60_000), "/v1/kv/k?timeout=5000ms");
         assert_eq!(target(0), "/v1/kv/k?timeout=1ms");

@@ -43,7 +43,11 @@ impl Account {
     pub(crate) fn open(admission: Admission, tenant: Tenant) -> Self {
         let on_evicted = Arc::new(Notify::new());
         let id = lock(&admission.0.ledger).open(tenant, on_evicted.clone());
-        Self(Arc::new(AccountInner { admission, id, on_evicted }))
+        Self(Arc::new(AccountInner {
+            admission,
+            id,
+            on_evicted,
+        }))
     }
 
     /// Takes the socket of a new connection, and memory for its buffers. Nobody knows yet what the
@@ -103,12 +107,19 @@ impl Account {
             drop(ledger);
             self.0.admission.record_shortage(Resource::Memory, &tenant);
         }
-        Budget(Some(Arc::new(BudgetInner { account: self.clone(), tenant, class })))
+        Budget(Some(Arc::new(BudgetInner {
+            account: self.clone(),
+            tenant,
+            class,
+        })))
     }
 
     /// The lane for the work of the connection itself.
     pub fn scheduled(&self) -> Scheduled {
-        let tenant = self.ledger().entry(self.0.id).map(|entry| entry.tenant.clone());
+        let tenant = self
+            .ledger()
+            .entry(self.0.id)
+            .map(|entry| entry.tenant.clone());
         Scheduled::new(
             self.0.admission.clone(),
             &tenant.unwrap_or(Tenant::Anonymous),
@@ -124,7 +135,11 @@ impl Account {
     /// Waits until the connection must end, because others need its resources. Cancel-safe.
     pub async fn evicted(&self) {
         let evicted = pin!(self.0.on_evicted.notified());
-        if !self.ledger().entry(self.0.id).is_some_and(|entry| entry.is_evicted) {
+        if !self
+            .ledger()
+            .entry(self.0.id)
+            .is_some_and(|entry| entry.is_evicted)
+        {
             evicted.await;
         }
     }
@@ -134,7 +149,8 @@ impl Account {
     }
 
     fn acquire(&self, pool: Pool, amount: u64, class: Class) -> Result<Permit, Exhausted> {
-        self.take(pool, amount, class).map(|()| self.permit(pool, amount, class))
+        self.take(pool, amount, class)
+            .map(|()| self.permit(pool, amount, class))
     }
 
     fn overdraw(&self, bytes: usize) -> Permit {
@@ -190,7 +206,11 @@ impl Account {
         if let Some(tenant) = tenant {
             self.0.admission.record_shortage(pool.into(), &tenant);
         }
-        if is_granted { Ok(()) } else { Err(Exhausted(pool.into())) }
+        if is_granted {
+            Ok(())
+        } else {
+            Err(Exhausted(pool.into()))
+        }
     }
 }
 
@@ -226,11 +246,15 @@ impl Permit {
     /// # Errors
     /// There is no more memory. The permit keeps its size.
     pub fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
-        let (Some(account), bytes) = (&self.account, bytes as u64) else { return Ok(()) };
+        let (Some(account), bytes) = (&self.account, bytes as u64) else {
+            return Ok(());
+        };
         if bytes > self.amount {
             account.take(self.pool, bytes - self.amount, self.class)?;
         } else if bytes < self.amount {
-            account.ledger().subtract(account.0.id, self.pool, self.amount - bytes);
+            account
+                .ledger()
+                .subtract(account.0.id, self.pool, self.amount - bytes);
         }
         self.amount = bytes;
         Ok(())
@@ -249,7 +273,14 @@ impl Permit {
             }
         }
 
-        if self.amount == 0 { bytes } else { Bytes::from_owner(Charged { bytes, _permit: self }) }
+        if self.amount == 0 {
+            bytes
+        } else {
+            Bytes::from_owner(Charged {
+                bytes,
+                _permit: self,
+            })
+        }
     }
 }
 
@@ -293,9 +324,17 @@ impl Budget {
     /// The same budget with another priority.
     #[must_use]
     pub fn with_class(&self, class: Class) -> Self {
-        Self(self.0.as_deref().map(|BudgetInner { account, tenant, .. }| {
-            Arc::new(BudgetInner { account: account.clone(), tenant: tenant.clone(), class })
-        }))
+        Self(self.0.as_deref().map(
+            |BudgetInner {
+                 account, tenant, ..
+             }| {
+                Arc::new(BudgetInner {
+                    account: account.clone(),
+                    tenant: tenant.clone(),
+                    class,
+                })
+            },
+        ))
     }
 
     /// The most memory that a request of this class can ever get.
@@ -309,7 +348,8 @@ impl Budget {
     /// # Errors
     /// Those of [`Self::check_process_memory`] and [`Self::check_share`].
     pub fn admit(&self) -> Result<(), Exhausted> {
-        self.check_process_memory().and_then(|()| self.check_share())
+        self.check_process_memory()
+            .and_then(|()| self.check_share())
     }
 
     /// Checks the measured memory of the process. Critical requests always pass.
@@ -317,12 +357,21 @@ impl Budget {
     /// # Errors
     /// The process is near its limit.
     pub fn check_process_memory(&self) -> Result<(), Exhausted> {
-        let Some(BudgetInner { account, tenant, class }) = self.0.as_deref() else { return Ok(()) };
+        let Some(BudgetInner {
+            account,
+            tenant,
+            class,
+        }) = self.0.as_deref()
+        else {
+            return Ok(());
+        };
         let shared = &account.0.admission.0;
         if *class == Class::Critical || *tenant == Tenant::Node || !shared.memory.is_near_limit() {
             return Ok(());
         }
-        shared.metrics.count_shed(Resource::ProcessMemory, &tenant.to_string());
+        shared
+            .metrics
+            .count_shed(Resource::ProcessMemory, &tenant.to_string());
         Err(Exhausted(Resource::ProcessMemory))
     }
 
@@ -368,10 +417,12 @@ impl Budget {
 
     /// Whether a stream may produce its next chunk now.
     pub fn has_memory(&self) -> bool {
-        self.0.as_deref().is_none_or(|BudgetInner { account, class, .. }| {
-            !account.0.admission.0.memory.is_near_limit()
-                && account.has_stream_room(Class::Regular.max(*class))
-        })
+        self.0
+            .as_deref()
+            .is_none_or(|BudgetInner { account, class, .. }| {
+                !account.0.admission.0.memory.is_near_limit()
+                    && account.has_stream_room(Class::Regular.max(*class))
+            })
     }
 
     /// Waits until [`Self::has_memory`].
@@ -412,18 +463,26 @@ impl Budget {
 
     /// The lane in which the request is polled; `None` for the default budget.
     pub fn scheduled(&self) -> Option<Scheduled> {
-        let BudgetInner { account, tenant, class } = self.0.as_deref()?;
+        let BudgetInner {
+            account,
+            tenant,
+            class,
+        } = self.0.as_deref()?;
         Some(Scheduled::new(account.0.admission.clone(), tenant, *class))
     }
 
     /// Runs a future in the lane of the request.
     pub async fn schedule<F: Future>(&self, mut future: Pin<&mut F>) -> F::Output {
-        let Some(mut scheduled) = self.scheduled() else { return future.await };
+        let Some(mut scheduled) = self.scheduled() else {
+            return future.await;
+        };
         std::future::poll_fn(|cx| scheduled.poll(cx, |cx| future.as_mut().poll(cx))).await
     }
 
     fn acquire_from(&self, pool: Pool, amount: u64) -> Result<Permit, Exhausted> {
-        let Some(inner) = &self.0 else { return Ok(Permit::UNMETERED) };
+        let Some(inner) = &self.0 else {
+            return Ok(Permit::UNMETERED);
+        };
         match amount {
             0 => Ok(inner.account.permit(pool, 0, inner.class)),
             _ => inner.account.acquire(pool, amount, inner.class),
@@ -436,13 +495,22 @@ impl Budget {
         cost: u64,
         deadline: Instant,
     ) -> Result<WorkPermit, Exhausted> {
-        let Some(BudgetInner { account, tenant, class }) = self.0.as_deref() else {
+        let Some(BudgetInner {
+            account,
+            tenant,
+            class,
+        }) = self.0.as_deref()
+        else {
             return Ok(WorkPermit::default());
         };
         let admission = &account.0.admission;
         let rivals = account.ledger().rivals(tenant);
         let queue = (tenant, *class, resource);
-        let permit = admission.0.queues.acquire(queue, cost, rivals, deadline).await;
+        let permit = admission
+            .0
+            .queues
+            .acquire(queue, cost, rivals, deadline)
+            .await;
         permit.ok_or_else(|| admission.record_shortage(resource, tenant))
     }
 }
@@ -459,7 +527,11 @@ impl Admission {
         deadline: Instant,
     ) -> Result<WorkPermit, Exhausted> {
         let queue = (&Tenant::Node, class, Resource::Scans);
-        let permit = self.0.queues.acquire(queue, u64::from(SCANS_MAX / 2), 0, deadline).await;
+        let permit = self
+            .0
+            .queues
+            .acquire(queue, u64::from(SCANS_MAX / 2), 0, deadline)
+            .await;
         permit.ok_or(Exhausted(Resource::Scans))
     }
 }

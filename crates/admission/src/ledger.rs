@@ -55,13 +55,22 @@ impl Amounts {
 
     const fn of(pool: Pool, amount: u64) -> Self {
         match pool {
-            Pool::Memory => Self { memory: amount, sockets: 0 },
-            Pool::Sockets => Self { memory: 0, sockets: amount },
+            Pool::Memory => Self {
+                memory: amount,
+                sockets: 0,
+            },
+            Pool::Sockets => Self {
+                memory: 0,
+                sockets: amount,
+            },
         }
     }
 
     fn change(&mut self, by: Self, op: fn(u64, u64) -> u64) {
-        *self = Self { memory: op(self.memory, by.memory), sockets: op(self.sockets, by.sockets) };
+        *self = Self {
+            memory: op(self.memory, by.memory),
+            sockets: op(self.sockets, by.sockets),
+        };
     }
 
     fn replace(&mut self, before: Self, after: Self) {
@@ -152,7 +161,12 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    pub(crate) fn new(Capacity { memory_bytes: memory, sockets }: Capacity) -> Self {
+    pub(crate) fn new(
+        Capacity {
+            memory_bytes: memory,
+            sockets,
+        }: Capacity,
+    ) -> Self {
         Self {
             capacity: Amounts { memory, sockets },
             overdrawn_bytes: 0,
@@ -180,7 +194,14 @@ impl Ledger {
         self.clock += 1;
         let held = Amounts::default();
         let idle_since = self.clock;
-        let entry = Entry { tenant, held, requests: 0, idle_since, is_evicted: false, on_evicted };
+        let entry = Entry {
+            tenant,
+            held,
+            requests: 0,
+            idle_since,
+            is_evicted: false,
+            on_evicted,
+        };
         self.accounts.insert(self.clock, entry);
         self.clock
     }
@@ -191,26 +212,38 @@ impl Ledger {
     }
 
     pub(crate) fn begin_request(&mut self, id: u64) {
-        self.update(id, |entry| entry.requests = entry.requests.saturating_add(1));
+        self.update(id, |entry| {
+            entry.requests = entry.requests.saturating_add(1)
+        });
     }
 
     pub(crate) fn end_request(&mut self, id: u64) {
         self.clock += 1;
         let now = self.clock;
-        self.update(id, |it| (it.requests, it.idle_since) = (it.requests.saturating_sub(1), now));
+        self.update(id, |it| {
+            (it.requests, it.idle_since) = (it.requests.saturating_sub(1), now)
+        });
     }
 
     pub(crate) fn add(&mut self, id: u64, pool: Pool, amount: u64) {
-        self.update(id, |it| it.held.change(Amounts::of(pool, amount), u64::saturating_add));
+        self.update(id, |it| {
+            it.held
+                .change(Amounts::of(pool, amount), u64::saturating_add)
+        });
     }
 
     pub(crate) fn subtract(&mut self, id: u64, pool: Pool, amount: u64) {
-        self.update(id, |it| it.held.change(Amounts::of(pool, amount), u64::saturating_sub));
+        self.update(id, |it| {
+            it.held
+                .change(Amounts::of(pool, amount), u64::saturating_sub)
+        });
     }
 
     /// Changes an account that is not evicted, and keeps the totals current.
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Entry)) {
-        let Some(entry) = self.accounts.get_mut(&id).filter(|it| !it.is_evicted) else { return };
+        let Some(entry) = self.accounts.get_mut(&id).filter(|it| !it.is_evicted) else {
+            return;
+        };
         let before = entry.standing();
         change(entry);
         self.total.replace(before.held, entry.held);
@@ -223,10 +256,14 @@ impl Ledger {
 
     /// Moves an account, with all that it holds, to another tenant.
     pub(crate) fn transfer(&mut self, id: u64, tenant: &Tenant) {
-        let Some(entry) = self.entry(id).filter(|entry| entry.tenant != *tenant) else { return };
+        let Some(entry) = self.entry(id).filter(|entry| entry.tenant != *tenant) else {
+            return;
+        };
         let held = entry.held;
         self.update(id, |entry| entry.held = Amounts::default());
-        self.accounts.entry(id).and_modify(|entry| entry.tenant = tenant.clone());
+        self.accounts
+            .entry(id)
+            .and_modify(|entry| entry.tenant = tenant.clone());
         self.update(id, |entry| entry.held = held);
     }
 
@@ -241,12 +278,21 @@ impl Ledger {
 
     /// Decides whether an account may take `amount` more, and evicts others for it if necessary.
     pub(crate) fn make_room(&mut self, id: u64, pool: Pool, amount: u64, class: Class) -> Room {
-        let Some(entry) = self.entry(id) else { return Room::Unavailable };
+        let Some(entry) = self.entry(id) else {
+            return Room::Unavailable;
+        };
         if entry.is_evicted {
             // It may still have to leave the queue of a lock.
-            return if class == Class::Critical { Room::Available } else { Room::Unavailable };
+            return if class == Class::Critical {
+                Room::Available
+            } else {
+                Room::Unavailable
+            };
         }
-        let excess = self.used(pool).saturating_add(amount).saturating_sub(self.limit(pool, class));
+        let excess = self
+            .used(pool)
+            .saturating_add(amount)
+            .saturating_sub(self.limit(pool, class));
         if excess == 0 || entry.tenant == Tenant::Node {
             return Room::Available;
         }
@@ -263,7 +309,9 @@ impl Ledger {
         };
         let candidates = self.candidates(&victim, pool, spares_busy);
         let plan = take_until(needed, candidates.filter(|(other, _)| *other != id));
-        let Some(plan) = plan else { return Room::Unavailable };
+        let Some(plan) = plan else {
+            return Room::Unavailable;
+        };
         for id in plan {
             self.evict(id);
         }
@@ -274,20 +322,35 @@ impl Ledger {
     /// tenant would fill the pool, and the next request of any other tenant would evict one. It is at
     /// most what is overdrawn, because waiting frees nothing else.
     pub(crate) fn stream_headroom(&self, id: u64) -> u64 {
-        let larger = self.entry(id).and_then(|it| self.larger_tenant(&it.tenant, Pool::Memory, 0));
+        let larger = self
+            .entry(id)
+            .and_then(|it| self.larger_tenant(&it.tenant, Pool::Memory, 0));
         let max_bytes = self.capacity.get(Pool::Memory) / HEADROOM_DIVISOR;
-        if larger.is_some() { 0 } else { self.overdrawn_bytes.min(max_bytes) }
+        if larger.is_some() {
+            0
+        } else {
+            self.overdrawn_bytes.min(max_bytes)
+        }
     }
 
     /// The largest tenant, if it holds a quarter more than `tenant` would with `amount`.
     fn larger_tenant(&self, tenant: &Tenant, pool: Pool, amount: u64) -> Option<&Tenant> {
         let weigh = |tenant: &Tenant, held: u64| {
-            held.saturating_mul(if *tenant == Tenant::Anonymous { ANONYMOUS_WEIGHT } else { 1 })
+            held.saturating_mul(if *tenant == Tenant::Anonymous {
+                ANONYMOUS_WEIGHT
+            } else {
+                1
+            })
         };
         let own = self.tenants.get(tenant).map_or(0, |it| it.held.get(pool));
         let own = weigh(tenant, own.saturating_add(amount));
-        let clients = self.tenants.iter().filter(|(other, _)| **other != Tenant::Node);
-        let (load, largest) = clients.map(|(it, all)| (weigh(it, all.held.get(pool)), it)).max()?;
+        let clients = self
+            .tenants
+            .iter()
+            .filter(|(other, _)| **other != Tenant::Node);
+        let (load, largest) = clients
+            .map(|(it, all)| (weigh(it, all.held.get(pool)), it))
+            .max()?;
         (load > own.saturating_add(own / 4)).then_some(largest)
     }
 
@@ -301,10 +364,18 @@ impl Ledger {
     ) -> impl Iterator<Item = (u64, u64)> {
         let holdings = self.tenants.get(tenant);
         let idle_first = spares_busy || pool == Pool::Sockets;
-        let idle = holdings.filter(|_| idle_first).into_iter().flat_map(|it| &it.idle);
-        let others = holdings.filter(|_| !spares_busy).into_iter().flat_map(|it| &it.by_size);
+        let idle = holdings
+            .filter(|_| idle_first)
+            .into_iter()
+            .flat_map(|it| &it.idle);
+        let others = holdings
+            .filter(|_| !spares_busy)
+            .into_iter()
+            .flat_map(|it| &it.by_size);
         let is_busy = |id: &u64| self.entry(*id).is_some_and(|entry| entry.requests > 0);
-        let others = others.map(|(_, id)| *id).filter(move |id| !idle_first || is_busy(id));
+        let others = others
+            .map(|(_, id)| *id)
+            .filter(move |id| !idle_first || is_busy(id));
         let ids = idle.map(|(_, id)| *id).chain(others);
         ids.filter_map(move |id| Some((id, self.entry(id)?.held(pool))).filter(|it| it.1 > 0))
     }
@@ -329,7 +400,11 @@ impl Ledger {
         let (current, since, previous) = &mut self.active;
         let elapsed = since.elapsed();
         if elapsed >= ACTIVITY_WINDOW {
-            *previous = if elapsed < 2 * ACTIVITY_WINDOW { current.len() } else { 0 };
+            *previous = if elapsed < 2 * ACTIVITY_WINDOW {
+                current.len()
+            } else {
+                0
+            };
             *since += elapsed;
             current.clear();
         }

@@ -63,7 +63,11 @@ impl fmt::Display for Exhausted {
             Resource::ProcessMemory => {
                 f.write_str("the node is near its memory limit, and accepts only deletes")
             }
-            shared => write!(f, "this tenant's share of the node's {} is in use", describe(shared)),
+            shared => write!(
+                f,
+                "this tenant's share of the node's {} is in use",
+                describe(shared)
+            ),
         }
     }
 }
@@ -115,7 +119,15 @@ impl Admission {
         let queues = Queues::default();
         let lanes = Lanes::default();
         let shortages = Mutex::default();
-        Self(Arc::new(Shared { ledger, memory, queues, lanes, shortages, metrics, tasks }))
+        Self(Arc::new(Shared {
+            ledger,
+            memory,
+            queues,
+            lanes,
+            shortages,
+            metrics,
+            tasks,
+        }))
     }
 
     /// Opens the account of a connection. It holds nothing yet.
@@ -135,7 +147,11 @@ impl Admission {
 
     /// Updates the gauges.
     pub fn update_metrics(&self) {
-        self.0.metrics.machine.memory.set(self.0.memory.used_bytes().unwrap_or_default());
+        self.0
+            .metrics
+            .machine
+            .memory
+            .set(self.0.memory.used_bytes().unwrap_or_default());
         let ledger = lock(&self.0.ledger);
         let metrics = &self.0.metrics.admission;
         metrics.memory.set(ledger.used(Pool::Memory));
@@ -147,8 +163,15 @@ impl Admission {
         self.0.metrics.count_shed(resource, &tenant.to_string());
         let mut shortages = lock(&self.0.shortages);
         let at = Instant::now();
-        let shortage = Shortage { resource: describe(resource), tenant: tenant.clone(), at };
-        if shortages.warned_at.is_none_or(|warned_at| at - warned_at >= WARNING_INTERVAL) {
+        let shortage = Shortage {
+            resource: describe(resource),
+            tenant: tenant.clone(),
+            at,
+        };
+        if shortages
+            .warned_at
+            .is_none_or(|warned_at| at - warned_at >= WARNING_INTERVAL)
+        {
             shortages.warned_at = Some(at);
             tracing::warn!(
                 event = "overloaded",

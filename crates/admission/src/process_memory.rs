@@ -37,7 +37,12 @@ impl ProcessMemory {
     /// 0 is no limit.
     pub fn new(max_bytes: u64, measure: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
         let sample = Mutex::new((Instant::now(), measure()));
-        Self { max_bytes, measure: Box::new(measure), sample, warned_at: Mutex::default() }
+        Self {
+            max_bytes,
+            measure: Box::new(measure),
+            sample,
+            warned_at: Mutex::default(),
+        }
     }
 
     /// `None` if the system does not tell.
@@ -51,7 +56,8 @@ impl ProcessMemory {
     }
 
     fn used_bytes_from(&self, percent: u64) -> Option<u64> {
-        self.used_bytes().filter(|it| self.max_bytes > 0 && *it >= self.max_bytes / 100 * percent)
+        self.used_bytes()
+            .filter(|it| self.max_bytes > 0 && *it >= self.max_bytes / 100 * percent)
     }
 
     /// Whether the process uses at least [`HIGH_PERCENT`] of its limit.
@@ -101,7 +107,9 @@ impl ProcessMemory {
     /// Whether the process uses at least [`REFUSAL_PERCENT`] of its limit. Logs a warning now and
     /// then while it does.
     pub fn is_near_limit(&self) -> bool {
-        let Some(used_bytes) = self.used_bytes_from(REFUSAL_PERCENT) else { return false };
+        let Some(used_bytes) = self.used_bytes_from(REFUSAL_PERCENT) else {
+            return false;
+        };
         let mut warned_at = lock(&self.warned_at);
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());

@@ -66,9 +66,13 @@ impl Queues {
         let queue = self.find((tenant.clone(), class, is_scan), capacity);
         let factor = match rivals as u64 {
             0 => 1,
-            rivals => CONTENTION_FACTOR.saturating_mul(rivals + 1).min(CONTENTION_FACTOR_MAX),
+            rivals => CONTENTION_FACTOR
+                .saturating_mul(rivals + 1)
+                .min(CONTENTION_FACTOR_MAX),
         };
-        let units = u32::try_from(cost.saturating_mul(factor)).unwrap_or(capacity).min(capacity);
+        let units = u32::try_from(cost.saturating_mul(factor))
+            .unwrap_or(capacity)
+            .min(capacity);
         let permit = if let Ok(permit) = queue.units.clone().try_acquire_many_owned(units) {
             permit
         } else {
@@ -78,10 +82,15 @@ impl Queues {
         };
         let paused_until = lock(&queue.paused_until).filter(|until| *until > Instant::now());
         if let Some(until) = paused_until {
-            Box::pin(timeout_at(deadline, sleep_until(until))).await.ok()?;
+            Box::pin(timeout_at(deadline, sleep_until(until)))
+                .await
+                .ok()?;
         }
         let is_heavy = rivals > 0 && cost >= u64::from(capacity / 4);
-        Some(WorkPermit { _units: Some(permit), heavy: is_heavy.then(|| (queue, Instant::now())) })
+        Some(WorkPermit {
+            _units: Some(permit),
+            heavy: is_heavy.then(|| (queue, Instant::now())),
+        })
     }
 
     fn find(&self, key: (Tenant, Class, bool), capacity: u32) -> Arc<Queue> {
@@ -95,7 +104,10 @@ impl Queues {
         let units = Arc::new(Semaphore::new(capacity as usize));
         queues
             .entry(key)
-            .or_insert(Arc::new(Queue { units, paused_until: Mutex::default() }))
+            .or_insert(Arc::new(Queue {
+                units,
+                paused_until: Mutex::default(),
+            }))
             .clone()
     }
 }

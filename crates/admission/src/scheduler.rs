@@ -75,7 +75,14 @@ impl Lanes {
         }
         let tenant = tenant.clone();
         let state = Mutex::default();
-        lanes.entry(key).or_insert(Arc::new(Lane { tenant, class, state })).clone()
+        lanes
+            .entry(key)
+            .or_insert(Arc::new(Lane {
+                tenant,
+                class,
+                state,
+            }))
+            .clone()
     }
 }
 
@@ -109,7 +116,10 @@ impl Lane {
         let mut state = lock(&self.state);
         state.slice = state.slice + 1;
         state.is_contended = is_contended;
-        let batch = state.waiting.len().min((WAKE_BATCH / self.divisor(&state)) as usize);
+        let batch = state
+            .waiting
+            .len()
+            .min((WAKE_BATCH / self.divisor(&state)) as usize);
         state.spent = Duration::ZERO;
         state.requeued = 0;
         state.is_throttled = batch > 0;
@@ -179,7 +189,10 @@ impl Scheduled {
             if !std::mem::replace(&mut state.is_throttled, true) {
                 drop(state);
                 let resume = self.lane.clone().resume_in_batches(self.admission.clone());
-                self.admission.0.tasks.spawn_on(&Worker::current(), "lane", OnError::Log, resume);
+                self.admission
+                    .0
+                    .tasks
+                    .spawn_on(&Worker::current(), "lane", OnError::Log, resume);
             }
         }
     }

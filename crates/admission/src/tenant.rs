@@ -34,7 +34,11 @@ impl From<IpAddr> for Tenant {
 
 impl From<PrincipalName> for Tenant {
     fn from(name: PrincipalName) -> Self {
-        if name.is_certificate() { Self::Certificate(name) } else { Self::Token(name) }
+        if name.is_certificate() {
+            Self::Certificate(name)
+        } else {
+            Self::Token(name)
+        }
     }
 }
 
@@ -86,7 +90,9 @@ impl Class {
 
     /// The class with this name.
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::LongLived, Self::Regular, Self::Critical].into_iter().find(|it| it.as_str() == name)
+        [Self::LongLived, Self::Regular, Self::Critical]
+            .into_iter()
+            .find(|it| it.as_str() == name)
     }
 
     /// Up to which total this class may fill a pool.

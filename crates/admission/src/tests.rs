@@ -16,7 +16,10 @@ fn admission() -> Admission {
 }
 
 fn with_memory(memory: ProcessMemory) -> Admission {
-    let capacity = Capacity { memory_bytes: 64 << 20, sockets: 16 };
+    let capacity = Capacity {
+        memory_bytes: 64 << 20,
+        sockets: 16,
+    };
     Admission::new(capacity, memory, Arc::default(), Tasks::new())
 }
 
@@ -44,7 +47,10 @@ async fn one_tenant_may_use_everything_but_the_reserves_of_higher_classes() {
     let admission = admission();
     let (_, watch, _busy) = request(&admission, "app", Class::LongLived);
     let watches = watch.acquire(47 * MIB).unwrap();
-    assert_eq!(watch.acquire(2 * MIB).err(), Some(Exhausted(Resource::Memory)));
+    assert_eq!(
+        watch.acquire(2 * MIB).err(),
+        Some(Exhausted(Resource::Memory))
+    );
     let _put = watch.with_class(Class::Regular).acquire(8 * MIB).unwrap();
     assert!(watch.with_class(Class::Regular).acquire(2 * MIB).is_err());
     let _unlock = watch.with_class(Class::Critical).acquire(8 * MIB).unwrap();
@@ -92,7 +98,10 @@ async fn a_small_tenant_evicts_the_largest_one_and_never_the_reverse() {
     assert_eq!([&small.0, &large.0].map(is_evicted), [false, true]);
     assert!(hog(35 * MIB).1.is_err() && !is_evicted(&victim));
     drop((small, large));
-    assert_eq!(lock(&admission.0.ledger).used(Pool::Memory), 10 * MIB as u64 + 1);
+    assert_eq!(
+        lock(&admission.0.ledger).used(Pool::Memory),
+        10 * MIB as u64 + 1
+    );
 }
 
 #[tokio::test]
@@ -100,7 +109,10 @@ async fn busy_anonymous_connections_keep_nobody_out_and_nodes_are_never_evicted(
     let admission = admission();
     let connect = || {
         let account = admission.open_account(Tenant::Anonymous);
-        let permits = (account.admit_connection(1).unwrap(), account.begin_request(1, false));
+        let permits = (
+            account.admit_connection(1).unwrap(),
+            account.begin_request(1, false),
+        );
         (account, permits)
     };
     let node = connect();
@@ -109,7 +121,10 @@ async fn busy_anonymous_connections_keep_nobody_out_and_nodes_are_never_evicted(
     client.0.identify(&tenant("app"));
     let flood: Vec<_> = (0..100).map(|_| connect()).collect();
     assert!(!is_evicted(&node.0) && !is_evicted(&client.0));
-    assert_eq!(flood.iter().position(|(account, _)| !is_evicted(account)), Some(100 - 14));
+    assert_eq!(
+        flood.iter().position(|(account, _)| !is_evicted(account)),
+        Some(100 - 14)
+    );
 }
 
 #[tokio::test]
@@ -127,12 +142,25 @@ async fn work_waits_only_behind_its_own_tenant_and_class() {
     let (_, app, _busy) = request(&admission, "app", Class::Regular);
     let heavy = hog.acquire_work(250_000, soon()).await.unwrap();
     assert!(app.acquire_work(1, soon()).await.is_ok());
-    assert!(hog.with_class(Class::Critical).acquire_work(1, soon()).await.is_ok());
+    assert!(
+        hog.with_class(Class::Critical)
+            .acquire_work(1, soon())
+            .await
+            .is_ok()
+    );
     let started = Instant::now();
-    assert!(hog.acquire_work(1, started + Duration::from_secs(1)).await.is_err());
+    assert!(
+        hog.acquire_work(1, started + Duration::from_secs(1))
+            .await
+            .is_err()
+    );
     drop(heavy);
     assert!(hog.acquire_work(1, soon()).await.is_ok());
-    assert_eq!(started.elapsed().as_secs(), 2, "it pauses as long as it has worked");
+    assert_eq!(
+        started.elapsed().as_secs(),
+        2,
+        "it pauses as long as it has worked"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -161,9 +189,16 @@ async fn an_idle_body_that_is_polled_twice_at_a_time_stops_being_woken() {
             let _ = scheduled.poll(cx, |_| Poll::<()>::Pending);
         }
         wakes += 1;
-        if wakes < 100 { Poll::Pending } else { Poll::Ready(()) }
+        if wakes < 100 {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
     });
-    assert!(tokio::time::timeout_at(soon(), idle).await.is_err(), "it keeps the thread busy");
+    assert!(
+        tokio::time::timeout_at(soon(), idle).await.is_err(),
+        "it keeps the thread busy"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,9 +210,16 @@ async fn near_the_limit_of_the_process_only_critical_requests_pass_and_streams_e
     assert_eq!(budget.admit(), Err(Exhausted(Resource::ProcessMemory)));
     assert_eq!(budget.wait_for_memory().await, budget.admit());
     budget.with_class(Class::Critical).admit().unwrap();
-    account.budget(Tenant::Node, Class::Regular).admit().unwrap();
+    account
+        .budget(Tenant::Node, Class::Regular)
+        .admit()
+        .unwrap();
     USED.store(799, Ordering::Relaxed);
-    budget.wait_for_memory().await.and_then(|()| budget.admit()).unwrap();
+    budget
+        .wait_for_memory()
+        .await
+        .and_then(|()| budget.admit())
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,7 +227,11 @@ async fn every_kind_of_client_is_a_rival() {
     for rival in ["token:other", "cert:kube", "address:127.0.0.1"] {
         let admission = admission();
         let rival = Tenant::parse_client(rival).unwrap();
-        drop(admission.open_account(Tenant::Anonymous).budget(rival, Class::Regular));
+        drop(
+            admission
+                .open_account(Tenant::Anonymous)
+                .budget(rival, Class::Regular),
+        );
         assert_eq!(lock(&admission.0.ledger).rivals(&tenant("flood")), 1);
     }
 }
@@ -201,10 +247,20 @@ async fn memory_is_exhausted_if_it_was_low_and_then_stays_near_the_limit_or_grow
         (75, 90, true, None),
     ] {
         let start = Instant::now();
-        let measure = move || Some(if start.elapsed().as_secs() < 2 { first } else { then });
+        let measure = move || {
+            Some(if start.elapsed().as_secs() < 2 {
+                first
+            } else {
+                then
+            })
+        };
         let memory = ProcessMemory::new(100, measure);
         let wait = memory.wait_until_exhausted(|| is_follower);
         let ended = tokio::time::timeout(Duration::from_mins(1), wait).await;
-        assert_eq!(ended.ok().map(|()| start.elapsed().as_secs()), wanted_s, "{first}, {then}");
+        assert_eq!(
+            ended.ok().map(|()| start.elapsed().as_secs()),
+            wanted_s,
+            "{first}, {then}"
+        );
     }
 }

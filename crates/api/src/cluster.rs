@@ -120,7 +120,12 @@ pub struct SnapshotProgress {
 impl SnapshotProgress {
     /// The progress before anything is sent.
     pub const fn new(upto: u64, total: u64) -> Self {
-        Self { upto, total, received: 0, decoded: 0 }
+        Self {
+            upto,
+            total,
+            received: 0,
+            decoded: 0,
+        }
     }
 
     /// The bytes that are still to be received, plus those that are still to be decoded.

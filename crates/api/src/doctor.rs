@@ -99,7 +99,10 @@ pub struct Finding {
 /// The report of a node about itself. Older versions leave out some fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts in a JSON document")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts in a JSON document"
+)]
 pub struct Report {
     /// Its name.
     pub node: String,

@@ -47,7 +47,10 @@ mod tests {
     #[test]
     fn unknown_values_may_be_null() {
         let cluster = json!({"leader": null, "members": [{"name": "a", "lag_entries": null}]});
-        assert_eq!(from_value::<Cluster>(cluster).unwrap().members[0].lag_entries, None);
+        assert_eq!(
+            from_value::<Cluster>(cluster).unwrap().members[0].lag_entries,
+            None
+        );
         let heartbeat = json!({"cluster_id": null, "commit_index": null, "pid": 7});
         assert_eq!(from_value::<Heartbeat>(heartbeat).unwrap().pid, 7);
     }

@@ -50,7 +50,10 @@ pub struct Catalog {
 impl From<Listing> for Catalog {
     fn from(listing: Listing) -> Self {
         let mut fulls = BTreeMap::new();
-        let mut others = Listing { broken_links: listing.broken_links, ..Listing::default() };
+        let mut others = Listing {
+            broken_links: listing.broken_links,
+            ..Listing::default()
+        };
         for folder in listing.folders {
             match GenerationName::of_folder(&folder) {
                 Some(name) => _ = fulls.insert(name, None),
@@ -63,8 +66,14 @@ impl From<Listing> for Catalog {
                 None => others.objects.push(object),
             }
         }
-        let generations = fulls.into_iter().map(|(name, full)| Generation { name, full }).collect();
-        Self { generations, others }
+        let generations = fulls
+            .into_iter()
+            .map(|(name, full)| Generation { name, full })
+            .collect();
+        Self {
+            generations,
+            others,
+        }
     }
 }
 
@@ -97,7 +106,10 @@ impl Contents {
     }
 
     pub(crate) fn segment_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.object.size_bytes).sum()
+        self.segments
+            .iter()
+            .map(|segment| segment.object.size_bytes)
+            .sum()
     }
 }
 
@@ -112,7 +124,10 @@ pub(crate) struct Reach {
 
 impl Reach {
     pub(crate) const fn new(base: &GenerationName) -> Self {
-        Self { last: base.index, end: base.index }
+        Self {
+            last: base.index,
+            end: base.index,
+        }
     }
 
     /// Adds the next generation of the [chain](Catalog::chain).
@@ -161,7 +176,12 @@ impl Folder {
         };
         let mut segments: Vec<_> = objects.into_iter().filter_map(parse).collect();
         segments.sort_by_key(|segment| segment.name);
-        Ok(Contents { segments, is_verified, is_forked, is_after_damage })
+        Ok(Contents {
+            segments,
+            is_verified,
+            is_forked,
+            is_after_damage,
+        })
     }
 
     pub(crate) fn put_marker(&self, name: &GenerationName, marker: Marker) -> Result<(), Error> {
@@ -170,7 +190,11 @@ impl Folder {
 
     /// The highest index in the newest generation.
     pub fn end(&self, catalog: &Catalog) -> Result<Option<Index>, Error> {
-        catalog.generations.last().map(|newest| Ok(self.summarize(newest)?.end)).transpose()
+        catalog
+            .generations
+            .last()
+            .map(|newest| Ok(self.summarize(newest)?.end))
+            .transpose()
     }
 
     /// Lists the files of a generation, and reads none.
@@ -179,10 +203,15 @@ impl Folder {
         let mut reach = Reach::new(&generation.name);
         reach.extend(&contents);
         let segments = contents.segments.iter();
-        let objects = segments.clone().map(|segment| &segment.object).chain(&generation.full);
+        let objects = segments
+            .clone()
+            .map(|segment| &segment.object)
+            .chain(&generation.full);
         Ok(GenerationSummary {
             is_verified: contents.is_verified,
-            segments: segments.filter(|segment| segment.name.first <= segment.name.last).count(),
+            segments: segments
+                .filter(|segment| segment.name.first <= segment.name.last)
+                .count(),
             bytes: objects.clone().map(|object| object.size_bytes).sum(),
             last: reach.last,
             end: reach.end,

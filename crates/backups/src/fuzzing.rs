@@ -15,19 +15,33 @@ use crate::format::{self, Segment};
 /// # Panics
 /// If an invariant is broken.
 pub fn fuzz_backups(bytes: &[u8]) {
-    let Some((mode, file)) = bytes.split_first() else { return };
-    let file = if mode % 2 == 1 { with_header_checksum(file) } else { file.to_vec() };
+    let Some((mode, file)) = bytes.split_first() else {
+        return;
+    };
+    let file = if mode % 2 == 1 {
+        with_header_checksum(file)
+    } else {
+        file.to_vec()
+    };
     if Segment::decode(&file).is_ok() {
         assert_bit_flip_refused(&file, |flipped| Segment::decode(flipped).is_err());
     }
-    let os = Os { disk: Arc::new(MemDisk::new()), ..Os::system() };
-    let Ok(storage) = crate::create_storage(&os, Path::new("/data"), 1000) else { return };
+    let os = Os {
+        disk: Arc::new(MemDisk::new()),
+        ..Os::system()
+    };
+    let Ok(storage) = crate::create_storage(&os, Path::new("/data"), 1000) else {
+        return;
+    };
     let verified = format::verify(file.as_slice());
     let Ok((summary, state)) = format::import(file.as_slice(), &mut storage.import(), |_| {})
     else {
         return;
     };
-    assert_eq!(verified.ok().map(|summary| summary.bytes), Some(file.len() as u64));
+    assert_eq!(
+        verified.ok().map(|summary| summary.bytes),
+        Some(file.len() as u64)
+    );
     assert_eq!(state.current().len() as u64, summary.header.keys);
     assert_bit_flip_refused(&file, |flipped| format::verify(flipped).is_err());
 }
@@ -36,5 +50,10 @@ fn with_header_checksum(file: &[u8]) -> Vec<u8> {
     let mut lines = file.splitn(3, |byte| *byte == b'\n');
     let header = lines.next().unwrap_or_default();
     let checksum = format!("\n{:08x}\n", crc32c::crc32c(header));
-    [header, checksum.as_bytes(), lines.nth(1).unwrap_or_default()].concat()
+    [
+        header,
+        checksum.as_bytes(),
+        lines.nth(1).unwrap_or_default(),
+    ]
+    .concat()
 }

@@ -59,7 +59,11 @@ pub enum Error {
     Empty { name: String },
     /// A restore would lose entries that were saved. [`Target::Index`] with `last` succeeds.
     #[error("{name}: {reason}. The last index that a restore can reach is {last}")]
-    Incomplete { name: String, reason: String, last: Index },
+    Incomplete {
+        name: String,
+        reason: String,
+        last: Index,
+    },
     #[error(transparent)]
     Clock(#[from] WrongClock),
     /// The bytes to save could not be read, or are not a valid backup. Nothing was saved.
@@ -69,7 +73,10 @@ pub enum Error {
 
 impl Error {
     fn io(verb: &str, name: impl std::fmt::Display, source: io::Error) -> Self {
-        Self::Io { context: format!("cannot {verb} {name}"), source }
+        Self::Io {
+            context: format!("cannot {verb} {name}"),
+            source,
+        }
     }
 
     fn data_dir(source: io::Error) -> Self {
@@ -82,8 +89,14 @@ impl Error {
             BackupError::Read(error) | BackupError::Snapshot(SnapshotError::Read(error)) => {
                 Self::io("read", name, error)
             }
-            error if error.is_corruption() => Self::Corrupt { name, reason: error.to_string() },
-            error => Self::Unsupported { name, reason: error.to_string() },
+            error if error.is_corruption() => Self::Corrupt {
+                name,
+                reason: error.to_string(),
+            },
+            error => Self::Unsupported {
+                name,
+                reason: error.to_string(),
+            },
         }
     }
 }

@@ -137,7 +137,11 @@ pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
             Ok(exit)
         }
         ClusterCommand::Promote { name, change } => {
-            submit_change(Request::new(Method::POST, member_path(&name, "/promote")), change).await
+            submit_change(
+                Request::new(Method::POST, member_path(&name, "/promote")),
+                change,
+            )
+            .await
         }
         ClusterCommand::Replace { old, new, change } => {
             let request = Request::new(Method::POST, member_path(&old, "/replace"));
@@ -154,7 +158,10 @@ pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
 }
 
 fn member_path(name: &NodeName, rest: &str) -> String {
-    format!("/v1/cluster/members/{}{rest}", utf8_percent_encode(name.as_str(), NON_ALPHANUMERIC))
+    format!(
+        "/v1/cluster/members/{}{rest}",
+        utf8_percent_encode(name.as_str(), NON_ALPHANUMERIC)
+    )
 }
 
 async fn members(client: ClientArgs) -> Result<Exit, CliError> {
@@ -170,7 +177,11 @@ async fn members(client: ClientArgs) -> Result<Exit, CliError> {
 }
 
 fn local_view_warning(cluster: &Cluster) -> String {
-    let node = if cluster.served_by.is_empty() { "one node" } else { &cluster.served_by };
+    let node = if cluster.served_by.is_empty() {
+        "one node"
+    } else {
+        &cluster.served_by
+    };
     let leader = cluster.leader.as_ref().map_or_else(
         || "it knows no leader".to_owned(),
         |leader| format!("its leader is {leader}, which has not confirmed it"),
@@ -217,10 +228,15 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let mut client =
-        if args.if_leader { args.client.single_node_client()? } else { args.client.client()? };
+    let mut client = if args.if_leader {
+        args.client.single_node_client()?
+    } else {
+        args.client.client()?
+    };
     if args.if_leader {
-        let response = client.send(&Request::new(Method::GET, "/heartbeat")).await?;
+        let response = client
+            .send(&Request::new(Method::GET, "/heartbeat"))
+            .await?;
         let heartbeat: Heartbeat = response.json()?;
         client = client.with_urls([response.url], args.client.timeout)?;
         if heartbeat.role != "leader" {
@@ -237,9 +253,17 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
         response => response?,
     };
     let render = |plan: &Plan| {
-        if args.dry_run { describe_plan(plan) } else { format!("done: {}", plan.change) }
+        if args.dry_run {
+            describe_plan(plan)
+        } else {
+            format!("done: {}", plan.change)
+        }
     };
-    Ok(exit_code(&print_response(&response, args.client.output, render)?))
+    Ok(exit_code(&print_response(
+        &response,
+        args.client.output,
+        render,
+    )?))
 }
 
 fn report_no_op(reason: &str, format: OutputFormat) -> Exit {
@@ -266,7 +290,11 @@ fn describe_health(health: &ClusterHealth) -> String {
 }
 
 fn exit_code(plan: &Plan) -> Exit {
-    if plan.done || plan.allowed { Exit::Ok } else { Exit::Error }
+    if plan.done || plan.allowed {
+        Exit::Ok
+    } else {
+        Exit::Error
+    }
 }
 
 fn describe_plan(plan: &Plan) -> String {
@@ -278,8 +306,16 @@ fn describe_plan(plan: &Plan) -> String {
     let mut lines = vec![format!("{verdict}: {}", plan.change)];
     lines.push(format!("  before: {}", describe_health(&plan.before)));
     lines.push(format!("  after:  {}", describe_health(&plan.after)));
-    for Objection { reason, may_be_forced } in &plan.objections {
-        let hint = if *may_be_forced { " (--force overrides this)" } else { "" };
+    for Objection {
+        reason,
+        may_be_forced,
+    } in &plan.objections
+    {
+        let hint = if *may_be_forced {
+            " (--force overrides this)"
+        } else {
+            ""
+        };
         lines.push(format!("  objection: {reason}{hint}"));
     }
     lines.extend(plan.notes.iter().map(|note| format!("  note: {note}")));
@@ -301,13 +337,23 @@ mod tests {
         }))
         .unwrap();
         let told = describe_plan(&plan);
-        assert!(told.starts_with("would be refused: node3 is removed\n"), "{told}");
+        assert!(
+            told.starts_with("would be refused: node3 is removed\n"),
+            "{told}"
+        );
         assert!(told.contains("before: voters a, b (2 responding, quorum 2, failure tolerance 0)"));
         assert!(told.contains("objection: writes would stop (--force overrides this)"));
         let seen = |text: &str| serde_json::from_str::<Cluster>(text).unwrap();
-        let own =
-            local_view_warning(&seen(r#"{"served_by":"n2","leader":"n1","term":3,"view":"own"}"#));
-        assert!(own.contains("the view of n2 alone and may be stale: its leader is n1"), "{own}");
-        assert!(told.contains("; learners c") && told.ends_with("note: node3 leads"), "{told}");
+        let own = local_view_warning(&seen(
+            r#"{"served_by":"n2","leader":"n1","term":3,"view":"own"}"#,
+        ));
+        assert!(
+            own.contains("the view of n2 alone and may be stale: its leader is n1"),
+            "{own}"
+        );
+        assert!(
+            told.contains("; learners c") && told.ends_with("note: node3 leads"),
+            "{told}"
+        );
     }
 }

@@ -39,7 +39,11 @@ pub(super) fn urls_or_default(mut urls: Vec<String>) -> Vec<String> {
 
 /// The directory of the login.
 pub(super) fn config_dir() -> Option<PathBuf> {
-    let variable = |name| var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let variable = |name| {
+        var_os(name)
+            .filter(|value| !value.is_empty())
+            .map(PathBuf::from)
+    };
     let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
     Some(config?.join("bitacora"))
 }
@@ -51,8 +55,14 @@ impl SavedLogin {
         let config_dir = config_dir().ok_or_else(|| CliError::Other(reason.to_owned()))?;
         let failed =
             |error| CliError::io(format!("cannot write into {}", config_dir.display()), error);
-        DirBuilder::new().recursive(true).mode(0o700).create(&config_dir).map_err(failed)?;
-        let bytes = serde_json::to_vec(self).map_err(io::Error::from).map_err(failed)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&config_dir)
+            .map_err(failed)?;
+        let bytes = serde_json::to_vec(self)
+            .map_err(io::Error::from)
+            .map_err(failed)?;
         replace_file(&SystemDisk, &config_dir, LOGIN_FILE, &bytes).map_err(failed)
     }
 
@@ -61,10 +71,14 @@ impl SavedLogin {
         let Some(file) = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE)) else {
             return Ok(None);
         };
-        let Ok(bytes) = read_file(&file) else { return Ok(None) };
+        let Ok(bytes) = read_file(&file) else {
+            return Ok(None);
+        };
         serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             let file = file.display();
-            Error::NotSent(format!("{file} is corrupt: {error}; run `bitacora login` again"))
+            Error::NotSent(format!(
+                "{file} is corrupt: {error}; run `bitacora login` again"
+            ))
         })
     }
 
@@ -76,7 +90,11 @@ impl SavedLogin {
         let host = |url: &str| authority(url).trim_end_matches('/').to_ascii_lowercase();
         let url_for = |named: &String| {
             let known = self.urls.iter().find(|known| host(known) == host(named))?;
-            Some(if named.contains("://") { named.clone() } else { known.clone() })
+            Some(if named.contains("://") {
+                named.clone()
+            } else {
+                known.clone()
+            })
         };
         named.iter().map(url_for).collect()
     }
@@ -86,14 +104,23 @@ impl SavedLogin {
 pub(super) fn resolve_urls_and_credentials(
     named: &[String],
 ) -> Result<(Vec<String>, Credentials), Error> {
-    let named = named.iter().filter(|url| !url.is_empty()).cloned().collect();
+    let named = named
+        .iter()
+        .filter(|url| !url.is_empty())
+        .cloned()
+        .collect();
     let from_node_secret = || match var_os(CLUSTER_SECRET_ENV).filter(|file| !file.is_empty()) {
         Some(file) => {
             admin_credentials(Path::new(&file)).map_err(|reason| Error::NotSent(reason.to_string()))
         }
         None => Ok(Credentials::default()),
     };
-    merge_sources(named, Credentials::from_env()?, SavedLogin::load()?, from_node_secret)
+    merge_sources(
+        named,
+        Credentials::from_env()?,
+        SavedLogin::load()?,
+        from_node_secret,
+    )
 }
 
 fn merge_sources(
@@ -107,14 +134,26 @@ fn merge_sources(
         Some((urls, SavedLogin { token, ca, .. })) => (urls, Credentials { token, ca }),
         None => (urls_or_default(named), from_node_secret()?),
     };
-    Ok((urls, Credentials { token: from_env.token.or(other.token), ca: from_env.ca.or(other.ca) }))
+    Ok((
+        urls,
+        Credentials {
+            token: from_env.token.or(other.token),
+            ca: from_env.ca.or(other.ca),
+        },
+    ))
 }
 
 /// The admin token and the CA of the secret in a file.
 pub(super) fn admin_credentials(file: &Path) -> Result<Credentials, CliError> {
     let secret = read_secret(file)?;
-    let token = secret.keys().first().map(|key| key.admin_token().as_str().to_owned());
-    Ok(Credentials { token, ca: Some(secret.ca_bundle_pem()) })
+    let token = secret
+        .keys()
+        .first()
+        .map(|key| key.admin_token().as_str().to_owned());
+    Ok(Credentials {
+        token,
+        ca: Some(secret.ca_bundle_pem()),
+    })
 }
 
 pub(super) fn read_secret(file: &Path) -> Result<Secret, CliError> {
@@ -132,14 +171,23 @@ mod tests {
     use super::*;
 
     fn credentials(token: &str) -> Credentials {
-        Credentials { token: Some(token.to_owned()), ca: None }
+        Credentials {
+            token: Some(token.to_owned()),
+            ca: None,
+        }
     }
 
     /// What a command with these URLs does after a login at `https://host1:5000` and
     /// `https://host2:5000`.
     fn after_login(named: &[&str], from_env: Credentials) -> (Vec<String>, Option<String>) {
-        let urls = ["https://host1:5000", "https://host2:5000"].map(str::to_owned).to_vec();
-        let login = SavedLogin { urls, token: Some("login".to_owned()), ca: None };
+        let urls = ["https://host1:5000", "https://host2:5000"]
+            .map(str::to_owned)
+            .to_vec();
+        let login = SavedLogin {
+            urls,
+            token: Some("login".to_owned()),
+            ca: None,
+        };
         let named = named.iter().map(|url| (*url).to_owned()).collect();
         let (urls, credentials) =
             merge_sources(named, from_env, Some(login), || Ok(credentials("node"))).unwrap();
@@ -151,7 +199,10 @@ mod tests {
         let token = |named: &[&str]| after_login(named, Credentials::default()).1.unwrap();
         assert_eq!([token(&[]), token(&["Host2:5000"])], ["login", "login"]);
         assert_eq!(token(&["host1:5000", "host3:5000"]), "node");
-        assert_eq!(after_login(&[], credentials("variable")).1.unwrap(), "variable");
+        assert_eq!(
+            after_login(&[], credentials("variable")).1.unwrap(),
+            "variable"
+        );
     }
 
     #[test]
@@ -164,9 +215,10 @@ mod tests {
 
     #[test]
     fn falls_back_to_local_node_secret() {
-        let found =
-            merge_sources(Vec::new(), Credentials::default(), None, || Ok(credentials("node")))
-                .unwrap();
+        let found = merge_sources(Vec::new(), Credentials::default(), None, || {
+            Ok(credentials("node"))
+        })
+        .unwrap();
         assert_eq!(found, (urls_or_default(Vec::new()), credentials("node")));
         assert_eq!(found.0.join(","), LOCAL_NODES);
     }

@@ -74,7 +74,11 @@ pub fn curl_command_with_body(
         words.push(r#"--oauth2-bearer "$BITACORA_TOKEN""#.to_owned());
     }
     // Event streams are endless, so curl must not buffer them.
-    if request.headers.iter().any(|(_, value)| value == "text/event-stream") {
+    if request
+        .headers
+        .iter()
+        .any(|(_, value)| value == "text/event-stream")
+    {
         words.push("-N".to_owned());
     }
     if request.method != Method::GET {
@@ -85,10 +89,16 @@ pub fn curl_command_with_body(
     }
     words.extend(body.map(|body| match body {
         BodySource::Inline(bytes) => {
-            format!("--data-raw {}", shell_quote(&String::from_utf8_lossy(bytes)))
+            format!(
+                "--data-raw {}",
+                shell_quote(&String::from_utf8_lossy(bytes))
+            )
         }
         BodySource::File(path) => {
-            format!("--data-binary {}", shell_quote(&format!("@{}", path.display())))
+            format!(
+                "--data-binary {}",
+                shell_quote(&format!("@{}", path.display()))
+            )
         }
         BodySource::Stdin => "--data-binary @-".to_owned(),
     }));
@@ -124,11 +134,17 @@ mod tests {
 
     #[test]
     fn a_token_is_not_printed() {
-        let access = Credentials { token: Some("bita_0".to_owned()), ca: None };
+        let access = Credentials {
+            token: Some("bita_0".to_owned()),
+            ca: None,
+        };
         let node = Client::with_credentials(["127.0.0.1:5000"], Duration::from_secs(1), access);
         let line = curl_command(&Request::new(Method::GET, "/v1/kv"), &node.unwrap());
         let auth_flag = r#"--oauth2-bearer "$BITACORA_TOKEN""#;
-        assert_eq!(line, format!("curl {auth_flag} http://127.0.0.1:5000/v1/kv"));
+        assert_eq!(
+            line,
+            format!("curl {auth_flag} http://127.0.0.1:5000/v1/kv")
+        );
     }
 
     #[test]

@@ -62,12 +62,28 @@ pub async fn run_diagnosis(
         return Ok(exit_code(&Diagnosis::default()));
     };
     // Not every default URL has a node. A member that is silent has a finding anyway.
-    for one in unresponsive.iter().filter(|_| is_explicit_node_list(client.urls())) {
+    for one in unresponsive
+        .iter()
+        .filter(|_| is_explicit_node_list(client.urls()))
+    {
         output::print_stderr(&format!("no diagnosis from {one}"));
     }
     views.retain(|(view, _)| view.cluster_id != diagnosis.cluster_id);
-    for (Diagnosis { served_by, cluster_id, status, .. }, _) in &views {
-        let cluster = if cluster_id.is_empty() { "none" } else { cluster_id };
+    for (
+        Diagnosis {
+            served_by,
+            cluster_id,
+            status,
+            ..
+        },
+        _,
+    ) in &views
+    {
+        let cluster = if cluster_id.is_empty() {
+            "none"
+        } else {
+            cluster_id
+        };
         output::print_stderr(&format!(
             "bitacora: warning: {served_by} belongs to another cluster, {cluster}, whose status is \
              {status}. This report does not cover it: query it separately"
@@ -96,8 +112,11 @@ async fn query_all_nodes(
         (url, response.await)
     };
     let mut pending: FuturesUnordered<_> = client.urls().iter().cloned().map(query).collect();
-    let mut unresponsive: BTreeMap<String, String> =
-        client.urls().iter().map(|url| (url.clone(), "no response yet".to_owned())).collect();
+    let mut unresponsive: BTreeMap<String, String> = client
+        .urls()
+        .iter()
+        .map(|url| (url.clone(), "no response yet".to_owned()))
+        .collect();
     let mut views = Vec::new();
     let mut denied = None;
     // Each request has its own, shorter deadline.
@@ -120,8 +139,9 @@ async fn query_all_nodes(
     if let Some(error) = denied.filter(|_| views.is_empty()) {
         return Err(error);
     }
-    let unresponsive =
-        group_by_cause(unresponsive).into_iter().map(|(urls, why)| format!("{urls}: {why}"));
+    let unresponsive = group_by_cause(unresponsive)
+        .into_iter()
+        .map(|(urls, why)| format!("{urls}: {why}"));
     Ok((views, unresponsive.collect()))
 }
 
@@ -140,7 +160,9 @@ fn report_no_diagnosis(unresponsive: &str, format: OutputFormat) {
     let next = "if a node above has sent an error, do what it says. Otherwise start the nodes. If \
                 they ran on this machine, run `bitacora up` again in the same directory. If other \
                 nodes run, name them with --url";
-    output::print_stderr(&format!("bitacora: critical: {what}\n  {unresponsive}\n  next: {next}"));
+    output::print_stderr(&format!(
+        "bitacora: critical: {what}\n  {unresponsive}\n  next: {next}"
+    ));
     if format == OutputFormat::Json {
         let what = format!("{what}: {unresponsive}");
         let entry = json!({
@@ -165,14 +187,32 @@ fn exit_code(status: Severity) -> Exit {
 }
 
 /// The first line: the status and the leader.
-pub fn format_heading(Diagnosis { status, served_by, leader, term, .. }: &Diagnosis) -> String {
+pub fn format_heading(
+    Diagnosis {
+        status,
+        served_by,
+        leader,
+        term,
+        ..
+    }: &Diagnosis,
+) -> String {
     let leader = leader.as_deref().unwrap_or("no node");
     format!("{status}: {leader} leads in term {term}, according to {served_by}")
 }
 
 /// A finding, without the next step.
-pub fn format_finding(Finding { severity, node, message, .. }: &Finding) -> String {
-    let node = node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
+pub fn format_finding(
+    Finding {
+        severity,
+        node,
+        message,
+        ..
+    }: &Finding,
+) -> String {
+    let node = node
+        .as_ref()
+        .map(|node| format!("{node}: "))
+        .unwrap_or_default();
     format!("  {severity:<8}  {node}{message}")
 }
 
@@ -199,9 +239,17 @@ mod tests {
         let diagnosis: Diagnosis = serde_json::from_str(json).unwrap();
         let text = format_diagnosis(&diagnosis);
         assert!(text.starts_with("warning: n1 leads in term 4, according to n1\n  warning "));
-        assert!(text.contains("next: start it") && !text.contains("next: nothing"), "{text}");
-        let codes = [Severity::Ok, Severity::Warning, Severity::Critical, Severity::default()]
-            .map(|status| exit_code(status).code());
+        assert!(
+            text.contains("next: start it") && !text.contains("next: nothing"),
+            "{text}"
+        );
+        let codes = [
+            Severity::Ok,
+            Severity::Warning,
+            Severity::Critical,
+            Severity::default(),
+        ]
+        .map(|status| exit_code(status).code());
         assert_eq!(codes, [0, 1, 2, 2]);
     }
 
@@ -210,7 +258,15 @@ mod tests {
         let view = |served_by: &str, leader: Option<&str>, term| {
             let served_by = served_by.to_owned();
             let leader = leader.map(str::to_owned);
-            (Diagnosis { served_by, leader, term, ..Diagnosis::default() }, String::new())
+            (
+                Diagnosis {
+                    served_by,
+                    leader,
+                    term,
+                    ..Diagnosis::default()
+                },
+                String::new(),
+            )
         };
         let chosen = |mut views| take_best_diagnosis(&mut views).map(|(view, _)| view.served_by);
         let cut_off = || view("n1", None, 9);

@@ -13,7 +13,9 @@ use super::exit::Exit;
 
 /// Whether access was denied: TLS or a token is required, or the token lacks a right.
 pub fn is_denied(error: &Error) -> bool {
-    let Error::Refused { problem, .. } = error else { return false };
+    let Error::Refused { problem, .. } = error else {
+        return false;
+    };
     ["tls_required", "unauthenticated", "permission_denied"].contains(&problem.code.as_str())
 }
 
@@ -49,12 +51,17 @@ pub enum CliError {
 impl CliError {
     /// Wraps an I/O error with a description of the failed operation.
     pub fn io(context: impl Into<String>, source: io::Error) -> Self {
-        Self::Io { context: context.into(), source }
+        Self::Io {
+            context: context.into(),
+            source,
+        }
     }
 
     /// What is known about the write or the change that failed; `None` for any other error.
     fn outcome(&self) -> Option<Outcome> {
-        let Self::Request(error) = self else { return None };
+        let Self::Request(error) = self else {
+            return None;
+        };
         match error {
             Error::Refused { kind, .. }
             | Error::Unreachable { kind, .. }
@@ -132,15 +139,30 @@ mod tests {
     use super::*;
 
     fn refused(status: u16, outcome: Option<Outcome>, kind: RequestKind, body: &str) -> CliError {
-        let problem = Box::new(Problem { status, code: "x".into(), outcome, ..Problem::default() });
+        let problem = Box::new(Problem {
+            status,
+            code: "x".into(),
+            outcome,
+            ..Problem::default()
+        });
         let url = "http://127.0.0.1:5000".into();
         let body = body.into();
-        Error::Refused { url, problem, body, kind }.into()
+        Error::Refused {
+            url,
+            problem,
+            body,
+            kind,
+        }
+        .into()
     }
 
     fn lost(kind: RequestKind) -> CliError {
-        Error::ConnectionLost { url: "http://127.0.0.1:5000".into(), reason: "reset".into(), kind }
-            .into()
+        Error::ConnectionLost {
+            url: "http://127.0.0.1:5000".into(),
+            reason: "reset".into(),
+            kind,
+        }
+        .into()
     }
 
     #[test]
@@ -155,26 +177,50 @@ mod tests {
 
     #[test]
     fn a_read_has_no_outcome_but_a_missing_key_has_an_exit_code() {
-        for failure in [refused(504, None, RequestKind::Read, ""), lost(RequestKind::Read)] {
-            assert_eq!((failure.exit_code(), failure.outcome()), (Exit::Error, None));
+        for failure in [
+            refused(504, None, RequestKind::Read, ""),
+            lost(RequestKind::Read),
+        ] {
+            assert_eq!(
+                (failure.exit_code(), failure.outcome()),
+                (Exit::Error, None)
+            );
         }
         let code = "key_not_found".to_owned();
-        let problem = Box::new(Problem { status: 404, code, ..Problem::default() });
+        let problem = Box::new(Problem {
+            status: 404,
+            code,
+            ..Problem::default()
+        });
         let url = String::new();
         let body = String::new();
         let kind = RequestKind::Read;
-        let missing = Error::Refused { url, problem, body, kind };
+        let missing = Error::Refused {
+            url,
+            problem,
+            body,
+            kind,
+        };
         assert_eq!(CliError::from(missing).exit_code(), Exit::NotFound);
     }
 
     #[test]
     fn a_missing_right_has_an_exit_code_of_its_own() {
         for code in ["unauthenticated", "permission_denied"] {
-            let problem = Problem { status: 403, code: code.into(), ..Problem::default() };
+            let problem = Problem {
+                status: 403,
+                code: code.into(),
+                ..Problem::default()
+            };
             let url = String::new();
             let body = String::new();
             let kind = RequestKind::Write;
-            let denied = Error::Refused { url, problem: Box::new(problem), body, kind };
+            let denied = Error::Refused {
+                url,
+                problem: Box::new(problem),
+                body,
+                kind,
+            };
             assert_eq!(CliError::from(denied).exit_code(), Exit::Denied);
         }
     }
@@ -195,10 +241,16 @@ mod tests {
             (&"no_response".into(), &"unknown".into())
         );
         let usage = CliError::Usage("say which".into());
-        assert_eq!(read(&usage), json!({"code": "usage", "detail": "say which"}));
+        assert_eq!(
+            read(&usage),
+            json!({"code": "usage", "detail": "say which"})
+        );
         let page = |body| read(&refused(502, None, RequestKind::Read, body));
         assert_eq!(page("")["code"], "x");
         assert_eq!(page("<html>bad gateway</html>")["code"], "x");
-        assert_eq!(page(r#"{"code":"no_leader"}"#), json!({"code": "no_leader"}));
+        assert_eq!(
+            page(r#"{"code":"no_leader"}"#),
+            json!({"code": "no_leader"})
+        );
     }
 }

@@ -64,9 +64,17 @@ impl Exit {
 
     /// The exit code of another process, as a shell reports it.
     pub fn from_exit_status(status: ExitStatus) -> Self {
-        let signal = || status.signal().map_or(1, |signal| signal.saturating_add(128));
+        let signal = || {
+            status
+                .signal()
+                .map_or(1, |signal| signal.saturating_add(128))
+        };
         let code = status.code().unwrap_or_else(signal);
-        if code == 0 { Self::Ok } else { Self::Other(u8::try_from(code).unwrap_or(1)) }
+        if code == 0 {
+            Self::Ok
+        } else {
+            Self::Other(u8::try_from(code).unwrap_or(1))
+        }
     }
 }
 
@@ -140,7 +148,12 @@ mod tests {
         ];
         for exit in all {
             let prefix = format!("  {} ", exit.code());
-            assert!(EXIT_CODES_HELP.lines().any(|line| line.starts_with(&prefix)), "{exit:?}");
+            assert!(
+                EXIT_CODES_HELP
+                    .lines()
+                    .any(|line| line.starts_with(&prefix)),
+                "{exit:?}"
+            );
         }
     }
 }

@@ -47,7 +47,11 @@ pub(super) struct Header {
     pub index: u64,
     pub prefix: String,
     /// It has only some of the keys with this prefix.
-    #[serde(rename = "partial", default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        rename = "partial",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub is_partial: bool,
 }
 
@@ -71,7 +75,11 @@ pub(super) struct KeyLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// `ttl=` has created the lease for this key.
-    #[serde(rename = "implicit", default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(
+        rename = "implicit",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
     pub is_implicit: bool,
     /// Only of a key that was just read from a node.
     #[serde(skip)]
@@ -123,8 +131,15 @@ impl Entry {
 impl KeyLine {
     fn new(item: Item, page: &Page) -> Self {
         Self {
-            ttl_ms: item.lease.as_ref().and_then(|lease| page.lease_ttls_ms.get(lease)).copied(),
-            is_implicit: item.lease.as_ref().is_some_and(|it| page.implicit_leases.contains(it)),
+            ttl_ms: item
+                .lease
+                .as_ref()
+                .and_then(|lease| page.lease_ttls_ms.get(lease))
+                .copied(),
+            is_implicit: item
+                .lease
+                .as_ref()
+                .is_some_and(|it| page.implicit_leases.contains(it)),
             key: item.key_base64.is_none().then_some(item.key),
             key_base64: item.key_base64,
             value: item.value,
@@ -148,9 +163,10 @@ impl KeyLine {
         let expiry = match (self.lease, self.ttl_ms) {
             (None, None) => Expiry::Never,
             (Some(_), Some(ttl_ms)) if self.is_implicit => Expiry::Ttl { ttl_ms },
-            (Some(id), Some(ttl_ms)) => {
-                Expiry::Lease { id: id.parse::<LeaseId>()?.to_string(), ttl_ms }
-            }
+            (Some(id), Some(ttl_ms)) => Expiry::Lease {
+                id: id.parse::<LeaseId>()?.to_string(),
+                ttl_ms,
+            },
             _ => return Err("expected both lease and ttl_ms, or neither".to_owned()),
         };
         let item = Item {
@@ -162,15 +178,26 @@ impl KeyLine {
             modify_index: self.modify_index,
             ..Item::default()
         };
-        Ok(Entry { key, value, expiry, item })
+        Ok(Entry {
+            key,
+            value,
+            expiry,
+            item,
+        })
     }
 }
 
 /// A key in base64, as [`format_key`] shows it.
 pub(super) fn display_key(base64: &str) -> String {
     let item = match String::from_utf8(BASE64.decode(base64).unwrap_or_default()) {
-        Ok(key) => Item { key, ..Item::default() },
-        Err(_) => Item { key_base64: Some(base64.to_owned()), ..Item::default() },
+        Ok(key) => Item {
+            key,
+            ..Item::default()
+        },
+        Err(_) => Item {
+            key_base64: Some(base64.to_owned()),
+            ..Item::default()
+        },
     };
     format_key(&item)
 }
@@ -183,7 +210,9 @@ fn decode_field(
 ) -> Result<Vec<u8>, String> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into_bytes()),
-        (None, Some(text)) => BASE64.decode(text).map_err(|why| format!("{name}_base64: {why}")),
+        (None, Some(text)) => BASE64
+            .decode(text)
+            .map_err(|why| format!("{name}_base64: {why}")),
         _ => Err(format!("expected either {name} or {name}_base64")),
     }
 }
@@ -208,7 +237,10 @@ impl<'a> KeyReader<'a> {
     pub(super) fn new(client: &'a Client, lists: Vec<Request>, at: Option<String>) -> Self {
         Self {
             client,
-            requests: lists.into_iter().map(|list| list.query("limit", Some(PAGE_MAX))).collect(),
+            requests: lists
+                .into_iter()
+                .map(|list| list.query("limit", Some(PAGE_MAX)))
+                .collect(),
             at,
             is_selected: Box::new(|_| true),
             lines: VecDeque::new(),
@@ -218,7 +250,10 @@ impl<'a> KeyReader<'a> {
     }
 
     pub(super) fn with_filter(self, is_selected: impl Fn(&[u8]) -> bool + 'static) -> Self {
-        Self { is_selected: Box::new(is_selected), ..self }
+        Self {
+            is_selected: Box::new(is_selected),
+            ..self
+        }
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<KeyLine>, Error> {
@@ -248,18 +283,25 @@ impl<'a> KeyReader<'a> {
     }
 
     async fn read_page(&mut self, mut request: Request) -> Result<(), Error> {
-        let response = self.client.send(&request.clone().query("at", self.at.as_ref())).await?;
+        let response = self
+            .client
+            .send(&request.clone().query("at", self.at.as_ref()))
+            .await?;
         let mut page: Page = response.json()?;
         for item in std::mem::take(&mut page.items) {
             let line = KeyLine::new(item, &page);
-            let invalid = |reason| Error::InvalidResponse { url: response.url.clone(), reason };
+            let invalid = |reason| Error::InvalidResponse {
+                url: response.url.clone(),
+                reason,
+            };
             if (self.is_selected)(&line.key_bytes().map_err(invalid)?) {
                 self.lines.push_back(line);
             }
         }
         if page.next_cursor.is_some() {
             request.query.retain(|(name, _)| *name != "cursor");
-            self.requests.push_front(request.query("cursor", page.next_cursor));
+            self.requests
+                .push_front(request.query("cursor", page.next_cursor));
         }
         self.index = page.index.unwrap_or_default();
         self.at = Some(self.index.to_string());
@@ -273,8 +315,9 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     let prefix = args.prefix.unwrap_or_default();
     let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&prefix));
     let list = list.timeout(args.client.timeout);
-    if let Some(exit) =
-        args.client.print_curl_if_requested(&list.clone().query("at", args.at.as_ref()))?
+    if let Some(exit) = args
+        .client
+        .print_curl_if_requested(&list.clone().query("at", args.at.as_ref()))?
     {
         return Ok(exit);
     }

@@ -98,7 +98,9 @@ pub async fn fault(args: FaultArgs) -> Result<Exit, CliError> {
             done.map_err(|failure| add_pause_hint(args.what, node, failure))
         }
         None if args.what == FaultCommand::List => list_all(&args.client, &client).await,
-        None => Err(CliError::Usage("name a node, for example node1 or leader".to_owned())),
+        None => Err(CliError::Usage(
+            "name a node, for example node1 or leader".to_owned(),
+        )),
     }
 }
 
@@ -118,9 +120,9 @@ async fn run_on_node(args: &FaultArgs, client: &Client, node: &str) -> Result<Ex
 fn add_pause_hint(command: FaultCommand, node: &str, failure: CliError) -> CliError {
     let is_silent = match &failure {
         CliError::Request(Error::ConnectionLost { .. }) => true,
-        CliError::Request(Error::Unreachable { attempts: tries, .. }) => {
-            tries.iter().any(|(_, no_reply)| no_reply.sent)
-        }
+        CliError::Request(Error::Unreachable {
+            attempts: tries, ..
+        }) => tries.iter().any(|(_, no_reply)| no_reply.sent),
         _ => false,
     };
     if command != FaultCommand::Heal || !is_silent {
@@ -148,7 +150,9 @@ pub fn inject_request(mut fault: Json) -> Request {
     if let Some(options) = fault.as_object_mut() {
         options.retain(|_, value| !value.is_null());
     }
-    Request::new(Method::POST, PATH).with_kind(RequestKind::Read).body(fault.to_string())
+    Request::new(Method::POST, PATH)
+        .with_kind(RequestKind::Read)
+        .body(fault.to_string())
 }
 
 /// The request that clears all faults of a node.
@@ -160,7 +164,11 @@ pub fn heal_request() -> Request {
 async fn resolve_node_url(client: &Client, node: &str) -> Result<String, CliError> {
     let cluster = client.cluster().await?;
     let no_leader = || CliError::Other("there is no leader; use the name of a node".to_owned());
-    let name = if node == LEADER { cluster.leader.as_deref().ok_or_else(no_leader)? } else { node };
+    let name = if node == LEADER {
+        cluster.leader.as_deref().ok_or_else(no_leader)?
+    } else {
+        node
+    };
     let mut urls = resolve_member_urls(client, &cluster).await;
     urls.remove(name).ok_or_else(|| {
         if cluster.members.iter().any(|it| it.name == name) {
@@ -207,7 +215,13 @@ fn format_faults(faults: &FaultList) -> String {
         };
         return format!("{node}: {}; {then}", describe_fault(injected));
     }
-    let list = |faults: &[Fault]| faults.iter().map(describe_fault).collect::<Vec<_>>().join("; ");
+    let list = |faults: &[Fault]| {
+        faults
+            .iter()
+            .map(describe_fault)
+            .collect::<Vec<_>>()
+            .join("; ")
+    };
     match &faults.healed {
         Some(healed) if healed.is_empty() => format!("{node}: there was no active fault"),
         Some(healed) => format!("{node}: healed: {}", list(healed)),
@@ -279,22 +293,39 @@ mod tests {
     fn paused_node_gets_no_heal_hint() {
         let pause = r#"{"node":"a","injected":{"kind":"pause","remaining_ms":2000},"active":[]}"#;
         let text = format_faults(&faults(pause));
-        assert!(!text.contains("heal") && text.contains("cannot be woken up earlier"), "{text}");
+        assert!(
+            !text.contains("heal") && text.contains("cannot be woken up earlier"),
+            "{text}"
+        );
         let lost = || {
             let url = "http://a:5000".into();
             let why = "no response in time".into();
-            CliError::from(Error::ConnectionLost { url, reason: why, kind: RequestKind::Read })
+            CliError::from(Error::ConnectionLost {
+                url,
+                reason: why,
+                kind: RequestKind::Read,
+            })
         };
         let healed = add_pause_hint(FaultCommand::Heal, "a", lost()).to_string();
         assert!(healed.ends_with("the node continues by itself"), "{healed}");
-        assert!(!add_pause_hint(FaultCommand::Drop, "a", lost()).to_string().contains("paused"));
+        assert!(
+            !add_pause_hint(FaultCommand::Drop, "a", lost())
+                .to_string()
+                .contains("paused")
+        );
     }
 
     #[test]
     fn active_and_cleared_faults_are_listed() {
-        assert_eq!(format_faults(&faults(r#"{"node":"a","active":[]}"#)), "a: no active fault");
+        assert_eq!(
+            format_faults(&faults(r#"{"node":"a","active":[]}"#)),
+            "a: no active fault"
+        );
         let healed = r#"{"node":"a","healed":[],"active":[]}"#;
-        assert_eq!(format_faults(&faults(healed)), "a: there was no active fault");
+        assert_eq!(
+            format_faults(&faults(healed)),
+            "a: there was no active fault"
+        );
         let healed = r#"{"node":"a","healed":[{"kind":"slow-disk","delay_ms":5}],"active":[]}"#;
         assert_eq!(
             format_faults(&faults(healed)),

@@ -59,7 +59,11 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
     if args.prune {
         export.check_may_prune()?;
     }
-    let Export { header, mut lines, offsets } = export;
+    let Export {
+        header,
+        mut lines,
+        offsets,
+    } = export;
     let client = args.message.add_to_client(args.client.client()?);
     let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&header.prefix));
     let current = KeyReader::new(&client, vec![list.timeout(args.client.timeout)], None);
@@ -91,9 +95,21 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
 impl ImportArgs {
     const fn policy(&self) -> Policy {
         Policy {
-            extra_keys: if self.prune { ExtraKeys::Delete } else { ExtraKeys::Ignore },
-            leased_keys: if self.include_leased { LeasedKeys::Include } else { LeasedKeys::Skip },
-            preview: if self.dry_run { Preview::All } else { Preview::None },
+            extra_keys: if self.prune {
+                ExtraKeys::Delete
+            } else {
+                ExtraKeys::Ignore
+            },
+            leased_keys: if self.include_leased {
+                LeasedKeys::Include
+            } else {
+                LeasedKeys::Skip
+            },
+            preview: if self.dry_run {
+                Preview::All
+            } else {
+                Preview::None
+            },
             output: self.client.output,
         }
     }
@@ -128,27 +144,45 @@ impl Export {
 
 fn read_export(file: &Path) -> Result<Export, CliError> {
     let is_stdin = file.as_os_str() == "-";
-    let name = if is_stdin { "stdin".to_owned() } else { file.display().to_string() };
+    let name = if is_stdin {
+        "stdin".to_owned()
+    } else {
+        file.display().to_string()
+    };
     let parsed = if is_stdin {
         parse_export(io::stdin().lock())
     } else {
         let failed = |error| CliError::io(format!("cannot read {name}"), error);
         let file = File::open(file).map_err(failed)?;
         let length = file.metadata().ok().map(|it| it.len());
-        parse_export(BufReader::new(Progress::bytes("reading", length).wrap_read(file)))
+        parse_export(BufReader::new(
+            Progress::bytes("reading", length).wrap_read(file),
+        ))
     };
     parsed.map_err(|reason| CliError::Other(format!("{name}: {reason}. Nothing was imported")))
 }
 
 fn parse_export(reader: impl BufRead) -> Result<Export, String> {
     let mut lines = reader.lines().zip(1_u64..);
-    let first = lines.next().and_then(|(line, _)| line.ok()).unwrap_or_default();
-    let header = serde_json::from_str(&first).ok().filter(|it: &Header| it.format == FORMAT);
+    let first = lines
+        .next()
+        .and_then(|(line, _)| line.ok())
+        .unwrap_or_default();
+    let header = serde_json::from_str(&first)
+        .ok()
+        .filter(|it: &Header| it.format == FORMAT);
     let header = header.ok_or("this is not the output of `bitacora export`")?;
     if header.version != VERSION {
-        return Err(format!("the export has version {}: use a newer release", header.version));
+        return Err(format!(
+            "the export has version {}: use a newer release",
+            header.version
+        ));
     }
-    let mut export = Export { header, lines: Spool::new(), offsets: BTreeMap::new() };
+    let mut export = Export {
+        header,
+        lines: Spool::new(),
+        offsets: BTreeMap::new(),
+    };
     let mut has_ended = false;
     for (line, number) in lines {
         let invalid = |reason: &dyn std::fmt::Display| format!("line {number}: {reason}");
@@ -161,7 +195,9 @@ fn parse_export(reader: impl BufRead) -> Result<Export, String> {
         }
     }
     if !has_ended {
-        return Err(format!("the export is incomplete: its last line must be {END_LINE}"));
+        return Err(format!(
+            "the export is incomplete: its last line must be {END_LINE}"
+        ));
     }
     Ok(export)
 }
@@ -175,26 +211,45 @@ mod tests {
     #[test]
     fn an_export_of_0_1_0_is_read_and_every_truncation_is_refused() {
         let mut export = parse_export(GOLDEN.as_bytes()).unwrap();
-        assert_eq!((export.header.prefix.as_str(), export.offsets.len()), ("app/", 3));
+        assert_eq!(
+            (export.header.prefix.as_str(), export.offsets.len()),
+            ("app/", 3)
+        );
         let offset = export.offsets[&Key::new(b"app/\xff").unwrap()];
         let binary = export.lines.get(offset).unwrap().decode().unwrap().value;
-        assert_eq!((binary.as_bytes(), binary.content_type()), (&b"\xff\0"[..], "image/png"));
+        assert_eq!(
+            (binary.as_bytes(), binary.content_type()),
+            (&b"\xff\0"[..], "image/png")
+        );
         for length in 0..GOLDEN.trim_end().len() {
-            assert!(parse_export(&GOLDEN.as_bytes()[..length]).is_err(), "cut at {length}");
+            assert!(
+                parse_export(&GOLDEN.as_bytes()[..length]).is_err(),
+                "cut at {length}"
+            );
         }
     }
 
     #[test]
     fn an_invalid_line_is_named() {
         for (old, new, expected) in [
-            ("\"value\":\"blue\"", "\"valeu\":\"blue\"", "line 2: unknown field"),
-            ("app/session", "app/colour", "line 3: an earlier line has the same key"),
+            (
+                "\"value\":\"blue\"",
+                "\"valeu\":\"blue\"",
+                "line 2: unknown field",
+            ),
+            (
+                "app/session",
+                "app/colour",
+                "line 3: an earlier line has the same key",
+            ),
             (",\"ttl_ms\":30000", "", "line 3: expected both"),
             ("app/colour", "colour", "line 2: the key lacks the prefix"),
             ("/wA=", "?", "line 4: value_base64"),
             ("\"version\":1", "\"version\":2", "use a newer release"),
         ] {
-            let error = parse_export(GOLDEN.replace(old, new).as_bytes()).err().unwrap();
+            let error = parse_export(GOLDEN.replace(old, new).as_bytes())
+                .err()
+                .unwrap();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -96,7 +96,11 @@ pub struct DelArgs {
 
 pub(super) fn parse_prefix(text: &str) -> Result<String, &'static str> {
     let reason = "the empty prefix matches all keys; use --all if you mean that";
-    if text.is_empty() { Err(reason) } else { Ok(text.to_owned()) }
+    if text.is_empty() {
+        Err(reason)
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 /// `bitacora write` and `bitacora txn`.
@@ -212,7 +216,9 @@ pub async fn put(args: PutArgs) -> Result<Exit, CliError> {
         .header("Content-Type", args.content_type)
         .query("ttl", args.ttl)
         .query("lease", args.lease);
-    args.write.send(request, Some(args.body.into()), describe_receipt).await?;
+    args.write
+        .send(request, Some(args.body.into()), describe_receipt)
+        .await?;
     Ok(Exit::Ok)
 }
 
@@ -232,7 +238,10 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
     };
     let describe = |receipt: &Receipt| format!("{} keys deleted", or_dash(count(receipt)));
     let body = Some(BodySource::Inline(body.into()));
-    let receipt = args.write.send(json_request("/v1/txn"), body, |it| Some(describe(it))).await?;
+    let receipt = args
+        .write
+        .send(json_request("/v1/txn"), body, |it| Some(describe(it)))
+        .await?;
     if let Some(receipt) = receipt.filter(|receipt| count(receipt) != Some(0)) {
         let before = receipt.index.saturating_sub(1);
         let urls = args.write.client.url_option();
@@ -241,26 +250,42 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
         } else {
             format!("--prefix={}", shell_quote(&prefix))
         };
-        output::print_stderr(&format!("to undo: bitacora rollback --to {before}{urls} {keys}"));
+        output::print_stderr(&format!(
+            "to undo: bitacora rollback --to {before}{urls} {keys}"
+        ));
     }
     Ok(Exit::Ok)
 }
 
 /// Sends a JSON object that changes several keys in one entry of the log.
 pub async fn send_json_write(path: &str, args: JsonWriteArgs) -> Result<Exit, CliError> {
-    let receipt = args.write.send(json_request(path), Some(args.body.into()), describe_receipt);
-    let Some(Receipt { effect: Effect { succeeded, results, .. }, .. }) = receipt.await? else {
+    let receipt = args
+        .write
+        .send(json_request(path), Some(args.body.into()), describe_receipt);
+    let Some(Receipt {
+        effect: Effect {
+            succeeded, results, ..
+        },
+        ..
+    }) = receipt.await?
+    else {
         return Ok(Exit::Ok);
     };
-    for result in
-        results.iter().flatten().filter(|_| args.write.client.output == OutputFormat::Table)
+    for result in results
+        .iter()
+        .flatten()
+        .filter(|_| args.write.client.output == OutputFormat::Table)
     {
         output::print_line(&format!(
             "  {}",
             escape_and_truncate(&json!(result).to_string(), usize::MAX)
         ));
     }
-    Ok(if succeeded == Some(false) { Exit::ConditionFailed } else { Exit::Ok })
+    Ok(if succeeded == Some(false) {
+        Exit::ConditionFailed
+    } else {
+        Exit::Ok
+    })
 }
 
 fn json_request(path: &str) -> Request {
@@ -275,11 +300,22 @@ impl WriteArgs {
         body: Option<BodySource>,
         effect: impl FnOnce(&Receipt) -> Option<String>,
     ) -> Result<Option<Receipt>, CliError> {
-        let Self { acks, receipt: has_table, message, client } = self;
-        let mut request =
-            message.add_to(request).query("acks", acks.as_ref()).timeout(client.timeout);
+        let Self {
+            acks,
+            receipt: has_table,
+            message,
+            client,
+        } = self;
+        let mut request = message
+            .add_to(request)
+            .query("acks", acks.as_ref())
+            .timeout(client.timeout);
         if client.curl {
-            output::print_line(&curl_command_with_body(&request, body.as_ref(), &client.client()?));
+            output::print_line(&curl_command_with_body(
+                &request,
+                body.as_ref(),
+                &client.client()?,
+            ));
             return Ok(None);
         }
         if let Some(body) = body {
@@ -329,8 +365,13 @@ pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
         return Ok(exit);
     }
     let client = args.read.client.client()?;
-    let mut lister =
-        Lister { args: &args, client, left: limit, at: args.read.at.clone(), is_first: true };
+    let mut lister = Lister {
+        args: &args,
+        client,
+        left: limit,
+        at: args.read.at.clone(),
+        is_first: true,
+    };
     let denied = match lister.print(args.prefix.as_deref()).await {
         Err(error) if is_denied(&error) && args.prefix.is_none() && lister.is_first => error,
         listed => return Ok(listed.map(|()| Exit::Ok)?),
@@ -386,10 +427,17 @@ impl Lister<'_> {
         let args = self.args;
         let mut cursor = None;
         while self.left > 0 {
-            let request = args.request(prefix, self.left, self.at.as_ref()).query("cursor", cursor);
+            let request = args
+                .request(prefix, self.left, self.at.as_ref())
+                .query("cursor", cursor);
             let page: Page = self.client.send(&request).await?.json()?;
             self.left = self.left.saturating_sub(page.items.len() as u64);
-            let text = format_page(&page, args.read.client.output, args.keys_only, self.is_first);
+            let text = format_page(
+                &page,
+                args.read.client.output,
+                args.keys_only,
+                self.is_first,
+            );
             self.is_first = false;
             if !text.is_empty() && !output::print_line(&text) {
                 self.left = 0;
@@ -422,7 +470,11 @@ fn format_page(page: &Page, format: OutputFormat, keys_only: bool, is_first: boo
     }
     let rows: Vec<Vec<String>> = items.map(item_row).collect();
     let text = output::format_table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
-    let without_head = || text.split_once('\n').map_or("", |(_, rows)| rows).to_owned();
+    let without_head = || {
+        text.split_once('\n')
+            .map_or("", |(_, rows)| rows)
+            .to_owned()
+    };
     if is_first { text } else { without_head() }
 }
 
@@ -465,7 +517,12 @@ fn decoded_length(base64: &str) -> usize {
 
 /// The effect of a write, if its receipt has one.
 fn describe_receipt(receipt: &Receipt) -> Option<String> {
-    let Effect { created, deleted, succeeded, .. } = receipt.effect;
+    let Effect {
+        created,
+        deleted,
+        succeeded,
+        ..
+    } = receipt.effect;
     let effect = match (created, deleted, succeeded) {
         (Some(true), ..) => "new key",
         (_, Some(false), _) => "the key did not exist",
@@ -478,12 +535,23 @@ fn describe_receipt(receipt: &Receipt) -> Option<String> {
 
 /// A receipt as one line, and perhaps a table of the voters.
 fn format_receipt(receipt: &Receipt, effect: Option<String>, has_table: bool) -> String {
-    let Receipt { index, term, voters, .. } = receipt;
-    let effect = effect.map(|effect| format!(", {effect}")).unwrap_or_default();
+    let Receipt {
+        index,
+        term,
+        voters,
+        ..
+    } = receipt;
+    let effect = effect
+        .map(|effect| format!(", {effect}"))
+        .unwrap_or_default();
     if receipt.acks.is_empty() {
         return format!("read at index {index}, term {term}{effect}");
     }
-    let durable = receipt.acks.iter().filter(|ack| ack.state == "durable").count();
+    let durable = receipt
+        .acks
+        .iter()
+        .filter(|ack| ack.state == "durable")
+        .count();
     let line =
         format!("index {index}, term {term}{effect}, on disk on {durable} of {voters} voters");
     if !has_table {
@@ -497,7 +565,10 @@ fn format_receipt(receipt: &Receipt, effect: Option<String>, has_table: bool) ->
             vec![ack.node.clone(), ack.role.clone(), ack.state.clone(), ms]
         })
         .collect();
-    format!("{line}\n{}", output::format_table(&["NODE", "ROLE", "STATE", "MS"], &rows))
+    format!(
+        "{line}\n{}",
+        output::format_table(&["NODE", "ROLE", "STATE", "MS"], &rows)
+    )
 }
 
 fn etag(index: u64) -> String {
@@ -518,7 +589,13 @@ mod tests {
     use super::*;
 
     fn ack(node: &str, role: &str, state: &str, ms: Option<f64>) -> Ack {
-        Ack { node: node.into(), role: role.into(), state: state.into(), ms, sent_ms: None }
+        Ack {
+            node: node.into(),
+            role: role.into(),
+            state: state.into(),
+            ms,
+            sent_ms: None,
+        }
     }
 
     #[test]
@@ -533,7 +610,10 @@ mod tests {
             ],
             quorum: 2,
             voters: 3,
-            effect: Effect { created: Some(true), ..Effect::default() },
+            effect: Effect {
+                created: Some(true),
+                ..Effect::default()
+            },
             ..Receipt::default()
         };
         let expected = "index 42, term 3, new key, on disk on 2 of 3 voters\n\
@@ -549,7 +629,10 @@ mod tests {
     #[test]
     fn deleting_missing_key_is_reported() {
         let receipt = Receipt {
-            effect: Effect { deleted: Some(false), ..Effect::default() },
+            effect: Effect {
+                deleted: Some(false),
+                ..Effect::default()
+            },
             ..Receipt::default()
         };
         assert_eq!(describe_receipt(&receipt).unwrap(), "the key did not exist");
@@ -561,14 +644,25 @@ mod tests {
             {"key": "a", "value": "x\u{1b}", "modify_index": 4, "version": 1},
             {"key_base64": "Yv8=", "value_base64": "/w==", "modify_index": 5, "version": 2},
         ]);
-        let page = Page { items: serde_json::from_value(items).unwrap(), ..Page::default() };
+        let page = Page {
+            items: serde_json::from_value(items).unwrap(),
+            ..Page::default()
+        };
         let text = format_page(&page, OutputFormat::Table, false, false);
         assert_eq!(
             text,
             "a     4      1        x\\u{1b}\nb%FF  5      2        (1 bytes, not text)"
         );
         assert!(format_page(&page, OutputFormat::Table, false, true).starts_with("KEY"));
-        assert_eq!(format_page(&page, OutputFormat::Table, true, true), "a\nb%FF");
-        assert_eq!(format_page(&page, OutputFormat::Json, false, true).lines().count(), 2);
+        assert_eq!(
+            format_page(&page, OutputFormat::Table, true, true),
+            "a\nb%FF"
+        );
+        assert_eq!(
+            format_page(&page, OutputFormat::Json, false, true)
+                .lines()
+                .count(),
+            2
+        );
     }
 }

@@ -55,7 +55,9 @@ pub async fn lease(args: LeaseArgs) -> Result<Exit, CliError> {
         LeaseCommand::List(client) => return list(client).await,
     };
     let request = request.timeout(client.timeout);
-    client.send_and_print(&request, |lease: &Lease| lease.id.clone()).await?;
+    client
+        .send_and_print(&request, |lease: &Lease| lease.id.clone())
+        .await?;
     Ok(Exit::Ok)
 }
 
@@ -74,8 +76,13 @@ async fn list(client: ClientArgs) -> Result<Exit, CliError> {
         if client.output == OutputFormat::Json {
             output::print_line(response.text().trim_end());
         }
-        let row =
-            |it: Lease| vec![it.id, format_seconds(it.ttl_ms), format_seconds(it.remaining_ms)];
+        let row = |it: Lease| {
+            vec![
+                it.id,
+                format_seconds(it.ttl_ms),
+                format_seconds(it.remaining_ms),
+            ]
+        };
         rows.extend(page.leases.into_iter().map(row));
         cursor = page.next_cursor;
         if cursor.is_none() {

@@ -44,13 +44,20 @@ pub async fn run_with_lock(args: LockArgs) -> Result<Exit, CliError> {
         return Err(CliError::Usage(reason.to_owned()));
     }
     let lock = args.client.client()?.lock(args.name.as_bytes())?;
-    let mut lock = lock.ttl(args.ttl).slots(args.slots).owner(owner_label(&args.command));
+    let mut lock = lock
+        .ttl(args.ttl)
+        .slots(args.slots)
+        .owner(owner_label(&args.command));
     if let Some(wait) = args.wait {
         lock = lock.wait(wait);
     }
     let mut token = None;
     let acquire = async {
-        token = Some(lock.acquire().await.map_err(|error| acquire_error(error, &args.name))?);
+        token = Some(
+            lock.acquire()
+                .await
+                .map_err(|error| acquire_error(error, &args.name))?,
+        );
         Ok(Exit::Ok)
     };
     let stopped = run_until_signal(acquire).await;
@@ -92,7 +99,10 @@ async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, 
     };
     let failed = |error| CliError::io(format!("cannot run {program}"), error);
     let mut command = Command::new(program);
-    command.args(arguments).env("BITACORA_LOCK_TOKEN", token.to_string()).kill_on_drop(true);
+    command
+        .args(arguments)
+        .env("BITACORA_LOCK_TOKEN", token.to_string())
+        .kill_on_drop(true);
     // In a process group of its own, the command and its children can be ended together. But a
     // terminal suspends a command in another group when the command asks for a password.
     let has_group = !has_terminal();
@@ -124,5 +134,9 @@ async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, 
 fn signal_child(child: &Child, has_group: bool, signal: Termination) {
     let Some(pid) = child.id() else { return };
     // Fails if the command has just ended, which is fine.
-    let _ = if has_group { kill_group(pid, signal) } else { kill_tree(pid, signal) };
+    let _ = if has_group {
+        kill_group(pid, signal)
+    } else {
+        kill_tree(pid, signal)
+    };
 }

@@ -107,7 +107,9 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
     args.key = args.key.or(args.key_option.take());
     let mut client = args.client.client()?;
     if args.follow && (args.from.is_some() || args.client.curl) {
-        let request = args.request(args.since.as_ref()).query("from", args.from.as_ref());
+        let request = args
+            .request(args.since.as_ref())
+            .query("from", args.from.as_ref());
         return args.follow(client, request, None).await;
     }
     // The node may be gone after the first page.
@@ -123,7 +125,10 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
         from: args.from.clone(),
         applied: None,
     };
-    if let Some(exit) = args.client.print_curl_if_requested(&pages.request(args.limit))? {
+    if let Some(exit) = args
+        .client
+        .print_curl_if_requested(&pages.request(args.limit))?
+    {
         return Ok(exit);
     }
     let mut newest_first = Vec::new();
@@ -138,30 +143,50 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
             true
         })
         .await?;
-    if !is_open || !newest_first.iter().rev().all(|text| output::print_line(text)) {
+    if !is_open
+        || !newest_first
+            .iter()
+            .rev()
+            .all(|text| output::print_line(text))
+    {
         return Ok(Exit::Ok);
     }
     if args.follow {
         return args
-            .follow(client, args.request(None), Some(pages.applied.map_or(0, |it| it + 1)))
+            .follow(
+                client,
+                args.request(None),
+                Some(pages.applied.map_or(0, |it| it + 1)),
+            )
             .await;
     }
     if is_empty && args.limit > 0 {
-        let hint = if args.key.is_some() { "; for several keys, use --prefix" } else { "" };
+        let hint = if args.key.is_some() {
+            "; for several keys, use --prefix"
+        } else {
+            ""
+        };
         output::print_stderr(&format!("no record matches{hint}"));
         report_history_start(&pages.client).await?;
     }
     if let Some(next) = pages.from.filter(|_| !is_empty) {
-        let option = if is_reverse == args.reverse { "--from" } else { "--until" };
-        output::print_stderr(&format!("there may be more: repeat this with {option} {next}"));
+        let option = if is_reverse == args.reverse {
+            "--from"
+        } else {
+            "--until"
+        };
+        output::print_stderr(&format!(
+            "there may be more: repeat this with {option} {next}"
+        ));
     }
     Ok(Exit::Ok)
 }
 
 /// Says where the history begins, if older records are gone.
 async fn report_history_start(client: &Client) -> Result<(), Error> {
-    let first =
-        Request::new(Method::GET, "/v1/log").query("since", Some(0)).query("until", Some(0));
+    let first = Request::new(Method::GET, "/v1/log")
+        .query("since", Some(0))
+        .query("until", Some(0));
     match client.send(&first).await {
         Err(Error::Refused { problem, .. }) if problem.code == "compacted" => {
             output::print_stderr(&problem.detail);
@@ -175,10 +200,14 @@ impl LogArgs {
     fn request(&self, since: Option<&String>) -> Request {
         let is_summary = !self.diff && self.client.output == OutputFormat::Table;
         let mut request = Request::new(Method::GET, "/v1/log");
-        for (name, values) in
-            [("exclude", &self.exclude), ("kind", &self.kind), ("outcome", &self.outcome)]
-        {
-            request.query.extend(values.iter().map(|value| (name, value.clone())));
+        for (name, values) in [
+            ("exclude", &self.exclude),
+            ("kind", &self.kind),
+            ("outcome", &self.outcome),
+        ] {
+            request
+                .query
+                .extend(values.iter().map(|value| (name, value.clone())));
         }
         request
             .query("key", self.key.as_ref().map(Key::to_string_lossy))
@@ -196,7 +225,9 @@ impl LogArgs {
         from: Option<u64>,
     ) -> Result<Exit, CliError> {
         let print = |StreamEvent { url, text }| {
-            Ok(self.format_line(&text, &url)?.is_none_or(|text| output::print_line(&text)))
+            Ok(self
+                .format_line(&text, &url)?
+                .is_none_or(|text| output::print_line(&text)))
         };
         let lines = ResumableStream::new(client, request.query("follow", Some(true)), from);
         self.client.follow_stream(lines, print).await
@@ -208,7 +239,9 @@ impl LogArgs {
             url: url.to_owned(),
             reason: error.to_string(),
         })?;
-        let LogEvent::Record(record) = event else { return Ok(None) };
+        let LogEvent::Record(record) = event else {
+            return Ok(None);
+        };
         Ok(Some(match self.client.output {
             OutputFormat::Json => String::from_utf8_lossy(line).into_owned(),
             OutputFormat::Table => format_record(&record, self.diff),
@@ -241,9 +274,16 @@ impl Pages<'_> {
         let mut left = self.args.limit;
         loop {
             let response = self.next_page(left).await?;
-            for line in response.lines().take(usize::try_from(left).unwrap_or(usize::MAX)) {
+            for line in response
+                .lines()
+                .take(usize::try_from(left).unwrap_or(usize::MAX))
+            {
                 left -= 1;
-                if !self.args.format_line(line, &response.url)?.is_none_or(&mut on_record) {
+                if !self
+                    .args
+                    .format_line(line, &response.url)?
+                    .is_none_or(&mut on_record)
+                {
                     return Ok(false);
                 }
             }
@@ -267,7 +307,9 @@ impl Pages<'_> {
         }?;
         // Stays at this node: another node may have fewer records, which would look like the end.
         if self.client.urls().len() > 1 {
-            self.client = self.client.with_urls([&response.url], self.args.client.timeout)?;
+            self.client = self
+                .client
+                .with_urls([&response.url], self.args.client.timeout)?;
         }
         let has_more = response.header("bitacora-has-more") == Some(true);
         self.from = response.header("bitacora-next-index").filter(|_| has_more);
@@ -287,9 +329,18 @@ fn warn_if_stale(response: &Response) {
 }
 
 /// Reverts a write, or shows what that would change.
-pub async fn undo(UndoArgs { index, dry_run, write }: UndoArgs) -> Result<Exit, CliError> {
+pub async fn undo(
+    UndoArgs {
+        index,
+        dry_run,
+        write,
+    }: UndoArgs,
+) -> Result<Exit, CliError> {
     let request = Request::new(Method::POST, format!("/v1/log/{index}/undo"));
-    let plan_request = request.clone().query("dry_run", Some(true)).timeout(write.client.timeout);
+    let plan_request = request
+        .clone()
+        .query("dry_run", Some(true))
+        .timeout(write.client.timeout);
     let plan_request = plan_request.with_kind(RequestKind::Read);
     let with_urls = |error| add_url_option(error, &write.client);
     if dry_run {
@@ -297,7 +348,11 @@ pub async fn undo(UndoArgs { index, dry_run, write }: UndoArgs) -> Result<Exit, 
             let diffs = plan.changes.iter().map(format_planned_diff);
             diffs.collect::<Vec<_>>().join("\n")
         };
-        write.client.send_and_print(&plan_request, format).await.map_err(with_urls)?;
+        write
+            .client
+            .send_and_print(&plan_request, format)
+            .await
+            .map_err(with_urls)?;
         output::print_stderr("this was a dry run: nothing was changed");
         return Ok(Exit::Ok);
     }
@@ -311,7 +366,11 @@ pub async fn undo(UndoArgs { index, dry_run, write }: UndoArgs) -> Result<Exit, 
     write.send(request, None, effect).await.map_err(with_urls)?;
     for change in &plan.changes {
         let expiry = new_expiry(change).map(|expiry| format!(", {expiry}"));
-        output::print_line(&format!("  {}{}", format_change(change), expiry.unwrap_or_default()));
+        output::print_line(&format!(
+            "  {}{}",
+            format_change(change),
+            expiry.unwrap_or_default()
+        ));
     }
     Ok(Exit::Ok)
 }
@@ -325,9 +384,20 @@ fn format_planned_diff(change: &KeyChange) -> String {
 }
 
 /// How an undo changes the expiry of a key.
-fn new_expiry(KeyChange { item, op, prev, ttl_ms, .. }: &KeyChange) -> Option<String> {
+fn new_expiry(
+    KeyChange {
+        item,
+        op,
+        prev,
+        ttl_ms,
+        ..
+    }: &KeyChange,
+) -> Option<String> {
     if let Some(ttl_ms) = ttl_ms {
-        return Some(format!("expires in {}", format_duration(Duration::from_millis(*ttl_ms))));
+        return Some(format!(
+            "expires in {}",
+            format_duration(Duration::from_millis(*ttl_ms))
+        ));
     }
     if op == "delete" || item.lease.as_ref() == prev.as_ref().and_then(|prev| prev.lease.as_ref()) {
         return None;
@@ -345,7 +415,9 @@ fn add_url_option(mut error: CliError, client: &ClientArgs) -> CliError {
     if let CliError::Request(Error::Refused { problem, .. }) = &mut error
         && let Some(start) = problem.detail.rfind(COMMAND)
     {
-        problem.detail.insert_str(start + COMMAND.len(), &client.url_option());
+        problem
+            .detail
+            .insert_str(start + COMMAND.len(), &client.url_option());
     }
     error
 }

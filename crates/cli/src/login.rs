@@ -53,15 +53,26 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
     let token: bitacora_api::Token = response.json()?;
     let details: serde_json::Value = response.json()?;
     let urls = client.urls().to_vec();
-    let Credentials { token: token_text, ca } = client.credentials().clone();
+    let Credentials {
+        token: token_text,
+        ca,
+    } = client.credentials().clone();
     let nodes = urls.join(",");
-    SavedLogin { urls, token: token_text, ca }.save()?;
-    args.format.print(&serde_json::json!({"urls": client.urls(), "token": details}), || {
-        let rights = describe(&token);
-        output::print_message(&format!(
-            "{rights}\ncommands now use {nodes}, until `bitacora logout`"
-        ));
-    });
+    SavedLogin {
+        urls,
+        token: token_text,
+        ca,
+    }
+    .save()?;
+    args.format.print(
+        &serde_json::json!({"urls": client.urls(), "token": details}),
+        || {
+            let rights = describe(&token);
+            output::print_message(&format!(
+                "{rights}\ncommands now use {nodes}, until `bitacora logout`"
+            ));
+        },
+    );
     for name in ["BITACORA_TOKEN", "BITACORA_TOKEN_FILE"] {
         if var_os(name).is_some_and(|value| !value.is_empty()) {
             output::print_stderr(&format!(
@@ -75,7 +86,10 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
 /// Deletes the saved login.
 pub fn logout(format: &OutputArgs) -> Result<Exit, CliError> {
     let file = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE));
-    let is_removed = match file.as_ref().map(|file| (fs::remove_file(file), file.display())) {
+    let is_removed = match file
+        .as_ref()
+        .map(|file| (fs::remove_file(file), file.display()))
+    {
         Some((Err(error), file)) if error.kind() != io::ErrorKind::NotFound => {
             return Err(CliError::io(format!("cannot remove {file}"), error));
         }
@@ -93,7 +107,9 @@ fn read_token() -> Result<String, CliError> {
         );
     }
     let mut line = String::new();
-    io::stdin().read_line(&mut line).map_err(|error| CliError::io("cannot read stdin", error))?;
+    io::stdin()
+        .read_line(&mut line)
+        .map_err(|error| CliError::io("cannot read stdin", error))?;
     if line.trim().is_empty() {
         let reason = "expected a token on stdin, found nothing; or use --secret cluster.secret";
         return Err(CliError::Usage(reason.to_owned()));

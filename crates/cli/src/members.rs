@@ -13,12 +13,16 @@ pub async fn resolve_member_urls(client: &Client, cluster: &Cluster) -> BTreeMap
         .filter_map(|member| Some((member.name.clone(), client.member_url(member).ok()?)))
         .collect();
     let heartbeats = client.heartbeats().await;
-    let given = client.urls().iter().zip(heartbeats).filter_map(|(url, heartbeat)| {
-        let heartbeat = heartbeat.ok()?;
-        // Another cluster may run at one of the default URLs.
-        let is_member = heartbeat.cluster_id.as_ref() == Some(&cluster.cluster_id);
-        Some((heartbeat.node, url.clone())).filter(|_| is_member)
-    });
+    let given = client
+        .urls()
+        .iter()
+        .zip(heartbeats)
+        .filter_map(|(url, heartbeat)| {
+            let heartbeat = heartbeat.ok()?;
+            // Another cluster may run at one of the default URLs.
+            let is_member = heartbeat.cluster_id.as_ref() == Some(&cluster.cluster_id);
+            Some((heartbeat.node, url.clone())).filter(|_| is_member)
+        });
     for (name, url) in given {
         // In a container, the port that another member has published may be that of this one.
         urls.retain(|_, advertised| *advertised != url);
@@ -46,14 +50,25 @@ mod tests {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.readable().await.unwrap();
             let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", beat.len());
-            stream.write_all(format!("{head}{beat}").as_bytes()).await.unwrap();
+            stream
+                .write_all(format!("{head}{beat}").as_bytes())
+                .await
+                .unwrap();
             stream
         };
         let client = Client::new([&url], Duration::from_secs(5)).unwrap();
         let name = "node1".to_owned();
         let url = advertised.map_or(url, str::to_owned);
-        let listed = vec![ClusterMember { name, url, ..ClusterMember::default() }];
-        let cluster = Cluster { cluster_id: "mine".into(), members: listed, ..Cluster::default() };
+        let listed = vec![ClusterMember {
+            name,
+            url,
+            ..ClusterMember::default()
+        }];
+        let cluster = Cluster {
+            cluster_id: "mine".into(),
+            members: listed,
+            ..Cluster::default()
+        };
         tokio::join!(resolve_member_urls(&client, &cluster), other).0
     }
 
@@ -65,8 +80,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_of_another_cluster_is_not_taken_for_the_member_of_the_same_name() {
-        let found =
-            resolve(r#"{"node":"node1","cluster_id":"other"}"#, Some("http://host1:5000")).await;
+        let found = resolve(
+            r#"{"node":"node1","cluster_id":"other"}"#,
+            Some("http://host1:5000"),
+        )
+        .await;
         assert_eq!(found["node1"], "http://host1:5000");
     }
 }

@@ -67,7 +67,12 @@ impl MessageArgs {
 pub struct ClientArgs {
     /// Comma-separated node URLs, tried in order [default: from `bitacora login`, else the nodes of
     /// `bitacora up`]
-    #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
+    #[arg(
+        long = "url",
+        env = "BITACORA_URL",
+        value_name = "URL",
+        value_delimiter = ','
+    )]
     pub urls: Vec<String>,
     /// Request timeout, from 1ms to 60s
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_timeout)]
@@ -89,7 +94,11 @@ impl ClientArgs {
     /// The same nodes for a command that is printed as the next step: empty, or with a space first.
     pub fn url_option(&self) -> String {
         let urls = self.urls.join(",");
-        if urls.is_empty() { urls } else { format!(" --url {}", shell_quote(&urls)) }
+        if urls.is_empty() {
+            urls
+        } else {
+            format!(" --url {}", shell_quote(&urls))
+        }
     }
 
     /// A client for the first node only, unless the user listed several. For queries about one
@@ -177,8 +186,13 @@ pub fn print_response<T: DeserializeOwned>(
 
 /// Parses the URL that a node has for other nodes. `http://` may be left out.
 pub fn parse_url(text: &str) -> Result<NodeUrl, String> {
-    let full = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-    full.parse().map_err(|error: bitacora_types::ValidationError| error.to_string())
+    let full = if text.contains("://") {
+        text.to_owned()
+    } else {
+        format!("http://{text}")
+    };
+    full.parse()
+        .map_err(|error: bitacora_types::ValidationError| error.to_string())
 }
 
 /// Parses a timeout within the limits of the server.
@@ -195,7 +209,11 @@ pub fn parse_duration_within(
     if limits.contains(&duration) {
         return Ok(duration);
     }
-    Err(format!("expected {:?} to {:?}, found {text}", limits.start(), limits.end()))
+    Err(format!(
+        "expected {:?} to {:?}, found {text}",
+        limits.start(),
+        limits.end()
+    ))
 }
 
 /// Parses `--acks`.
@@ -204,7 +222,9 @@ pub fn parse_acks(text: &str) -> Result<String, String> {
     if number || matches!(text, "quorum" | "all") {
         return Ok(text.to_owned());
     }
-    Err(format!("expected quorum, all or a number of nodes, found {text:?}"))
+    Err(format!(
+        "expected quorum, all or a number of nodes, found {text:?}"
+    ))
 }
 
 #[cfg(test)]
@@ -213,8 +233,14 @@ mod tests {
 
     #[test]
     fn a_url_may_leave_out_its_scheme() {
-        assert_eq!(parse_url("localhost:5001").unwrap().as_str(), "http://localhost:5001");
-        assert_eq!(parse_url("https://localhost:5001"), parse_url("localhost:5001"));
+        assert_eq!(
+            parse_url("localhost:5001").unwrap().as_str(),
+            "http://localhost:5001"
+        );
+        assert_eq!(
+            parse_url("https://localhost:5001"),
+            parse_url("localhost:5001")
+        );
     }
 
     #[test]

@@ -47,7 +47,9 @@ pub fn print_bytes(bytes: &[u8]) -> bool {
 
 /// Keeps lines and tabs. The escapes are those of JSON, so that a document stays valid.
 fn for_terminal(bytes: &[u8]) -> String {
-    let Ok(text) = str::from_utf8(bytes) else { return describe_binary(bytes.len()) };
+    let Ok(text) = str::from_utf8(bytes) else {
+        return describe_binary(bytes.len());
+    };
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         if is_escaped_on_terminal(c) {
@@ -67,7 +69,10 @@ fn is_escaped_on_terminal(c: char) -> bool {
 /// Whether a character controls a terminal, is invisible, or changes the direction of the text.
 fn is_hidden(c: char) -> bool {
     c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+        || matches!(
+            c,
+            '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}'
+        )
         || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
@@ -112,11 +117,18 @@ pub fn with_invocation_path(text: &str) -> String {
 }
 
 fn replace_binary_name(text: &str, program: &str) -> String {
-    let program = if program.is_empty() { "bitacora".to_owned() } else { shell_quote(program) };
+    let program = if program.is_empty() {
+        "bitacora".to_owned()
+    } else {
+        shell_quote(program)
+    };
     let mut parts = text.split("bitacora ");
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let word = part.split(|c: char| !c.is_ascii_lowercase()).next().unwrap_or_default();
+        let word = part
+            .split(|c: char| !c.is_ascii_lowercase())
+            .next()
+            .unwrap_or_default();
         let is_in_path = out.ends_with(|c: char| c.is_alphanumeric() || "/-_.".contains(c));
         let is_command = !is_in_path && IS_COMMAND.get().is_some_and(|is_command| is_command(word));
         out.push_str(if is_command { &program } else { "bitacora" });
@@ -135,13 +147,18 @@ pub fn format_table(head: &[&str], rows: &[Vec<String>]) -> String {
         }
     }
     let mut lines = vec![table_line(head.iter().copied(), &widths)];
-    lines.extend(rows.iter().map(|row| table_line(row.iter().map(String::as_str), &widths)));
+    lines.extend(
+        rows.iter()
+            .map(|row| table_line(row.iter().map(String::as_str), &widths)),
+    );
     lines.join("\n")
 }
 
 fn table_line<'a>(cells: impl Iterator<Item = &'a str>, widths: &[usize]) -> String {
-    let padded: Vec<String> =
-        cells.zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+    let padded: Vec<String> = cells
+        .zip(widths)
+        .map(|(cell, width)| format!("{cell:<width$}"))
+        .collect();
     padded.join("  ").trim_end().to_owned()
 }
 
@@ -210,7 +227,10 @@ mod tests {
 
     #[test]
     fn a_table_lines_up_its_columns_and_has_no_trailing_spaces() {
-        let rows = [vec!["node1".into(), "leader".into()], vec!["n".into(), "follower".into()]];
+        let rows = [
+            vec!["node1".into(), "leader".into()],
+            vec!["n".into(), "follower".into()],
+        ];
         let expected = "NODE   ROLE\nnode1  leader\nn      follower";
         assert_eq!(format_table(&["NODE", "ROLE"], &rows), expected);
     }
@@ -224,12 +244,28 @@ mod tests {
     fn commands_in_messages_use_invocation_path() {
         set_subcommand_matcher(|word| ["status", "up"].contains(&word));
         let text = |text: &str| replace_binary_name(text, "target/release/bitacora");
-        assert_eq!(text("see `bitacora status`"), "see `target/release/bitacora status`");
-        assert_eq!(text("bitacora up\nbitacora up --nodes 5").matches("release").count(), 2);
-        for other in ["bitacora: no", "this bitacora reads it", "bitacora upper", "./bitacora up"] {
+        assert_eq!(
+            text("see `bitacora status`"),
+            "see `target/release/bitacora status`"
+        );
+        assert_eq!(
+            text("bitacora up\nbitacora up --nodes 5")
+                .matches("release")
+                .count(),
+            2
+        );
+        for other in [
+            "bitacora: no",
+            "this bitacora reads it",
+            "bitacora upper",
+            "./bitacora up",
+        ] {
             assert_eq!(text(other), other);
         }
-        assert_eq!(replace_binary_name("bitacora up", "my dir/bitacora"), "'my dir/bitacora' up");
+        assert_eq!(
+            replace_binary_name("bitacora up", "my dir/bitacora"),
+            "'my dir/bitacora' up"
+        );
         assert_eq!(replace_binary_name("bitacora up", ""), "bitacora up");
     }
 
@@ -238,7 +274,10 @@ mod tests {
         assert_eq!(escape_and_truncate("a\x1b[2Jb\n", 20), "a\\u{1b}[2Jb\\n");
         assert_eq!(escape_and_truncate("ñandú", 3), "ñan…");
         assert_eq!(escape_and_truncate("ñan", 3), "ñan");
-        assert_eq!(for_terminal("a\x1b\u{9b}\u{202e}\n".as_bytes()), "a\\u001b\\u009b\\u202e\n");
+        assert_eq!(
+            for_terminal("a\x1b\u{9b}\u{202e}\n".as_bytes()),
+            "a\\u001b\\u009b\\u202e\n"
+        );
     }
 
     #[test]

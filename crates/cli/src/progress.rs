@@ -24,15 +24,24 @@ pub struct Progress {
 impl Progress {
     /// For a step like `saving`, with `total` bytes if that is known.
     pub fn bytes(step: &'static str, total: Option<u64>) -> Self {
-        let amount = if total.is_some() { "{bytes}/{total_bytes}" } else { "{bytes}" };
+        let amount = if total.is_some() {
+            "{bytes}/{total_bytes}"
+        } else {
+            "{bytes}"
+        };
         Self::new(step, total, amount, format_bytes)
     }
 
     /// For a step like `importing`, with `total` keys if that is known.
     pub fn keys(step: &'static str, total: Option<u64>) -> Self {
-        let amount =
-            if total.is_some() { "{human_pos}/{human_len} keys" } else { "{human_pos} keys" };
-        Self::new(step, total, amount, |keys| format!("{} keys", HumanCount(keys)))
+        let amount = if total.is_some() {
+            "{human_pos}/{human_len} keys"
+        } else {
+            "{human_pos} keys"
+        };
+        Self::new(step, total, amount, |keys| {
+            format!("{} keys", HumanCount(keys))
+        })
     }
 
     /// For a step like `replaying`.
@@ -56,12 +65,20 @@ impl Progress {
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr())
             .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
             .with_message(step);
-        Self { bar, format, last_line: Duration::ZERO }
+        Self {
+            bar,
+            format,
+            last_line: Duration::ZERO,
+        }
     }
 
     /// Adds bytes, keys or entries that are done.
     pub fn advance(&mut self, amount: usize) {
-        let Self { bar, format, last_line } = self;
+        let Self {
+            bar,
+            format,
+            last_line,
+        } = self;
         bar.inc(amount as u64);
         if bar.is_hidden() && bar.elapsed() >= last_line.saturating_add(LINE_INTERVAL) {
             *last_line = bar.elapsed();
@@ -98,6 +115,8 @@ struct ProgressReader<R>(Progress, R);
 
 impl<R: Read> Read for ProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.1.read(buffer).inspect(|length| self.0.advance(*length))
+        self.1
+            .read(buffer)
+            .inspect(|length| self.0.advance(*length))
     }
 }

@@ -85,8 +85,13 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     print_target(&client, old.header.index).await;
     let current = args.reader(&client, &filter, None);
     let policy = args.policy();
-    let mut plan =
-        Plan::compare(&old.header.cluster_id, old.lines.elements(), current, policy).await?;
+    let mut plan = Plan::compare(
+        &old.header.cluster_id,
+        old.lines.elements(),
+        current,
+        policy,
+    )
+    .await?;
     for glob in filter.unused_excludes(&args.exclude) {
         output::print_stderr(&format!(
             "bitacora: --exclude {} matches no key",
@@ -96,7 +101,10 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     let summary = plan.summary;
     if plan.len() + summary.unchanged + summary.skipped + summary.kept == 0 {
         let index = old.header.index;
-        output::print_stderr(&format!("no key matches, now or at index {index}{}", args.hint()));
+        output::print_stderr(&format!(
+            "no key matches, now or at index {index}{}",
+            args.hint()
+        ));
         return Ok(Exit::NotFound);
     }
     if !plan.is_atomic() {
@@ -106,13 +114,21 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
         );
     }
     if args.dry_run || plan.len() == 0 {
-        let label = if args.dry_run { "dry run: " } else { "nothing to change: " };
+        let label = if args.dry_run {
+            "dry run: "
+        } else {
+            "nothing to change: "
+        };
         summary.print(args.client.output, label);
         return Ok(args.exit(&summary));
     }
-    let Summary { written, deleted, .. } = summary;
+    let Summary {
+        written, deleted, ..
+    } = summary;
     let index = old.header.index;
-    args.confirm(&format!("Return to index {index}: write {written} and delete {deleted} keys?"))?;
+    args.confirm(&format!(
+        "Return to index {index}: write {written} and delete {deleted} keys?"
+    ))?;
     args.apply(&client, &mut plan, &mut old).await
 }
 
@@ -124,7 +140,11 @@ async fn print_target(client: &Client, index: u64) {
         .query("reverse", Some(true))
         .query("summary", Some(true))
         .query("limit", Some(1));
-    if let Ok(record) = client.send(&request).await.and_then(|response| response.json::<Record>()) {
+    if let Ok(record) = client
+        .send(&request)
+        .await
+        .and_then(|response| response.json::<Record>())
+    {
         let line = format_record(&record, false);
         output::print_stderr_verbatim(&format!(
             "the last record until then: {}",
@@ -182,9 +202,17 @@ impl RollbackArgs {
 
     const fn policy(&self) -> Policy {
         Policy {
-            extra_keys: if self.prune { ExtraKeys::Delete } else { ExtraKeys::List },
+            extra_keys: if self.prune {
+                ExtraKeys::Delete
+            } else {
+                ExtraKeys::List
+            },
             leased_keys: LeasedKeys::Skip,
-            preview: if self.dry_run { Preview::All } else { Preview::First },
+            preview: if self.dry_run {
+                Preview::All
+            } else {
+                Preview::First
+            },
             output: self.client.output,
         }
     }
@@ -195,7 +223,11 @@ impl RollbackArgs {
         filter: &Rc<Filter>,
         at: Option<String>,
     ) -> KeyReader<'a> {
-        let requests = self.range.requests().into_iter().map(|it| it.timeout(self.client.timeout));
+        let requests = self
+            .range
+            .requests()
+            .into_iter()
+            .map(|it| it.timeout(self.client.timeout));
         let filter = filter.clone();
         KeyReader::new(client, requests.collect(), at).with_filter(move |key| filter.selects(key))
     }
@@ -214,7 +246,10 @@ impl RollbackArgs {
         }
         let is_partial =
             !self.range.keys.is_empty() || !self.include.is_empty() || !self.exclude.is_empty();
-        let header = Header { is_partial, ..reader.header(self.range.common_prefix()) };
+        let header = Header {
+            is_partial,
+            ..reader.header(self.range.common_prefix())
+        };
         Ok(OldKeys { header, lines })
     }
 
@@ -228,10 +263,15 @@ impl RollbackArgs {
         let copy = old.save().map_err(spool::failed)?;
         let urls = self.client.url_option();
         let mut writer = Writer::new(client, self.client.timeout, plan);
-        let atomic = if plan.is_atomic() { writer.write_atomically(plan).await } else { Ok(None) };
+        let atomic = if plan.is_atomic() {
+            writer.write_atomically(plan).await
+        } else {
+            Ok(None)
+        };
         if matches!(atomic, Ok(None)) {
             if plan.is_atomic() {
-                self.confirm("Write it in batches?").inspect_err(|_| remove_copy(&copy))?;
+                self.confirm("Write it in batches?")
+                    .inspect_err(|_| remove_copy(&copy))?;
             }
             self.apply_in_batches(&mut writer, plan, &copy).await?;
         } else {
@@ -240,7 +280,10 @@ impl RollbackArgs {
         let receipt = atomic?;
         let summary = writer.summary;
         drop(writer);
-        summary.print(self.client.output, &format!("rollback to index {}: ", old.header.index));
+        summary.print(
+            self.client.output,
+            &format!("rollback to index {}: ", old.header.index),
+        );
         if let Some(Receipt { index, .. }) = receipt {
             output::print_stderr(&format!("to undo: bitacora undo {index}{urls}"));
         }
@@ -280,17 +323,43 @@ impl RollbackArgs {
     fn command(&self, index: u64) -> String {
         let option = |name: &str, value: &str| format!("--{name}={}", shell_quote(value));
         let program = output::with_invocation_path("bitacora rollback");
-        let mut words = vec![format!("{program} --to {index}{}", self.client.url_option())];
+        let mut words = vec![format!(
+            "{program} --to {index}{}",
+            self.client.url_option()
+        )];
         words.extend(self.message.text().map(|text| option("message", text)));
-        words.extend(self.range.prefix.iter().map(|prefix| option("prefix", prefix)));
+        words.extend(
+            self.range
+                .prefix
+                .iter()
+                .map(|prefix| option("prefix", prefix)),
+        );
         words.extend(self.range.all.then(|| "--all".to_owned()));
-        words.extend(self.include.iter().map(|glob| option("include", glob.glob())));
-        words.extend(self.exclude.iter().map(|glob| option("exclude", glob.glob())));
+        words.extend(
+            self.include
+                .iter()
+                .map(|glob| option("include", glob.glob())),
+        );
+        words.extend(
+            self.exclude
+                .iter()
+                .map(|glob| option("exclude", glob.glob())),
+        );
         words.extend(self.prune.then(|| "--prune".to_owned()));
-        if self.range.keys.iter().any(|key| key.as_bytes().starts_with(b"-")) {
+        if self
+            .range
+            .keys
+            .iter()
+            .any(|key| key.as_bytes().starts_with(b"-"))
+        {
             words.push("--".to_owned());
         }
-        words.extend(self.range.keys.iter().map(|key| shell_quote(&key.to_string_lossy())));
+        words.extend(
+            self.range
+                .keys
+                .iter()
+                .map(|key| shell_quote(&key.to_string_lossy())),
+        );
         words.join(" ")
     }
 }
@@ -303,11 +372,16 @@ impl RangeArgs {
             return vec![list.query("prefix", self.prefix.as_ref())];
         }
         let keys: BTreeSet<_> = self.keys.iter().collect();
-        keys.into_iter().map(|key| list.clone().query("key", Some(key.to_string_lossy()))).collect()
+        keys.into_iter()
+            .map(|key| list.clone().query("key", Some(key.to_string_lossy())))
+            .collect()
     }
 
     fn common_prefix(&self) -> String {
-        let keys = self.keys.iter().map(|key| key.to_string_lossy().into_owned());
+        let keys = self
+            .keys
+            .iter()
+            .map(|key| key.to_string_lossy().into_owned());
         let common = |one: String, other: String| {
             one.chars()
                 .zip(other.chars())
@@ -315,15 +389,19 @@ impl RangeArgs {
                 .map(|(one, _)| one)
                 .collect()
         };
-        keys.reduce(common).or_else(|| self.prefix.clone()).unwrap_or_default()
+        keys.reduce(common)
+            .or_else(|| self.prefix.clone())
+            .unwrap_or_default()
     }
 }
 
 impl OldKeys {
     /// Writes an export that only this user can read. It survives the process.
     fn save(&mut self) -> io::Result<PathBuf> {
-        let file =
-            tempfile::Builder::new().prefix("bitacora-rollback-").suffix(".ndjson").tempfile()?;
+        let file = tempfile::Builder::new()
+            .prefix("bitacora-rollback-")
+            .suffix(".ndjson")
+            .tempfile()?;
         let mut out = BufWriter::new(file);
         out.write_all(to_line(&self.header).as_bytes())?;
         for line in self.lines.elements() {
@@ -338,12 +416,19 @@ impl OldKeys {
 
 fn remove_copy(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
-        output::print_stderr(&format!("bitacora: cannot delete {}: {error}", path.display()));
+        output::print_stderr(&format!(
+            "bitacora: cannot delete {}: {error}",
+            path.display()
+        ));
     }
 }
 
 fn parse_glob(text: &str) -> Result<Glob, globset::Error> {
-    if text.ends_with('/') { Glob::new(&format!("{text}*")) } else { Glob::new(text) }
+    if text.ends_with('/') {
+        Glob::new(&format!("{text}*"))
+    } else {
+        Glob::new(text)
+    }
 }
 
 /// Selects keys by `--include` and `--exclude`.

@@ -97,7 +97,10 @@ pub fn secret(SecretArgs { command, format }: SecretArgs) -> Result<Exit, CliErr
             }
         }
         SecretCommand::AdminToken(FileArgs { file }) => {
-            print("token", &admin_credentials(&file)?.token.unwrap_or_default());
+            print(
+                "token",
+                &admin_credentials(&file)?.token.unwrap_or_default(),
+            );
         }
         SecretCommand::Add(FileArgs { file }) => report(&file, rotate(&file, RotationStep::Add)?),
         SecretCommand::Swap(FileArgs { file }) => report(&file, rotate(&file, RotationStep::Swap)?),
@@ -118,13 +121,17 @@ fn create_if_missing(file: &Path) -> Result<String, CliError> {
         return Ok(format!("{name} already contains a secret; keeping it"));
     }
     write(file, &new_key()?)?;
-    Ok(format!("{name} has a new secret for all nodes of one cluster"))
+    Ok(format!(
+        "{name} has a new secret for all nodes of one cluster"
+    ))
 }
 
 /// Replaces the file. Only this user can read the new one.
 fn write(file: &Path, text: &str) -> Result<(), CliError> {
     let failed = |error| CliError::io(format!("cannot write {}", file.display()), error);
-    let name = file.file_name().map(|name| name.to_string_lossy().into_owned());
+    let name = file
+        .file_name()
+        .map(|name| name.to_string_lossy().into_owned());
     let name = name.ok_or_else(|| failed(io::ErrorKind::IsADirectory.into()))?;
     let dir = file.parent().unwrap_or(Path::new(""));
     replace_file(&SystemDisk, dir, &name, text.as_bytes()).map_err(failed)
@@ -176,7 +183,9 @@ fn apply_rotation_step(
     text: &str,
     new: String,
 ) -> Result<String, &'static str> {
-    let keys = text.split_inclusive(PEM_KEY_FOOTER).filter(|key| key.ends_with(PEM_KEY_FOOTER));
+    let keys = text
+        .split_inclusive(PEM_KEY_FOOTER)
+        .filter(|key| key.ends_with(PEM_KEY_FOOTER));
     // With the comment before it.
     let mut keys: Vec<String> = keys.map(|key| format!("{}\n", key.trim())).collect();
     match (step, keys.len()) {
@@ -208,7 +217,11 @@ mod tests {
         assert_eq!(step(RotationStep::Drop, &swapped).unwrap(), new);
         assert!(step(RotationStep::Add, &added).is_err());
         for too_early in [RotationStep::Swap, RotationStep::Drop] {
-            assert!(step(too_early, &old).unwrap_err().contains("bitacora secret add"));
+            assert!(
+                step(too_early, &old)
+                    .unwrap_err()
+                    .contains("bitacora secret add")
+            );
         }
     }
 
@@ -230,7 +243,12 @@ mod tests {
             (Some(admin_token(&first)), 0o640)
         );
         fs::write(&file, "a word").unwrap();
-        assert!(create_if_missing(&file).unwrap_err().to_string().contains("secret new"));
+        assert!(
+            create_if_missing(&file)
+                .unwrap_err()
+                .to_string()
+                .contains("secret new")
+        );
         assert_eq!(text(), "a word");
     }
 

@@ -23,7 +23,11 @@ pub(crate) struct Spool<T> {
 
 impl<T: Serialize + DeserializeOwned> Spool<T> {
     pub(crate) fn new() -> Self {
-        Self { file: SpooledTempFile::new(MEMORY_MAX_BYTES), end: 0, element: PhantomData }
+        Self {
+            file: SpooledTempFile::new(MEMORY_MAX_BYTES),
+            end: 0,
+            element: PhantomData,
+        }
     }
 
     pub(crate) fn push(&mut self, element: &T) -> Result<Offset, CliError> {
@@ -66,5 +70,8 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
 }
 
 pub(crate) fn failed(error: io::Error) -> CliError {
-    CliError::io("cannot use a temporary file; set TMPDIR to a directory with space", error)
+    CliError::io(
+        "cannot use a temporary file; set TMPDIR to a directory with space",
+        error,
+    )
 }

@@ -40,7 +40,11 @@ pub async fn probe(args: ProbeArgs) -> Result<Exit, CliError> {
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let response = args.client.single_node_client()?.send_to_any(&request).await?;
+    let response = args
+        .client
+        .single_node_client()?
+        .send_to_any(&request)
+        .await?;
     let text = response.text();
     match args.client.output {
         OutputFormat::Table => output::print_message(text.trim_end()),
@@ -53,19 +57,33 @@ pub async fn probe(args: ProbeArgs) -> Result<Exit, CliError> {
 
 /// Shows all nodes and the findings. The exit code is 0 if the cluster accepts writes, else 1.
 pub async fn status(args: ClientArgs) -> Result<Exit, CliError> {
-    let exit = |diagnosis: &Diagnosis| if diagnosis.writable { Exit::Ok } else { Exit::Error };
+    let exit = |diagnosis: &Diagnosis| {
+        if diagnosis.writable {
+            Exit::Ok
+        } else {
+            Exit::Error
+        }
+    };
     doctor::run_diagnosis(&args, format_status, exit).await
 }
 
 /// `urls` are those of the queried nodes.
 fn format_status(diagnosis: &Diagnosis, urls: &[String]) -> String {
-    let mut lines = vec![table(diagnosis), String::new(), doctor::format_heading(diagnosis)];
+    let mut lines = vec![
+        table(diagnosis),
+        String::new(),
+        doctor::format_heading(diagnosis),
+    ];
     lines.extend(diagnosis.findings.iter().map(doctor::format_finding));
     if diagnosis.status != Severity::Ok {
         let is_explicit = urls.len() == 1 || is_explicit_node_list(urls);
         let short = |url: &String| url.strip_prefix("http://").unwrap_or(url).to_owned();
         let urls = urls.iter().map(short).collect::<Vec<_>>().join(",");
-        let option = if is_explicit { format!(" --url {urls}") } else { String::new() };
+        let option = if is_explicit {
+            format!(" --url {urls}")
+        } else {
+            String::new()
+        };
         lines.push(format!("`bitacora doctor{option}` says what to do next"));
     }
     lines.join("\n")
@@ -76,14 +94,21 @@ fn table(diagnosis: &Diagnosis) -> String {
         "NODE", "URL", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "LAST ACK", "HISTORY", "UPTIME",
         "PID",
     ];
-    let rows: Vec<Vec<String>> = diagnosis.nodes.iter().map(|node| row(node, diagnosis)).collect();
+    let rows: Vec<Vec<String>> = diagnosis
+        .nodes
+        .iter()
+        .map(|node| row(node, diagnosis))
+        .collect();
     output::format_table(&head, &rows)
 }
 
 fn row(node: &DiagnosedMember, diagnosis: &Diagnosis) -> Vec<String> {
     let report = node.report.as_ref().filter(|_| node.reachable);
     // For a node that does not respond, the column ROLE shows the code of its finding.
-    let finding = diagnosis.findings.iter().find(|one| one.node.as_ref() == Some(&node.name));
+    let finding = diagnosis
+        .findings
+        .iter()
+        .find(|one| one.node.as_ref() == Some(&node.name));
     let missing = finding.map_or("missing", |finding| &finding.code);
     let role = match report.map_or(missing, |report| &report.role) {
         // A leader that has lost its majority keeps its role, but leads nobody.
@@ -99,7 +124,11 @@ fn row(node: &DiagnosedMember, diagnosis: &Diagnosis) -> Vec<String> {
         or_dash(report.and_then(|report| report.applied_index)),
         format_lag(node.lag_entries, node.catch_up),
         or_dash(node.last_ack_ms.map(|ms| format!("{ms:.0} ms ago"))),
-        or_dash(report.and_then(|report| report.history_age_ms).map(format_age)),
+        or_dash(
+            report
+                .and_then(|report| report.history_age_ms)
+                .map(format_age),
+        ),
         or_dash(report.and_then(|report| report.uptime_ms).map(format_age)),
         or_dash(report.and_then(|report| report.pid)),
     ]
@@ -108,8 +137,19 @@ fn row(node: &DiagnosedMember, diagnosis: &Diagnosis) -> Vec<String> {
 /// The entries that a member lacks, and its progress if it is catching up.
 pub(crate) fn format_lag(entries: Option<u64>, catch_up: Option<CatchUp>) -> String {
     let entries = or_dash(entries);
-    let Some(CatchUp { phase, percent, remaining_ms }) = catch_up else { return entries };
-    let phase = if phase == CatchUpPhase::Snapshot { "snapshot" } else { "log" };
+    let Some(CatchUp {
+        phase,
+        percent,
+        remaining_ms,
+    }) = catch_up
+    else {
+        return entries;
+    };
+    let phase = if phase == CatchUpPhase::Snapshot {
+        "snapshot"
+    } else {
+        "log"
+    };
     let left = remaining_ms.map(|ms| format!(", {} left", format_age(ms.max(1000))));
     format!("{entries} ({phase} {percent}%{})", left.unwrap_or_default())
 }
@@ -155,7 +195,10 @@ warning: a leads in term 3, according to a
   warning   b: it is gone
 `bitacora doctor --url a:5000,b:5000` says what to do next";
         let urls = ["http://a:5000", "http://b:5000"].map(str::to_owned);
-        assert_eq!(format_status(&serde_json::from_value(json).unwrap(), &urls), expected);
+        assert_eq!(
+            format_status(&serde_json::from_value(json).unwrap(), &urls),
+            expected
+        );
     }
 
     #[test]
@@ -166,12 +209,21 @@ warning: a leads in term 3, according to a
         });
         let text = format_status(&serde_json::from_value(json).unwrap(), &[]);
         assert!(text.contains("\na     u    no majority  "), "{text}");
-        assert!(text.contains("critical: no node leads in term 3, according to a"), "{text}");
+        assert!(
+            text.contains("critical: no node leads in term 3, according to a"),
+            "{text}"
+        );
     }
 
     #[test]
     fn uptime_uses_one_unit() {
-        assert_eq!([format_age(7), format_age(61_000), format_age(600_000)], ["7ms", "61s", "10m"]);
-        assert_eq!([format_age(7_200_000), format_age(200_000_000)], ["2h", "2d"]);
+        assert_eq!(
+            [format_age(7), format_age(61_000), format_age(600_000)],
+            ["7ms", "61s", "10m"]
+        );
+        assert_eq!(
+            [format_age(7_200_000), format_age(200_000_000)],
+            ["2h", "2d"]
+        );
     }
 }

@@ -127,13 +127,35 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
         TokenCommand::Generate { output } => generate(output)?,
         TokenCommand::List(client) => {
             let request = Request::new(Method::GET, PATH).timeout(client.timeout);
-            client.send_and_print(&request, |list: &Tokens| table(&list.tokens)).await?;
+            client
+                .send_and_print(&request, |list: &Tokens| table(&list.tokens))
+                .await?;
         }
-        TokenCommand::Renew(RenewArgs { name, ttl, message, client }) => {
-            let request = post(&format!("{PATH}/{name}/renew"), &json!({"ttl": ttl}), &client);
-            client.send_and_print(&message.add_to(request), describe).await?;
+        TokenCommand::Renew(RenewArgs {
+            name,
+            ttl,
+            message,
+            client,
+        }) => {
+            let request = post(
+                &format!("{PATH}/{name}/renew"),
+                &json!({"ttl": ttl}),
+                &client,
+            );
+            client
+                .send_and_print(&message.add_to(request), describe)
+                .await?;
         }
-        TokenCommand::Rotate { new: RenewArgs { name, ttl, message, client }, grace } => {
+        TokenCommand::Rotate {
+            new:
+                RenewArgs {
+                    name,
+                    ttl,
+                    message,
+                    client,
+                },
+            grace,
+        } => {
             let body = json!({"ttl": ttl, "grace": grace});
             let request = post(&format!("{PATH}/{name}/rotate"), &body, &client);
             issue(&message.add_to(request), &client).await?;
@@ -144,10 +166,18 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
                 ));
             }
         }
-        TokenCommand::Revoke { name, message, client } => {
+        TokenCommand::Revoke {
+            name,
+            message,
+            client,
+        } => {
             let request = message.add_to(Request::new(Method::DELETE, format!("{PATH}/{name}")));
-            let request = request.with_kind(RequestKind::Token).timeout(client.timeout);
-            client.send_and_print(&request, |_: &Token| format!("{name} revoked")).await?;
+            let request = request
+                .with_kind(RequestKind::Token)
+                .timeout(client.timeout);
+            client
+                .send_and_print(&request, |_: &Token| format!("{name} revoked"))
+                .await?;
         }
         TokenCommand::Whoami(client) => {
             client.send_and_print(&whoami_request(), describe).await?;
@@ -161,7 +191,11 @@ fn generate(format: OutputFormat) -> Result<(), CliError> {
     let token =
         TokenText::generate(id.get()).map_err(|error| CliError::Other(error.to_string()))?;
     let json = json!({"token": token.as_str()}).to_string();
-    output::print_line(if format == OutputFormat::Json { &json } else { token.as_str() });
+    output::print_line(if format == OutputFormat::Json {
+        &json
+    } else {
+        token.as_str()
+    });
     Ok(())
 }
 
@@ -171,12 +205,21 @@ pub(super) fn whoami_request() -> Request {
 }
 
 async fn create(args: CreateArgs) -> Result<(), CliError> {
-    let RightsArgs { read, write, metrics, admin } = args.rights;
+    let RightsArgs {
+        read,
+        write,
+        metrics,
+        admin,
+    } = args.rights;
     let body = json!({
         "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
         "admin": admin, "ttl": args.ttl,
     });
-    issue(&args.message.add_to(post(PATH, &body, &args.client)), &args.client).await
+    issue(
+        &args.message.add_to(post(PATH, &body, &args.client)),
+        &args.client,
+    )
+    .await
 }
 
 fn post(path: &str, body: &Json, client: &ClientArgs) -> Request {
@@ -189,8 +232,9 @@ fn post(path: &str, body: &Json, client: &ClientArgs) -> Request {
 
 /// Sends a request whose response has a new token, and prints the token.
 async fn issue(request: &Request, client: &ClientArgs) -> Result<(), CliError> {
-    let created =
-        client.send_and_print(request, |created: &CreatedToken| created.token.clone()).await?;
+    let created = client
+        .send_and_print(request, |created: &CreatedToken| created.token.clone())
+        .await?;
     if let Some(created) = created.filter(|_| client.output == OutputFormat::Table) {
         output::print_stderr(&format!(
             "{}. The token is not shown again. Give it to a program as BITACORA_TOKEN, or to a \
@@ -206,8 +250,14 @@ pub(super) fn describe(token: &Token) -> String {
     let Some(name) = &token.name else {
         return "these nodes need no token: everybody may do everything".to_owned();
     };
-    let deadline = token.expires_ms.map(|ms| format!(" until {}", output::format_utc(ms)));
-    format!("{name} may {}{}", describe_rights(token), deadline.unwrap_or_default())
+    let deadline = token
+        .expires_ms
+        .map(|ms| format!(" until {}", output::format_utc(ms)));
+    format!(
+        "{name} may {}{}",
+        describe_rights(token),
+        deadline.unwrap_or_default()
+    )
 }
 
 /// The words that follow "may".
@@ -231,10 +281,22 @@ pub(super) fn describe_rights(token: &Token) -> String {
 }
 
 fn row(token: &Token) -> Vec<String> {
-    let flags = [("metrics", token.metrics == Some(true)), ("admin", token.admin)];
-    let flags: Vec<_> = flags.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| *name).collect();
+    let flags = [
+        ("metrics", token.metrics == Some(true)),
+        ("admin", token.admin),
+    ];
+    let flags: Vec<_> = flags
+        .iter()
+        .filter(|(_, is_on)| *is_on)
+        .map(|(name, _)| *name)
+        .collect();
     let list = |prefixes: &Option<Vec<_>>| {
-        or_dash(prefixes.as_deref().map(format_prefixes).filter(|text| !text.is_empty()))
+        or_dash(
+            prefixes
+                .as_deref()
+                .map(format_prefixes)
+                .filter(|text| !text.is_empty()),
+        )
     };
     vec![
         or_dash(token.name.as_ref()),

@@ -35,7 +35,9 @@ pub struct WatchArgs {
 /// Prints changes as they are applied.
 pub async fn watch(args: WatchArgs) -> Result<Exit, CliError> {
     let lines = ResumableStream::new(args.client.client()?, args.request(), None);
-    args.client.follow_stream(lines, |line| args.print_event(line)).await
+    args.client
+        .follow_stream(lines, |line| args.print_event(line))
+        .await
 }
 
 impl WatchArgs {
@@ -49,8 +51,11 @@ impl WatchArgs {
     }
 
     fn print_event(&self, StreamEvent { url, text }: StreamEvent) -> Result<bool, Error> {
-        let line: WatchEvent = serde_json::from_slice(&text)
-            .map_err(|error| Error::InvalidResponse { url, reason: error.to_string() })?;
+        let line: WatchEvent =
+            serde_json::from_slice(&text).map_err(|error| Error::InvalidResponse {
+                url,
+                reason: error.to_string(),
+            })?;
         if line.state.as_ref().is_none_or(Vec::is_empty) && line.changes.is_empty() {
             return Ok(true);
         }
@@ -71,7 +76,10 @@ impl WatchArgs {
 }
 
 fn format_change(index: u64, time_ms: Option<u64>, change: &KeyChange) -> String {
-    let before = change.prev.as_ref().map(|prev| format!("; it was {}", format_item_value(prev)));
+    let before = change
+        .prev
+        .as_ref()
+        .map(|prev| format!("; it was {}", format_item_value(prev)));
     format_item(index, time_ms, &change.item, &change.op) + &before.unwrap_or_default()
 }
 

@@ -37,11 +37,24 @@ struct Table {
 /// # Errors
 /// The first mistake, with its line or its table.
 pub fn parse(text: &str) -> Result<Vec<Declaration>, String> {
-    let File { tokens, certificates } = toml::from_str(text).map_err(|error| {
+    let File {
+        tokens,
+        certificates,
+    } = toml::from_str(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        let is_dotted = text.get(..offset).is_some_and(|before| before.ends_with('.'));
-        let advice = if is_dotted { "; a name with dots needs quotes" } else { "" };
-        format!("line {}: {}{advice}", crate::load::line_number(text, offset), error.message())
+        let is_dotted = text
+            .get(..offset)
+            .is_some_and(|before| before.ends_with('.'));
+        let advice = if is_dotted {
+            "; a name with dots needs quotes"
+        } else {
+            ""
+        };
+        format!(
+            "line {}: {}{advice}",
+            crate::load::line_number(text, offset),
+            error.message()
+        )
     })?;
     if !certificates.contains_key("*")
         && let Some(name) = certificates.keys().find(|name| name.contains('*'))
@@ -60,7 +73,9 @@ pub fn parse(text: &str) -> Result<Vec<Declaration>, String> {
 }
 
 fn token(name: &str, table: Table) -> Result<Declaration, String> {
-    let name = name.parse::<TokenName>().map_err(|error| error.to_string())?;
+    let name = name
+        .parse::<TokenName>()
+        .map_err(|error| error.to_string())?;
     // No URL could name the last two, to revoke them.
     if name == TokenName::admin() || matches!(name.as_str(), "." | "..") {
         return Err("this name is reserved; use another one".to_owned());
@@ -77,11 +92,13 @@ fn certificate(common_name: &str, table: Table) -> Result<Declaration, String> {
         return Err("a certificate can only have read, write and metrics".to_owned());
     }
     // Such a table would limit nobody, and the certificate that was meant would keep all keys.
-    if ["cert:", "CN=", "/CN="].iter().any(|prefix| common_name.starts_with(prefix))
+    if ["cert:", "CN=", "/CN="]
+        .iter()
+        .any(|prefix| common_name.starts_with(prefix))
         || common_name.contains('%')
     {
         return Err(
-            "expected only the common name, without cert:, CN= or escapes like %20".to_owned()
+            "expected only the common name, without cert:, CN= or escapes like %20".to_owned(),
         );
     }
     if name.as_str().len() >= PrincipalName::MAX_BYTES {
@@ -92,12 +109,27 @@ fn certificate(common_name: &str, table: Table) -> Result<Declaration, String> {
 
 impl Table {
     fn declare(self, name: PrincipalName) -> Result<Declaration, String> {
-        let Self { token_file, read, write, metrics, admin } = self;
+        let Self {
+            token_file,
+            read,
+            write,
+            metrics,
+            admin,
+        } = self;
         let prefixes =
             |all: Vec<String>| all.into_iter().map(|it| it.into_bytes().into()).collect();
-        let rights = Rights { read: prefixes(read), write: prefixes(write), metrics, admin };
+        let rights = Rights {
+            read: prefixes(read),
+            write: prefixes(write),
+            metrics,
+            admin,
+        };
         let rights = rights.validated().map_err(|error| error.to_string())?;
-        Ok(Declaration { name, token_file, rights })
+        Ok(Declaration {
+            name,
+            token_file,
+            rights,
+        })
     }
 }
 
@@ -109,13 +141,19 @@ mod tests {
     fn a_mistake_is_refused_with_its_place() {
         for (text, expected) in [
             ("[token.a]", "line 1: unknown field `token`"),
-            ("[certificates.a]\nraed = []", "line 2: unknown field `raed`"),
+            (
+                "[certificates.a]\nraed = []",
+                "line 2: unknown field `raed`",
+            ),
             ("[certificates.example.com]", "needs quotes"),
             ("[certificates.'my%20app']", "only the common name"),
             ("[certificates.a]\nread = 'app/'", "line 2: invalid type"),
             ("[certificates.a]\nadmin = true", "can only have"),
             ("[certificates.'cert:a']", "only the common name"),
-            ("[tokens.a]\nadmin = true", "[tokens.\"a\"]: expected token_file"),
+            (
+                "[tokens.a]\nadmin = true",
+                "[tokens.\"a\"]: expected token_file",
+            ),
             ("[certificates.'*.com']", "not a pattern"),
             ("[tokens.admin]\ntoken_file = 'a'", "reserved"),
             ("[tokens.'cert:a']\ntoken_file = 'a'", "[tokens.\"cert:a\"]"),

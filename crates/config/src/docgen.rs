@@ -17,7 +17,11 @@ pub fn example_toml() -> String {
         let default = row.default;
         let doc = wrap_as_comment(row.help);
         // Writing to a String does not fail.
-        let _ = write!(out, "\n{doc}# ({})\n#{name} = {default}\n", row.describe_values());
+        let _ = write!(
+            out,
+            "\n{doc}# ({})\n#{name} = {default}\n",
+            row.describe_values()
+        );
     }
     out
 }

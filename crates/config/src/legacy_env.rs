@@ -23,13 +23,28 @@ use super::{Bootstrap, DEFAULT_DATA_DIR, DEFAULT_LISTEN, TimingConfig};
 pub const VARIABLES: [(&str, &str); 9] = [
     ("NODE_ID", "the name of this node"),
     ("PUERTO", "its port [default: 5000]"),
-    ("ES_LIDER", "1 on the leader, 0 on followers; prints messages in Spanish"),
-    ("SEGUIDORES", "on the leader: the URLs of the followers, as a JSON list"),
+    (
+        "ES_LIDER",
+        "1 on the leader, 0 on followers; prints messages in Spanish",
+    ),
+    (
+        "SEGUIDORES",
+        "on the leader: the URLs of the followers, as a JSON list",
+    ),
     ("URL_LIDER", "on a follower: the URL of the leader"),
-    ("ARCHIVO_LOG", "a text file with each write [default: registro_<NODE_ID>.log]"),
-    ("MIN_CONFIRMACIONES_REQUERIDAS", "followers that must confirm a write of /escribir"),
+    (
+        "ARCHIVO_LOG",
+        "a text file with each write [default: registro_<NODE_ID>.log]",
+    ),
+    (
+        "MIN_CONFIRMACIONES_REQUERIDAS",
+        "followers that must confirm a write of /escribir",
+    ),
     ("HEARTBEAT_INTERVAL", "seconds between heartbeats"),
-    ("HEARTBEAT_TIMEOUT", "seconds without a heartbeat until an election"),
+    (
+        "HEARTBEAT_TIMEOUT",
+        "seconds without a heartbeat until an election",
+    ),
 ];
 
 /// Maximum of the legacy heartbeat variables, in seconds.
@@ -39,20 +54,32 @@ const SECONDS_MAX: f64 = 600.0;
 pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut RawSettings) {
     let legacy = LegacyEnv { environment };
     match legacy.get("ARCHIVO_LOG") {
-        Some("") => raw.add_error("environment ARCHIVO_LOG", "expected a file name, found nothing"),
+        Some("") => raw.add_error(
+            "environment ARCHIVO_LOG",
+            "expected a file name, found nothing",
+        ),
         file => raw.journal = file.map(Into::into),
     }
-    if ["NODE_ID", "PUERTO", "ES_LIDER"].iter().all(|name| legacy.get(name).is_none()) {
+    if ["NODE_ID", "PUERTO", "ES_LIDER"]
+        .iter()
+        .all(|name| legacy.get(name).is_none())
+    {
         return;
     }
     let port = legacy.port(raw);
     if legacy.get("PUERTO").is_some() {
         raw.set("listen", "environment PUERTO", format!("127.0.0.1:{port}"));
     }
-    let name = legacy.get("NODE_ID").map_or_else(|| format!("node_{port}"), str::to_owned);
+    let name = legacy
+        .get("NODE_ID")
+        .map_or_else(|| format!("node_{port}"), str::to_owned);
     raw.set("node_id", "environment NODE_ID", &name);
     if !raw.settings.contains_key("data_dir") {
-        raw.set("data_dir", "environment NODE_ID", format!("{DEFAULT_DATA_DIR}/{name}"));
+        raw.set(
+            "data_dir",
+            "environment NODE_ID",
+            format!("{DEFAULT_DATA_DIR}/{name}"),
+        );
     }
     legacy.parse_bootstrap(raw);
     if raw.legacy_is_leader == Some(true) {
@@ -82,10 +109,14 @@ impl<'a> LegacyEnv<'a> {
         };
         let port = text.parse::<NonZeroU16>();
         let port = port.map_err(|_| format!("expected a port from 1 to 65535, found {text:?}"));
-        let Some(port) = raw.ok_or_add_error("environment PUERTO", port) else { return default };
+        let Some(port) = raw.ok_or_add_error("environment PUERTO", port) else {
+            return default;
+        };
         // Container images set this variable. It overrides `PUERTO`, so peers would use the wrong
         // port.
-        let listen = self.get("BITACORA_LISTEN").filter(|it| !it.ends_with(&format!(":{port}")));
+        let listen = self
+            .get("BITACORA_LISTEN")
+            .filter(|it| !it.ends_with(&format!(":{port}")));
         if let Some(listen) = listen {
             let problem =
                 format!("expected the port of BITACORA_LISTEN, which is {listen}; found {port}");
@@ -104,7 +135,10 @@ impl<'a> LegacyEnv<'a> {
             // Only a name or a port is set. Then `peers` lists the other nodes.
             None => return,
             Some(other) => {
-                raw.add_error("environment ES_LIDER", format!("expected 1 or 0, found {other:?}"));
+                raw.add_error(
+                    "environment ES_LIDER",
+                    format!("expected 1 or 0, found {other:?}"),
+                );
                 return;
             }
         };
@@ -137,7 +171,10 @@ impl<'a> LegacyEnv<'a> {
         for text in list {
             match text.parse::<NodeUrl>() {
                 Ok(url) if urls.contains(&url) => {
-                    raw.add_error(origin, format!("expected every URL once, found {url} twice"));
+                    raw.add_error(
+                        origin,
+                        format!("expected every URL once, found {url} twice"),
+                    );
                 }
                 Ok(url) => urls.push(url),
                 Err(invalid) => raw.add_error(origin, invalid),
@@ -174,21 +211,37 @@ impl<'a> LegacyEnv<'a> {
             (Some(interval), None) => (interval, interval.saturating_mul(3)),
             // Same ratio of timeout and interval as by default, but never a longer interval than
             // the default.
-            (None, Some(timeout)) => {
-                (TimingConfig::default().heartbeat_interval.min(timeout / 3), timeout)
-            }
+            (None, Some(timeout)) => (
+                TimingConfig::default().heartbeat_interval.min(timeout / 3),
+                timeout,
+            ),
             (Some(interval), Some(timeout)) => (interval, timeout.max(interval.saturating_mul(3))),
         };
         let longest = timeout.saturating_mul(2);
         let ms = |duration: Duration| format!("{}ms", duration.as_millis());
-        raw.set("heartbeat_interval", "environment HEARTBEAT_INTERVAL", ms(interval));
-        raw.set("election_timeout_min", "environment HEARTBEAT_TIMEOUT", ms(timeout));
-        raw.set("election_timeout_max", "environment HEARTBEAT_TIMEOUT", ms(longest));
+        raw.set(
+            "heartbeat_interval",
+            "environment HEARTBEAT_INTERVAL",
+            ms(interval),
+        );
+        raw.set(
+            "election_timeout_min",
+            "environment HEARTBEAT_TIMEOUT",
+            ms(timeout),
+        );
+        raw.set(
+            "election_timeout_max",
+            "environment HEARTBEAT_TIMEOUT",
+            ms(longest),
+        );
     }
 
     fn seconds(&self, name: &str, raw: &mut RawSettings) -> Option<Duration> {
         let text = self.get(name)?;
-        let seconds = text.parse::<f64>().ok().filter(|s| (0.001..=SECONDS_MAX).contains(s));
+        let seconds = text
+            .parse::<f64>()
+            .ok()
+            .filter(|s| (0.001..=SECONDS_MAX).contains(s));
         let expected = || format!("expected seconds from 0.001 to {SECONDS_MAX}, found {text:?}");
         let seconds =
             raw.ok_or_add_error(format!("environment {name}"), seconds.ok_or_else(expected));

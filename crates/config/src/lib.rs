@@ -93,12 +93,19 @@ impl Config {
 
     /// The options of which only the leader's or a majority's value applies, with their values.
     pub fn leader_decided_options(&self) -> BTreeMap<String, String> {
-        let BackupConfig { dir, interval, kept, .. } = &self.backups;
+        let BackupConfig {
+            dir,
+            interval,
+            kept,
+            ..
+        } = &self.backups;
         // Each node may reach the same directory at another path.
         let dir = if dir.is_some() { "set" } else { "not set" }.to_owned();
         let confirmations = self.legacy_min_acks.unwrap_or_default();
-        let max_age =
-            self.log.history_max_age.map_or_else(|| "not set".to_owned(), format_duration);
+        let max_age = self
+            .log
+            .history_max_age
+            .map_or_else(|| "not set".to_owned(), format_duration);
         let all = [
             ("backup_dir", dir),
             ("backup_interval", format_duration(*interval)),
@@ -403,8 +410,11 @@ pub const DEFAULT_NODE_NAME: &str = "node1";
 
 /// What to tell the operator if the index takes more than its part of `memory_max_bytes`.
 pub fn describe_oversized_state(state_bytes: u64, state_max_bytes: u64) -> String {
-    let [needed_mib, max_mib] = [state_bytes, state_max_bytes]
-        .map(|bytes| bytes.saturating_mul(MEMORY_PER_STATE_BYTE).div_ceil(1 << 20));
+    let [needed_mib, max_mib] = [state_bytes, state_max_bytes].map(|bytes| {
+        bytes
+            .saturating_mul(MEMORY_PER_STATE_BYTE)
+            .div_ceil(1 << 20)
+    });
     format!(
         "the index of keys takes at least {} MiB, which needs a memory limit (memory_max_bytes) \
          above {needed_mib} MiB, but it is {max_mib} MiB here. Such a node refuses new keys, and \

@@ -22,8 +22,13 @@ const CONFIG: &str = "config";
 const CONFIG_VARIABLE: &str = "BITACORA_CONFIG";
 /// Variables with this prefix that are not options of a node: the path of the file, and what the
 /// command line uses. Containers often set them for the server and its health check.
-const NON_OPTION_VARIABLES: &[&str] =
-    &[CONFIG_VARIABLE, "BITACORA_URL", "BITACORA_TOKEN", "BITACORA_TOKEN_FILE", "BITACORA_CA_FILE"];
+const NON_OPTION_VARIABLES: &[&str] = &[
+    CONFIG_VARIABLE,
+    "BITACORA_URL",
+    "BITACORA_TOKEN",
+    "BITACORA_TOKEN_FILE",
+    "BITACORA_CA_FILE",
+];
 
 type EnvVars = BTreeMap<String, String>;
 
@@ -40,8 +45,12 @@ impl Args for ServeArgs {
             .long(CONFIG)
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
-            .help(format!("TOML file with any of these options [env: {CONFIG_VARIABLE}]"));
-        OPTIONS.iter().fold(command.arg(config), |command, row| command.arg(flag(row)))
+            .help(format!(
+                "TOML file with any of these options [env: {CONFIG_VARIABLE}]"
+            ));
+        OPTIONS
+            .iter()
+            .fold(command.arg(config), |command, row| command.arg(flag(row)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -51,13 +60,26 @@ impl Args for ServeArgs {
 
 fn flag(row: &'static OptionSpec) -> Arg {
     let default = row.default.trim_matches('"');
-    let default_hint =
-        if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
+    let default_hint = if default.is_empty() {
+        String::new()
+    } else {
+        format!(" [default: {default}]")
+    };
     let help = format!("{}{default_hint} [env: {}]", row.help, row.env_var());
-    let value_name = if matches!(row.kind, Number(..)) { "NUMBER" } else { row.value_name };
-    let arg = Arg::new(row.name).long(row.flag()).value_name(value_name).help(help);
+    let value_name = if matches!(row.kind, Number(..)) {
+        "NUMBER"
+    } else {
+        row.value_name
+    };
+    let arg = Arg::new(row.name)
+        .long(row.flag())
+        .value_name(value_name)
+        .help(help);
     if let Switch(_) = row.kind {
-        return arg.num_args(0..=1).require_equals(true).default_missing_value("true");
+        return arg
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("true");
     }
     arg
 }
@@ -85,7 +107,9 @@ impl FromArgMatches for ServeArgs {
 /// The environment of this process.
 pub fn environment() -> Vec<(String, String)> {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect()
+    std::env::vars_os()
+        .map(|(name, value)| (lossy(name), lossy(value)))
+        .collect()
 }
 
 /// Builds the configuration of a node from its flags, the given environment and the configuration
@@ -120,7 +144,11 @@ pub fn from_text(
 ) -> Result<Config, ConfigError> {
     let mut raw = RawSettings::default();
     collect_file(Path::new("bitacora.toml"), text, &mut raw);
-    build(raw, &environment.into_iter().collect(), &ServeArgs::default())
+    build(
+        raw,
+        &environment.into_iter().collect(),
+        &ServeArgs::default(),
+    )
 }
 
 /// Applies the environment and the flags on top of the file.
@@ -140,7 +168,11 @@ fn build(
 }
 
 pub(crate) fn line_number(text: &str, offset: usize) -> usize {
-    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
+    text.bytes()
+        .take(offset)
+        .filter(|byte| *byte == b'\n')
+        .count()
+        + 1
 }
 
 fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
@@ -155,13 +187,22 @@ fn collect_file(path: &Path, text: &str, raw: &mut RawSettings) {
     };
     for (key, value) in table {
         let name: &str = key.as_ref();
-        let origin = format!("file {file} line {}, {name}", line_number(text, key.span().start));
+        let origin = format!(
+            "file {file} line {}, {name}",
+            line_number(text, key.span().start)
+        );
         match OPTIONS.iter().find(|row| row.name == name) {
             None if name == CONFIG => {
                 let instead = format!("use --config or {CONFIG_VARIABLE}");
-                raw.add_error(origin, format!("not allowed in a configuration file; {instead}"));
+                raw.add_error(
+                    origin,
+                    format!("not allowed in a configuration file; {instead}"),
+                );
             }
-            None => raw.add_error(origin, unknown_option_message(name, |row| row.name.to_owned())),
+            None => raw.add_error(
+                origin,
+                unknown_option_message(name, |row| row.name.to_owned()),
+            ),
             Some(row) => match file_value(row, value.as_ref()) {
                 Ok(text) => raw.set(row.name, &origin, text),
                 Err(problem) => raw.add_error(origin, problem),
@@ -197,7 +238,10 @@ fn collect_environment(environment: &EnvVars, raw: &mut RawSettings) {
         let origin = format!("environment {variable}");
         match OPTIONS.iter().find(|row| row.env_var() == *variable) {
             Some(row) => raw.set(row.name, &origin, value),
-            None => raw.add_error(origin, unknown_option_message(variable, OptionSpec::env_var)),
+            None => raw.add_error(
+                origin,
+                unknown_option_message(variable, OptionSpec::env_var),
+            ),
         }
     }
 }
@@ -218,7 +262,9 @@ fn is_service_link_variable(variable: &str, value: &str) -> bool {
 /// The error for an unknown option, with the closest known name.
 fn unknown_option_message(name: &str, option_name: impl Fn(&OptionSpec) -> String) -> String {
     let known = OPTIONS.iter().map(option_name);
-    let nearest = known.map(|known| (strsim::levenshtein(name, &known), known)).min();
+    let nearest = known
+        .map(|known| (strsim::levenshtein(name, &known), known))
+        .min();
     let nearest = nearest.filter(|(distance, _)| *distance <= 2 + name.len() / 4);
     let suggestion = nearest.map(|(_, known)| format!("; did you mean {known}?"));
     format!("unknown option{}", suggestion.unwrap_or_default())

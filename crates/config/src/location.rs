@@ -48,12 +48,23 @@ impl Location {
                 let parent = parent.unwrap_or(Path::new("."));
                 Some((Self::Local(parent.to_owned()), path.file_name()?.to_str()?))
             }
-            Self::Remote { provider, bucket, path } => {
+            Self::Remote {
+                provider,
+                bucket,
+                path,
+            } => {
                 let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
                 let provider = *provider;
                 let bucket = bucket.clone();
                 let path = parent.to_owned();
-                (!name.is_empty()).then_some((Self::Remote { provider, bucket, path }, name))
+                (!name.is_empty()).then_some((
+                    Self::Remote {
+                        provider,
+                        bucket,
+                        path,
+                    },
+                    name,
+                ))
             }
         }
     }
@@ -70,16 +81,25 @@ impl FromStr for Location {
         if provider.is_none() && !text.contains("://") {
             return crate::parse_path(text).map(Self::Local);
         }
-        let rest = rest.strip_prefix("//").unwrap_or_default().trim_end_matches('/');
+        let rest = rest
+            .strip_prefix("//")
+            .unwrap_or_default()
+            .trim_end_matches('/');
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_valid = bucket.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
+        let is_valid = bucket
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
             && !rest.split('/').any(|part| matches!(part, "" | "." | ".."))
             && !path.contains(|it: char| it.is_control() || it == '?');
         let provider = provider.filter(|_| is_valid).ok_or(
             "expected a path, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. The \
              endpoint and the credentials belong in variables such as AWS_ENDPOINT_URL",
         )?;
-        Ok(Self::Remote { provider, bucket: bucket.to_owned(), path: path.to_owned() })
+        Ok(Self::Remote {
+            provider,
+            bucket: bucket.to_owned(),
+            path: path.to_owned(),
+        })
     }
 }
 
@@ -87,7 +107,11 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Local(path) => path.display().fmt(f),
-            Self::Remote { provider, bucket, path } => {
+            Self::Remote {
+                provider,
+                bucket,
+                path,
+            } => {
                 write!(f, "{}://{bucket}/{path}", provider.scheme())
             }
         }
@@ -129,7 +153,9 @@ mod tests {
     fn a_location_splits_into_its_folder_and_its_name() {
         let split = |text: &str| {
             let location: Location = text.parse().unwrap();
-            location.split().map(|(folder, name)| format!("{folder} {name}"))
+            location
+                .split()
+                .map(|(folder, name)| format!("{folder} {name}"))
         };
         assert_eq!(split("s3://bucket/a/b/").unwrap(), "s3://bucket/a b");
         assert_eq!(split("gs://bucket/a").unwrap(), "gs://bucket/ a");
@@ -139,10 +165,18 @@ mod tests {
 
     #[test]
     fn other_urls_are_refused_without_their_password() {
-        for url in
-            ["s3://", "s3:/a/b", "s3://a//b", "s3://a/../b", "https://a/b", "s3://me:hunter2@a/b"]
-        {
-            assert!(!url.parse::<Location>().unwrap_err().contains("hunter2"), "{url}");
+        for url in [
+            "s3://",
+            "s3:/a/b",
+            "s3://a//b",
+            "s3://a/../b",
+            "https://a/b",
+            "s3://me:hunter2@a/b",
+        ] {
+            assert!(
+                !url.parse::<Location>().unwrap_err().contains("hunter2"),
+                "{url}"
+            );
         }
     }
 }

@@ -64,7 +64,9 @@ impl OptionSpec {
     pub fn set(&self, draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
         let invalid = || format!("expected {}, found {text:?}", self.describe_values());
         let within = |number: Option<u64>, min, max| {
-            number.filter(|it| (min..=max).contains(it)).ok_or_else(invalid)
+            number
+                .filter(|it| (min..=max).contains(it))
+                .ok_or_else(invalid)
         };
         match self.kind {
             Text(set) => set(draft, text)?,
@@ -141,7 +143,13 @@ const fn row(
     kind: OptionKind,
     help: &'static str,
 ) -> OptionSpec {
-    OptionSpec { name, default, value_name, kind, help }
+    OptionSpec {
+        name,
+        default,
+        value_name,
+        kind,
+        help,
+    }
 }
 
 /// All options, in the order of the reference page.
@@ -308,7 +316,10 @@ pub const OPTIONS: &[OptionSpec] = &[
 ];
 
 fn address(text: &str) -> Result<SocketAddr, String> {
-    let address = text.parse::<SocketAddr>().ok().filter(|address| address.port() != 0);
+    let address = text
+        .parse::<SocketAddr>()
+        .ok()
+        .filter(|address| address.port() != 0);
     let expected = "expected an address and a port from 1 to 65535, like 127.0.0.1:5000";
     address.ok_or_else(|| format!("{expected}, found {text:?}"))
 }
@@ -319,26 +330,39 @@ fn set_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 }
 
 fn set_etcd_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    draft.etcd_listen = Some(text).filter(|text| !text.is_empty()).map(address).transpose()?;
+    draft.etcd_listen = Some(text)
+        .filter(|text| !text.is_empty())
+        .map(address)
+        .transpose()?;
     Ok(())
 }
 
 fn set_advertise_client(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    let url = Some(text).filter(|text| !text.is_empty()).map(str::parse).transpose();
+    let url = Some(text)
+        .filter(|text| !text.is_empty())
+        .map(str::parse)
+        .transpose();
     draft.advertise_client = url?;
     Ok(())
 }
 
 fn set_peers(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     let mut peers: Vec<Peer> = Vec::new();
-    for part in text.split(',').map(str::trim).filter(|_| !text.trim().is_empty()) {
+    for part in text
+        .split(',')
+        .map(str::trim)
+        .filter(|_| !text.trim().is_empty())
+    {
         let Some((name, url)) = part.split_once('=') else {
             return Err(format!("expected name=http://host:port, found {part:?}"));
         };
         let name = name.trim().parse::<NodeName>()?;
         let url = url.trim().parse::<NodeUrl>()?;
         if peers.iter().any(|peer| peer.name == name) {
-            return Err(format!("expected every name once, found {:?} twice", name.as_str()));
+            return Err(format!(
+                "expected every name once, found {:?} twice",
+                name.as_str()
+            ));
         }
         if peers.iter().any(|peer| peer.url == url) {
             return Err(format!("expected every URL once, found {url} twice"));
@@ -360,7 +384,11 @@ fn set_join(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     let mut urls: Vec<NodeUrl> = Vec::new();
     for part in text.split(',').map(str::trim) {
         // As `--url` takes it, and as `up` prints it.
-        let scheme = if part.contains(':') && !part.contains("://") { "http://" } else { "" };
+        let scheme = if part.contains(':') && !part.contains("://") {
+            "http://"
+        } else {
+            ""
+        };
         let url = format!("{scheme}{part}").parse::<NodeUrl>()?;
         if urls.contains(&url) {
             return Err(format!("expected every URL once, found {url} twice"));
@@ -390,7 +418,9 @@ fn set_data_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 
 /// Returns `None` for an empty string.
 fn optional_path(text: &str) -> Option<PathBuf> {
-    Some(text).filter(|text| !text.is_empty()).map(PathBuf::from)
+    Some(text)
+        .filter(|text| !text.is_empty())
+        .map(PathBuf::from)
 }
 
 fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
@@ -404,7 +434,10 @@ fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 }
 
 fn optional_location(text: &str) -> Result<Option<Location>, String> {
-    Some(text).filter(|text| !text.is_empty()).map(str::parse).transpose()
+    Some(text)
+        .filter(|text| !text.is_empty())
+        .map(str::parse)
+        .transpose()
 }
 
 fn set_log_level(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
@@ -413,12 +446,18 @@ fn set_log_level(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
         levels.iter().any(|level| word.eq_ignore_ascii_case(level))
     };
     let is_target = |word: &str| {
-        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "_:-".contains(c))
+        !word.is_empty()
+            && word
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_:-".contains(c))
     };
-    let valid = text.split(',').map(str::trim).all(|directive| match directive.split_once('=') {
-        Some((target, level)) => is_target(target) && is_level(level),
-        None => is_level(directive),
-    });
+    let valid = text
+        .split(',')
+        .map(str::trim)
+        .all(|directive| match directive.split_once('=') {
+            Some((target, level)) => is_target(target) && is_level(level),
+            None => is_level(directive),
+        });
     if !valid {
         let expected = "error, warn, info, debug or trace, or info,bitacora_consensus=debug";
         return Err(format!("expected {expected}, found {text:?}"));

@@ -55,26 +55,34 @@ impl RawSettings {
         origin: impl fmt::Display,
         value: Result<T, impl fmt::Display>,
     ) -> Option<T> {
-        value.map_err(|problem| self.add_error(origin, problem)).ok()
+        value
+            .map_err(|problem| self.add_error(origin, problem))
+            .ok()
     }
 }
 
 /// Checks every value, and the values against each other.
 pub(super) fn build_config(raw: RawSettings) -> Result<Config, ConfigError> {
-    let mut check = Validator { draft: ConfigDraft::default(), raw, invalid: BTreeSet::new() };
+    let mut check = Validator {
+        draft: ConfigDraft::default(),
+        raw,
+        invalid: BTreeSet::new(),
+    };
     check.parse_values();
     check.check_timing();
     check.check_sizes();
     let node = check.build_node();
     let security = check.build_security();
     let Validator { draft, raw, .. } = check;
-    let language = raw.legacy_is_leader.map_or(LogLanguage::English, |_| LogLanguage::Spanish);
+    let language = raw
+        .legacy_is_leader
+        .map_or(LogLanguage::English, |_| LogLanguage::Spanish);
     match node {
         Some(node) if raw.errors.is_empty() => Ok(Config {
             // Several nodes start in one directory, so the default has the node's name.
-            journal: raw
-                .journal
-                .or(raw.legacy_is_leader.map(|_| format!("registro_{}.log", node.name).into())),
+            journal: raw.journal.or(raw
+                .legacy_is_leader
+                .map(|_| format!("registro_{}.log", node.name).into())),
             is_preferred_leader: draft.is_preferred_leader,
             node,
             timing: draft.timing,
@@ -82,7 +90,10 @@ pub(super) fn build_config(raw: RawSettings) -> Result<Config, ConfigError> {
             limits: draft.limits,
             backups: draft.backups,
             security,
-            telemetry: TelemetryConfig { language, ..draft.telemetry },
+            telemetry: TelemetryConfig {
+                language,
+                ..draft.telemetry
+            },
             legacy_min_acks: raw.legacy_min_acks,
             etcd_listen: draft.etcd_listen,
             http_threads: draft.http_threads,
@@ -102,8 +113,14 @@ struct Validator {
 impl Validator {
     fn parse_values(&mut self) {
         for row in OPTIONS {
-            let Some((origin, text)) = self.raw.settings.get(row.name).cloned() else { continue };
-            if self.raw.ok_or_add_error(origin, row.set(&mut self.draft, &text)).is_none() {
+            let Some((origin, text)) = self.raw.settings.get(row.name).cloned() else {
+                continue;
+            };
+            if self
+                .raw
+                .ok_or_add_error(origin, row.set(&mut self.draft, &text))
+                .is_none()
+            {
                 self.invalid.insert(row.name);
             }
         }
@@ -153,9 +170,16 @@ impl Validator {
 
     fn check_sizes(&mut self) {
         let memory = self.draft.limits.memory_max_bytes;
-        self.require(memory == 0 || memory >= MEMORY_MIN_BYTES, &["memory_max_bytes"], || {
-            format!("expected 0 or at least {}MiB, found {memory} bytes", MEMORY_MIN_BYTES >> 20)
-        });
+        self.require(
+            memory == 0 || memory >= MEMORY_MIN_BYTES,
+            &["memory_max_bytes"],
+            || {
+                format!(
+                    "expected 0 or at least {}MiB, found {memory} bytes",
+                    MEMORY_MIN_BYTES >> 20
+                )
+            },
+        );
     }
 
     /// Ensures that a node reachable from other machines is never left unauthenticated by accident.
@@ -163,8 +187,14 @@ impl Validator {
         let draft = &mut self.draft;
         let insecure = draft.insecure;
         // An address that other machines can reach, if there is one.
-        let listens = [Some(draft.listen.unwrap_or(DEFAULT_LISTEN)), draft.etcd_listen];
-        let exposed = listens.into_iter().flatten().find(|address| !address.ip().is_loopback());
+        let listens = [
+            Some(draft.listen.unwrap_or(DEFAULT_LISTEN)),
+            draft.etcd_listen,
+        ];
+        let exposed = listens
+            .into_iter()
+            .flatten()
+            .find(|address| !address.ip().is_loopback());
         let secret_file = draft.secret_file.take();
         let own = (draft.tls_cert.take(), draft.tls_key.take());
         let has_secret = secret_file.is_some();
@@ -180,21 +210,36 @@ impl Validator {
             )
         });
         let names = ["insecure", "cluster_secret_file"];
-        self.require(has_secret || insecure != InsecureMode::Clients, &names, || {
-            "expected a cluster secret, with which nodes authenticate; without one, use all, \
+        self.require(
+            has_secret || insecure != InsecureMode::Clients,
+            &names,
+            || {
+                "expected a cluster secret, with which nodes authenticate; without one, use all, \
              or nothing on a loopback address"
-                .to_owned()
-        });
+                    .to_owned()
+            },
+        );
         let is_complete = own.0.is_some() == own.1.is_some() && (has_secret || own.0.is_none());
-        self.require(is_complete, &["tls_cert", "tls_key", "cluster_secret_file"], || {
-            "expected all three: a certificate, its key, and the cluster secret".to_owned()
-        });
+        self.require(
+            is_complete,
+            &["tls_cert", "tls_key", "cluster_secret_file"],
+            || "expected all three: a certificate, its key, and the cluster secret".to_owned(),
+        );
         for name in ["advertise", "advertise_client", "peers", "join"] {
-            let text = self.raw.settings.get(name).map(|(_, text)| text.to_ascii_lowercase());
+            let text = self
+                .raw
+                .settings
+                .get(name)
+                .map(|(_, text)| text.to_ascii_lowercase());
             let has_tls = text.is_some_and(|text| text.contains("https://"));
-            self.require(has_secret || !has_tls, &[name, "cluster_secret_file"], || {
-                "expected the secret of the cluster, because a URL begins with https://".to_owned()
-            });
+            self.require(
+                has_secret || !has_tls,
+                &[name, "cluster_secret_file"],
+                || {
+                    "expected the secret of the cluster, because a URL begins with https://"
+                        .to_owned()
+                },
+            );
             // Such a node tells its clients an http:// URL.
             let is_plaintext = name == "advertise_client" && insecure != InsecureMode::Off;
             self.require(!(has_tls && is_plaintext), &[name, "insecure"], || {
@@ -203,7 +248,10 @@ impl Validator {
         }
         let client_ca = self.draft.client_ca.take();
         let credentials_file = self.draft.credentials_file.take();
-        for (name, file) in [("client_ca", &client_ca), ("credentials_file", &credentials_file)] {
+        for (name, file) in [
+            ("client_ca", &client_ca),
+            ("credentials_file", &credentials_file),
+        ] {
             self.require(has_secret || file.is_none(), &[name, "cluster_secret_file"], || {
                 "without a cluster secret, a node has no TLS and lets every client in. Generate \
                  one with: bitacora secret new --file cluster.secret"
@@ -211,7 +259,13 @@ impl Validator {
             });
         }
         let custom_certificate = own.0.zip(own.1);
-        SecurityConfig { secret_file, insecure, custom_certificate, client_ca, credentials_file }
+        SecurityConfig {
+            secret_file,
+            insecure,
+            custom_certificate,
+            client_ca,
+            credentials_file,
+        }
     }
 
     fn build_node(&mut self) -> Option<NodeConfig> {
@@ -219,9 +273,14 @@ impl Validator {
         let peers = std::mem::take(&mut self.draft.peers);
         let join = self.draft.join.take();
         let needed_by = [(!peers.is_empty(), "peers"), (join.is_some(), "join")];
-        let needed_by = needed_by.into_iter().find_map(|(is_set, name)| is_set.then_some(name));
+        let needed_by = needed_by
+            .into_iter()
+            .find_map(|(is_set, name)| is_set.then_some(name));
         let name = self.name(needed_by)?;
-        let own = peers.iter().find(|peer| peer.name == name).map(|peer| peer.url.clone());
+        let own = peers
+            .iter()
+            .find(|peer| peer.name == name)
+            .map(|peer| peer.url.clone());
         let has_cluster = own.is_some() || peers.is_empty() || join.is_some();
         self.require(has_cluster, &["node_id", "peers"], || {
             let names: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
@@ -236,9 +295,10 @@ impl Validator {
         let is_advertised = given.is_some();
         let advertise = given.or_else(|| self.advertise_from(listen))?;
         let bootstrap = match (join, self.raw.legacy_bootstrap.take()) {
-            (join, _) if is_initial_member => {
-                Bootstrap::Static { members: peers, join_urls: join.unwrap_or_default() }
-            }
+            (join, _) if is_initial_member => Bootstrap::Static {
+                members: peers,
+                join_urls: join.unwrap_or_default(),
+            },
             (Some(urls), _) => Bootstrap::Join(urls),
             (None, Some(bootstrap)) if peers.is_empty() => bootstrap,
             (None, _) => Bootstrap::SingleNode,
@@ -249,7 +309,11 @@ impl Validator {
             advertise,
             is_advertised,
             advertise_client: self.draft.advertise_client.take(),
-            data_dir: self.draft.data_dir.take().unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
+            data_dir: self
+                .draft
+                .data_dir
+                .take()
+                .unwrap_or_else(|| DEFAULT_DATA_DIR.into()),
             bootstrap,
             join_as: self.draft.join_as,
         })
@@ -260,11 +324,17 @@ impl Validator {
         if let Some(name) = self.draft.name.take() {
             return Some(name);
         }
-        let Some(option) = needed_by else { return DEFAULT_NODE_NAME.parse().ok() };
+        let Some(option) = needed_by else {
+            return DEFAULT_NODE_NAME.parse().ok();
+        };
         // With a default name, two nodes could get the same name. If `node_id` is invalid, that was
         // already reported.
         self.require(false, &["node_id", option], || {
-            let origin = if option == "join" { "the cluster that it joins" } else { option };
+            let origin = if option == "join" {
+                "the cluster that it joins"
+            } else {
+                option
+            };
             format!("expected node_id, the name of this node in {origin}; found none")
         });
         None

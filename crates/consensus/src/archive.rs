@@ -78,7 +78,9 @@ impl StateCopy {
     ) -> Result<Option<Self>, StartError> {
         let replayed = replay_files(os, (data_dir, log_dir), salvage)?;
         let view = replayed.state.view();
-        let Some(applied) = view.applied() else { return Ok(None) };
+        let Some(applied) = view.applied() else {
+            return Ok(None);
+        };
         Ok(Some(Self {
             cluster: identity.cluster,
             node: identity.name.clone(),
@@ -94,7 +96,10 @@ impl StateCopy {
 }
 
 fn member_names(meta: &SnapshotMeta) -> Vec<NodeName> {
-    meta.last_membership.nodes().map(|(_, node)| node.name.clone()).collect()
+    meta.last_membership
+        .nodes()
+        .map(|(_, node)| node.name.clone())
+        .collect()
 }
 
 /// Whether the state is as new as this node can know.
@@ -138,7 +143,10 @@ pub fn read_entries(raft: &Raft, indexes: Range<Index>, max_bytes: u64) -> io::R
     let entries = raft.wal().read(indexes.start, indexes.end, max_bytes);
     let entries = entries.map_err(io::Error::other)?;
     if entries.is_empty() {
-        return Err(io::Error::other(format!("the log has no entry {}", indexes.start)));
+        return Err(io::Error::other(format!(
+            "the log has no entry {}",
+            indexes.start
+        )));
     }
     Ok(entries)
 }
@@ -146,7 +154,9 @@ pub fn read_entries(raft: &Raft, indexes: Range<Index>, max_bytes: u64) -> io::R
 /// Whether the entries after `index` take at least `bytes` in the log on disk.
 pub fn has_entries_after(raft: &Raft, index: Index, bytes: u64) -> bool {
     let wal = raft.wal();
-    wal.synced_index().and_then(|last| wal.entry_before(last, bytes)) > Some(index)
+    wal.synced_index()
+        .and_then(|last| wal.entry_before(last, bytes))
+        > Some(index)
 }
 
 /// The hash of the state after the entry `index`, if that is recent and the state is not suspect.
@@ -196,7 +206,10 @@ pub fn write_new_cluster(
     };
     let node = FirstNode {
         log_dir: target.log_dir,
-        address: NodeIdentity { cluster: identity.cluster, node: FIRST_NODE_ID },
+        address: NodeIdentity {
+            cluster: identity.cluster,
+            node: FIRST_NODE_ID,
+        },
         member: MemberNode::new(target.name.clone(), target.url.clone()),
     };
     write_initial_files(os, node, storage, view)?;

@@ -60,7 +60,10 @@ pub(crate) struct Context {
 impl Context {
     /// How long a message to another node may make no progress.
     pub(crate) fn stall_timeout(&self) -> Duration {
-        self.timing.election_timeout_max.saturating_mul(2).max(Duration::from_secs(1))
+        self.timing
+            .election_timeout_max
+            .saturating_mul(2)
+            .max(Duration::from_secs(1))
     }
 
     /// No leader with this node's limit would let the state grow so far. Such a state is reported
@@ -101,7 +104,9 @@ pub(crate) mod tests {
             _: Message,
             _: Duration,
         ) -> BoxFuture<Result<Bytes, PeerError>> {
-            Box::pin(std::future::ready(Err(PeerError::Unreachable("no network".to_owned()))))
+            Box::pin(std::future::ready(Err(PeerError::Unreachable(
+                "no network".to_owned(),
+            ))))
         }
 
         fn refuses_connections(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
@@ -112,7 +117,10 @@ pub(crate) mod tests {
     /// Node 1 of a cluster, on this machine and without a network.
     pub(crate) fn context() -> Context {
         Context {
-            me: NodeIdentity { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(1) },
+            me: NodeIdentity {
+                cluster: ClusterId::from_bytes([1; 16]),
+                node: RaftId::new(1),
+            },
             name: "node1".parse().unwrap(),
             timing: TimingConfig::default(),
             divergence: Divergence::default(),

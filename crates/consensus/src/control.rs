@@ -38,7 +38,12 @@ pub(crate) enum ControlRequest {
         assigned_id: u64,
     },
     /// From a node without an identity: admit me as a learner with this id.
-    Admit { cluster_id: String, raft_id: u64, node: String, url: String },
+    Admit {
+        cluster_id: String,
+        raft_id: u64,
+        node: String,
+        url: String,
+    },
     /// From a learner that has caught up: make me a voter.
     Promote { cluster_id: String, raft_id: u64 },
     /// From the preferred leader, which has caught up: transfer leadership to me.
@@ -63,18 +68,34 @@ pub(crate) enum ControlRequest {
         clock: Option<LeaderClock>,
     },
     /// From a new leader: if you led in this term, what was left of the leases from this id on?
-    RemainingLeases { cluster_id: String, term: u64, from: u64 },
+    RemainingLeases {
+        cluster_id: String,
+        term: u64,
+        from: u64,
+    },
     /// This is what I know about all disks. What do you know? Asked by a node that has just
     /// started, and regularly by a leader.
-    Acknowledged { cluster_id: String, durability: DurabilityReport },
+    Acknowledged {
+        cluster_id: String,
+        durability: DurabilityReport,
+    },
     /// From a node whose disk has lost entries; the node had acknowledged all entries up to this
     /// one. Does the cluster work without me, and does it have this entry? Zeros: the node's data
     /// is corrupt, and it does not know what it had acknowledged.
-    CheckRejoin { cluster_id: String, raft_id: u64, term: u64, index: u64 },
+    CheckRejoin {
+        cluster_id: String,
+        raft_id: u64,
+        term: u64,
+        index: u64,
+    },
     /// What was the hash of your state after this entry?
     StateHash { cluster_id: String, index: u64 },
     /// From a fenced node to the leader: may I withdraw, and then send `CheckRejoin`?
-    ReserveRejoin { cluster_id: String, raft_id: u64, build: String },
+    ReserveRejoin {
+        cluster_id: String,
+        raft_id: u64,
+        build: String,
+    },
 }
 
 /// The response to [`ControlRequest::StateHash`].
@@ -321,5 +342,7 @@ pub(crate) fn decode_request(body: &Bytes) -> Result<ControlRequest, Refusal> {
 /// Encodes a response.
 pub(crate) fn encode_response(response: &ControlResponse) -> Result<Bytes, Refusal> {
     let bytes = serde_json::to_vec(response);
-    bytes.map(Bytes::from).map_err(|error| Refusal::new(RefusalReason::NotReady, error))
+    bytes
+        .map(Bytes::from)
+        .map_err(|error| Refusal::new(RefusalReason::NotReady, error))
 }

@@ -54,7 +54,11 @@ impl Divergence {
     pub(crate) fn fence(&self, reason: &str, key: Option<&str>) {
         if self.fenced.set(reason.to_owned()).is_ok() {
             *lock(&self.unresolved) = None;
-            tracing::error!(event = "state_diverged", key, "{reason}, so the node serves no data");
+            tracing::error!(
+                event = "state_diverged",
+                key,
+                "{reason}, so the node serves no data"
+            );
         }
     }
 

@@ -62,7 +62,10 @@ pub fn fuzz_messages(bytes: &[u8]) {
 }
 
 fn check_envelope(body: &Bytes) {
-    let address = |node| NodeIdentity { cluster: ClusterId::from_bytes([7; 16]), node };
+    let address = |node| NodeIdentity {
+        cluster: ClusterId::from_bytes([7; 16]),
+        node,
+    };
     let me = address(RaftId::new(1));
     let other = address(RaftId::new(2));
     if let Ok((from, inside)) = open(me, body) {
@@ -71,10 +74,20 @@ fn check_envelope(body: &Bytes) {
     }
     let sealed = seal(other, me.node, body);
     let opened = open(me, &sealed).ok();
-    assert_eq!(opened, Some((other.node, body.clone())), "an envelope of this program");
+    assert_eq!(
+        opened,
+        Some((other.node, body.clone())),
+        "an envelope of this program"
+    );
     assert!(open(other, &sealed).is_err(), "a message for another node");
-    let foreign = NodeIdentity { cluster: ClusterId::from_bytes([8; 16]), ..me };
-    assert!(open(foreign, &sealed).is_err(), "a message for another cluster");
+    let foreign = NodeIdentity {
+        cluster: ClusterId::from_bytes([8; 16]),
+        ..me
+    };
+    assert!(
+        open(foreign, &sealed).is_err(),
+        "a message for another cluster"
+    );
 }
 
 /// Target `commands`: proposals that are applied to a state, one after the other.
@@ -87,7 +100,10 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
     let mut copy: Option<State> = None;
     let mut index = 0_u64;
     while !input.is_empty() {
-        let at = Position { term: Term::new(1), index: Index::new(index) };
+        let at = Position {
+            term: Term::new(1),
+            index: Index::new(index),
+        };
         let takes_snapshot = byte(&mut input) % 8 == 7;
         let encoded = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let read = decode_proposal(&encoded);
@@ -112,7 +128,10 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
                 | Command::Retention(_)
                 | Command::Token(_) => 0,
             };
-            assert!(given <= encoded.len(), "keys and values are no longer than the proposal");
+            assert!(
+                given <= encoded.len(),
+                "keys and values are no longer than the proposal"
+            );
         }
         let entry = read.ok();
         let outcome = state.apply(at, entry.clone());
@@ -131,14 +150,21 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
         hash(&state),
         "the incremental hash and a new one"
     );
-    assert!(copy.is_none_or(|copy| hash(&copy) == hash(&state)), "the state after a snapshot");
+    assert!(
+        copy.is_none_or(|copy| hash(&copy) == hash(&state)),
+        "the state after a snapshot"
+    );
 }
 
 /// The state after it was written to a snapshot and read again.
 fn snapshot_round_trip(state: &State) -> State {
     let bytes = encoded(state, b"");
     let read = snapshot::decode(&*bytes, snapshot::in_turn).map_err(|error| error.to_string());
-    assert!(read.is_ok(), "a snapshot of this program is read: {:?}", read.err());
+    assert!(
+        read.is_ok(),
+        "a snapshot of this program is read: {:?}",
+        read.err()
+    );
     read.map(|(state, _)| state).unwrap_or_default()
 }
 
@@ -148,7 +174,11 @@ fn encoded(state: &State, extra: &[u8]) -> Vec<u8> {
         .flatten()
         .collect();
     let announced = snapshot::encoded_len(state.current(), extra, snapshot::Form::Checkpoint);
-    assert_eq!(bytes.len() as u64, announced, "a snapshot's announced length");
+    assert_eq!(
+        bytes.len() as u64,
+        announced,
+        "a snapshot's announced length"
+    );
     bytes
 }
 
@@ -173,7 +203,10 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
 
 /// Makes the second line the checksum of the first, as in an identity.
 fn with_checksum_line(bytes: &[u8]) -> Vec<u8> {
-    let at = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
+    let at = bytes
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .unwrap_or(bytes.len());
     let (line, rest) = bytes.split_at(at);
     let crc = format!("\n{:08x}\n", crc32c::crc32c(line));
     [line, crc.as_bytes(), rest.get(1..).unwrap_or_default()].concat()
@@ -190,11 +223,23 @@ fn check_identity(bytes: &[u8]) {
     let dir = Path::new("data");
     for bytes in [bytes.to_vec(), with_checksum_line(bytes)] {
         disk.put(&dir.join(identity::FILE_NAME), &bytes);
-        let Ok(read) = identity::load(&disk, dir) else { continue };
-        assert!(read.is_some(), "an existing file is an identity or an error");
+        let Ok(read) = identity::load(&disk, dir) else {
+            continue;
+        };
+        assert!(
+            read.is_some(),
+            "an existing file is an identity or an error"
+        );
         let Some(read) = read else { continue };
-        assert!(identity::save(&disk, dir, &read).is_ok(), "an identity can be saved");
-        assert_eq!(identity::load(&disk, dir).ok().flatten(), Some(read), "an identity");
+        assert!(
+            identity::save(&disk, dir, &read).is_ok(),
+            "an identity can be saved"
+        );
+        assert_eq!(
+            identity::load(&disk, dir).ok().flatten(),
+            Some(read),
+            "an identity"
+        );
     }
 }
 
@@ -206,16 +251,31 @@ fn check_generated_snapshot(bytes: &[u8]) {
         if input.is_empty() {
             break;
         }
-        let at = Position { term: Term::new(2), index: Index::new(index) };
-        assert!(state.apply(at, proposal(&mut input)).is_ok(), "all values are in memory");
+        let at = Position {
+            term: Term::new(2),
+            index: Index::new(index),
+        };
+        assert!(
+            state.apply(at, proposal(&mut input)).is_ok(),
+            "all values are in memory"
+        );
     }
-    let last = state.current().applied().map(|at| log_id(at.term.get(), at.index.get()));
-    let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::default() };
+    let last = state
+        .current()
+        .applied()
+        .map(|at| log_id(at.term.get(), at.index.get()));
+    let meta = SnapshotMeta {
+        last_log_id: last,
+        last_membership: StoredMembership::default(),
+    };
     let extra = encode_snapshot_meta(&meta);
     let intact = encoded(&state, &extra);
     let read = snapshot::decode(&*intact, snapshot::in_turn)
         .map(|(read, extra)| (encoded(&read, &extra), extra));
-    assert!(read.is_ok_and(|(again, read)| again == intact && read == *extra), "a snapshot");
+    assert!(
+        read.is_ok_and(|(again, read)| again == intact && read == *extra),
+        "a snapshot"
+    );
     assert_bit_flip_refused(&intact, |flipped| {
         snapshot::decode(flipped, snapshot::in_turn).is_err()
     });
@@ -242,7 +302,10 @@ fn proposal(input: &mut &[u8]) -> Option<Proposal> {
             id: TokenId::new(u64::from(kind)),
             name: key.to_string_lossy().parse().ok()?,
             hash: [kind; 32],
-            rights: Rights { read: vec![value.as_bytes().into()], ..Rights::default() },
+            rights: Rights {
+                read: vec![value.as_bytes().into()],
+                ..Rights::default()
+            },
             expiry: TokenExpiry::default(),
         })),
         _ => Command::Put {
@@ -272,5 +335,9 @@ pub fn assert_bit_flip_refused(bytes: &[u8], is_refused: impl Fn(&[u8]) -> bool)
     if let Some(target) = flipped.get_mut(at) {
         *target ^= 1 << (choice & 7);
     }
-    assert!(is_refused(&flipped), "bit {} of byte {at} flipped", choice & 7);
+    assert!(
+        is_refused(&flipped),
+        "bit {} of byte {at} flipped",
+        choice & 7
+    );
 }

@@ -151,7 +151,9 @@ impl TryFrom<MemberRecord> for InitialMember {
 /// # Errors
 /// Returns an error if the file is unreadable, corrupt or in an unsupported format.
 pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityError> {
-    load_checksummed_line(disk, dir, FILE_NAME)?.map(|line| decode(&line)).transpose()
+    load_checksummed_line(disk, dir, FILE_NAME)?
+        .map(|line| decode(&line))
+        .transpose()
 }
 
 /// Reads a file of one line and its checksum. `None` if there is no such file.
@@ -170,7 +172,9 @@ pub fn load_checksummed_line(
     };
     let length = file.len()?;
     if length > MAX_BYTES {
-        return Err(IdentityError::Corrupt(format!("it has {length} bytes, which are too many")));
+        return Err(IdentityError::Corrupt(format!(
+            "it has {length} bytes, which are too many"
+        )));
     }
     let length = usize::try_from(length).unwrap_or_default();
     let bytes = disk::read_exact_at(&*file, 0, length)?;
@@ -196,7 +200,9 @@ pub fn ensure_no_orphaned_files(
         };
         // Incomplete files do not count: they are removed when the directory is opened.
         if let Some(name) = names.into_iter().find(|name| !name.ends_with(TEMP_SUFFIX)) {
-            return Err(IdentityError::OrphanedFile(dir.join(name).display().to_string()));
+            return Err(IdentityError::OrphanedFile(
+                dir.join(name).display().to_string(),
+            ));
         }
     }
     Ok(())
@@ -263,7 +269,10 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
     let file: IdentityFile = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
     let joined = match (file.joined_at, file.join_as) {
         (None, None) => None,
-        (Some(at), Some(join_as)) => Some(JoinInfo { at: Index::new(at), join_as }),
+        (Some(at), Some(join_as)) => Some(JoinInfo {
+            at: Index::new(at),
+            join_as,
+        }),
         _ => return Err(corrupt(&"it has only one of joined_at and join_as")),
     };
     let members = file.members.into_iter().map(InitialMember::try_from);
@@ -274,7 +283,9 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
         is_bootstrap_node: file.bootstrap_node,
         has_log: file.has_log,
         joined,
-        members: members.collect::<Result<_, _>>().map_err(|error| corrupt(&error))?,
+        members: members
+            .collect::<Result<_, _>>()
+            .map_err(|error| corrupt(&error))?,
     })
 }
 
@@ -309,8 +320,14 @@ mod tests {
         save(&SystemDisk, dir.path(), &identity()).unwrap();
         assert_eq!(load(&SystemDisk, dir.path()).unwrap(), Some(identity()));
         for join_as in [JoinAs::Voter, JoinAs::Learner] {
-            let joined = Some(JoinInfo { at: Index::new(7), join_as });
-            let later = Identity { joined, ..identity() };
+            let joined = Some(JoinInfo {
+                at: Index::new(7),
+                join_as,
+            });
+            let later = Identity {
+                joined,
+                ..identity()
+            };
             assert_eq!(decode(&encode(&later).unwrap()).unwrap(), later);
         }
     }
@@ -327,7 +344,10 @@ mod tests {
         disk.create_dir_all(Path::new("/made")).unwrap();
         disk.create_dir_all(dir).unwrap();
         save(&disk, dir, &identity()).unwrap();
-        assert_eq!(load(&disk.after_crash(TearPolicy::Nothing, 0), dir).unwrap(), Some(identity()));
+        assert_eq!(
+            load(&disk.after_crash(TearPolicy::Nothing, 0), dir).unwrap(),
+            Some(identity())
+        );
     }
 
     #[test]
@@ -340,7 +360,10 @@ mod tests {
             for bit in 0..8 {
                 let mut bad = good.clone();
                 bad[position] ^= 1 << bit;
-                assert!(verify_checksum(&bad).is_err(), "bit {bit} of byte {position}");
+                assert!(
+                    verify_checksum(&bad).is_err(),
+                    "bit {bit} of byte {position}"
+                );
             }
         }
     }

@@ -46,7 +46,11 @@ impl Raft {
             loop {
                 let cluster_id = context.me.cluster.to_string();
                 let term = term.get().checked_sub(1)?;
-                let request = ControlRequest::RemainingLeases { cluster_id, term, from };
+                let request = ControlRequest::RemainingLeases {
+                    cluster_id,
+                    term,
+                    from,
+                };
                 let response = send_control_request(&*context.transport, &member.url, &request);
                 let page = response.await.ok()?.leases;
                 inherit(&page.iter().filter_map(from_record).collect::<Vec<_>>());
@@ -54,7 +58,9 @@ impl Raft {
                 from = last.0.checked_add(1)?;
             }
         };
-        let others = members.iter().filter(|member| member.node != context.me.node);
+        let others = members
+            .iter()
+            .filter(|member| member.node != context.me.node);
         if self.with_state(StateView::leases_len) > 0 {
             let _: Vec<Option<()>> = join_all(others.map(|member| query(member))).await;
         }
@@ -73,12 +79,24 @@ impl Raft {
 
 /// A page of the leases at the end of `term`.
 pub(crate) fn remaining_leases(raft: &Raft, term: u64, from: u64) -> Vec<LeaseRecord> {
-    let source = raft.context().lease_source.get().filter(|_| raft.term().get() > term);
-    let Some((source, from)) = source.zip(LeaseId::new(from)) else { return Vec::new() };
+    let source = raft
+        .context()
+        .lease_source
+        .get()
+        .filter(|_| raft.term().get() > term);
+    let Some((source, from)) = source.zip(LeaseId::new(from)) else {
+        return Vec::new();
+    };
     let leases = source(Term::new(term), from, PAGE_LEN).into_iter();
-    leases.map(|it| LeaseRecord(it.id.get(), it.granted.get(), it.remaining_ms)).collect()
+    leases
+        .map(|it| LeaseRecord(it.id.get(), it.granted.get(), it.remaining_ms))
+        .collect()
 }
 
 fn from_record(&LeaseRecord(id, granted, remaining_ms): &LeaseRecord) -> Option<RemainingLease> {
-    Some(RemainingLease { id: LeaseId::new(id)?, granted: Index::new(granted), remaining_ms })
+    Some(RemainingLease {
+        id: LeaseId::new(id)?,
+        granted: Index::new(granted),
+        remaining_ms,
+    })
 }

@@ -137,9 +137,18 @@ impl Consensus {
     /// Returns an error if the snapshot or the log cannot be loaded, or if openraft fails to start.
     pub fn start(parts: ConsensusParts) -> BoxFuture<Result<Self, StartError>> {
         Box::pin(async move {
-            let ConsensusParts { config, identity, advertised, wal, .. } = parts;
+            let ConsensusParts {
+                config,
+                identity,
+                advertised,
+                wal,
+                ..
+            } = parts;
             let context = Context {
-                me: NodeIdentity { cluster: identity.cluster, node: identity.node },
+                me: NodeIdentity {
+                    cluster: identity.cluster,
+                    node: identity.node,
+                },
                 name: identity.name.clone(),
                 timing: config.timing,
                 log: config.log.clone(),
@@ -164,9 +173,19 @@ impl Consensus {
             let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
             let disks = DiskSpaceMonitor::new(raft.clone(), data_dir.clone(), &config.log);
             let leadership = Leadership::new(raft.clone(), disks.clone());
-            let cluster =
-                Cluster::new(raft.clone(), disks.clone(), leadership.clone(), identity, advertised);
-            let consensus = Self { raft, disks, leadership, cluster };
+            let cluster = Cluster::new(
+                raft.clone(),
+                disks.clone(),
+                leadership.clone(),
+                identity,
+                advertised,
+            );
+            let consensus = Self {
+                raft,
+                disks,
+                leadership,
+                cluster,
+            };
             consensus.spawn_monitor();
             consensus.spawn_repair_task();
             consensus.disks.start_monitoring().await;
@@ -205,7 +224,9 @@ impl Consensus {
         let committed = self.raft.propose(self.encode(proposal)?, trace).await?;
         // On a fenced node, an entry may have had another outcome than in the cluster.
         if self.raft.divergence().is_fenced() {
-            return Err(ProposeError::Unknown("the leader's state is corrupt".to_owned()));
+            return Err(ProposeError::Unknown(
+                "the leader's state is corrupt".to_owned(),
+            ));
         }
         Ok(committed)
     }
@@ -214,10 +235,16 @@ impl Consensus {
         if self.raft.divergence().is_fenced() {
             return Err(ProposeError::transferring_leadership());
         }
-        self.raft.context().transcript.log(&Event::WriteReceived(&proposal.command));
+        self.raft
+            .context()
+            .transcript
+            .log(&Event::WriteReceived(&proposal.command));
         let bytes = command::encode_proposal(proposal);
         match self.disks.shortage_for_entry(bytes.len() as u64) {
-            Some(space) => Err(ProposeError::DiskFull(self.cluster.identity().name.clone(), space)),
+            Some(space) => Err(ProposeError::DiskFull(
+                self.cluster.identity().name.clone(),
+                space,
+            )),
             None => Ok(bytes),
         }
     }
@@ -227,7 +254,12 @@ impl Consensus {
 impl Handler for Consensus {
     fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>> {
         let Message { rpc, body, trace } = message;
-        let Self { raft, disks, cluster, .. } = self.clone();
+        let Self {
+            raft,
+            disks,
+            cluster,
+            ..
+        } = self.clone();
         Box::pin(async move {
             cluster.wait_until_rpc_allowed(from, rpc).await?;
             let transfers = raft.incoming_transfers();
@@ -241,7 +273,11 @@ impl Handler for Consensus {
                 }
                 Rpc::Heartbeat => raft.handle_heartbeat(from, body).await,
                 Rpc::Vote | Rpc::PreVote => raft.handle_vote(from, rpc, body).await,
-                Rpc::Snapshot => transfers.store(raft.handle_snapshot_chunk(from, body)).await,
+                Rpc::Snapshot => {
+                    transfers
+                        .store(raft.handle_snapshot_chunk(from, body))
+                        .await
+                }
                 Rpc::TransferLeader => raft.handle_transfer_leader(from, body).await,
                 Rpc::ReadIndex => raft.handle_read_index(body).await,
                 Rpc::Records => repair::handle_records(&raft, body).await,

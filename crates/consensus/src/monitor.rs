@@ -27,7 +27,9 @@ impl Consensus {
         let stop = context.tasks.stop_token();
         let mut changes = self.raft.watch_leadership();
         context.metrics.follower.set_timing_options(&context.timing);
-        context.metrics.set_cluster_info(context.me.cluster, &context.name);
+        context
+            .metrics
+            .set_cluster_info(context.me.cluster, &context.name);
         let mut monitor = Monitor::new(self.raft.now());
         // Between two checks, a leader's last contact with a majority must not get too old.
         let interval = POLL_INTERVAL.min(self.raft.leader_lease() / 5);
@@ -51,7 +53,9 @@ impl Consensus {
             }
             Ok::<(), StartError>(())
         };
-        context.tasks.spawn("consensus-watch", OnError::StopNode, monitor);
+        context
+            .tasks
+            .spawn("consensus-watch", OnError::StopNode, monitor);
     }
 
     fn update_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {
@@ -69,19 +73,30 @@ impl Consensus {
         raft.term.set(status.term.get());
         raft.commit_index.set(index(status.committed));
         raft.applied_index.set(index(status.applied));
-        raft.first_log_index.set(self.raft.wal().bounds().start().get());
+        raft.first_log_index
+            .set(self.raft.wal().bounds().start().get());
         raft.last_log_index.set(index(status.last));
         raft.snapshot_index.set(index(status.snapshot));
         let voters = status.voter_count();
         raft.members.set(MemberRole::Voter, voters as u64);
-        raft.members.set(MemberRole::Learner, status.members.len().saturating_sub(voters) as u64);
-        raft.quorum_size.set(if voters == 0 { 0 } else { status.quorum as u64 });
+        raft.members.set(
+            MemberRole::Learner,
+            status.members.len().saturating_sub(voters) as u64,
+        );
+        raft.quorum_size
+            .set(if voters == 0 { 0 } else { status.quorum as u64 });
         let view = self.raft.view();
         state.diverged.set_bool(self.raft.divergence().is_suspect());
         state.keys.set(view.len() as u64);
-        state.key_value_bytes.set(view.key_bytes().saturating_add(view.value_bytes()));
-        state.apply_blocked.set_bool(self.raft.blocked_apply().is_some());
-        state.history_start.set(view.history_start_unix_ms().unwrap_or_default() / 1000);
+        state
+            .key_value_bytes
+            .set(view.key_bytes().saturating_add(view.value_bytes()));
+        state
+            .apply_blocked
+            .set_bool(self.raft.blocked_apply().is_some());
+        state
+            .history_start
+            .set(view.history_start_unix_ms().unwrap_or_default() / 1000);
         state.size.set(self.raft.state_bytes());
         self.update_peer_metrics(status, now, floor);
     }
@@ -96,7 +111,9 @@ impl Consensus {
             metrics.raft.voters_healthy.set(0);
             return;
         }
-        let statuses = self.leadership.member_statuses(status, self.raft.leader_lease());
+        let statuses = self
+            .leadership
+            .member_statuses(status, self.raft.leader_lease());
         metrics
             .raft
             .voters_healthy
@@ -109,9 +126,12 @@ impl Consensus {
             // committed when this leadership started.
             let at_least = member.matched.or(floor);
             let behind = followers.appended.backlog_after(at_least);
-            let age = behind.since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
+            let age = behind
+                .since
+                .map_or(Duration::ZERO, |since| now.saturating_sub(since));
             peer.match_index.set(index(member.matched));
-            peer.lag_entries.set(index(status.last).saturating_sub(index(at_least)));
+            peer.lag_entries
+                .set(index(status.last).saturating_sub(index(at_least)));
             peer.lag_seconds.set_duration(age);
             let snapshot = followers.snapshot_progress(member.node).unwrap_or_default();
             peer.snapshot_size.set(snapshot.total);
@@ -171,15 +191,19 @@ impl Monitor {
             }
         }
         let raft = &consensus.raft;
-        raft.context().transcript.tick(status, raft.heartbeats_received(), now);
+        raft.context()
+            .transcript
+            .tick(status, raft.heartbeats_received(), now);
     }
 
     fn count_elections(&mut self, status: &Status, consensus: &Consensus) {
         let context = consensus.raft.context();
         let raft = &context.metrics.raft;
         let leads = (status.role == Role::Leader).then_some(status.term);
-        let candidate_term =
-            consensus.raft.candidate_term().filter(|_| status.role == Role::Candidate);
+        let candidate_term = consensus
+            .raft
+            .candidate_term()
+            .filter(|_| status.role == Role::Candidate);
         if self.candidate_term.is_some()
             && self.candidate_term != candidate_term
             && self.candidate_term != leads
@@ -192,7 +216,8 @@ impl Monitor {
         if leads.is_some() && self.leader_term != leads {
             self.floor = status.committed;
             raft.elections.increment(ElectionResult::Won);
-            raft.leader_start.set_unix_ms(context.os.clock.wall_unix_ms());
+            raft.leader_start
+                .set_unix_ms(context.os.clock.wall_unix_ms());
         }
         self.leader_term = leads;
         self.candidate_term = candidate_term;
@@ -208,26 +233,37 @@ impl Monitor {
         let leads = status.role == Role::Leader;
         if leads {
             let is_alone = status.voter_count() == 1;
-            let age = if is_alone { Some(Duration::ZERO) } else { status.quorum_age };
-            consensus.raft.record_quorum_contact(now, age.map(|age| now.saturating_sub(age)));
+            let age = if is_alone {
+                Some(Duration::ZERO)
+            } else {
+                status.quorum_age
+            };
+            consensus
+                .raft
+                .record_quorum_contact(now, age.map(|age| now.saturating_sub(age)));
         } else {
-            follower.heartbeat_misses.add(consensus.raft.take_missed_heartbeats(now));
+            follower
+                .heartbeat_misses
+                .add(consensus.raft.take_missed_heartbeats(now));
         }
         // Also checked on a leader: a leader without a majority keeps its role, but leads nobody.
         let has_leader = consensus.raft.active_leader(status).is_some();
         raft.has_leader.set_bool(has_leader);
         if !has_leader {
             let last_contact = consensus.raft.last_leader_contact();
-            let leaderless_since =
-                *self.leaderless_since.get_or_insert(last_contact.unwrap_or(self.started_at));
-            raft.leaderless.set_duration(now.saturating_sub(leaderless_since));
+            let leaderless_since = *self
+                .leaderless_since
+                .get_or_insert(last_contact.unwrap_or(self.started_at));
+            raft.leaderless
+                .set_duration(now.saturating_sub(leaderless_since));
             return;
         }
         raft.leaderless.set(0);
         // The time from the start of this process to its first leader counts too.
         let first = self.leader.is_none().then_some(self.started_at);
         if let Some(leaderless_since) = self.leaderless_since.take().or(first) {
-            raft.election_duration.observe(now.saturating_sub(leaderless_since));
+            raft.election_duration
+                .observe(now.saturating_sub(leaderless_since));
         }
     }
 
@@ -235,15 +271,23 @@ impl Monitor {
     fn log_leader(&mut self, consensus: &Consensus, status: &Status) {
         let context = consensus.raft.context();
         let term = status.term;
-        let Some(leader) = status.leader() else { return };
+        let Some(leader) = status.leader() else {
+            return;
+        };
         let peer = leader.into();
         let is_me = leader.node == context.me.node;
         let was_lost = self.warned_at.take().is_some();
         let before = self.leader.replace((term, leader.node));
         if before != self.leader {
             // The first leader that this process sees is not a change.
-            context.metrics.raft.leader_changes.add(u64::from(before.is_some()));
-            context.transcript.log(&Event::LeaderElected { peer, term, is_me });
+            context
+                .metrics
+                .raft
+                .leader_changes
+                .add(u64::from(before.is_some()));
+            context
+                .transcript
+                .log(&Event::LeaderElected { peer, term, is_me });
         } else if was_lost {
             context.transcript.log(&Event::LeaderBack { peer, is_me });
         }
@@ -259,21 +303,36 @@ impl Monitor {
         } else {
             raft.leader_lease() * STARTUP_GRACE_LEASES
         };
-        if since < grace || self.warned_at.is_some_and(|at| now < at + REMINDER_INTERVAL) {
+        if since < grace
+            || self
+                .warned_at
+                .is_some_and(|at| now < at + REMINDER_INTERVAL)
+        {
             return;
         }
         self.warned_at = Some(now);
         // An empty node learns the members, and so the leader, from its snapshot.
-        if let Some(snapshot) = raft.incoming_snapshot().filter(|_| status.members.is_empty()) {
+        if let Some(snapshot) = raft
+            .incoming_snapshot()
+            .filter(|_| status.members.is_empty())
+        {
             let received_bytes = snapshot.received;
             let total_bytes = snapshot.total;
             let message = "receiving a snapshot from the leader";
-            return tracing::info!(event = "catching_up", received_bytes, total_bytes, "{message}");
+            return tracing::info!(
+                event = "catching_up",
+                received_bytes,
+                total_bytes,
+                "{message}"
+            );
         }
         let last = self.leader.and_then(|(_, leader)| status.member(leader));
         raft.context().transcript.log(&match status.role {
             Role::Leader => Event::MajorityLost { since },
-            _ => Event::LeaderLost { last: last.map(Into::into), since },
+            _ => Event::LeaderLost {
+                last: last.map(Into::into),
+                since,
+            },
         });
     }
 }

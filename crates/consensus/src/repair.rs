@@ -54,9 +54,13 @@ async fn scrub(raft: &Raft) {
         let last = raft.storage().last_file_number();
         while next <= last {
             let storage = raft.storage().clone();
-            let scrubbed =
-                raft.context().tasks.spawn_blocking("storage-scrub", move || storage.scrub(next));
-            let Ok(Some((number, bytes))) = scrubbed.await else { break };
+            let scrubbed = raft
+                .context()
+                .tasks
+                .spawn_blocking("storage-scrub", move || storage.scrub(next));
+            let Ok(Some((number, bytes))) = scrubbed.await else {
+                break;
+            };
             next = number + 1;
             sleep(Duration::from_millis(bytes / SCRUB_BYTES_PER_MS)).await;
         }
@@ -93,7 +97,8 @@ async fn repair_when_damaged(raft: &Raft) -> io::Result<()> {
         {
             attempts += 1;
             if attempts == ATTEMPTS_BEFORE_FENCING {
-                raft.divergence().fence(&format!("{why}, and that no member has any more"), None);
+                raft.divergence()
+                    .fence(&format!("{why}, and that no member has any more"), None);
             }
         }
         pause = BACKOFF_MAX.min(2 * pause);
@@ -104,9 +109,13 @@ async fn repair_when_damaged(raft: &Raft) -> io::Result<()> {
 /// False if the disk has no room for the new table.
 async fn repair(raft: &Raft, file: u64) -> io::Result<bool> {
     let storage = raft.storage().clone();
-    let started =
-        raft.context().tasks.spawn_blocking("storage-repair", move || storage.start_repair(file));
-    let Some(mut repair) = started.await.map_err(io::Error::other)? else { return Ok(true) };
+    let started = raft
+        .context()
+        .tasks
+        .spawn_blocking("storage-repair", move || storage.start_repair(file));
+    let Some(mut repair) = started.await.map_err(io::Error::other)? else {
+        return Ok(true);
+    };
     // The leader is the member that is most likely to respond.
     let leader = raft.status().leader;
     let mut members = other_members(raft);
@@ -121,12 +130,19 @@ async fn repair(raft: &Raft, file: u64) -> io::Result<bool> {
             );
         }
     }
-    Ok(raft.write_storage("storage-repair", move |it| it.finish_repair(&repair)).await?.is_some())
+    Ok(raft
+        .write_storage("storage-repair", move |it| it.finish_repair(&repair))
+        .await?
+        .is_some())
 }
 
 fn other_members(raft: &Raft) -> Vec<Arc<Member>> {
     let me = raft.context().me.node;
-    raft.members().iter().filter(|member| member.node != me).cloned().collect()
+    raft.members()
+        .iter()
+        .filter(|member| member.node != me)
+        .cloned()
+        .collect()
 }
 
 /// Asks one member for each record that is still missing.
@@ -160,7 +176,10 @@ async fn call(
     let context = raft.context();
     let body = envelope::seal(context.me, member.node, &request.encode_to_vec());
     let message = Message::new(Rpc::Records, body);
-    let response = context.transport.call(&member.url, message, REQUEST_TIMEOUT).await?;
+    let response = context
+        .transport
+        .call(&member.url, message, REQUEST_TIMEOUT)
+        .await?;
     RecordsResponse::decode(response).map_err(|error| PeerError::Broken(error.to_string()))
 }
 
@@ -169,11 +188,18 @@ pub(super) async fn handle_records(raft: &Raft, body: Bytes) -> Result<Bytes, Re
     let request = RecordsRequest::decode(body)
         .map_err(|error| Refusal::new(RefusalReason::Malformed, error))?;
     if raft.divergence().is_suspect() {
-        return Err(Refusal::new(RefusalReason::NotReady, "the state of this node may be wrong"));
+        return Err(Refusal::new(
+            RefusalReason::NotReady,
+            "the state of this node may be wrong",
+        ));
     }
     let storage = raft.storage().clone();
     let view = raft.view().blocking();
     let read = move || storage.read_records(&view, &request).encode_to_vec().into();
-    let response = raft.context().tasks.spawn_blocking("storage-records", read).await;
+    let response = raft
+        .context()
+        .tasks
+        .spawn_blocking("storage-records", read)
+        .await;
     response.map_err(|error| Refusal::new(RefusalReason::NotReady, error))
 }

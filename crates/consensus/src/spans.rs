@@ -57,7 +57,10 @@ struct TracedEntry {
 impl ReplicationSpans {
     /// Creates spans in `traces`.
     pub fn new(traces: Traces) -> Self {
-        Self { traces, marks: Arc::default() }
+        Self {
+            traces,
+            marks: Arc::default(),
+        }
     }
 
     /// See [`Traces::exemplar`].
@@ -68,7 +71,8 @@ impl ReplicationSpans {
     /// The span of a received message with entries. `trace` is the trace context that the leader
     /// has sent. The envelope was checked before, so a foreign message gets no span.
     pub(super) fn receive_span(&self, trace: Option<TraceContext>) -> Span {
-        self.traces.child_span(trace, "POST /append", Kind::Server, None)
+        self.traces
+            .child_span(trace, "POST /append", Kind::Server, None)
     }
 
     /// Remembers the trace of the entry at `index`, and that the entry came at `at`.
@@ -76,7 +80,12 @@ impl ReplicationSpans {
         if !context.is_sampled || !self.traces.is_enabled() {
             return;
         }
-        let mark = TracedEntry { index, context, at, batch: None };
+        let mark = TracedEntry {
+            index,
+            context,
+            at,
+            batch: None,
+        };
         let mut ring = self.marks.lock();
         let position = ring.partition_point(|known| known.index < index);
         match ring.get_mut(position) {
@@ -109,22 +118,35 @@ impl ReplicationSpans {
     /// Records a batch that the log has made durable.
     pub fn record_sync(&self, synced: &SyncEvent) {
         let Some(upto) = synced.upto else { return };
-        let Some(ahead) = (synced.entries as u64).checked_sub(1) else { return };
+        let Some(ahead) = (synced.entries as u64).checked_sub(1) else {
+            return;
+        };
         let first = Index::new(upto.get().saturating_sub(ahead));
         let marks = self.marks.within(first, upto);
-        let queued = marks.iter().map(|mark| mark.at).min().unwrap_or(synced.started);
+        let queued = marks
+            .iter()
+            .map(|mark| mark.at)
+            .min()
+            .unwrap_or(synced.started);
         let written = synced.started.saturating_add(synced.write);
         let ended = written.saturating_add(synced.sync);
         let started = Some(queued.min(synced.started));
-        let span = self.traces.child_span(parent(&marks), "raft.append", Kind::Internal, started);
-        let Some(context) = span.context() else { return };
+        let span = self
+            .traces
+            .child_span(parent(&marks), "raft.append", Kind::Internal, started);
+        let Some(context) = span.context() else {
+            return;
+        };
         self.marks.set_batch(&marks, context);
         annotate(&span, &marks, first, upto);
         span.set_attribute("bitacora.wal.bytes", synced.bytes);
-        for (name, started, ended) in
-            [("wal.append", synced.started, written), ("wal.fsync", written, ended)]
-        {
-            let part = self.traces.child_span(Some(context), name, Kind::Internal, Some(started));
+        for (name, started, ended) in [
+            ("wal.append", synced.started, written),
+            ("wal.fsync", written, ended),
+        ] {
+            let part = self
+                .traces
+                .child_span(Some(context), name, Kind::Internal, Some(started));
             self.traces.end_span_at(&part, ended);
         }
         self.traces.end_span_at(&span, ended);
@@ -142,7 +164,9 @@ impl ReplicationSpans {
     ) -> Span {
         let mut marks = self.marks.within(first, last);
         marks.retain(|mark| now.saturating_sub(mark.at) <= RETRY_AGE_THRESHOLD);
-        let span = self.traces.child_span(parent(&marks), "POST /append", Kind::Client, None);
+        let span = self
+            .traces
+            .child_span(parent(&marks), "POST /append", Kind::Client, None);
         annotate(&span, &marks, first, last);
         span.set_attribute("bitacora.peer", peer.as_str());
         span
@@ -152,7 +176,8 @@ impl ReplicationSpans {
     pub(super) fn record_apply(&self, first: Index, last: Index, started: Duration) {
         let marks = self.marks.within(first, last);
         let span =
-            self.traces.child_span(parent(&marks), "raft.apply", Kind::Internal, Some(started));
+            self.traces
+                .child_span(parent(&marks), "raft.apply", Kind::Internal, Some(started));
         annotate(&span, &marks, first, last);
     }
 
@@ -173,7 +198,10 @@ fn annotate(span: &Span, marks: &[TracedEntry], first: Index, last: Index) {
         span.add_link(mark.context);
     }
     span.set_attribute("bitacora.raft.first_index", first.get());
-    span.set_attribute("bitacora.raft.entries", last.next().get().saturating_sub(first.get()));
+    span.set_attribute(
+        "bitacora.raft.entries",
+        last.next().get().saturating_sub(first.get()),
+    );
 }
 
 impl TracedEntries {
@@ -192,7 +220,10 @@ impl TracedEntries {
         }
         let ring = self.lock();
         let from = ring.partition_point(|mark| mark.index < first);
-        ring.range(from..).take_while(|mark| mark.index <= last).copied().collect()
+        ring.range(from..)
+            .take_while(|mark| mark.index <= last)
+            .copied()
+            .collect()
     }
 
     fn set_batch(&self, marks: &[TracedEntry], batch: TraceContext) {
@@ -214,7 +245,11 @@ mod tests {
     use super::*;
 
     fn write(trace: u128) -> TraceContext {
-        TraceContext { trace: TraceId::from(trace), span: 1, is_sampled: true }
+        TraceContext {
+            trace: TraceId::from(trace),
+            span: 1,
+            is_sampled: true,
+        }
     }
 
     const fn ms(ms: u64) -> Duration {
@@ -249,10 +284,17 @@ mod tests {
         let batch = named(&finished, "raft.append");
         assert_eq!(batch.parent, write(1));
         assert_eq!(batch.links, vec![write(1), write(2)]);
-        assert_eq!((batch.started, batch.ended), (ms(10), ms(25)), "from the queue to the disk");
+        assert_eq!(
+            (batch.started, batch.ended),
+            (ms(10), ms(25)),
+            "from the queue to the disk"
+        );
         let append = named(&finished, "wal.append");
         let fsync = named(&finished, "wal.fsync");
-        assert_eq!((append.parent, fsync.parent), (batch.context, batch.context));
+        assert_eq!(
+            (append.parent, fsync.parent),
+            (batch.context, batch.context)
+        );
         assert_eq!((fsync.started, fsync.ended), (ms(21), ms(25)));
         assert_eq!(
             spans.batch_span(Index::new(10)),
@@ -271,7 +313,10 @@ mod tests {
         spans.remember_entry_trace(Index::new(7), write(1), ms(1));
         spans.remember_entry_trace(
             Index::new(8),
-            TraceContext { is_sampled: false, ..write(2) },
+            TraceContext {
+                is_sampled: false,
+                ..write(2)
+            },
             ms(1),
         );
         spans.record_sync(&synced(6, 6));
@@ -281,7 +326,12 @@ mod tests {
     }
 
     fn send_span(spans: &ReplicationSpans, first: u64, last: u64) -> Span {
-        spans.send_span(Index::new(first), Index::new(last), &"node2".parse().unwrap(), ms(2))
+        spans.send_span(
+            Index::new(first),
+            Index::new(last),
+            &"node2".parse().unwrap(),
+            ms(2),
+        )
     }
 
     #[test]
@@ -325,7 +375,11 @@ mod tests {
         spans.remember_entry_trace(Index::new(6), write(66), ms(1));
         drop(send_span(&spans, 6, 9));
         let finished = kept.take();
-        assert_eq!(finished[0].links, vec![write(66)], "an overwritten index counts once");
+        assert_eq!(
+            finished[0].links,
+            vec![write(66)],
+            "an overwritten index counts once"
+        );
     }
 
     #[test]

@@ -44,13 +44,18 @@ impl Consensus {
         let deadline = deadline.min(Instant::now() + FORMAT_REPORT_TIMEOUT);
         while !self.is_upgraded(format) {
             if self.raft.status().role != Role::Leader {
-                return Err(ProposeError::NotProposed("this node does not lead".to_owned()));
+                return Err(ProposeError::NotProposed(
+                    "this node does not lead".to_owned(),
+                ));
             }
             let (outdated, unresponsive) = self.members_blocking_upgrade(format);
             if !outdated.is_empty()
                 || (!unresponsive.is_empty() && Instant::now() + POLL_INTERVAL >= deadline)
             {
-                return Err(ProposeError::NotUpgraded { outdated, unresponsive });
+                return Err(ProposeError::NotUpgraded {
+                    outdated,
+                    unresponsive,
+                });
             }
             if !unresponsive.is_empty() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -96,7 +101,11 @@ impl Consensus {
             command: Command::Upgrade { format },
         };
         self.propose(&proposal, None).await?;
-        tracing::info!(event = "upgraded", format = format.get(), "all members know a new format");
+        tracing::info!(
+            event = "upgraded",
+            format = format.get(),
+            "all members know a new format"
+        );
         Ok(())
     }
 

@@ -1,6 +1,11 @@
 //! The messages of etcd's v3 API. `build.rs` generates them from the files in `proto/`.
 
-#![allow(unused_qualifications, clippy::all, clippy::pedantic, reason = "generated")]
+#![allow(
+    unused_qualifications,
+    clippy::all,
+    clippy::pedantic,
+    reason = "generated"
+)]
 #![allow(clippy::allow_attributes_without_reason, reason = "generated")]
 
 include!(concat!(env!("OUT_DIR"), "/etcd.rs"));

@@ -30,7 +30,10 @@ fn deleted_keys(view: &StateView, revision: Index) -> Result<Vec<Key>, ReadError
         Some(index) => Either::Left(view.record_changes(index)),
         None => Either::Right(page.changes.into_iter().map(Ok)),
     };
-    changes.filter_ok(|change| change.after.is_none()).map_ok(|change| change.key).collect()
+    changes
+        .filter_ok(|change| change.after.is_none())
+        .map_ok(|change| change.key)
+        .collect()
 }
 
 impl Export {
@@ -42,7 +45,11 @@ impl Export {
             Ok(deleted) => (newest, deleted),
             Err(_) => (newest.next(), Vec::new()),
         };
-        Self { view: view.without_history(), revision, deleted }
+        Self {
+            view: view.without_history(),
+            revision,
+            deleted,
+        }
     }
 
     /// The revision at which etcd continues.
@@ -77,7 +84,10 @@ impl Export {
         let blank = |_: &Key, entry: &IndexEntry| Ok(vec![0; entry.value_len()]);
         let layout = self.write_buckets(&keys, &blank, Writer::new(io::sink(), page_size))?;
         let out = open(layout.page_count * page_size as u64 + HASH_BYTES);
-        let mut hashed = HashingWriter { out, hash: digest::Context::new(&digest::SHA256) };
+        let mut hashed = HashingWriter {
+            out,
+            hash: digest::Context::new(&digest::SHA256),
+        };
         write_header(&mut hashed, layout)?;
         let load = |key: &Key, entry: &IndexEntry| {
             Ok(self
@@ -108,13 +118,26 @@ impl Export {
         })??;
         let leases = self.view.leases(None).map(|(id, lease)| {
             let ttl_s = i64::try_from(lease.ttl_ms.div_ceil(1000)).unwrap_or(i64::MAX);
-            (id.get().to_be_bytes().into(), Lease { id: id.get(), ttl_s }.encode_to_vec())
+            (
+                id.get().to_be_bytes().into(),
+                Lease {
+                    id: id.get(),
+                    ttl_s,
+                }
+                .encode_to_vec(),
+            )
         });
         writer.bucket(schema::LEASES, leases)?;
-        let compacted = Revision { main: self.revision.get(), sub: 0, is_deletion: false };
+        let compacted = Revision {
+            main: self.revision.get(),
+            sub: 0,
+            is_deletion: false,
+        };
         let compactions = schema::COMPACTIONS.map(|name| (name.into(), compacted.encode()));
         writer.bucket(schema::META, compactions)?;
-        schema::EMPTY_BUCKETS.iter().try_for_each(|name| writer.bucket(name, []))?;
+        schema::EMPTY_BUCKETS
+            .iter()
+            .try_for_each(|name| writer.bucket(name, []))?;
         writer.finish()
     }
 
@@ -130,15 +153,35 @@ impl Export {
         let is_last =
             |(_, entry): &(&Key, &IndexEntry)| entry.metadata().modify_index == self.revision;
         let marker = (self.deleted.is_empty() && !keys.last().is_some_and(is_last)).then(Vec::new);
-        let deleted = self.deleted.iter().map(|key| key.as_bytes().to_vec()).chain(marker);
-        let deletions = deleted.map(move |key| (revision, KeyValue { key, ..KeyValue::default() }));
+        let deleted = self
+            .deleted
+            .iter()
+            .map(|key| key.as_bytes().to_vec())
+            .chain(marker);
+        let deletions = deleted.map(move |key| {
+            (
+                revision,
+                KeyValue {
+                    key,
+                    ..KeyValue::default()
+                },
+            )
+        });
 
         let mut last: Option<Revision> = None;
-        puts.map(|put| (put.mod_revision, put)).chain(deletions).map(move |(main, change)| {
-            let sub = last.filter(|last| last.main == main).map_or(0, |last| last.sub + 1);
-            let revision = Revision { main, sub, is_deletion: change.version == 0 };
-            (last.insert(revision).encode(), change.encode_to_vec())
-        })
+        puts.map(|put| (put.mod_revision, put))
+            .chain(deletions)
+            .map(move |(main, change)| {
+                let sub = last
+                    .filter(|last| last.main == main)
+                    .map_or(0, |last| last.sub + 1);
+                let revision = Revision {
+                    main,
+                    sub,
+                    is_deletion: change.version == 0,
+                };
+                (last.insert(revision).encode(), change.encode_to_vec())
+            })
     }
 }
 

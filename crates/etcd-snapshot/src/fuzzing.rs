@@ -1,6 +1,10 @@
 //! The fuzz target of the reader, and its first inputs.
 
-#![expect(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a panic reports a bug")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::missing_panics_doc,
+    reason = "a panic reports a bug"
+)]
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
@@ -19,12 +23,17 @@ const PAGE_SIZE: usize = 128;
 /// an export.
 pub fn fuzz_database(bytes: &[u8]) {
     let read = |bytes: &[u8]| {
-        import_database(Cursor::new(bytes), bytes.len() as u64, &mut DiscardValues::default())
+        import_database(
+            Cursor::new(bytes),
+            bytes.len() as u64,
+            &mut DiscardValues::default(),
+        )
     };
     let Ok(imported) = read(bytes) else { return };
     let view = imported.state.view();
-    let encoded: Vec<_> =
-        snapshot::encode(&view, &[], Form::Checkpoint).flat_map(Result::unwrap).collect();
+    let encoded: Vec<_> = snapshot::encode(&view, &[], Form::Checkpoint)
+        .flat_map(Result::unwrap)
+        .collect();
     snapshot::decode(&encoded[..], |read, insert| {
         read();
         insert();
@@ -57,14 +66,23 @@ pub(crate) fn sample(keys: u64) -> State {
             lease: number.is_multiple_of(3).then_some(lease),
         };
         let value = Value::new("v".repeat(usize::try_from(number * 29 % 150).unwrap())).unwrap();
-        (Key::new(format!("key/{number:05}")).unwrap(), IndexEntry::inline(value, metadata))
+        (
+            Key::new(format!("key/{number:05}")).unwrap(),
+            IndexEntry::inline(value, metadata),
+        )
     };
     let leases = BTreeMap::from([(lease, 60_000)]);
-    State::import(Index::new(5 + keys), (0..keys).map(entry).collect(), &leases)
+    State::import(
+        Index::new(5 + keys),
+        (0..keys).map(entry).collect(),
+        &leases,
+    )
 }
 
 fn export(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Export::new(state.view()).write_with_page_size(PAGE_SIZE, |_| &mut bytes).unwrap();
+    Export::new(state.view())
+        .write_with_page_size(PAGE_SIZE, |_| &mut bytes)
+        .unwrap();
     bytes
 }

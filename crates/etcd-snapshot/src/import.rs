@@ -86,7 +86,9 @@ pub(crate) fn import_database(
 ) -> Result<Import, Error> {
     let mut database = Database::open(&mut file, length)?;
     if !database.has_bucket(schema::KEYS) {
-        return Err(Error::Corrupt("it is a bbolt database, but not one of etcd"));
+        return Err(Error::Corrupt(
+            "it is a bbolt database, but not one of etcd",
+        ));
     }
     // The first pass finds the position of the last change of each key.
     let mut keys = BTreeMap::new();
@@ -120,10 +122,20 @@ pub(crate) fn import_database(
     let leases = read_leases(&mut database)?;
     let users = count(&mut database, schema::USERS)?;
     let roles = count(&mut database, schema::ROLES)?;
-    let entries =
-        read_entries(Database::open(file, length)?, keys.into_values().collect(), &leases, values)?;
+    let entries = read_entries(
+        Database::open(file, length)?,
+        keys.into_values().collect(),
+        &leases,
+        values,
+    )?;
     let state = State::import(revision, entries, &leases);
-    Ok(Import { state, revision, old_revisions, users, roles })
+    Ok(Import {
+        state,
+        revision,
+        old_revisions,
+        users,
+        roles,
+    })
 }
 
 /// The changes at these positions, which count from 1, in the order of their keys.
@@ -192,7 +204,10 @@ fn to_entry(
 ) -> Result<(Key, IndexEntry), Error> {
     let key = &change.key;
     let unsupported = |reason| {
-        let key = String::from_utf8_lossy(key).chars().take(QUOTED_KEY_CHARS).collect();
+        let key = String::from_utf8_lossy(key)
+            .chars()
+            .take(QUOTED_KEY_CHARS)
+            .collect();
         Error::Unsupported { key, reason }
     };
     let metadata = KeyMetadata {

@@ -11,8 +11,15 @@ pub(crate) const META: &str = "meta";
 pub(crate) const USERS: &str = "authUsers";
 pub(crate) const ROLES: &str = "authRoles";
 /// What `etcdutl snapshot restore` replaces, or bitacora does not have.
-pub(crate) const EMPTY_BUCKETS: [&str; 7] =
-    ["alarm", "auth", ROLES, USERS, "cluster", "members", "members_removed"];
+pub(crate) const EMPTY_BUCKETS: [&str; 7] = [
+    "alarm",
+    "auth",
+    ROLES,
+    USERS,
+    "cluster",
+    "members",
+    "members_removed",
+];
 /// Each has a [`Revision`]. etcd continues there if no change is newer.
 pub(crate) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 /// The length of the SHA-256 hash at the end of a snapshot.
@@ -30,7 +37,13 @@ pub(crate) struct Revision {
 impl Revision {
     pub(crate) fn encode(self) -> Vec<u8> {
         let mark: &[u8] = if self.is_deletion { b"t" } else { b"" };
-        [&self.main.to_be_bytes()[..], b"_", &self.sub.to_be_bytes(), mark].concat()
+        [
+            &self.main.to_be_bytes()[..],
+            b"_",
+            &self.sub.to_be_bytes(),
+            mark,
+        ]
+        .concat()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -38,7 +51,11 @@ impl Revision {
         let (sub, mark) = rest.strip_prefix(b"_")?.split_first_chunk()?;
         let main = u64::from_be_bytes(*main);
         let sub = u64::from_be_bytes(*sub);
-        matches!(mark, b"" | b"t").then_some(Self { main, sub, is_deletion: !mark.is_empty() })
+        matches!(mark, b"" | b"t").then_some(Self {
+            main,
+            sub,
+            is_deletion: !mark.is_empty(),
+        })
     }
 }
 

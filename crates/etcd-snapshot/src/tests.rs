@@ -48,9 +48,15 @@ fn keys_and_leases_survive_an_export_and_an_import() {
 fn the_deletions_of_the_newest_revision_are_kept() {
     let mut state = sample(3);
     let key = "key/00001".parse().unwrap();
-    let command = Command::Delete { key, precondition: Precondition::None };
+    let command = Command::Delete {
+        key,
+        precondition: Precondition::None,
+    };
     let origin = "node1".parse().unwrap();
-    let at = Position { term: Term::new(1), index: state.current().next_index() };
+    let at = Position {
+        term: Term::new(1),
+        index: state.current().next_index(),
+    };
     state
         .apply(
             at,
@@ -71,7 +77,10 @@ fn the_deletions_of_the_newest_revision_are_kept() {
         Ok(())
     };
     database.read_bucket(KEYS, visit).unwrap();
-    assert_eq!(last, Some((at.index.get(), true, b"\n\tkey/00001".to_vec())));
+    assert_eq!(
+        last,
+        Some((at.index.get(), true, b"\n\tkey/00001".to_vec()))
+    );
     assert_eq!(import(Cursor::new(bytes)).unwrap().revision, at.index);
 }
 
@@ -81,13 +90,22 @@ fn a_changed_or_truncated_file_is_refused() {
     for at in (0..bytes.len()).step_by(509) {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
-        assert!(matches!(import(Cursor::new(changed)), Err(Error::Corrupt(_))), "{at}");
+        assert!(
+            matches!(import(Cursor::new(changed)), Err(Error::Corrupt(_))),
+            "{at}"
+        );
     }
     for length in [0, 20, 4096, bytes.len() - 32, bytes.len() - 1] {
-        assert!(matches!(import(Cursor::new(&bytes[..length])), Err(Error::NoHash)));
+        assert!(matches!(
+            import(Cursor::new(&bytes[..length])),
+            Err(Error::NoHash)
+        ));
     }
     for length in [32, 4096 + 32] {
-        assert!(matches!(import(Cursor::new(&bytes[..length])), Err(Error::Corrupt(_))));
+        assert!(matches!(
+            import(Cursor::new(&bytes[..length])),
+            Err(Error::Corrupt(_))
+        ));
     }
 }
 

@@ -45,7 +45,10 @@ impl Disk for SlowSyncDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let inner = self.inner.open(path, mode)?;
-        Ok(Arc::new(SlowSyncFile { inner, faults: self.faults.clone() }))
+        Ok(Arc::new(SlowSyncFile {
+            inner,
+            faults: self.faults.clone(),
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -129,7 +132,9 @@ mod tests {
         let memory = Arc::new(MemDisk::new());
         memory.create_dir_all(Path::new("/log")).unwrap();
         let disk = SlowSyncDisk::new(memory.clone(), faults.clone());
-        let file = disk.open(Path::new("/log/one"), OpenMode::CreateNew).unwrap();
+        let file = disk
+            .open(Path::new("/log/one"), OpenMode::CreateNew)
+            .unwrap();
         file.write_all_at(b"bytes", 0).unwrap();
         let time_sync = || {
             let started = clock.monotonic();
@@ -141,6 +146,9 @@ mod tests {
         assert!(time_sync() >= delay);
         faults.clear();
         assert!(time_sync() < delay);
-        assert_eq!(memory.file_content(Path::new("/log/one")).unwrap(), b"bytes");
+        assert_eq!(
+            memory.file_content(Path::new("/log/one")).unwrap(),
+            b"bytes"
+        );
     }
 }

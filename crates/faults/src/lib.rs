@@ -180,12 +180,20 @@ impl Effect {
 
     /// Where it panics, if it is of kind [`FaultKind::Panic`].
     pub const fn panic_site(&self) -> Option<PanicSite> {
-        if let Self::Panic(site) = self { Some(*site) } else { None }
+        if let Self::Panic(site) = self {
+            Some(*site)
+        } else {
+            None
+        }
     }
 
     /// The percentage of lost messages, if it is of kind [`FaultKind::Drop`].
     pub const fn drop_percent(&self) -> Option<u8> {
-        if let Self::Drop(_, percent) = self { Some(*percent) } else { None }
+        if let Self::Drop(_, percent) = self {
+            Some(*percent)
+        } else {
+            None
+        }
     }
 }
 
@@ -229,7 +237,12 @@ impl Faults {
     /// Starts without any fault.
     pub fn new(clock: Arc<dyn Clock>, random: Random) -> Self {
         let next_number = AtomicU64::new(0);
-        Self(Arc::new(FaultTable { clock, random, by_kind: Mutex::default(), next_number }))
+        Self(Arc::new(FaultTable {
+            clock,
+            random,
+            by_kind: Mutex::default(),
+            next_number,
+        }))
     }
 
     /// Starts a fault and replaces an active one of the same kind. Returns its number, for
@@ -237,7 +250,14 @@ impl Faults {
     pub fn inject(&self, effect: Effect, duration: Duration) -> u64 {
         let deadline = self.0.clock.monotonic().saturating_add(duration);
         let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
-        lock(&self.0.by_kind).insert(effect.kind(), ScheduledFault { number, effect, deadline });
+        lock(&self.0.by_kind).insert(
+            effect.kind(),
+            ScheduledFault {
+                number,
+                effect,
+                deadline,
+            },
+        );
         number
     }
 
@@ -246,7 +266,10 @@ impl Faults {
         let now = self.0.clock.monotonic();
         let by_kind = lock(&self.0.by_kind);
         let fault = by_kind.values().find(|fault| fault.number == number)?;
-        fault.deadline.checked_sub(now).filter(|remaining| !remaining.is_zero())
+        fault
+            .deadline
+            .checked_sub(now)
+            .filter(|remaining| !remaining.is_zero())
     }
 
     /// Clears all faults and returns those that were active.
@@ -272,7 +295,10 @@ impl Faults {
     pub fn decide_delivery(&self, direction: MessageDirection, other: PeerRef<'_>) -> Delivery {
         let mut delay = Duration::ZERO;
         for ActiveFault { effect, .. } in self.active() {
-            if !effect.link().is_some_and(|link| link.covers(direction, other)) {
+            if !effect
+                .link()
+                .is_some_and(|link| link.covers(direction, other))
+            {
                 continue;
             }
             match effect {
@@ -305,7 +331,11 @@ impl Faults {
             | Effect::Crash
             | Effect::Panic(_) => Duration::ZERO,
         };
-        self.active().into_iter().map(delay).max().unwrap_or_default()
+        self.active()
+            .into_iter()
+            .map(delay)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Called at each [`PanicSite`].
@@ -314,7 +344,11 @@ impl Faults {
     /// If a fault for this site is active.
     #[expect(clippy::panic, reason = "the panic is the fault")]
     pub fn panic_if_injected(&self, site: PanicSite) {
-        if self.active().iter().any(|active| active.effect == Effect::Panic(site)) {
+        if self
+            .active()
+            .iter()
+            .any(|active| active.effect == Effect::Panic(site))
+        {
             let _locked = (site == PanicSite::Lock).then(|| lock(&self.0.by_kind));
             panic!("injected panic in: {}", site.as_str());
         }
@@ -322,7 +356,10 @@ impl Faults {
 
     /// How long the process is still suspended.
     pub fn pause_remaining(&self) -> Duration {
-        let pause = self.active().into_iter().find(|active| active.effect == Effect::Pause);
+        let pause = self
+            .active()
+            .into_iter()
+            .find(|active| active.effect == Effect::Pause);
         pause.map_or(Duration::ZERO, |active| active.remaining)
     }
 }
@@ -361,7 +398,10 @@ mod tests {
     fn nothing_is_delayed_without_a_fault() {
         let (_, faults) = setup();
         assert_eq!(faults.active(), []);
-        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), NOW);
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::In, PeerRef::Unknown),
+            NOW
+        );
         assert_eq!(
             (faults.disk_delay(), faults.pause_remaining()),
             (Duration::ZERO, Duration::ZERO)
@@ -377,11 +417,17 @@ mod tests {
             faults.decide_delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))),
             Delivery::Lost
         );
-        let remaining: Vec<_> =
-            faults.active().into_iter().map(|active| active.remaining).collect();
+        let remaining: Vec<_> = faults
+            .active()
+            .into_iter()
+            .map(|active| active.remaining)
+            .collect();
         assert_eq!(remaining, [SECOND]);
         clock.advance(SECOND);
-        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))), NOW);
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::Out, PeerRef::Id(RaftId::new(2))),
+            NOW
+        );
         assert_eq!(faults.active(), []);
     }
 
@@ -390,19 +436,29 @@ mod tests {
         let (clock, faults) = setup();
         let former = faults.inject(Effect::Disconnect(all_peers()), SECOND * 60);
         let slow = faults.inject(Effect::SlowDisk(SECOND), SECOND * 60);
-        faults.inject(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
+        faults.inject(
+            Effect::Disconnect(link(Some(peer(2)), Direction::Both)),
+            SECOND,
+        );
         assert_eq!(faults.active().len(), 2);
         assert_eq!(
             (faults.time_remaining(former), faults.time_remaining(slow)),
             (None, Some(SECOND * 60))
         );
-        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Name("node3")), NOW);
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::Out, PeerRef::Name("node3")),
+            NOW
+        );
         assert_eq!(
             faults.decide_delivery(MessageDirection::Out, PeerRef::Name("node2")),
             Delivery::Lost
         );
         clock.advance(SECOND);
-        let kinds: Vec<_> = faults.active().iter().map(|active| active.effect.kind()).collect();
+        let kinds: Vec<_> = faults
+            .active()
+            .iter()
+            .map(|active| active.effect.kind())
+            .collect();
         assert_eq!(kinds, [FaultKind::SlowDisk]);
     }
 
@@ -411,7 +467,11 @@ mod tests {
         let (_, faults) = setup();
         faults.inject(Effect::Pause, SECOND);
         faults.inject(Effect::SlowDisk(SECOND), SECOND);
-        let kinds: Vec<_> = faults.clear().iter().map(|active| active.effect.kind()).collect();
+        let kinds: Vec<_> = faults
+            .clear()
+            .iter()
+            .map(|active| active.effect.kind())
+            .collect();
         assert_eq!(kinds, [FaultKind::Pause, FaultKind::SlowDisk]);
         assert_eq!(faults.clear(), []);
     }
@@ -419,20 +479,33 @@ mod tests {
     #[test]
     fn disconnect_matches_a_peer_by_id_url_or_name() {
         let (_, faults) = setup();
-        faults.inject(Effect::Disconnect(link(Some(peer(2)), Direction::Both)), SECOND);
+        faults.inject(
+            Effect::Disconnect(link(Some(peer(2)), Direction::Both)),
+            SECOND,
+        );
         let two = peer(2);
         let three = peer(3);
-        for other in
-            [PeerRef::Id(two.node), PeerRef::Url(&two.url), PeerRef::Name(two.name.as_str())]
-        {
+        for other in [
+            PeerRef::Id(two.node),
+            PeerRef::Url(&two.url),
+            PeerRef::Name(two.name.as_str()),
+        ] {
             assert_eq!(
                 faults.decide_delivery(MessageDirection::In, other),
                 Delivery::Lost,
                 "{other:?}"
             );
         }
-        for other in [PeerRef::Id(three.node), PeerRef::Url(&three.url), PeerRef::Unknown] {
-            assert_eq!(faults.decide_delivery(MessageDirection::In, other), NOW, "{other:?}");
+        for other in [
+            PeerRef::Id(three.node),
+            PeerRef::Url(&three.url),
+            PeerRef::Unknown,
+        ] {
+            assert_eq!(
+                faults.decide_delivery(MessageDirection::In, other),
+                NOW,
+                "{other:?}"
+            );
         }
     }
 
@@ -440,11 +513,23 @@ mod tests {
     fn one_way_disconnect_leaves_the_other_direction_open() {
         let (_, faults) = setup();
         faults.inject(Effect::Disconnect(link(None, Direction::Out)), SECOND);
-        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Unknown), Delivery::Lost);
-        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), NOW);
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::Out, PeerRef::Unknown),
+            Delivery::Lost
+        );
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::In, PeerRef::Unknown),
+            NOW
+        );
         faults.inject(Effect::Disconnect(link(None, Direction::In)), SECOND);
-        assert_eq!(faults.decide_delivery(MessageDirection::Out, PeerRef::Unknown), NOW);
-        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::Out, PeerRef::Unknown),
+            NOW
+        );
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::In, PeerRef::Unknown),
+            Delivery::Lost
+        );
     }
 
     #[test]
@@ -454,7 +539,9 @@ mod tests {
             faults.inject(Effect::Drop(all_peers(), percent), SECOND);
             let deliveries =
                 (0..10_000).map(|_| faults.decide_delivery(MessageDirection::In, PeerRef::Unknown));
-            deliveries.filter(|delivery| *delivery == Delivery::Lost).count()
+            deliveries
+                .filter(|delivery| *delivery == Delivery::Lost)
+                .count()
         };
         assert!((2_700..3_300).contains(&lost(30)), "{}", lost(30));
         assert_eq!((lost(0), lost(100)), (0, 10_000));
@@ -469,7 +556,10 @@ mod tests {
             Delivery::After(SECOND)
         );
         faults.inject(Effect::Drop(all_peers(), 100), SECOND * 9);
-        assert_eq!(faults.decide_delivery(MessageDirection::In, PeerRef::Unknown), Delivery::Lost);
+        assert_eq!(
+            faults.decide_delivery(MessageDirection::In, PeerRef::Unknown),
+            Delivery::Lost
+        );
     }
 
     #[test]
@@ -480,6 +570,9 @@ mod tests {
         clock.advance(SECOND * 2);
         assert_eq!(faults.disk_delay(), SECOND);
         faults.inject(Effect::Pause, SECOND * 5);
-        assert_eq!((faults.disk_delay(), faults.pause_remaining()), (SECOND * 5, SECOND * 5));
+        assert_eq!(
+            (faults.disk_delay(), faults.pause_remaining()),
+            (SECOND * 5, SECOND * 5)
+        );
     }
 }

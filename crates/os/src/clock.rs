@@ -81,7 +81,10 @@ impl Clock for SystemClock {
         now().saturating_sub(self.start)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "only this file may read the clock")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "only this file may read the clock"
+    )]
     fn wall_unix(&self) -> Duration {
         let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         since_epoch.unwrap_or_default()

@@ -122,10 +122,14 @@ pub trait DiskFile: Send + Sync + 'static {
 
 fn extend_with_zeros(file: &(impl DiskFile + ?Sized), length: u64) -> io::Result<()> {
     const ZEROS: &[u8] = &[0; 32 << 10];
-    (file.len()?..length).step_by(ZEROS.len()).try_for_each(|offset| {
-        let rest = usize::try_from(length - offset).ok().and_then(|rest| ZEROS.get(..rest));
-        file.write_all_at(rest.unwrap_or(ZEROS), offset)
-    })
+    (file.len()?..length)
+        .step_by(ZEROS.len())
+        .try_for_each(|offset| {
+            let rest = usize::try_from(length - offset)
+                .ok()
+                .and_then(|rest| ZEROS.get(..rest));
+            file.write_all_at(rest.unwrap_or(ZEROS), offset)
+        })
 }
 
 /// A large file is synced at this interval while it is written.
@@ -135,7 +139,10 @@ pub const EIO: i32 = 5;
 
 /// Whether the error means that the disk is full. Freeing space can resolve it.
 pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// Whether the cause of the error is the disk and not the caller: the disk fails, is full, or does
@@ -173,8 +180,14 @@ fn file_too_large_error(needed_bytes: u64) -> io::Error {
 /// Refuses a file that does not fit, so that no incomplete file uses up the free space.
 pub fn check_free_space(disk: &dyn Disk, dir: &Path, needed_bytes: u64) -> io::Result<()> {
     check_file_size_limit(needed_bytes)?;
-    let Ok(space) = disk.space(dir) else { return Ok(()) };
-    if space.free >= needed_bytes { Ok(()) } else { Err(no_space_error(needed_bytes, space.free)) }
+    let Ok(space) = disk.space(dir) else {
+        return Ok(());
+    };
+    if space.free >= needed_bytes {
+        Ok(())
+    } else {
+        Err(no_space_error(needed_bytes, space.free))
+    }
 }
 
 /// From now on, only this user can read the files and directories that this process creates.
@@ -194,9 +207,9 @@ pub fn write_temp_file(
     check_free_space(disk, path.parent().unwrap_or(path), length)?;
     let file = disk.open(path, OpenMode::CreateNew)?;
     let write = || {
-        let end = chunks
-            .into_iter()
-            .try_fold(0, |end, chunk| write_with_periodic_sync(&*file, &chunk?, end))?;
+        let end = chunks.into_iter().try_fold(0, |end, chunk| {
+            write_with_periodic_sync(&*file, &chunk?, end)
+        })?;
         debug_assert_eq!(end, length);
         file.sync_data()
     };
@@ -227,8 +240,12 @@ pub fn write_with_periodic_sync(file: &dyn DiskFile, bytes: &[u8], offset: u64) 
 /// Syncs `dir` and its ancestors, so that the whole path is durable.
 pub fn sync_ancestors(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
-    let is_ignorable =
-        |kind| matches!(kind, InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported);
+    let is_ignorable = |kind| {
+        matches!(
+            kind,
+            InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported
+        )
+    };
     for dir in dir.ancestors() {
         match disk.sync_dir(dir) {
             // A directory that this process may not open or change existed before, and needs no
@@ -276,7 +293,9 @@ impl DiskHealth {
 
     /// Reports corrupt data. Only the first failure is kept.
     pub fn report_corruption(&self, details: &dyn std::fmt::Display, entry: Option<Index>) {
-        self.0.corruption.get_or_init(|| Failure::Corruption(details.to_string(), entry));
+        self.0
+            .corruption
+            .get_or_init(|| Failure::Corruption(details.to_string(), entry));
     }
 
     /// The first I/O error, or else the first corruption, from which a node may recover.
@@ -346,7 +365,11 @@ pub fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io
 /// Opens a file for appending, and creates it if necessary. For the output of commands, not for
 /// data of a node.
 pub fn open_append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(path)
 }
 
 /// Reads a whole file that the user named. Also works with pipes.
@@ -390,7 +413,10 @@ impl Disk for SystemDisk {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
-            entries.push(DirEntry { name: entry.file_name().to_string_lossy().into_owned(), kind });
+            entries.push(DirEntry {
+                name: entry.file_name().to_string_lossy().into_owned(),
+                kind,
+            });
         }
         Ok(entries)
     }
@@ -419,13 +445,21 @@ impl Disk for SystemDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let here = Path::new(".");
-        File::open(if dir.as_os_str().is_empty() { here } else { dir })?.sync_all()
+        File::open(if dir.as_os_str().is_empty() {
+            here
+        } else {
+            dir
+        })?
+        .sync_all()
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(dir)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-        Ok(Space { free: bytes(stat.f_bavail), size: bytes(stat.f_blocks) })
+        Ok(Space {
+            free: bytes(stat.f_bavail),
+            size: bytes(stat.f_blocks),
+        })
     }
 
     fn metadata(&self, path: &Path) -> io::Result<FileMetadata> {
@@ -439,7 +473,12 @@ impl Disk for SystemDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let mut options = OpenOptions::new();
-        let file = options.create(true).truncate(false).write(true).mode(0o600).open(path)?;
+        let file = options
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .mode(0o600)
+            .open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(file)),
             Err(std::fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -450,7 +489,9 @@ impl Disk for SystemDisk {
 
 fn modified_unix_ms(stat: &std::fs::Metadata) -> u64 {
     let written = stat.modified().ok();
-    written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()).map_or(0, whole_ms)
+    written
+        .and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok())
+        .map_or(0, whole_ms)
 }
 
 struct SystemFile(File);
@@ -470,12 +511,14 @@ impl DiskFile for SystemFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset).map_err(|error| match error.kind() {
-            io::ErrorKind::FileTooLarge => {
-                file_too_large_error(offset.saturating_add(bytes.len() as u64))
-            }
-            _ => error,
-        })
+        self.0
+            .write_all_at(bytes, offset)
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::FileTooLarge => {
+                    file_too_large_error(offset.saturating_add(bytes.len() as u64))
+                }
+                _ => error,
+            })
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -515,10 +558,15 @@ mod tests {
     fn an_allocated_file_keeps_its_bytes_and_ends_in_zeros() {
         let dir = tempfile::tempdir().unwrap();
         for (name, allocate) in [
-            ("allocated", (|file, length| file.allocate(length)) as fn(&dyn DiskFile, u64) -> _),
+            (
+                "allocated",
+                (|file, length| file.allocate(length)) as fn(&dyn DiskFile, u64) -> _,
+            ),
             ("written", |file, length| extend_with_zeros(file, length)),
         ] {
-            let file = SystemDisk.open(&dir.path().join(name), OpenMode::CreateNew).unwrap();
+            let file = SystemDisk
+                .open(&dir.path().join(name), OpenMode::CreateNew)
+                .unwrap();
             file.write_all_at(b"abc", 0).unwrap();
             allocate(&*file, 100_000).unwrap();
             let expected = [&b"abc"[..], &vec![0; 99_997]].concat();
@@ -532,7 +580,9 @@ mod tests {
         replace_file(&SystemDisk, dir.path(), "identity", b"old and longer").unwrap();
         replace_file(&SystemDisk, dir.path(), "identity", b"new").unwrap();
         assert_eq!(SystemDisk.list(dir.path()).unwrap(), ["identity"]);
-        let file = SystemDisk.open(&dir.path().join("identity"), OpenMode::Read).unwrap();
+        let file = SystemDisk
+            .open(&dir.path().join("identity"), OpenMode::Read)
+            .unwrap();
         assert_eq!(read_exact_at(&*file, 0, 3).unwrap(), b"new");
         assert_eq!(file.len().unwrap(), 3);
     }
@@ -550,7 +600,10 @@ mod tests {
         assert!(super::is_full(&no_space_error(2, 1)));
         // And EFBIG, ENOENT.
         let is_disk_failure = |errno| is_disk_failure(&io::Error::from_raw_os_error(errno));
-        assert_eq!([28, 122, 5, 27, 2].map(is_disk_failure), [true, true, true, true, false]);
+        assert_eq!(
+            [28, 122, 5, 27, 2].map(is_disk_failure),
+            [true, true, true, true, false]
+        );
     }
 
     #[test]
@@ -589,8 +642,14 @@ mod tests {
                 .file_content(path)
                 .unwrap()
                 .len() as u64;
-            assert!(end - kept <= SYNC_INTERVAL_BYTES, "{kept} of {end} bytes are on disk");
+            assert!(
+                end - kept <= SYNC_INTERVAL_BYTES,
+                "{kept} of {end} bytes are on disk"
+            );
         }
-        assert_eq!(disk.file_content(path).unwrap(), vec![7; usize::try_from(end).unwrap()]);
+        assert_eq!(
+            disk.file_content(path).unwrap(),
+            vec![7; usize::try_from(end).unwrap()]
+        );
     }
 }

@@ -126,7 +126,10 @@ impl DiskState {
     /// Whether a file of `old` bytes may grow to `new` bytes.
     fn can_grow(&self, old: usize, new: u64) -> bool {
         let growth = new.saturating_sub(old as u64);
-        growth == 0 || self.size.is_none_or(|size| growth <= size.saturating_sub(self.used_bytes()))
+        growth == 0
+            || self
+                .size
+                .is_none_or(|size| growth <= size.saturating_sub(self.used_bytes()))
     }
 
     /// Removes inodes that have no name, now or after a crash, and that are not open.
@@ -137,7 +140,8 @@ impl DiskState {
             DirEntryChange::Link(_, inode) => Some(*inode),
             DirEntryChange::Rename(..) | DirEntryChange::Unlink(_) => None,
         }));
-        self.inodes.retain(|id, inode| named.contains(id) || inode.is_open());
+        self.inodes
+            .retain(|id, inode| named.contains(id) || inode.is_open());
     }
 
     fn inode_mut(&mut self, id: u64) -> io::Result<&mut Inode> {
@@ -189,14 +193,19 @@ impl DiskState {
     }
 
     fn lookup(&self, path: &Path) -> io::Result<u64> {
-        self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.names
+            .get(path)
+            .copied()
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     /// Removes the files of directories that are not in `names` any more.
     fn drop_lost_directories(&self, names: &mut BTreeMap<PathBuf, u64>) {
         let created = self.names.iter().filter(|(_, inode)| **inode == DIRECTORY);
-        let lost: Vec<&PathBuf> =
-            created.map(|(path, _)| path).filter(|path| !names.contains_key(*path)).collect();
+        let lost: Vec<&PathBuf> = created
+            .map(|(path, _)| path)
+            .filter(|path| !names.contains_key(*path))
+            .collect();
         names.retain(|path, _| !lost.iter().any(|directory| path.starts_with(directory)));
     }
 }
@@ -310,7 +319,11 @@ impl MemDisk {
     pub fn file_content(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state();
         let inode = state.lookup(path)?;
-        state.inodes.get(&inode).map(|inode| inode.bytes.clone()).ok_or_else(eio)
+        state
+            .inodes
+            .get(&inode)
+            .map(|inode| inode.bytes.clone())
+            .ok_or_else(eio)
     }
 
     /// Creates or replaces a file. Durable at once.
@@ -318,7 +331,9 @@ impl MemDisk {
         let mut state = self.state();
         let id = state.next_inode;
         state.next_inode = id.saturating_add(1);
-        state.inodes.insert(id, Arc::new(Inode::durable(bytes.to_vec())));
+        state
+            .inodes
+            .insert(id, Arc::new(Inode::durable(bytes.to_vec())));
         state.names.insert(path.to_owned(), id);
         state.durable_names.insert(path.to_owned(), id);
     }
@@ -381,7 +396,12 @@ impl Disk for MemDisk {
             |(path, inode): &(&PathBuf, &u64)| path.parent() == Some(dir) && **inode != DIRECTORY;
         let name =
             |(path, _): (&PathBuf, _)| Some(path.file_name()?.to_string_lossy().into_owned());
-        Ok(state.names.iter().filter(is_here).filter_map(name).collect())
+        Ok(state
+            .names
+            .iter()
+            .filter(is_here)
+            .filter_map(name)
+            .collect())
     }
 
     fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -391,16 +411,25 @@ impl Disk for MemDisk {
         }
         let describe = |(path, inode): (&PathBuf, &u64)| {
             let kind = match state.inodes.get(inode) {
-                Some(file) => {
-                    EntryKind::File { length: file.bytes.len() as u64, modified_unix_ms: 0 }
-                }
+                Some(file) => EntryKind::File {
+                    length: file.bytes.len() as u64,
+                    modified_unix_ms: 0,
+                },
                 None => EntryKind::Directory,
             };
-            Some(DirEntry { name: path.file_name()?.to_string_lossy().into_owned(), kind })
+            Some(DirEntry {
+                name: path.file_name()?.to_string_lossy().into_owned(),
+                kind,
+            })
         };
-        let below =
-            state.names.range(dir.to_owned()..).take_while(|(path, _)| path.starts_with(dir));
-        Ok(below.filter(|(path, _)| path.parent() == Some(dir)).filter_map(describe).collect())
+        let below = state
+            .names
+            .range(dir.to_owned()..)
+            .take_while(|(path, _)| path.starts_with(dir));
+        Ok(below
+            .filter(|(path, _)| path.parent() == Some(dir))
+            .filter_map(describe)
+            .collect())
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
@@ -427,7 +456,12 @@ impl Disk for MemDisk {
         let inode = state.lookup(path)?;
         let is_writable = mode != OpenMode::Read;
         let open = state.inodes.get(&inode).ok_or_else(eio)?.open.clone();
-        Ok(Arc::new(MemFile { disk: self.clone(), inode, is_writable, _open: open }))
+        Ok(Arc::new(MemFile {
+            disk: self.clone(),
+            inode,
+            is_writable,
+            _open: open,
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -463,15 +497,25 @@ impl Disk for MemDisk {
     fn space(&self, _dir: &Path) -> io::Result<Space> {
         let state = self.state();
         let size = state.size.unwrap_or(SIZE_BYTES);
-        Ok(Space { free: size.saturating_sub(state.used_bytes()), size })
+        Ok(Space {
+            free: size.saturating_sub(state.used_bytes()),
+            size,
+        })
     }
 
     /// The time of the last write is unknown, because the disk has no clock.
     fn metadata(&self, path: &Path) -> io::Result<FileMetadata> {
         let state = self.state();
         let inode = state.lookup(path)?;
-        let length = state.inodes.get(&inode).map_or(0, |inode| inode.bytes.len() as u64);
-        Ok(FileMetadata { length, modified_unix_ms: 0, is_file: inode != DIRECTORY })
+        let length = state
+            .inodes
+            .get(&inode)
+            .map_or(0, |inode| inode.bytes.len() as u64);
+        Ok(FileMetadata {
+            length,
+            modified_unix_ms: 0,
+            is_file: inode != DIRECTORY,
+        })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -481,7 +525,10 @@ impl Disk for MemDisk {
         if self.metadata(path).is_err() {
             self.put(path, &[]);
         }
-        Ok(Box::new(FileLock { disk: self.clone(), path: path.to_owned() }))
+        Ok(Box::new(FileLock {
+            disk: self.clone(),
+            path: path.to_owned(),
+        }))
     }
 }
 
@@ -510,15 +557,25 @@ mod tests {
     fn bytes_survive_a_crash_only_after_both_syncs() {
         let disk = MemDisk::new();
         let file = write(&disk, "d/a", b"first");
-        assert!(disk.after_crash(TearPolicy::Nothing, 0).all_file_contents().is_empty());
+        assert!(
+            disk.after_crash(TearPolicy::Nothing, 0)
+                .all_file_contents()
+                .is_empty()
+        );
         disk.sync_dir(Path::new("d")).unwrap();
         assert_eq!(
-            disk.after_crash(TearPolicy::Nothing, 0).file_content(Path::new("d/a")).unwrap(),
+            disk.after_crash(TearPolicy::Nothing, 0)
+                .file_content(Path::new("d/a"))
+                .unwrap(),
             b""
         );
         file.sync_data().unwrap();
         file.write_all_at(b"again", 5).unwrap();
-        let surviving = |tear| disk.after_crash(tear, 0).file_content(Path::new("d/a")).unwrap();
+        let surviving = |tear| {
+            disk.after_crash(tear, 0)
+                .file_content(Path::new("d/a"))
+                .unwrap()
+        };
         assert_eq!(surviving(TearPolicy::Nothing), b"first");
         assert_eq!(surviving(TearPolicy::Everything), b"firstagain");
         assert_eq!(&surviving(TearPolicy::Garbage)[..5], b"first");
@@ -535,7 +592,9 @@ mod tests {
         assert!(file.write_all_at(b"y", 1).is_err());
         assert!(file.read_at(&mut [0], 0).is_err());
         assert_eq!(
-            disk.after_crash(TearPolicy::Everything, 0).file_content(Path::new("d/a")).unwrap(),
+            disk.after_crash(TearPolicy::Everything, 0)
+                .file_content(Path::new("d/a"))
+                .unwrap(),
             b"xy"
         );
     }
@@ -547,8 +606,11 @@ mod tests {
         let file = write(&disk, "d/a", &[1; 600]);
         disk.sync_dir(Path::new("d")).unwrap();
         file.sync_data().unwrap();
-        let after_power_loss =
-            || disk.after_crash(TearPolicy::Nothing, 0).file_content(path).unwrap();
+        let after_power_loss = || {
+            disk.after_crash(TearPolicy::Nothing, 0)
+                .file_content(path)
+                .unwrap()
+        };
         let mut lost = 0;
         for new in 2..20 {
             let old = after_power_loss();
@@ -558,13 +620,17 @@ mod tests {
             // The next sync succeeds, and a restart of the process changes nothing.
             file.sync_data().unwrap();
             assert_eq!(
-                disk.after_crash(TearPolicy::Everything, 0).file_content(path).unwrap(),
+                disk.after_crash(TearPolicy::Everything, 0)
+                    .file_content(path)
+                    .unwrap(),
                 [new; 600]
             );
             let surviving = after_power_loss();
             let sectors = surviving.chunks(512).zip(old.chunks(512));
             assert!(
-                sectors.into_iter().all(|(surviving, old)| surviving == old || surviving[0] == new)
+                sectors
+                    .into_iter()
+                    .all(|(surviving, old)| surviving == old || surviving[0] == new)
             );
             lost += u32::from(surviving != [new; 600]);
             file.write_all_at(&[new; 300], 0).unwrap();
@@ -585,7 +651,11 @@ mod tests {
         disk.create_dir_all(Path::new("/d")).unwrap();
         write(&disk, "/d/a", b"x").sync_data().unwrap();
         disk.sync_dir(Path::new("/d")).unwrap();
-        assert!(disk.after_crash(TearPolicy::Nothing, 0).all_file_contents().is_empty());
+        assert!(
+            disk.after_crash(TearPolicy::Nothing, 0)
+                .all_file_contents()
+                .is_empty()
+        );
         disk.sync_dir(Path::new("/")).unwrap();
         let surviving = disk.after_crash(TearPolicy::Nothing, 0);
         assert_eq!(surviving.list(Path::new("/d")).unwrap(), ["a"]);
@@ -602,7 +672,11 @@ mod tests {
         let file = write(&disk, "d/a", b"x");
         file.sync_data().unwrap();
         disk.sync_dir(Path::new("d")).unwrap();
-        assert!(disk.after_crash(TearPolicy::Nothing, 0).all_file_contents().is_empty());
+        assert!(
+            disk.after_crash(TearPolicy::Nothing, 0)
+                .all_file_contents()
+                .is_empty()
+        );
     }
 
     #[test]

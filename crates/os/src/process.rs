@@ -14,7 +14,10 @@ use rustix::process::{Pid, Resource, Signal};
 
 /// The name of this machine.
 pub fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// Whether this process was started from a terminal. Its stdin may still be a file or a pipe.
@@ -45,24 +48,35 @@ impl Termination {
 
 /// Sends a signal to one process.
 pub fn kill(pid: u32, termination: Termination) -> io::Result<()> {
-    Ok(rustix::process::kill_process(checked_pid(pid)?, termination.signal())?)
+    Ok(rustix::process::kill_process(
+        checked_pid(pid)?,
+        termination.signal(),
+    )?)
 }
 
 /// Sends a signal to the process group that `pid` leads.
 pub fn kill_group(pid: u32, termination: Termination) -> io::Result<()> {
-    Ok(rustix::process::kill_process_group(checked_pid(pid)?, termination.signal())?)
+    Ok(rustix::process::kill_process_group(
+        checked_pid(pid)?,
+        termination.signal(),
+    )?)
 }
 
 /// Sends a signal to a process and to its descendants, if the system can list them.
 pub fn kill_tree(pid: u32, termination: Termination) -> io::Result<()> {
     // Linux only. Read first: the children of a process that has exited are reparented.
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
     let read_children = |thread: std::fs::DirEntry| {
         std::fs::read_to_string(thread.path().join("children")).unwrap_or_default()
     };
     let children: Vec<String> = threads.map(read_children).collect();
     let sent = kill(pid, termination);
-    let children = children.iter().flat_map(|children| children.split_whitespace());
+    let children = children
+        .iter()
+        .flat_map(|children| children.split_whitespace());
     for child in children.filter_map(|child| child.parse().ok()) {
         // Fails if the child has just exited.
         let _ = kill_tree(child, termination);
@@ -89,7 +103,10 @@ pub fn exit_with_parent(parent: u32) -> io::Result<()> {
         // This cannot fail: a process with a parent is not the first process of a container.
         let _ = kill(std::process::id(), Termination::Terminate);
     };
-    std::thread::Builder::new().name("parent".to_owned()).spawn(watch).map(drop)
+    std::thread::Builder::new()
+        .name("parent".to_owned())
+        .spawn(watch)
+        .map(drop)
 }
 
 /// Raises the limit of open files to the system's maximum. Returns the new limit.
@@ -97,7 +114,11 @@ pub fn raise_open_files_limit() -> u64 {
     let mut limit = rustix::process::getrlimit(Resource::Nofile);
     let max = limit.maximum.unwrap_or(u64::MAX);
     // macOS reports no maximum, but refuses more than this.
-    let max = if cfg!(target_vendor = "apple") { max.min(10_240) } else { max };
+    let max = if cfg!(target_vendor = "apple") {
+        max.min(10_240)
+    } else {
+        max
+    };
     limit.current = Some(max);
     // If this fails, the old limit remains.
     let _ = rustix::process::setrlimit(Resource::Nofile, limit);
@@ -106,14 +127,23 @@ pub fn raise_open_files_limit() -> u64 {
 
 /// The limit on the open files of this process.
 pub fn open_files_limit() -> u64 {
-    rustix::process::getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+    rustix::process::getrlimit(Resource::Nofile)
+        .current
+        .unwrap_or(u64::MAX)
 }
 
 /// Memory of this machine in bytes. `None` on systems other than Linux.
 pub fn machine_memory_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    total.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
+    let total = text
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total
+        .trim()
+        .strip_suffix(" kB")?
+        .parse::<u64>()
+        .ok()?
+        .checked_mul(1024)
 }
 
 /// The lowest memory limit of this process's cgroup and its ancestors, in bytes. `None` if there is
@@ -121,16 +151,26 @@ pub fn machine_memory_bytes() -> Option<u64> {
 pub fn cgroup_memory_limit_bytes() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
     // Without a limit, version 2 has a word in the file, and version 1 a huge number.
-    let read = |file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
-    let limit = memory_limit_files(&groups).into_iter().filter_map(read).min()?;
+    let read = |file| {
+        std::fs::read_to_string(file)
+            .ok()?
+            .trim()
+            .parse::<u64>()
+            .ok()
+    };
+    let limit = memory_limit_files(&groups)
+        .into_iter()
+        .filter_map(read)
+        .min()?;
     (limit < machine_memory_bytes()?).then_some(limit)
 }
 
 /// The files that may have a limit, for the lines of `/proc/self/cgroup`: see cgroups(7).
 fn memory_limit_files(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for (controllers, group) in
-        groups.lines().filter_map(|it| it.split_once(':')?.1.split_once(':'))
+    for (controllers, group) in groups
+        .lines()
+        .filter_map(|it| it.split_once(':')?.1.split_once(':'))
     {
         let (root, name) = match controllers {
             "" => ("/sys/fs/cgroup", "memory.max"),
@@ -151,10 +191,15 @@ pub fn anonymous_memory_bytes() -> Option<u64> {
     let mut buffer = [0; 128];
     let length = STATM.as_ref()?.read_at(&mut buffer, 0).ok()?;
     // proc_pid_statm(5): the size, the resident pages, and those of them that belong to files.
-    let mut pages = str::from_utf8(buffer.get(..length)?).ok()?.split(' ').map(str::parse::<u64>);
+    let mut pages = str::from_utf8(buffer.get(..length)?)
+        .ok()?
+        .split(' ')
+        .map(str::parse::<u64>);
     let resident = pages.nth(1)?.ok()?;
     let of_files = pages.next()?.ok()?;
-    resident.saturating_sub(of_files).checked_mul(rustix::param::page_size() as u64)
+    resident
+        .saturating_sub(of_files)
+        .checked_mul(rustix::param::page_size() as u64)
 }
 
 /// Keeps the kernel from backing this process with huge pages, in which freed memory stays
@@ -172,7 +217,9 @@ pub fn cores() -> u64 {
 
 /// Maximum size of a file that this process may write (`ulimit -f`), in bytes.
 pub fn file_size_limit() -> u64 {
-    rustix::process::getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX)
+    rustix::process::getrlimit(Resource::Fsize)
+        .current
+        .unwrap_or(u64::MAX)
 }
 
 /// Resource usage of this process.
@@ -304,10 +351,18 @@ pub fn crash() -> ! {
 }
 
 fn checked_pid(pid: u32) -> io::Result<Pid> {
-    let invalid =
-        || io::Error::new(io::ErrorKind::InvalidInput, format!("{pid} is not a valid process id"));
+    let invalid = || {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{pid} is not a valid process id"),
+        )
+    };
     // 0 and 1 mean the process group and init. They are never valid here.
-    i32::try_from(pid).ok().filter(|pid| *pid > 1).and_then(Pid::from_raw).ok_or_else(invalid)
+    i32::try_from(pid)
+        .ok()
+        .filter(|pid| *pid > 1)
+        .and_then(Pid::from_raw)
+        .ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -338,7 +393,10 @@ mod tests {
         use std::io::{BufRead, BufReader};
         // The last descendant prints the line, so none is forked during the kill.
         let mut root = std::process::Command::new("sh")
-            .args(["-c", r#"sh -c 'sh -c "echo $$; exec sleep 1000"; true'; true"#])
+            .args([
+                "-c",
+                r#"sh -c 'sh -c "echo $$; exec sleep 1000"; true'; true"#,
+            ])
             .stdout(std::process::Stdio::piped())
             .spawn()
             .unwrap();
@@ -383,7 +441,10 @@ mod tests {
     fn exit_with_parent_requires_the_actual_parent() {
         exit_with_parent(std::os::unix::process::parent_id()).unwrap();
         // The test is not a child of process 1, so that must be the only error.
-        assert_eq!(exit_with_parent(1).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(
+            exit_with_parent(1).unwrap_err().kind(),
+            io::ErrorKind::NotFound
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -403,7 +464,10 @@ mod tests {
         let usage = usage().unwrap();
         assert!(usage.threads >= 1 && usage.resident > 100_000, "{usage:?}");
         assert!(usage.address_space > usage.resident, "{usage:?}");
-        assert!((3..usage.open_files_max).contains(&usage.open_files), "{usage:?}");
+        assert!(
+            (3..usage.open_files_max).contains(&usage.open_files),
+            "{usage:?}"
+        );
         assert!(usage.started_unix_ms > 1_600_000_000_000, "{usage:?}");
     }
 }

@@ -91,14 +91,20 @@ impl SimulatedProcess {
     }
 
     /// Starts a task that belongs to this process.
-    #[expect(clippy::disallowed_methods, reason = "simulated processes start their tasks here")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "simulated processes start their tasks here"
+    )]
     pub fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
         self.0.live_tasks.fetch_add(1, Ordering::Relaxed);
-        let task = ProcessFuture { scope: self.clone(), future: Box::pin(future) };
+        let task = ProcessFuture {
+            scope: self.clone(),
+            future: Box::pin(future),
+        };
         let handle = tokio::spawn(task);
         let mut tasks = lock(&self.0.tasks);
         if tasks.len() >= HANDLES_MAX {
@@ -111,13 +117,17 @@ impl SimulatedProcess {
     /// Pauses all tasks, like SIGSTOP.
     pub fn pause(&self) {
         let _ =
-            self.0.state.compare_exchange(RUNNING, PAUSED, Ordering::Relaxed, Ordering::Relaxed);
+            self.0
+                .state
+                .compare_exchange(RUNNING, PAUSED, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Resumes after [`SimulatedProcess::pause`].
     pub fn resume(&self) {
         let _ =
-            self.0.state.compare_exchange(PAUSED, RUNNING, Ordering::Relaxed, Ordering::Relaxed);
+            self.0
+                .state
+                .compare_exchange(PAUSED, RUNNING, Ordering::Relaxed, Ordering::Relaxed);
         for waker in lock(&self.0.deferred_wakers).drain(..) {
             waker.wake();
         }
@@ -147,7 +157,10 @@ pub fn random() -> TaskRandom {
 }
 
 /// Starts a task, which belongs to the current simulated process, if there is one.
-#[expect(clippy::disallowed_methods, reason = "the wrapper that all other code uses")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the wrapper that all other code uses"
+)]
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -248,6 +261,10 @@ mod tests {
         assert_eq!(counted.load(Ordering::Relaxed), 2);
         scope.resume();
         seconds(1).await;
-        assert_eq!(counted.load(Ordering::Relaxed), 4, "the overdue one and one more");
+        assert_eq!(
+            counted.load(Ordering::Relaxed),
+            4,
+            "the overdue one and one more"
+        );
     }
 }

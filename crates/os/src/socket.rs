@@ -44,6 +44,9 @@ mod tests {
         let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (accepted, _) = listener.accept().unwrap();
         assert!(SockRef::from(&accepted).keepalive().unwrap());
-        assert_eq!(SockRef::from(&accepted).tcp_keepalive_time().unwrap(), Duration::from_mins(1));
+        assert_eq!(
+            SockRef::from(&accepted).tcp_keepalive_time().unwrap(),
+            Duration::from_mins(1)
+        );
     }
 }

@@ -48,7 +48,13 @@ impl HttpTransport {
     /// Messages are sent from `thread`, over TLS if there is a `keyring`.
     pub fn new(thread: Worker, keyring: Option<&Keyring>, resolver: Resolver) -> Self {
         let pool = || Arc::new(Pool::new(keyring, resolver.clone(), LIMITS));
-        Self { log: pool(), control: pool(), snapshot: pool(), thread, resolver }
+        Self {
+            log: pool(),
+            control: pool(),
+            snapshot: pool(),
+            thread,
+            resolver,
+        }
     }
 
     fn pool(&self, lane: TrafficClass) -> Arc<Pool> {
@@ -71,7 +77,9 @@ impl Transport for HttpTransport {
         let pool = self.pool(message.rpc.traffic_class());
         let to = to.clone();
         let call = async move {
-            with_timeout(timeout, pool.send(&to, &message.into())).await?.into_body()
+            with_timeout(timeout, pool.send(&to, &message.into()))
+                .await?
+                .into_body()
         };
         let ended = || PeerError::Broken("this node is stopping".to_owned());
         Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
@@ -94,7 +102,10 @@ impl Transport for HttpTransport {
 
 /// Whether every address of the URL refuses connections.
 async fn refuses_connections(resolver: &Resolver, to: &NodeUrl) -> bool {
-    let port = to.authority().rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    let port = to
+        .authority()
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok());
     let Some(port) = port else { return false };
     let addresses = match resolver.addresses(to.host()).await {
         Ok(addresses) => addresses,
@@ -118,7 +129,12 @@ impl From<Message> for HttpRequest {
         if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
             headers.insert(TRACEPARENT, trace);
         }
-        Self { method: Method::POST, path_and_query: rpc.path().to_owned(), headers, body }
+        Self {
+            method: Method::POST,
+            path_and_query: rpc.path().to_owned(),
+            headers,
+            body,
+        }
     }
 }
 
@@ -138,10 +154,17 @@ impl HttpResponse {
         // A server that is no node sends no problem. Its status is still worth reporting.
         let problem: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let text = |name: &str| -> String {
-            let text = problem.get(name).and_then(|v| v.as_str()).unwrap_or_default();
+            let text = problem
+                .get(name)
+                .and_then(|v| v.as_str())
+                .unwrap_or_default();
             text.chars().take(QUOTE_MAX_CHARS).collect()
         };
-        Err(PeerError::Refused { status: self.status, code: text("code"), detail: text("detail") })
+        Err(PeerError::Refused {
+            status: self.status,
+            code: text("code"),
+            detail: text("detail"),
+        })
     }
 }
 
@@ -159,8 +182,11 @@ mod tests {
     #[test]
     fn a_long_error_of_a_peer_is_truncated() {
         let problem = serde_json::json!({"detail": "ñ".repeat(100_000)}).to_string();
-        let response =
-            HttpResponse { status: 503, headers: HeaderMap::new(), body: problem.into() };
+        let response = HttpResponse {
+            status: 503,
+            headers: HeaderMap::new(),
+            body: problem.into(),
+        };
         let Err(PeerError::Refused { detail, .. }) = response.into_body() else {
             panic!("not refused")
         };
@@ -179,16 +205,24 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
             let transport = HttpTransport::new(Worker::current(), None, Resolver::default());
-            Self { transport, listener, url: url.parse().unwrap() }
+            Self {
+                transport,
+                listener,
+                url: url.parse().unwrap(),
+            }
         }
 
         fn call(&self, rpc: Rpc) -> BoxFuture<Result<Bytes, PeerError>> {
-            self.transport.call(&self.url, Message::new(rpc, "message.".into()), TIMEOUT)
+            self.transport
+                .call(&self.url, Message::new(rpc, "message.".into()), TIMEOUT)
         }
 
         /// Accepts a connection and reads its first message.
         async fn accept(&self) -> TcpStream {
-            let (mut stream, _) = timeout(TIMEOUT, self.listener.accept()).await.unwrap().unwrap();
+            let (mut stream, _) = timeout(TIMEOUT, self.listener.accept())
+                .await
+                .unwrap()
+                .unwrap();
             read_request(&mut stream).await;
             stream
         }
@@ -208,12 +242,21 @@ mod tests {
     async fn read_request(stream: &mut TcpStream) {
         let mut request = Vec::new();
         while !request.ends_with(b"\r\n\r\nmessage.") {
-            assert!(timeout(TIMEOUT, stream.read_buf(&mut request)).await.unwrap().unwrap() > 0);
+            assert!(
+                timeout(TIMEOUT, stream.read_buf(&mut request))
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    > 0
+            );
         }
     }
 
     fn ok(body: &str) -> String {
-        format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+        format!(
+            "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        )
     }
 
     #[tokio::test]
@@ -221,12 +264,18 @@ mod tests {
         let pair = Pair::new().await;
         let (first, mut stream) = pair.round_trip(Rpc::Append, &ok("one")).await;
         assert_eq!(first.unwrap(), "one");
-        assert_eq!(pair.round_trip(Rpc::Heartbeat, &ok("two")).await.0.unwrap(), "two");
+        assert_eq!(
+            pair.round_trip(Rpc::Heartbeat, &ok("two")).await.0.unwrap(),
+            "two"
+        );
         let node = async {
             read_request(&mut stream).await;
             stream.write_all(ok("three").as_bytes()).await.unwrap();
         };
-        assert_eq!(tokio::join!(pair.call(Rpc::Append), node).0.unwrap(), "three");
+        assert_eq!(
+            tokio::join!(pair.call(Rpc::Append), node).0.unwrap(),
+            "three"
+        );
     }
 
     #[tokio::test]
@@ -236,10 +285,22 @@ mod tests {
             response = pair.call(Rpc::Append) => panic!("nobody has answered: {response:?}"),
             stream = pair.accept() => stream,
         };
-        assert_eq!(timeout(TIMEOUT, slow.read(&mut [0])).await.unwrap().unwrap(), 0, "closed");
-        let (twice, _open) = pair.round_trip(Rpc::Append, &(ok("one") + &ok("one more"))).await;
+        assert_eq!(
+            timeout(TIMEOUT, slow.read(&mut [0]))
+                .await
+                .unwrap()
+                .unwrap(),
+            0,
+            "closed"
+        );
+        let (twice, _open) = pair
+            .round_trip(Rpc::Append, &(ok("one") + &ok("one more")))
+            .await;
         assert_eq!(twice.unwrap(), "one");
-        assert_eq!(pair.round_trip(Rpc::Append, &ok("two")).await.0.unwrap(), "two");
+        assert_eq!(
+            pair.round_trip(Rpc::Append, &ok("two")).await.0.unwrap(),
+            "two"
+        );
     }
 
     #[tokio::test]
@@ -247,8 +308,18 @@ mod tests {
         let pair = Pair::new().await;
         let (_, mut stream) = pair.round_trip(Rpc::Vote, &ok("one")).await;
         stream.shutdown().await.unwrap();
-        assert_eq!(timeout(TIMEOUT, stream.read(&mut [0])).await.unwrap().unwrap(), 0, "noticed");
-        assert_eq!(pair.round_trip(Rpc::Vote, &ok("two")).await.0.unwrap(), "two");
+        assert_eq!(
+            timeout(TIMEOUT, stream.read(&mut [0]))
+                .await
+                .unwrap()
+                .unwrap(),
+            0,
+            "noticed"
+        );
+        assert_eq!(
+            pair.round_trip(Rpc::Vote, &ok("two")).await.0.unwrap(),
+            "two"
+        );
     }
 
     #[tokio::test]
@@ -267,9 +338,15 @@ mod tests {
         let (lost, ()) = tokio::join!(pair.call(Rpc::Vote), async { drop(pair.accept().await) });
         assert!(matches!(lost, Err(PeerError::Broken(_))), "{lost:?}");
         // Nothing listens on this port, which no program gets by chance.
-        let pair = Pair { url: "http://127.0.0.1:1".parse().unwrap(), ..pair };
+        let pair = Pair {
+            url: "http://127.0.0.1:1".parse().unwrap(),
+            ..pair
+        };
         let refused = pair.call(Rpc::Vote).await;
-        assert!(matches!(refused, Err(PeerError::Unreachable(_))), "{refused:?}");
+        assert!(
+            matches!(refused, Err(PeerError::Unreachable(_))),
+            "{refused:?}"
+        );
     }
 
     #[tokio::test]
@@ -279,24 +356,37 @@ mod tests {
         let node = async {
             let (mut stream, _) = pair.listener.accept().await.unwrap();
             stream.read_u8().await.unwrap();
-            stream.write_all(b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+            stream
+                .write_all(b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n")
+                .await
+                .unwrap();
             stream
         };
         let (response, _open) = tokio::join!(pair.transport.call(&pair.url, large, TIMEOUT), node);
-        assert!(matches!(response, Err(PeerError::Refused { status: 503, .. })), "{response:?}");
+        assert!(
+            matches!(response, Err(PeerError::Refused { status: 503, .. })),
+            "{response:?}"
+        );
     }
 
     #[tokio::test]
     async fn foreign_server_responses_are_errors_with_bounded_memory() {
         let pair = Pair::new().await;
         let chunks = "connection: close\r\ntransfer-encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n";
-        let (page, _open) =
-            pair.round_trip(Rpc::Control, &format!("HTTP/1.1 404 No\r\n{chunks}")).await;
-        assert!(matches!(page, Err(PeerError::Refused { status: 404, .. })), "{page:?}");
+        let (page, _open) = pair
+            .round_trip(Rpc::Control, &format!("HTTP/1.1 404 No\r\n{chunks}"))
+            .await;
+        assert!(
+            matches!(page, Err(PeerError::Refused { status: 404, .. })),
+            "{page:?}"
+        );
         let large = "x".repeat(LIMITS.response_max_bytes + 1);
         for (raw, why) in [
             (format!("HTTP/1.1 200 OK\r\n\r\n{large}"), "too large"),
-            (format!("HTTP/1.1 200 OK\r\ncontent-length: 9000000000\r\n\r\n{large}"), "too large"),
+            (
+                format!("HTTP/1.1 200 OK\r\ncontent-length: 9000000000\r\n\r\n{large}"),
+                "too large",
+            ),
             (format!("HTTP/1.1 200 OK\r\nserver: {large}"), "too large"),
             ("SSH-2.0\r\n".to_owned(), "invalid HTTP"),
         ] {

@@ -60,7 +60,10 @@ pub fn open(me: NodeIdentity, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal
         let detail = format!("this node has raft id {}, not {to}", me.node);
         return Err(Refusal::new(RefusalReason::WrongNode, detail));
     }
-    Ok((RaftId::new(u64::from_le_bytes(*from)), sealed.slice_ref(body)))
+    Ok((
+        RaftId::new(u64::from_le_bytes(*from)),
+        sealed.slice_ref(body),
+    ))
 }
 
 #[cfg(test)]
@@ -68,7 +71,10 @@ mod tests {
     use super::*;
 
     fn address(cluster: u8, node: u64) -> NodeIdentity {
-        NodeIdentity { cluster: ClusterId::from_bytes([cluster; 16]), node: RaftId::new(node) }
+        NodeIdentity {
+            cluster: ClusterId::from_bytes([cluster; 16]),
+            node: RaftId::new(node),
+        }
     }
 
     #[test]
@@ -94,6 +100,9 @@ mod tests {
             assert_eq!(refusal.reason, RefusalReason::Malformed, "{length}");
         }
         let garbage = Bytes::from_static(b"{\"clave\":\"valor\", \"and so on\": \"and so on\"}");
-        assert_eq!(open(address(1, 8), &garbage).unwrap_err().reason, RefusalReason::Malformed);
+        assert_eq!(
+            open(address(1, 8), &garbage).unwrap_err().reason,
+            RefusalReason::Malformed
+        );
     }
 }

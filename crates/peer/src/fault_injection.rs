@@ -79,7 +79,10 @@ pub struct FaultyTransport {
 impl FaultyTransport {
     /// Adds the faults to `inner`.
     pub fn new(inner: Arc<dyn Transport>, faults: Faults) -> Self {
-        Self { inner, link_faults: LinkFaults::new(Some(faults)) }
+        Self {
+            inner,
+            link_faults: LinkFaults::new(Some(faults)),
+        }
     }
 }
 
@@ -164,7 +167,11 @@ mod tests {
         let faults = Faults::new(Arc::new(ManualClock::default()), Random::from_seed(3));
         let remote = Arc::new(EchoTransport::default());
         let transport = FaultyTransport::new(remote.clone(), faults.clone());
-        Rig { remote, faults, transport }
+        Rig {
+            remote,
+            faults,
+            transport,
+        }
     }
 
     impl Rig {
@@ -173,12 +180,19 @@ mod tests {
             let before = tokio::time::Instant::now();
             let message = Message::new(Rpc::Heartbeat, Bytes::from_static(b"hi"));
             let response = self.transport.call(&to, message, SECOND).await;
-            (response, before.elapsed(), self.remote.0.load(Ordering::SeqCst))
+            (
+                response,
+                before.elapsed(),
+                self.remote.0.load(Ordering::SeqCst),
+            )
         }
     }
 
     fn link(direction: Direction) -> Link {
-        Link { peer: None, direction }
+        Link {
+            peer: None,
+            direction,
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -193,26 +207,36 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_message_that_cannot_go_out_arrives_nowhere_and_times_out() {
         let rig = rig();
-        rig.faults.inject(Effect::Disconnect(link(Direction::Out)), SECOND * 60);
-        assert_eq!(rig.call().await, (Err(PeerError::Timeout(SECOND)), SECOND, 0));
+        rig.faults
+            .inject(Effect::Disconnect(link(Direction::Out)), SECOND * 60);
+        assert_eq!(
+            rig.call().await,
+            (Err(PeerError::Timeout(SECOND)), SECOND, 0)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn dropped_response_times_out_although_the_request_arrived() {
         let rig = rig();
-        rig.faults.inject(Effect::Disconnect(link(Direction::In)), SECOND * 60);
-        assert_eq!(rig.call().await, (Err(PeerError::Timeout(SECOND)), SECOND, 1));
+        rig.faults
+            .inject(Effect::Disconnect(link(Direction::In)), SECOND * 60);
+        assert_eq!(
+            rig.call().await,
+            (Err(PeerError::Timeout(SECOND)), SECOND, 1)
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn request_and_response_are_each_delayed() {
         let rig = rig();
         let delay = Duration::from_millis(300);
-        rig.faults.inject(Effect::SlowPeer(link(Direction::Both), delay), SECOND * 60);
+        rig.faults
+            .inject(Effect::SlowPeer(link(Direction::Both), delay), SECOND * 60);
         let (response, elapsed, _) = rig.call().await;
         assert_eq!((response.is_ok(), elapsed), (true, delay * 2));
         let delay = Duration::from_millis(600);
-        rig.faults.inject(Effect::SlowPeer(link(Direction::Both), delay), SECOND * 60);
+        rig.faults
+            .inject(Effect::SlowPeer(link(Direction::Both), delay), SECOND * 60);
         assert_eq!(rig.call().await.0, Err(PeerError::Timeout(SECOND)));
         let odd = PeerError::Timeout(Duration::from_nanos(748_883_937));
         assert_eq!(odd.to_string(), "no response within 748 ms");

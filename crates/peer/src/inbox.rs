@@ -27,7 +27,11 @@ pub struct Inbox {
 impl Inbox {
     /// Creates an inbox for the node with the address `me`.
     pub fn new(me: Option<NodeIdentity>, handler: Arc<dyn Handler>) -> Self {
-        Self { me, handler, link_faults: LinkFaults::default() }
+        Self {
+            me,
+            handler,
+            link_faults: LinkFaults::default(),
+        }
     }
 
     /// Enables fault injection.
@@ -48,7 +52,9 @@ impl Inbox {
     pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
         if sealed.rpc == Rpc::Control {
             return self
-                .dispatch(PeerRef::Unknown, || self.handler.handle_control(sealed.body))
+                .dispatch(PeerRef::Unknown, || {
+                    self.handler.handle_control(sealed.body)
+                })
                 .await;
         }
         let Some(me) = self.me else {
@@ -57,7 +63,8 @@ impl Inbox {
         };
         let (from, body) = envelope::open(me, &sealed.body)?;
         let message = Message { body, ..sealed };
-        self.dispatch(PeerRef::Id(from), || self.handler.handle(from, message)).await
+        self.dispatch(PeerRef::Id(from), || self.handler.handle(from, message))
+            .await
     }
 
     /// Handles a message. Fault injection may delay or lose the message or its response. A lost
@@ -73,12 +80,20 @@ impl Inbox {
         });
         // The message comes as a request, but its handler is a part of consensus.
         let handling = PanicPolicy::Abort.scope(handling);
-        let exchange = self.link_faults.exchange_with_faults(MessageDirection::In, from, handling);
+        let exchange = self
+            .link_faults
+            .exchange_with_faults(MessageDirection::In, from, handling);
         if !self.link_faults.is_enabled() {
             return exchange.await;
         }
-        let lost =
-            |_| Refusal::new(RefusalReason::NotReady, "fault injection dropped this message");
-        tokio::time::timeout(DROPPED_MESSAGE_TIMEOUT, exchange).await.map_err(lost)?
+        let lost = |_| {
+            Refusal::new(
+                RefusalReason::NotReady,
+                "fault injection dropped this message",
+            )
+        };
+        tokio::time::timeout(DROPPED_MESSAGE_TIMEOUT, exchange)
+            .await
+            .map_err(lost)?
     }
 }

@@ -139,7 +139,11 @@ pub struct Message {
 impl Message {
     /// A message that is not traced.
     pub const fn new(rpc: Rpc, body: Bytes) -> Self {
-        Self { rpc, body, trace: None }
+        Self {
+            rpc,
+            body,
+            trace: None,
+        }
     }
 }
 
@@ -170,7 +174,9 @@ async fn with_timeout<T>(
     timeout: Duration,
     response: impl Future<Output = Result<T, PeerError>>,
 ) -> Result<T, PeerError> {
-    tokio::time::timeout(timeout, response).await.unwrap_or(Err(PeerError::Timeout(timeout)))
+    tokio::time::timeout(timeout, response)
+        .await
+        .unwrap_or(Err(PeerError::Timeout(timeout)))
 }
 
 /// Handles messages from other nodes.
@@ -218,7 +224,10 @@ pub struct Refusal {
 impl Refusal {
     /// Creates a refusal with its explanation.
     pub fn new(reason: RefusalReason, detail: impl fmt::Display) -> Self {
-        Self { reason, detail: detail.to_string() }
+        Self {
+            reason,
+            detail: detail.to_string(),
+        }
     }
 }
 
@@ -242,7 +251,11 @@ pub enum PeerError {
     #[error("cannot connect: {0}")]
     Unreachable(String),
     #[error("refused with {status} {code}: {detail}")]
-    Refused { status: u16, code: String, detail: String },
+    Refused {
+        status: u16,
+        code: String,
+        detail: String,
+    },
     #[error("no response within {} ms", .0.as_millis())]
     Timeout(Duration),
     #[error("the connection broke, or the response is not valid: {0}")]

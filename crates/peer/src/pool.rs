@@ -53,7 +53,10 @@ pub(super) struct Limits {
     /// A longer body is an error.
     pub(super) response_max_bytes: usize,
     /// The kernel closes a connection if the other machine does not acknowledge data for this long.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has this option"))]
+    #[cfg_attr(
+        not(target_os = "linux"),
+        expect(dead_code, reason = "only Linux has this option")
+    )]
     pub(super) tcp_user_timeout: Duration,
 }
 
@@ -68,7 +71,12 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(keyring: Option<&Keyring>, resolver: Resolver, limits: Limits) -> Self {
-        Self { limits, schemes: SchemeSelector::new(keyring), resolver, client: Mutex::default() }
+        Self {
+            limits,
+            schemes: SchemeSelector::new(keyring),
+            resolver,
+            client: Mutex::default(),
+        }
     }
 
     /// Sends a request and reads the whole response. The caller sets the deadline.
@@ -88,17 +96,33 @@ impl Pool {
         &self,
         to: &NodeUrl,
         scheme: Scheme,
-        HttpRequest { method, path_and_query, mut headers, body }: HttpRequest,
+        HttpRequest {
+            method,
+            path_and_query,
+            mut headers,
+            body,
+        }: HttpRequest,
     ) -> Result<HttpResponse, PeerError> {
         if self.schemes.keyring.is_some() && scheme == Scheme::Http {
             // A node that speaks no TLS yet needs no token, and others could read it.
             headers.remove(AUTHORIZATION);
         }
         let client = self.client().map_err(|error| connect_error(&error))?;
-        let url = if scheme == Scheme::Https { to.with_tls() } else { to.to_string() };
-        let request = client.request(method, url + &path_and_query).headers(headers).body(body);
+        let url = if scheme == Scheme::Https {
+            to.with_tls()
+        } else {
+            to.to_string()
+        };
+        let request = client
+            .request(method, url + &path_and_query)
+            .headers(headers)
+            .body(body);
         let failed = |error: reqwest::Error| {
-            if error.is_connect() { connect_error(&error) } else { request_error(&error) }
+            if error.is_connect() {
+                connect_error(&error)
+            } else {
+                request_error(&error)
+            }
         };
         let mut response = request.send().await.map_err(failed)?;
         if response.status().is_success()
@@ -115,7 +139,11 @@ impl Pool {
             body.extend_from_slice(&chunk);
         }
         let headers = std::mem::take(response.headers_mut());
-        Ok(HttpResponse { status: response.status().as_u16(), headers, body: body.into() })
+        Ok(HttpResponse {
+            status: response.status().as_u16(),
+            headers,
+            body: body.into(),
+        })
     }
 
     /// The client for the current keys and addresses.
@@ -149,15 +177,25 @@ impl Pool {
             // The machine may have no CA certificates, and none are needed here.
             return builder.tls_certs_only([]).build();
         };
-        builder.tls_backend_preconfigured(keyring.current_tls().peer_client_config()).build()
+        builder
+            .tls_backend_preconfigured(keyring.current_tls().peer_client_config())
+            .build()
     }
 }
 
 /// Whether a request has an envelope, so that any other node would refuse it.
 fn names_receiver(path: &str) -> bool {
-    Rpc::ALL.iter().any(|rpc| *rpc != Rpc::Control && rpc.path() == path)
+    Rpc::ALL
+        .iter()
+        .any(|rpc| *rpc != Rpc::Control && rpc.path() == path)
 }
 
 fn error_code(response: &Result<HttpResponse, PeerError>) -> Option<&str> {
-    response.as_ref().ok()?.headers.get("bitacora-error-code")?.to_str().ok()
+    response
+        .as_ref()
+        .ok()?
+        .headers
+        .get("bitacora-error-code")?
+        .to_str()
+        .ok()
 }

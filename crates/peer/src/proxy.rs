@@ -47,7 +47,14 @@ impl HttpForwarder {
     /// raise on slow networks.
     pub fn new(keyring: Option<&Keyring>, resolver: Resolver, election_timeout: Duration) -> Self {
         let connect_timeout = election_timeout.max(LIMITS.connect_timeout);
-        Self(Arc::new(Pool::new(keyring, resolver, Limits { connect_timeout, ..LIMITS })))
+        Self(Arc::new(Pool::new(
+            keyring,
+            resolver,
+            Limits {
+                connect_timeout,
+                ..LIMITS
+            },
+        )))
     }
 }
 
@@ -73,7 +80,10 @@ pub struct Proxy {
 impl Proxy {
     /// Creates a proxy that is subject to the given injected faults.
     pub fn new(forwarder: Arc<dyn Forwarder>, link_faults: LinkFaults) -> Self {
-        Self { forwarder, link_faults }
+        Self {
+            forwarder,
+            link_faults,
+        }
     }
 
     /// Sends the request and waits for the whole response, at most `timeout`.
@@ -109,7 +119,9 @@ impl Proxy {
         timeout: Duration,
     ) -> Result<(), PeerError> {
         let body = format!("{:bytes$}", r#"{"type":"hello"}"#).into();
-        self.send(node, Message::new(Rpc::Control, body).into(), timeout).await.map(drop)
+        self.send(node, Message::new(Rpc::Control, body).into(), timeout)
+            .await
+            .map(drop)
     }
 
     /// Like [`Proxy::send`], but bypasses fault injection.

@@ -56,11 +56,18 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
-        Self { addresses: Vec::new(), lookup: None, started: Instant::now(), confirmed: None }
+        Self {
+            addresses: Vec::new(),
+            lookup: None,
+            started: Instant::now(),
+            confirmed: None,
+        }
     }
 
     fn confirmed_address(&self) -> Option<IpAddr> {
-        self.confirmed.filter(|(_, at)| at.elapsed() < CONFIRMED_FOR).map(|(address, _)| address)
+        self.confirmed
+            .filter(|(_, at)| at.elapsed() < CONFIRMED_FOR)
+            .map(|(address, _)| address)
     }
 }
 
@@ -79,7 +86,11 @@ impl Default for Resolver {
 impl Resolver {
     fn new(look_up: impl Fn(String) -> BoxFuture<Addresses> + Send + Sync + 'static) -> Self {
         let (hosts, version) = Default::default();
-        Self(Arc::new(Inner { look_up: Box::new(look_up), hosts, version }))
+        Self(Arc::new(Inner {
+            look_up: Box::new(look_up),
+            hosts,
+            version,
+        }))
     }
 
     /// Changes when a name gets other addresses. Open connections may then lead to the wrong node.
@@ -89,7 +100,12 @@ impl Resolver {
 
     /// Looks up the names of these nodes if that is due, and forgets all others. Does not wait.
     pub(super) fn refresh(&self, nodes: &[NodeUrl]) {
-        let names = || nodes.iter().filter(|url| url.has_host_name()).map(NodeUrl::host);
+        let names = || {
+            nodes
+                .iter()
+                .filter(|url| url.has_host_name())
+                .map(NodeUrl::host)
+        };
         lock(&self.0.hosts).retain(|name, host| {
             self.take_result(host);
             host.lookup.is_some() || names().any(|it| it == name)
@@ -100,7 +116,9 @@ impl Resolver {
     /// Records that the node with this host name, and no other, has responded at `address`.
     pub(super) fn confirm(&self, name: &str, address: IpAddr) {
         let mut hosts = lock(&self.0.hosts);
-        let Some(host) = hosts.get_mut(name) else { return };
+        let Some(host) = hosts.get_mut(name) else {
+            return;
+        };
         host.confirmed = Some((address, Instant::now()));
         if !host.addresses.contains(&address) {
             self.set_addresses(host, vec![address]);
@@ -115,12 +133,17 @@ impl Resolver {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }
-        if let Some(address) = lock(&self.0.hosts).get(name).and_then(Host::confirmed_address) {
+        if let Some(address) = lock(&self.0.hosts)
+            .get(name)
+            .and_then(Host::confirmed_address)
+        {
             return Ok(vec![address]);
         }
         let inspect = |host: &Host| (host.lookup.clone(), host.addresses.clone(), host.started);
         let (lookup, known, started) = self.with_lookup(name, Duration::ZERO, inspect);
-        let Some(lookup) = lookup else { return Ok(known) };
+        let Some(lookup) = lookup else {
+            return Ok(known);
+        };
         let result = if known.is_empty() {
             lookup.await
         } else {
@@ -149,10 +172,15 @@ impl Resolver {
     }
 
     fn take_result(&self, host: &mut Host) {
-        let Some(result) = host.lookup.clone().and_then(FutureExt::now_or_never) else { return };
+        let Some(result) = host.lookup.clone().and_then(FutureExt::now_or_never) else {
+            return;
+        };
         host.lookup = None;
         let Ok(addresses) = result else { return };
-        if host.confirmed_address().is_none_or(|confirmed| addresses.contains(&confirmed)) {
+        if host
+            .confirmed_address()
+            .is_none_or(|confirmed| addresses.contains(&confirmed))
+        {
             self.set_addresses(host, addresses);
         }
     }
@@ -177,7 +205,9 @@ impl Resolve for Resolver {
 
 /// Whether DNS works, and has no such name.
 pub(super) fn is_unknown_name(error: &io::Error) -> bool {
-    NO_SUCH_NAME.iter().any(|words| error.to_string().contains(words))
+    NO_SUCH_NAME
+        .iter()
+        .any(|words| error.to_string().contains(words))
 }
 
 #[cfg(test)]
@@ -192,7 +222,11 @@ mod tests {
     }
 
     fn start(delay: Duration) -> (Resolver, Arc<Mutex<Dns>>) {
-        let dns = Arc::new(Mutex::new(Dns { delay, address: Some(1), queries: 0 }));
+        let dns = Arc::new(Mutex::new(Dns {
+            delay,
+            address: Some(1),
+            queries: 0,
+        }));
         let shared = dns.clone();
         let resolver = Resolver::new(move |_| {
             let mut dns = lock(&shared);

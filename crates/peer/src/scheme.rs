@@ -35,13 +35,18 @@ pub(super) struct SchemeSelector {
 
 impl SchemeSelector {
     pub(super) fn new(keyring: Option<&Keyring>) -> Self {
-        Self { keyring: keyring.cloned(), plain: Mutex::default() }
+        Self {
+            keyring: keyring.cloned(),
+            plain: Mutex::default(),
+        }
     }
 
     /// Changes with the keys. New keys need new connections: other nodes will no longer accept the
     /// old ones.
     pub(super) fn keys_version(&self) -> u64 {
-        self.keyring.as_ref().map_or(0, |keyring| keyring.current_tls().keys_version())
+        self.keyring
+            .as_ref()
+            .map_or(0, |keyring| keyring.current_tls().keys_version())
     }
 
     /// Lets `send` use TLS, or plain HTTP: a node that has no secret yet does not speak TLS.
@@ -55,7 +60,9 @@ impl SchemeSelector {
     where
         F: Future<Output = Result<T, PeerError>>,
     {
-        let Some(keyring) = &self.keyring else { return send(Scheme::Http).await };
+        let Some(keyring) = &self.keyring else {
+            return send(Scheme::Http).await;
+        };
         if !keyring.allows_plaintext() {
             return send(Scheme::Https).await;
         }

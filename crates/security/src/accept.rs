@@ -44,14 +44,18 @@ pub struct PendingHandshake<S>(StartHandshake<S>);
 pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
 ) -> io::Result<PendingHandshake<S>> {
-    LazyConfigAcceptor::new(Acceptor::default(), stream).await.map(PendingHandshake)
+    LazyConfigAcceptor::new(Acceptor::default(), stream)
+        .await
+        .map(PendingHandshake)
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
     /// Whether the other side claims to be a node. It must prove that in the handshake.
     pub fn claims_to_be_peer(&self) -> bool {
         let hello = self.0.client_hello();
-        hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_PEER))
+        hello
+            .alpn()
+            .is_some_and(|mut protocols| protocols.any(|protocol| protocol == ALPN_PEER))
     }
 
     /// Finishes the handshake. `local` is the address to which a client has connected.
@@ -79,11 +83,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         };
         let stream = self.0.into_stream(config).await.map_err(|error| {
             // Hidden from `refusal_reason`, which is about clients.
-            if is_node { io::Error::other(error.to_string()) } else { error }
+            if is_node {
+                io::Error::other(error.to_string())
+            } else {
+                error
+            }
         })?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let identity = if is_node {
-            let key = chain.first().and_then(|certificate| tls.find_signer(certificate));
+            let key = chain
+                .first()
+                .and_then(|certificate| tls.find_signer(certificate));
             let unknown = || io::Error::other("the certificate of a node has no known key");
             TlsIdentity::Node(key.ok_or_else(unknown)?)
         } else {

@@ -41,7 +41,11 @@ impl CertificateAuthority {
         let mut params = params("bitacora cluster");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Ok(Self { id, issuer: CertifiedIssuer::self_signed(params, key)?, admin_token })
+        Ok(Self {
+            id,
+            issuer: CertifiedIssuer::self_signed(params, key)?,
+            admin_token,
+        })
     }
 
     /// The fingerprint of the key.
@@ -67,8 +71,10 @@ impl CertificateAuthority {
     pub(super) fn issue_for_peers(&self, key: &KeyPair) -> Result<CertificateDer<'static>, Error> {
         let mut params = params("bitacora node");
         params.subject_alt_names = vec![SanType::DnsName(NODE_NAME.try_into()?)];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         self.issue(params, key)
     }
 
@@ -100,7 +106,9 @@ impl CertificateAuthority {
     ) -> Result<CertificateDer<'static>, Error> {
         // Browsers refuse a second certificate with the same serial number.
         let mut serial = [0; 16];
-        SystemRandom::new().fill(&mut serial).map_err(|_| Error::RingUnspecified)?;
+        SystemRandom::new()
+            .fill(&mut serial)
+            .map_err(|_| Error::RingUnspecified)?;
         params.serial_number = Some(SerialNumber::from_slice(&serial));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;

@@ -35,7 +35,10 @@ impl ClientCa {
     pub(super) fn parse(pem: &[u8]) -> Option<Self> {
         let authorities = x509::parse_pem(pem)?;
         let trusting_all = verifier(authorities.iter().map(|(der, _)| der))?;
-        Some(Self { authorities, trusting_all })
+        Some(Self {
+            authorities,
+            trusting_all,
+        })
     }
 
     /// The validity of each authority.
@@ -53,8 +56,12 @@ fn verifier<'a>(
     mut authorities: impl Iterator<Item = &'a CertificateDer<'static>>,
 ) -> Option<Arc<dyn ClientCertVerifier>> {
     let mut roots = RootCertStore::empty();
-    authorities.try_for_each(|der| roots.add(der.clone())).ok()?;
-    WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider()).build().ok()
+    authorities
+        .try_for_each(|der| roots.add(der.clone()))
+        .ok()?;
+    WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider())
+        .build()
+        .ok()
 }
 
 impl ClientCertVerifier for ClientCa {
@@ -65,11 +72,18 @@ impl ClientCertVerifier for ClientCa {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let time = Duration::from_secs(now.as_secs());
-        let valid = || self.authorities.iter().filter(|it| it.1.contains(time)).map(|it| &it.0);
+        let valid = || {
+            self.authorities
+                .iter()
+                .filter(|it| it.1.contains(time))
+                .map(|it| &it.0)
+        };
         if valid().any(|der| der == leaf) && x509::allows_client_auth(leaf) {
             return Ok(ClientCertVerified::assertion());
         }
-        let verified = self.trusting_all.verify_client_cert(leaf, intermediates, now)?;
+        let verified = self
+            .trusting_all
+            .verify_client_cert(leaf, intermediates, now)?;
         let issuers = || valid().filter(|der| x509::is_authority(der));
         if issuers().count() == self.authorities.len() {
             return Ok(verified);
@@ -93,7 +107,8 @@ impl ClientCertVerifier for ClientCa {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.trusting_all.verify_tls12_signature(message, certificate, signature)
+        self.trusting_all
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -102,7 +117,8 @@ impl ClientCertVerifier for ClientCa {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.trusting_all.verify_tls13_signature(message, certificate, signature)
+        self.trusting_all
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -25,7 +25,11 @@ impl ClientCertificate {
         verified: (u64, Duration),
     ) -> Option<Self> {
         let (leaf, intermediates) = chain.split_first()?;
-        Some(Self { leaf: leaf.clone(), intermediates: intermediates.to_vec(), verified })
+        Some(Self {
+            leaf: leaf.clone(),
+            intermediates: intermediates.to_vec(),
+            verified,
+        })
     }
 
     /// The common name of its subject. May be empty.
@@ -47,7 +51,11 @@ impl ClientCertificate {
                 return io::Error::other(Error::from(CertificateError::UnknownIssuer));
             };
             let has_ended = |it: Validity| it.contains(verified_at) && !it.contains(now);
-            let has_one_ended = chain.iter().copied().chain(client_ca.validities()).any(has_ended);
+            let has_one_ended = chain
+                .iter()
+                .copied()
+                .chain(client_ca.validities())
+                .any(has_ended);
             if tls.keys_version() == version && !has_one_ended {
                 continue;
             }
@@ -67,7 +75,9 @@ pub fn refusal_reason(error: &io::Error) -> Option<String> {
         BadSignature, Other, UnknownIssuer, UnsupportedSignatureAlgorithmContext,
         UnsupportedSignatureAlgorithmForPublicKeyContext,
     };
-    let Error::InvalidCertificate(reason) = error.get_ref()?.downcast_ref()? else { return None };
+    let Error::InvalidCertificate(reason) = error.get_ref()?.downcast_ref()? else {
+        return None;
+    };
     let problem = match reason {
         UnknownIssuer => "is not from an authority in client_ca".to_owned(),
         BadSignature => {

@@ -50,7 +50,10 @@ impl CustomCertificate {
         let validity = validity.ok_or(CustomCertificateError::NoCertificate)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CustomCertificateError::NoKey)?;
         match CertifiedKey::from_der(chain, key, &crypto_provider()) {
-            Ok(key) => Ok(Self { key: Arc::new(key), validity }),
+            Ok(key) => Ok(Self {
+                key: Arc::new(key),
+                validity,
+            }),
             Err(Error::InconsistentKeys(_)) => Err(CustomCertificateError::Mismatch),
             Err(error) => Err(CustomCertificateError::Unsupported(error)),
         }

@@ -101,17 +101,33 @@ impl Keyring {
         allows_plaintext: bool,
         os: Os,
     ) -> Result<Self, KeyringError> {
-        let KeyFiles { secret, custom_certificate, client_ca } = files;
+        let KeyFiles {
+            secret,
+            custom_certificate,
+            client_ca,
+        } = files;
         let with_key = |(chain, key)| Loaded::open(&os, chain, Some(key));
         let contents = Contents {
             secret: Loaded::open(&os, secret, None)?,
             certificate: custom_certificate.map(with_key).transpose()?,
-            client_ca: client_ca.map(|path| Loaded::open(&os, path, None)).transpose()?,
+            client_ca: client_ca
+                .map(|path| Loaded::open(&os, path, None))
+                .transpose()?,
         };
         let tls = contents.to_tls(0, &names)?;
         let errors = Vec::new();
-        let current = Mutex::new(LoadedKeys { tls, contents, retired_key: None, errors });
-        Ok(Self(Arc::new(Inner { names, allows_plaintext, os, current })))
+        let current = Mutex::new(LoadedKeys {
+            tls,
+            contents,
+            retired_key: None,
+            errors,
+        });
+        Ok(Self(Arc::new(Inner {
+            names,
+            allows_plaintext,
+            os,
+            current,
+        })))
     }
 
     /// The TLS configuration for new connections.
@@ -154,12 +170,25 @@ impl Keyring {
         let os = &self.0.os;
         let results = [
             contents.secret.reload(os),
-            contents.certificate.as_mut().map_or(Ok(false), |it| it.reload(os)),
-            contents.client_ca.as_mut().map_or(Ok(false), |it| it.reload(os)),
+            contents
+                .certificate
+                .as_mut()
+                .map_or(Ok(false), |it| it.reload(os)),
+            contents
+                .client_ca
+                .as_mut()
+                .map_or(Ok(false), |it| it.reload(os)),
         ];
         let has_changed = results.iter().any(|result| matches!(result, Ok(true)));
-        let installed = if has_changed { self.install(contents).map(|()| true) } else { Ok(false) };
-        let errors = results.iter().chain([&installed]).filter_map(|it| it.as_ref().err());
+        let installed = if has_changed {
+            self.install(contents).map(|()| true)
+        } else {
+            Ok(false)
+        };
+        let errors = results
+            .iter()
+            .chain([&installed])
+            .filter_map(|it| it.as_ref().err());
         lock(&self.0.current).errors = errors.map(ToString::to_string).collect();
         installed.unwrap_or(false)
     }
@@ -199,11 +228,19 @@ struct Source {
 impl Source {
     fn read(os: &Os, path: PathBuf, key_path: Option<PathBuf>) -> Result<Self, KeyringError> {
         let read = |path: &PathBuf| {
-            read_file(os, path).map_err(|source| KeyringError::Read { path: path.clone(), source })
+            read_file(os, path).map_err(|source| KeyringError::Read {
+                path: path.clone(),
+                source,
+            })
         };
         let pem = read(&path)?;
         let key_pem = key_path.as_ref().map(read).transpose()?;
-        Ok(Self { path, pem, key_path, key_pem: key_pem.unwrap_or_default() })
+        Ok(Self {
+            path,
+            pem,
+            key_path,
+            key_pem: key_pem.unwrap_or_default(),
+        })
     }
 }
 
@@ -223,7 +260,10 @@ trait KeyMaterial: Sized {
 
 impl KeyMaterial for Secret {
     fn from_source(Source { path, pem, .. }: &Source) -> Result<Self, KeyringError> {
-        Self::parse(pem).map_err(|source| KeyringError::Secret { path: path.clone(), source })
+        Self::parse(pem).map_err(|source| KeyringError::Secret {
+            path: path.clone(),
+            source,
+        })
     }
 
     fn is_valid(&self, _: Duration) -> bool {
@@ -259,14 +299,20 @@ struct Loaded<T> {
 
 impl<T> Clone for Loaded<T> {
     fn clone(&self) -> Self {
-        Self { source: self.source.clone(), value: self.value.clone() }
+        Self {
+            source: self.source.clone(),
+            value: self.value.clone(),
+        }
     }
 }
 
 impl<T: KeyMaterial> Loaded<T> {
     fn open(os: &Os, path: PathBuf, key_path: Option<PathBuf>) -> Result<Self, KeyringError> {
         let source = Source::read(os, path, key_path)?;
-        Ok(Self { value: T::from_source(&source)?.into(), source: source.into() })
+        Ok(Self {
+            value: T::from_source(&source)?.into(),
+            source: source.into(),
+        })
     }
 
     /// Returns whether the content has changed. After an error, it has not.
@@ -284,7 +330,10 @@ impl<T: KeyMaterial> Loaded<T> {
         if self.value.is_valid(now) && !value.is_valid(now) {
             return Err(KeyringError::NotValid(source.path));
         }
-        *self = Self { source: source.into(), value: value.into() };
+        *self = Self {
+            source: source.into(),
+            value: value.into(),
+        };
         Ok(true)
     }
 }
@@ -295,8 +344,11 @@ mod tests {
     use crate::secret::generate;
 
     fn keyring(dir: &Path) -> Keyring {
-        let files =
-            KeyFiles { secret: dir.join("secret"), custom_certificate: None, client_ca: None };
+        let files = KeyFiles {
+            secret: dir.join("secret"),
+            custom_certificate: None,
+            client_ca: None,
+        };
         Keyring::open(files, Vec::new(), false, Os::system()).unwrap()
     }
 

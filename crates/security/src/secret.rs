@@ -53,7 +53,10 @@ pub enum SecretError {
 /// # Errors
 /// The system's random number generator failed.
 pub fn generate() -> Result<String, rcgen::Error> {
-    Ok(format!("{FILE_HEADER}{}", KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem()))
+    Ok(format!(
+        "{FILE_HEADER}{}",
+        KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem()
+    ))
 }
 
 impl Secret {
@@ -119,7 +122,11 @@ mod tests {
         let refused = |text: &str| Secret::parse(text.as_bytes()).err().unwrap().to_string();
         let [one, two, three] = [0; 3].map(|_| generate().unwrap());
         assert!(Secret::parse(format!("{one}{two}").as_bytes()).is_ok());
-        for word in ["", "correct horse battery staple", "-----BEGIN PRIVATE KEY-----\nx"] {
+        for word in [
+            "",
+            "correct horse battery staple",
+            "-----BEGIN PRIVATE KEY-----\nx",
+        ] {
             assert!(refused(word).contains("bitacora secret new"), "{word}");
         }
         assert!(refused(&format!("{one}{two}{three}")).contains("found 3"));

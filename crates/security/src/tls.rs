@@ -98,7 +98,11 @@ impl Tls {
         }
         let authorities = roots.subjects();
         let roots = Arc::new(roots);
-        let chain = secret.keys().first().map(|first| first.issue_for_peers(&key)).transpose()?;
+        let chain = secret
+            .keys()
+            .first()
+            .map(|first| first.issue_for_peers(&key))
+            .transpose()?;
         let chain: Vec<_> = chain.into_iter().collect();
         let build = || {
             ServerConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime::FOR_PEERS))
@@ -112,8 +116,10 @@ impl Tls {
         peer_server_config.alpn_protocols = vec![ALPN_PEER.to_vec()];
         // A resumed session would present no certificate.
         peer_server_config.send_tls13_tickets = 0;
-        let client_ca: Arc<dyn ClientCertVerifier> =
-            custom.client_ca.clone().map_or_else(|| Arc::new(NoClientAuth) as _, |it| it as _);
+        let client_ca: Arc<dyn ClientCertVerifier> = custom
+            .client_ca
+            .clone()
+            .map_or_else(|| Arc::new(NoClientAuth) as _, |it| it as _);
         // All of rustls' cipher suites for TLS 1.2 have forward secrecy and AEAD.
         let mut api_server_config = build()
             .with_protocol_versions(&[&TLS13, &TLS12])?
@@ -177,10 +183,13 @@ impl Tls {
     ) -> Result<ServerConfig, TlsError> {
         // Our command line says if it trusts the cluster's authority (RFC 8446, section 4.2.4).
         let is_ours = |name: &DistinguishedName| {
-            self.authorities.iter().any(|ours| ours.as_ref() == name.as_ref())
+            self.authorities
+                .iter()
+                .any(|ours| ours.as_ref() == name.as_ref())
         };
-        let trusts_cluster =
-            hello.certificate_authorities().is_some_and(|it| it.iter().any(is_ours));
+        let trusts_cluster = hello
+            .certificate_authorities()
+            .is_some_and(|it| it.iter().any(is_ours));
         let key = match self.custom_certificate() {
             Some(custom_certificate) if !trusts_cluster => custom_certificate.key(),
             _ => self.leaf(hello.server_name().unwrap_or_default(), local, now)?,
@@ -206,7 +215,11 @@ impl Tls {
         {
             return Ok(leaf);
         }
-        let names = self.names.iter().cloned().chain([cache_key.0.clone(), local.to_string()]);
+        let names = self
+            .names
+            .iter()
+            .cloned()
+            .chain([cache_key.0.clone(), local.to_string()]);
         let names = names.filter(|name| !name.is_empty());
         let Some(authority) = self.secret.keys().first() else {
             return Err(Error::NoCertificatesPresented.into());
@@ -225,14 +238,23 @@ impl Tls {
     /// The key that has signed the certificate of another node.
     pub(super) fn find_signer(&self, certificate: &CertificateDer<'_>) -> Option<KeyId> {
         let is_signer = |verifier: &Arc<dyn ClientCertVerifier>| {
-            verifier.verify_client_cert(certificate, &[], FixedTime::FOR_PEERS.now()).is_ok()
+            verifier
+                .verify_client_cert(certificate, &[], FixedTime::FOR_PEERS.now())
+                .is_ok()
         };
-        self.verifiers.iter().find(|(_, verifier)| is_signer(verifier)).map(|(id, _)| *id)
+        self.verifiers
+            .iter()
+            .find(|(_, verifier)| is_signer(verifier))
+            .map(|(id, _)| *id)
     }
 
     /// Whether this node trusts a key now.
     pub fn trusts(&self, key: KeyId) -> bool {
-        self.secret.keys().iter().map(CertificateAuthority::id).any(|id| id == key)
+        self.secret
+            .keys()
+            .iter()
+            .map(CertificateAuthority::id)
+            .any(|id| id == key)
     }
 }
 
@@ -272,7 +294,8 @@ impl ServerCertVerifier for PeerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let name =
             ServerName::try_from(NODE_NAME).map_err(|error| Error::General(error.to_string()))?;
-        self.0.verify_server_cert(certificate, intermediates, &name, ocsp, now)
+        self.0
+            .verify_server_cert(certificate, intermediates, &name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -281,7 +304,8 @@ impl ServerCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.0
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -290,7 +314,8 @@ impl ServerCertVerifier for PeerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.0
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -333,7 +358,9 @@ impl TlsFailure {
         let mut next = Some(error);
         while let Some(error) = next {
             // `source` of an I/O error leaves out the error that it contains.
-            let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+            let inner = error
+                .downcast_ref::<io::Error>()
+                .and_then(io::Error::get_ref);
             let tls = inner.and_then(|inner| inner.downcast_ref::<Error>());
             if let Some(tls) = tls.or_else(|| error.downcast_ref()) {
                 return Self::from_rustls(tls);

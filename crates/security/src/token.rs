@@ -44,7 +44,9 @@ impl TokenText {
     /// [`RngError`].
     pub fn generate(id: u64) -> Result<Self, RngError> {
         let mut secret = [0; SECRET_BYTES];
-        SystemRandom::new().fill(&mut secret).map_err(|_| RngError)?;
+        SystemRandom::new()
+            .fill(&mut secret)
+            .map_err(|_| RngError)?;
         Ok(Self::new(id, &secret))
     }
 
@@ -65,9 +67,13 @@ impl TokenText {
     /// [`ParseTokenError`].
     pub fn parse(text: &str) -> Result<Self, ParseTokenError> {
         let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-        let digits = text.strip_prefix(PREFIX).filter(|digits| digits.bytes().all(is_hex));
+        let digits = text
+            .strip_prefix(PREFIX)
+            .filter(|digits| digits.bytes().all(is_hex));
         let is_complete = digits.is_some() && text.len() == LENGTH;
-        let parts = text.split_at_checked(LENGTH - CHECKSUM_DIGITS).filter(|_| is_complete);
+        let parts = text
+            .split_at_checked(LENGTH - CHECKSUM_DIGITS)
+            .filter(|_| is_complete);
         let (payload, checksum) = parts.ok_or(ParseTokenError)?;
         if format!("{:08x}", crc32c::crc32c(payload.as_bytes())) != checksum {
             return Err(ParseTokenError);
@@ -83,7 +89,8 @@ impl TokenText {
     /// The id of the token in the log.
     pub fn id(&self) -> u64 {
         let id = self.0.get(PREFIX.len()..PREFIX.len() + ID_DIGITS);
-        id.and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or_default()
+        id.and_then(|id| u64::from_str_radix(id, 16).ok())
+            .unwrap_or_default()
     }
 
     /// What nodes store of the token.
@@ -121,11 +128,21 @@ mod tests {
         assert!(!format!("{one:?}").contains(&one.as_str()[21..]));
         for position in 0..LENGTH {
             let mut wrong = one.as_str().to_owned();
-            let digit = if &wrong[position..=position] == "0" { "1" } else { "0" };
+            let digit = if &wrong[position..=position] == "0" {
+                "1"
+            } else {
+                "0"
+            };
             wrong.replace_range(position..=position, digit);
             assert_eq!(TokenText::parse(&wrong), Err(ParseTokenError), "{position}");
         }
-        for wrong in ["", "bita_", "é", &one.as_str().to_uppercase(), &one.as_str()[1..]] {
+        for wrong in [
+            "",
+            "bita_",
+            "é",
+            &one.as_str().to_uppercase(),
+            &one.as_str()[1..],
+        ] {
             assert_eq!(TokenText::parse(wrong), Err(ParseTokenError), "{wrong}");
         }
     }

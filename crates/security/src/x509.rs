@@ -24,7 +24,10 @@ impl Validity {
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let validity = parse(certificate)?.tbs_certificate.validity;
         let time = |at: ASN1Time| Duration::from_secs(at.timestamp().try_into().unwrap_or(0));
-        Some(Self { not_before: time(validity.not_before), not_after: time(validity.not_after) })
+        Some(Self {
+            not_before: time(validity.not_before),
+            not_after: time(validity.not_after),
+        })
     }
 
     /// When both certificates are valid.
@@ -43,7 +46,9 @@ impl Validity {
 /// The certificates of a PEM file. `None` if one cannot be parsed.
 pub(super) fn parse_pem(pem: &[u8]) -> Option<Vec<(CertificateDer<'static>, Validity)>> {
     let with_validity = |der| Validity::of(&der).map(|validity| (der, validity));
-    CertificateDer::pem_slice_iter(pem).map(|der| with_validity(der.ok()?)).collect()
+    CertificateDer::pem_slice_iter(pem)
+        .map(|der| with_validity(der.ok()?))
+        .collect()
 }
 
 /// The common name of the subject as UTF-8; the last one if it has several, as in etcd.
@@ -58,17 +63,26 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
         _ => return Some(name.as_slice().to_vec()),
     };
     let decode = |bytes: &[u8]| {
-        let number = bytes.iter().fold(0, |number, byte| number << 8 | u32::from(*byte));
+        let number = bytes
+            .iter()
+            .fold(0, |number, byte| number << 8 | u32::from(*byte));
         char::from_u32(number).unwrap_or(char::REPLACEMENT_CHARACTER)
     };
-    Some(name.as_slice().chunks(char_bytes).map(decode).collect::<String>().into_bytes())
+    Some(
+        name.as_slice()
+            .chunks(char_bytes)
+            .map(decode)
+            .collect::<String>()
+            .into_bytes(),
+    )
 }
 
 /// Whether it may issue certificates (RFC 5280, section 4.2.1.9). Version 1 has no constraints.
 pub(super) fn is_authority(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_some_and(|parsed| {
-        let may_sign =
-            parsed.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
+        let may_sign = parsed
+            .key_usage()
+            .is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
         parsed.version() == X509Version::V1 || (parsed.is_ca() && may_sign)
     })
 }
@@ -82,7 +96,9 @@ pub(super) fn allows_client_auth(certificate: &CertificateDer<'_>) -> bool {
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    parse_x509_certificate(certificate).ok().map(|(_, parsed)| parsed)
+    parse_x509_certificate(certificate)
+        .ok()
+        .map(|(_, parsed)| parsed)
 }
 
 #[cfg(test)]
@@ -99,7 +115,10 @@ mod tests {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, name);
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            assert_eq!(super::common_name(certificate.der()).unwrap(), "josé".as_bytes());
+            assert_eq!(
+                super::common_name(certificate.der()).unwrap(),
+                "josé".as_bytes()
+            );
         }
     }
 }

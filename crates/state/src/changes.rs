@@ -111,10 +111,21 @@ fn can_stay_unsorted(entry_changes: &[KeyChange]) -> bool {
 
 impl ChangeHistory {
     /// No items.
-    pub(super) fn new(Frontier { sequence, index, .. }: Frontier, changes_end: Index) -> Self {
+    pub(super) fn new(
+        Frontier {
+            sequence, index, ..
+        }: Frontier,
+        changes_end: Index,
+    ) -> Self {
         let first = sequence;
         let flushed = sequence;
-        Self { first, flushed, complete_from: index, changes_end, ..Self::default() }
+        Self {
+            first,
+            flushed,
+            complete_from: index,
+            changes_end,
+            ..Self::default()
+        }
     }
 
     /// The first index from which no change is missing.
@@ -124,7 +135,9 @@ impl ChangeHistory {
 
     /// The index after the newest item, even if it was evicted.
     pub(super) fn end_index(&self) -> Index {
-        self.list.last().map_or(self.complete_from, |(item, _)| item.index().next())
+        self.list
+            .last()
+            .map_or(self.complete_from, |(item, _)| item.index().next())
     }
 
     /// The number of the next change.
@@ -154,29 +167,48 @@ impl ChangeHistory {
 
     /// The number of the first item in the entry `index` or after it.
     pub(super) fn sequence(&self, index: Index) -> Sequence {
-        self.first.saturating_add(self.partition_point(|item| item.index() < index) as u64)
+        self.first
+            .saturating_add(self.partition_point(|item| item.index() < index) as u64)
     }
 
     fn partition_point(&self, is_before: impl Fn(&HistoryItem) -> bool) -> usize {
-        let compare =
-            |(item, _): &_| if is_before(item) { Ordering::Less } else { Ordering::Greater };
-        self.list.binary_search_by(compare).unwrap_or_else(|offset| offset)
+        let compare = |(item, _): &_| {
+            if is_before(item) {
+                Ordering::Less
+            } else {
+                Ordering::Greater
+            }
+        };
+        self.list
+            .binary_search_by(compare)
+            .unwrap_or_else(|offset| offset)
     }
 
     /// The index after the last change before the entry `index`, if that is known.
     pub(super) fn changes_end_before(&self, index: Index) -> Option<Index> {
-        let next = self.list.get(self.partition_point(|item| item.index() < index));
+        let next = self
+            .list
+            .get(self.partition_point(|item| item.index() < index));
         (index >= self.complete_from).then(|| next.map_or(self.changes_end, |(_, end)| *end))
     }
 
     pub(super) fn get(&self, sequence: Sequence) -> Option<&HistoryItem> {
-        Some(&self.list.get(usize::try_from(sequence.checked_sub(self.first)?).ok()?)?.0)
+        Some(
+            &self
+                .list
+                .get(usize::try_from(sequence.checked_sub(self.first)?).ok()?)?
+                .0,
+        )
     }
 
     /// The items from this one on.
     pub(super) fn since(&self, from: Sequence) -> impl ExactSizeIterator<Item = &HistoryItem> {
         let start = usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.list.focus().narrow(start.min(self.list.len())..).into_iter().map(|(item, _)| item)
+        self.list
+            .focus()
+            .narrow(start.min(self.list.len())..)
+            .into_iter()
+            .map(|(item, _)| item)
     }
 
     /// The items of some entries.
@@ -185,7 +217,11 @@ impl ChangeHistory {
         Range { start, end }: Range<Index>,
     ) -> impl DoubleEndedIterator<Item = &HistoryItem> {
         let [start, end] = [start, end].map(|at| self.partition_point(|item| item.index() < at));
-        self.list.focus().narrow(start..end).into_iter().map(|(item, _)| item)
+        self.list
+            .focus()
+            .narrow(start..end)
+            .into_iter()
+            .map(|(item, _)| item)
     }
 
     /// The changes of one key.
@@ -194,7 +230,9 @@ impl ChangeHistory {
         key: &Key,
         Range { start, end }: Range<Sequence>,
     ) -> impl DoubleEndedIterator<Item = Sequence> + use<'_> {
-        self.by_key.range((key.clone(), start)..(key.clone(), end)).map(|(_, sequence)| *sequence)
+        self.by_key
+            .range((key.clone(), start)..(key.clone(), end))
+            .map(|(_, sequence)| *sequence)
     }
 
     /// The keys of a range that have changes, in order, each with its first change from `from` on.
@@ -216,7 +254,9 @@ impl ChangeHistory {
         let all = std::iter::from_fn(move || {
             let (key, _) = *cursor.peek()?;
             seek(&mut cursor, (key.clone(), from));
-            let first = cursor.next_if(|(other, _)| other == key).map(|(_, sequence)| *sequence);
+            let first = cursor
+                .next_if(|(other, _)| other == key)
+                .map(|(_, sequence)| *sequence);
             seek(&mut cursor, (key.clone(), Sequence::MAX));
             Some((key, first))
         });
@@ -237,7 +277,8 @@ impl ChangeHistory {
         unchanged: impl FnOnce(&RecordHeader) -> (RecordHeader, BTreeSet<Key>),
     ) {
         if self.entry_changes.len() > 1 && !can_stay_unsorted(&self.entry_changes) {
-            self.entry_changes.sort_by(|one, other| one.key.cmp(&other.key));
+            self.entry_changes
+                .sort_by(|one, other| one.key.cmp(&other.key));
             self.entry_changes.dedup_by(|next, kept| {
                 let is_same = next.key == kept.key;
                 if is_same {
@@ -245,7 +286,8 @@ impl ChangeHistory {
                 }
                 is_same
             });
-            self.entry_changes.retain(|change| change.before.is_some() || change.after.is_some());
+            self.entry_changes
+                .retain(|change| change.before.is_some() || change.after.is_some());
         }
         let mut changes = std::mem::take(&mut self.entry_changes);
         let start = self.list.len();

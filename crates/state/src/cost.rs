@@ -22,7 +22,9 @@ const LARGE_COMPARISON_COST: u64 = 64;
 impl Condition {
     /// Whether it depends on the bytes of this value. Values of different lengths are not equal.
     pub(crate) fn needs_value(&self, entry: &IndexEntry) -> bool {
-        let Operand::Value(wanted) = &self.operand else { return false };
+        let Operand::Value(wanted) = &self.operand else {
+            return false;
+        };
         matches!(self.relation, Relation::Less | Relation::Greater)
             || wanted.as_bytes().len() == entry.value_len()
     }
@@ -30,7 +32,9 @@ impl Condition {
     /// The cost of checking one key.
     pub(crate) fn cost(&self, entry: &IndexEntry) -> u64 {
         let large = entry.reference().filter(|_| self.needs_value(entry));
-        large.map_or(1, |value| LARGE_COMPARISON_COST + u64::from(value.value_len >> 10))
+        large.map_or(1, |value| {
+            LARGE_COMPARISON_COST + u64::from(value.value_len >> 10)
+        })
     }
 }
 
@@ -38,7 +42,11 @@ impl StateView {
     /// The keys that a command reads or changes in this state, plus its bytes in units of
     /// [`BYTES_PER_COST_UNIT`]. Both branches of a transaction count. Stops counting at `max`.
     pub fn apply_cost(&self, command: &Command, max: u64) -> u64 {
-        let mut estimate = Estimate { state: self, units: 0, max };
+        let mut estimate = Estimate {
+            state: self,
+            units: 0,
+            max,
+        };
         match command.without_write_id() {
             Command::Txn(txn) => estimate.add_txn(txn),
             Command::Put { value, .. } => estimate.add_key(value.stored_bytes().len()),
@@ -68,18 +76,32 @@ impl StateView {
     pub fn only_overwrites(&self, command: &Command) -> bool {
         let grows = |key: &Key, value: &Value| {
             let is_large = value.as_bytes().len() > INLINE_VALUE_MAX_BYTES;
-            let bytes = if is_large { REFERENCE_BYTES } else { value.stored_bytes().len() };
-            self.get(key).is_none_or(|old| inline_len(old) < bytes as u64)
+            let bytes = if is_large {
+                REFERENCE_BYTES
+            } else {
+                value.stored_bytes().len()
+            };
+            self.get(key)
+                .is_none_or(|old| inline_len(old) < bytes as u64)
         };
         match command.without_write_id() {
-            Command::Put { key, value, expiry: Expiry::Never | Expiry::WithLease(_), .. } => {
-                !grows(key, value)
-            }
+            Command::Put {
+                key,
+                value,
+                expiry: Expiry::Never | Expiry::WithLease(_),
+                ..
+            } => !grows(key, value),
             Command::Txn(txn) => !txn.has_op(|op| match op {
-                TxnOp::Put { expiry: Expiry::After { .. }, .. } => true,
-                TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
-                    grows(key, value)
-                }
+                TxnOp::Put {
+                    expiry: Expiry::After { .. },
+                    ..
+                } => true,
+                TxnOp::Put { key, value, .. }
+                | TxnOp::Update {
+                    key,
+                    value: Some(value),
+                    ..
+                } => grows(key, value),
                 op => matches!(op, TxnOp::Add { .. } | TxnOp::Grant { .. }),
             }),
             _ => false,
@@ -105,11 +127,18 @@ impl WrittenBytes {
         }
         for op in txn.then.iter().chain(&txn.otherwise) {
             let bytes = match op {
-                TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
+                TxnOp::Put { key, value, .. }
+                | TxnOp::Update {
+                    key,
+                    value: Some(value),
+                    ..
+                } => {
                     self.value_max = self.value_max.max(value.stored_bytes().len());
                     pair_bytes(key, value.stored_bytes().len())
                 }
-                TxnOp::Update { key, value: None, .. } => {
+                TxnOp::Update {
+                    key, value: None, ..
+                } => {
                     let stored = state.get(key).map_or(0, IndexEntry::stored_len);
                     self.copied += stored.max(self.value_max);
                     pair_bytes(key, 0)
@@ -142,16 +171,26 @@ impl Estimate<'_> {
         }
         for op in txn.then.iter().chain(&txn.otherwise) {
             match op {
-                TxnOp::Put { value, .. } | TxnOp::Update { value: Some(value), .. } => {
+                TxnOp::Put { value, .. }
+                | TxnOp::Update {
+                    value: Some(value), ..
+                } => {
                     self.add_key(value.stored_bytes().len());
                 }
-                TxnOp::Get { key } | TxnOp::Update { key, value: None, .. } => self.add_read(key),
+                TxnOp::Get { key }
+                | TxnOp::Update {
+                    key, value: None, ..
+                } => self.add_read(key),
                 TxnOp::Delete { keys } => self.add_range(keys, usize::MAX, |_| 1),
                 TxnOp::List { keys, limit } => {
                     self.add_range(keys, *limit as usize, |entry| key_cost(entry.stored_len()));
                 }
                 TxnOp::Revoke { lease, .. } => {
-                    self.add(self.state.lease(*lease).map_or(1, |it| u64::from(it.key_count) + 1));
+                    self.add(
+                        self.state
+                            .lease(*lease)
+                            .map_or(1, |it| u64::from(it.key_count) + 1),
+                    );
                 }
                 TxnOp::Add { .. }
                 | TxnOp::Scan { .. }
@@ -166,7 +205,11 @@ impl Estimate<'_> {
     }
 
     fn add_range(&mut self, keys: &KeyRange, limit: usize, cost: impl Fn(&IndexEntry) -> u64) {
-        self.add(if keys.single_key().is_some() { 1 } else { RANGE_COST_MIN });
+        self.add(if keys.single_key().is_some() {
+            1
+        } else {
+            RANGE_COST_MIN
+        });
         for (_, entry) in self.state.range(keys).take(limit) {
             if self.units >= self.max {
                 return;

@@ -14,7 +14,8 @@ use crate::tables::ReadError;
 impl StateView {
     /// Where the history begins on all nodes. Nodes may remove the older records.
     pub fn cutoff(&self) -> Cutoff {
-        self.newest_retention().map_or(self.discarded, |retention| retention.cutoff)
+        self.newest_retention()
+            .map_or(self.discarded, |retention| retention.cutoff)
     }
 
     /// An administrator has discarded the records before this index.
@@ -24,7 +25,8 @@ impl StateView {
 
     /// Whether its size, and not its age or a discard, has last shortened the history.
     pub fn is_history_full(&self) -> bool {
-        self.newest_retention().is_some_and(|retention| retention.limit == HistoryLimit::Size)
+        self.newest_retention()
+            .is_some_and(|retention| retention.limit == HistoryLimit::Size)
     }
 
     /// Whether an administrator has last shortened the history.
@@ -36,12 +38,17 @@ impl StateView {
     /// one table, so it blocks.
     pub fn retention(&self, cutoff: Cutoff, limit: HistoryLimit) -> Retention {
         let changes_end = self.find_changes_end(cutoff.index).unwrap_or(cutoff.index);
-        Retention { cutoff, changes_end, limit }
+        Retention {
+            cutoff,
+            changes_end,
+            limit,
+        }
     }
 
     /// `None` if a discard has passed it.
     fn newest_retention(&self) -> Option<Retention> {
-        self.retention.filter(|retention| retention.cutoff.index > self.discarded.index)
+        self.retention
+            .filter(|retention| retention.cutoff.index > self.discarded.index)
     }
 
     /// The index after the last change before the entry `index`, or a later one.
@@ -49,7 +56,11 @@ impl StateView {
         if let Some(end) = self.changes_end_before(index) {
             return Ok(end);
         }
-        let Some(span) = self.spans().iter().find(|span| span.indexes.contains(&index)) else {
+        let Some(span) = self
+            .spans()
+            .iter()
+            .find(|span| span.indexes.contains(&index))
+        else {
             return Ok(index);
         };
         let mut end = span.earlier_changes_end;
@@ -67,12 +78,22 @@ impl StateView {
 
     /// Applies the entry `at`. Its own record stays.
     pub(crate) fn apply_retention(&mut self, at: Index, retention: Retention) {
-        let cutoff = Cutoff { index: retention.cutoff.index.min(at), ..retention.cutoff };
+        let cutoff = Cutoff {
+            index: retention.cutoff.index.min(at),
+            ..retention.cutoff
+        };
         if cutoff.index <= self.cutoff().index {
             return;
         }
-        let changes_end = retention.changes_end.min(cutoff.index).min(self.changes.changes_end);
-        self.retention = Some(Retention { cutoff, changes_end, ..retention });
+        let changes_end = retention
+            .changes_end
+            .min(cutoff.index)
+            .min(self.changes.changes_end);
+        self.retention = Some(Retention {
+            cutoff,
+            changes_end,
+            ..retention
+        });
     }
 }
 
@@ -94,11 +115,15 @@ impl PendingCutoff {
 
     /// Adds the entry `at`. The caller must add all proposals after `state`, in order.
     pub fn add(&mut self, state: &StateView, at: Index, proposal: &Proposal) {
-        let Proposal { principal, command, .. } = proposal;
+        let Proposal {
+            principal, command, ..
+        } = proposal;
         let is_first_attempt = match command {
             Command::Idempotent { id, .. } | Command::Cancel { id } => {
                 self.write_ids.insert(id.clone())
-                    && state.find_write(Owner::from(principal.as_ref()), id).is_none()
+                    && state
+                        .find_write(Owner::from(principal.as_ref()), id)
+                        .is_none()
             }
             _ => true,
         };
@@ -142,12 +167,18 @@ mod tests {
     }
 
     fn apply(state: &mut State, proposal: Proposal) -> Outcome {
-        let at = Position { term: Term::new(1), index: state.current().next_index() };
+        let at = Position {
+            term: Term::new(1),
+            index: state.current().next_index(),
+        };
         state.apply(at, Some(proposal)).unwrap()
     }
 
     fn cutoff(index: u64) -> Cutoff {
-        Cutoff { index: Index::new(index), unix_ms: 5 }
+        Cutoff {
+            index: Index::new(index),
+            unix_ms: 5,
+        }
     }
 
     fn with_id(command: Command, id: &str) -> Proposal {
@@ -161,21 +192,42 @@ mod tests {
     #[test]
     fn retention_hides_records_but_keeps_watches_and_retries_working() {
         let mut state = State::new();
-        let cancel = |id: &str| proposal(Command::Cancel { id: id.parse().unwrap() });
-        for proposal in [with_id(put(), "first"), cancel("a"), cancel("b"), proposal(put())] {
+        let cancel = |id: &str| {
+            proposal(Command::Cancel {
+                id: id.parse().unwrap(),
+            })
+        };
+        for proposal in [
+            with_id(put(), "first"),
+            cancel("a"),
+            cancel("b"),
+            proposal(put()),
+        ] {
             apply(&mut state, proposal);
         }
         let retention = state.current().retention(cutoff(3), HistoryLimit::Size);
         apply(&mut state, proposal(Command::Retention(retention)));
         let view = state.view();
-        assert_eq!((view.records_start().get(), view.history_start().get()), (3, 1));
-        assert_eq!((view.format(), view.is_history_full()), (Format::RETENTION, true));
+        assert_eq!(
+            (view.records_start().get(), view.history_start().get()),
+            (3, 1)
+        );
+        assert_eq!(
+            (view.format(), view.is_history_full()),
+            (Format::RETENTION, true)
+        );
         assert!(view.has_only_retention(Index::new(4)..view.next_index()));
-        assert!(matches!(apply(&mut state, with_id(put(), "first")), Outcome::Duplicate { .. }));
+        assert!(matches!(
+            apply(&mut state, with_id(put(), "first")),
+            Outcome::Duplicate { .. }
+        ));
 
         let chunks = snapshot::encode(&view, &[], Form::Checkpoint);
         let bytes = chunks.map(Result::unwrap).collect::<Vec<_>>().concat();
-        assert_eq!(bytes.len() as u64, snapshot::encoded_len(&view, &[], Form::Checkpoint));
+        assert_eq!(
+            bytes.len() as u64,
+            snapshot::encoded_len(&view, &[], Form::Checkpoint)
+        );
         let (decoded, _) = snapshot::decode(bytes.as_slice(), snapshot::in_turn).unwrap();
         assert_eq!(
             (decoded.current().cutoff(), decoded.current().hash()),
@@ -186,16 +238,30 @@ mod tests {
     #[test]
     fn a_pending_cutoff_is_never_after_the_one_that_applying_sets() {
         let discard = |index| Command::Discard(cutoff(index));
-        let unknown = Principal { token: TokenId::new(7), name: "ana".parse().unwrap() };
+        let unknown = Principal {
+            token: TokenId::new(7),
+            name: "ana".parse().unwrap(),
+        };
         let mut state = State::new();
         apply(&mut state, with_id(put(), "applied"));
         let before = state.view();
         let mut pending = PendingCutoff::default();
         for (proposal, expected) in [
             (with_id(discard(1), "applied"), 0),
-            (proposal(Command::Cancel { id: "cancelled".parse().unwrap() }), 0),
+            (
+                proposal(Command::Cancel {
+                    id: "cancelled".parse().unwrap(),
+                }),
+                0,
+            ),
             (with_id(discard(2), "cancelled"), 0),
-            (Proposal { principal: Some(unknown), ..proposal(discard(3)) }, 0),
+            (
+                Proposal {
+                    principal: Some(unknown),
+                    ..proposal(discard(3))
+                },
+                0,
+            ),
             (with_id(discard(4), "new"), 4),
             (with_id(discard(5), "new"), 4),
             (proposal(discard(99)), 7),

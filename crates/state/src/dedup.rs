@@ -95,7 +95,10 @@ impl DedupTable {
     /// By owner, and then in the order in which they were applied.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Owner, &WriteId, &WriteRecord)> {
         self.namespaces.iter().flat_map(|(owner, writes)| {
-            writes.ids.values().filter_map(|id| Some((*owner, id, writes.by_id.get(id)?)))
+            writes
+                .ids
+                .values()
+                .filter_map(|id| Some((*owner, id, writes.by_id.get(id)?)))
         })
     }
 
@@ -106,7 +109,9 @@ impl DedupTable {
 
     /// Estimated memory usage.
     pub(super) fn estimated_bytes(&self) -> u64 {
-        (self.len as u64).saturating_mul(RECORD_OVERHEAD_BYTES).saturating_add(self.content_bytes)
+        (self.len as u64)
+            .saturating_mul(RECORD_OVERHEAD_BYTES)
+            .saturating_add(self.content_bytes)
     }
 
     pub(super) fn digest_sum(&self) -> u128 {
@@ -124,7 +129,10 @@ impl DedupTable {
         Some(match record.outcome() {
             Outcome::Cancelled => Outcome::Cancelled,
             _ if record.command_hash != command_hash => Outcome::WriteIdConflict,
-            outcome => Outcome::Duplicate { position: record.position, outcome: Box::new(outcome) },
+            outcome => Outcome::Duplicate {
+                position: record.position,
+                outcome: Box::new(outcome),
+            },
         })
     }
 
@@ -138,8 +146,10 @@ impl DedupTable {
         while self.long_bytes > LONG_OUTCOMES_MAX_BYTES
             && let [_, by_long_bytes, _] = &self.rankings
             && let Some((_, owner)) = by_long_bytes.get_max()
-            && let Some(index) =
-                self.namespaces.get(owner).and_then(|it| it.long_outcomes.get_min())
+            && let Some(index) = self
+                .namespaces
+                .get(owner)
+                .and_then(|it| it.long_outcomes.get_min())
         {
             self.evict_details(*owner, *index);
         }
@@ -172,14 +182,24 @@ impl DedupTable {
 
     /// Keeps only whether a transaction was applied, and which branch it took (WR2).
     fn evict_details(&mut self, owner: Owner, index: Index) {
-        let Some((id, record)) = self.remove(owner, index) else { return };
+        let Some((id, record)) = self.remove(owner, index) else {
+            return;
+        };
         let outcome = match record.outcome() {
-            Outcome::Txn(TxnResult { succeeded, .. }) => {
-                Outcome::Txn(TxnResult { succeeded, results: vec![TxnOpResult::Evicted] })
-            }
+            Outcome::Txn(TxnResult { succeeded, .. }) => Outcome::Txn(TxnResult {
+                succeeded,
+                results: vec![TxnOpResult::Evicted],
+            }),
             _ => Outcome::TxnFailed(TxnError::Evicted),
         };
-        self.insert(owner, id, WriteRecord { outcome: encode_outcome(&outcome).into(), ..record });
+        self.insert(
+            owner,
+            id,
+            WriteRecord {
+                outcome: encode_outcome(&outcome).into(),
+                ..record
+            },
+        );
     }
 
     fn remove(&mut self, owner: Owner, index: Index) -> Option<(WriteId, WriteRecord)> {
@@ -192,8 +212,12 @@ impl DedupTable {
         })?;
         self.len = self.len.saturating_sub(1);
         self.long_bytes = self.long_bytes.saturating_sub(long_bytes(&record));
-        self.content_bytes = self.content_bytes.saturating_sub(record_bytes(&id, &record));
-        self.digest_sum = self.digest_sum.wrapping_sub(record_digest(owner, &id, &record));
+        self.content_bytes = self
+            .content_bytes
+            .saturating_sub(record_bytes(&id, &record));
+        self.digest_sum = self
+            .digest_sum
+            .wrapping_sub(record_digest(owner, &id, &record));
         Some((id, record))
     }
 
@@ -203,8 +227,12 @@ impl DedupTable {
         let long_bytes = long_bytes(&record);
         self.len = self.len.saturating_add(1);
         self.long_bytes = self.long_bytes.saturating_add(long_bytes);
-        self.content_bytes = self.content_bytes.saturating_add(record_bytes(&id, &record));
-        self.digest_sum = self.digest_sum.wrapping_add(record_digest(owner, &id, &record));
+        self.content_bytes = self
+            .content_bytes
+            .saturating_add(record_bytes(&id, &record));
+        self.digest_sum = self
+            .digest_sum
+            .wrapping_add(record_digest(owner, &id, &record));
         self.update(owner, |writes| {
             writes.ids.insert(index, id.clone());
             writes.by_id.insert(id, record);
@@ -218,7 +246,11 @@ impl DedupTable {
     /// Changes a namespace, and keeps its rankings current.
     fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Namespace) -> T) -> T {
         let writes = self.namespaces.entry(owner).or_default();
-        for (ranking, rank) in self.rankings.iter_mut().zip(writes.ranks().into_iter().flatten()) {
+        for (ranking, rank) in self
+            .rankings
+            .iter_mut()
+            .zip(writes.ranks().into_iter().flatten())
+        {
             ranking.remove(&(rank, owner));
         }
         let result = change(writes);
@@ -234,7 +266,11 @@ impl DedupTable {
 }
 
 fn long_bytes(record: &WriteRecord) -> u64 {
-    if record.outcome.len() > SHORT_OUTCOME_BYTES { record.outcome.len() as u64 } else { 0 }
+    if record.outcome.len() > SHORT_OUTCOME_BYTES {
+        record.outcome.len() as u64
+    } else {
+        0
+    }
 }
 
 fn record_bytes(id: &WriteId, record: &WriteRecord) -> u64 {

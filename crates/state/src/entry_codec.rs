@@ -32,7 +32,11 @@ impl EntryHeader {
         let is_valid = metadata.version > 0
             && metadata.create_index <= metadata.modify_index
             && value_len as usize <= VALUE_MAX_BYTES;
-        is_valid.then(|| Self { value_len, metadata, content_type_len: bytes.get_u8() })
+        is_valid.then(|| Self {
+            value_len,
+            metadata,
+            content_type_len: bytes.get_u8(),
+        })
     }
 
     const fn is_large(&self) -> bool {
@@ -46,19 +50,35 @@ impl EntryHeader {
 
     /// The length of what [`put_content`] writes.
     pub(crate) const fn content_len(&self) -> usize {
-        if self.is_large() { REFERENCE_BYTES } else { self.stored_len() }
+        if self.is_large() {
+            REFERENCE_BYTES
+        } else {
+            self.stored_len()
+        }
     }
 
     /// Decodes what [`put_content`] has written.
     pub(crate) fn with_content(&self, mut content: &[u8]) -> Option<IndexEntry> {
-        let Self { value_len, metadata, content_type_len } = *self;
+        let Self {
+            value_len,
+            metadata,
+            content_type_len,
+        } = *self;
         if !self.is_large() {
             let value = Value::from_stored_bytes(content, content_type_len.into()).ok()?;
             return Some(IndexEntry::inline(value, metadata));
         }
         let id = content.try_get_u64_le().ok()?;
         let hash = content.try_get_u64_le().ok()?;
-        Some(IndexEntry::referring_to(ValueRef { id, hash, value_len, content_type_len }, metadata))
+        Some(IndexEntry::referring_to(
+            ValueRef {
+                id,
+                hash,
+                value_len,
+                content_type_len,
+            },
+            metadata,
+        ))
     }
 }
 
@@ -69,8 +89,18 @@ pub(crate) fn put_key_len(out: &mut impl BufMut, key: &Key) {
 }
 
 pub(crate) fn put_header(out: &mut impl BufMut, entry: &IndexEntry) {
-    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
-    let numbers = [create_index.get(), modify_index.get(), version, lease.map_or(0, LeaseId::get)];
+    let KeyMetadata {
+        create_index,
+        modify_index,
+        version,
+        lease,
+    } = entry.metadata();
+    let numbers = [
+        create_index.get(),
+        modify_index.get(),
+        version,
+        lease.map_or(0, LeaseId::get),
+    ];
     out.put_u32_le(u32::try_from(entry.value_len()).unwrap_or(u32::MAX));
     out.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
     out.put_u8(u8::try_from(entry.stored_len() - entry.value_len()).unwrap_or(u8::MAX));

@@ -40,7 +40,11 @@ pub struct ChangePage {
 
 impl ChangePage {
     const fn new(changes: Vec<KeyChange>, next: Index) -> Self {
-        Self { changes, large: None, next }
+        Self {
+            changes,
+            large: None,
+            next,
+        }
     }
 }
 
@@ -60,17 +64,27 @@ impl StateView {
 
     /// The same, including the records before the cutoff that this node has not pruned yet.
     fn unpruned_start(&self) -> Index {
-        let Some(tables) = &self.values.tables else { return self.changes.complete_from() };
-        tables.history().first().map_or(tables.frontier().index, |span| span.indexes.start)
+        let Some(tables) = &self.values.tables else {
+            return self.changes.complete_from();
+        };
+        tables
+            .history()
+            .first()
+            .map_or(tables.frontier().index, |span| span.indexes.start)
     }
 
     /// The first index from which no change is missing. Records without changes may be missing.
     pub fn history_start(&self) -> Index {
         let start = self.unpruned_start();
         let stored = self.spans().first().map(|span| span.earlier_changes_end);
-        let end = stored.or_else(|| self.changes_end_before(start)).unwrap_or(start);
+        let end = stored
+            .or_else(|| self.changes_end_before(start))
+            .unwrap_or(start);
         let discarded = self.discarded.index.min(self.changes.changes_end);
-        let retained = self.retention.map(|retention| retention.changes_end).unwrap_or_default();
+        let retained = self
+            .retention
+            .map(|retention| retention.changes_end)
+            .unwrap_or_default();
         self.skip_lost(end.min(start).max(discarded).max(retained))
     }
 
@@ -86,18 +100,32 @@ impl StateView {
         if cutoff.unix_ms > 0 && cutoff.index >= self.unpruned_start() {
             return Some(cutoff.unix_ms);
         }
-        let unflushed = || Some(self.changes.get(self.changes.flushed)?.header().wall_unix_ms);
-        self.spans().first().map(|span| span.first_unix_ms).or_else(unflushed)
+        let unflushed = || {
+            Some(
+                self.changes
+                    .get(self.changes.flushed)?
+                    .header()
+                    .wall_unix_ms,
+            )
+        };
+        self.spans()
+            .first()
+            .map(|span| span.first_unix_ms)
+            .or_else(unflushed)
     }
 
     /// The item with this number.
     pub fn history_item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        self.changes.get(sequence).map_or_else(|| self.stored()?.get(sequence), |it| Ok(it.clone()))
+        self.changes
+            .get(sequence)
+            .map_or_else(|| self.stored()?.get(sequence), |it| Ok(it.clone()))
     }
 
     /// The item with this number, which an index of changes has returned.
     fn change(&self, sequence: Sequence) -> Result<KeyChange, ReadError> {
-        self.history_item(sequence)?.into_change().ok_or(ReadError::Damaged(None))
+        self.history_item(sequence)?
+            .into_change()
+            .ok_or(ReadError::Damaged(None))
     }
 
     /// The items from this one on, which must not be flushed yet.
@@ -117,8 +145,15 @@ impl StateView {
     /// The memory that a view from the time of `mark` keeps allocated, and this state does not. The
     /// count starts again when a snapshot is loaded.
     pub fn pinned_bytes(&self, mark: PinMark) -> u64 {
-        let values = if self.values.first_id == mark.first_id { 0 } else { mark.unflushed_bytes };
-        self.changes.evicted_bytes().saturating_sub(mark.evicted_bytes) + values
+        let values = if self.values.first_id == mark.first_id {
+            0
+        } else {
+            mark.unflushed_bytes
+        };
+        self.changes
+            .evicted_bytes()
+            .saturating_sub(mark.evicted_bytes)
+            + values
     }
 
     /// The same view, for a long read of only the keys: it keeps no changes in memory.
@@ -161,7 +196,10 @@ impl StateView {
             (Either::Left(stored.map_ok(Cow::Owned)), span.indexes.end)
         } else {
             let recent = self.candidates(self.changes.sequence(from), keys, limit);
-            (Either::Right(recent.map(|it| Ok(Cow::Borrowed(it)))), self.next_index().max(from))
+            (
+                Either::Right(recent.map(|it| Ok(Cow::Borrowed(it)))),
+                self.next_index().max(from),
+            )
         };
         let mut found = Vec::<KeyChange>::new();
         let mut last = from;
@@ -176,16 +214,26 @@ impl StateView {
                 last = item.index();
                 record_bytes = 0;
             }
-            if !item.as_change().is_some_and(|change| keys.contains(&change.key)) {
+            if !item
+                .as_change()
+                .is_some_and(|change| keys.contains(&change.key))
+            {
                 continue;
             }
             bytes = bytes.saturating_add(item.content_bytes());
             record_bytes += item.memory_len();
             if record_bytes > LARGE_RECORD_BYTES {
                 found.truncate(found.partition_point(|change| change.index < last));
-                let alone =
-                    ChangePage { changes: Vec::new(), large: Some(last), next: last.next() };
-                return Ok(if found.is_empty() { alone } else { ChangePage::new(found, last) });
+                let alone = ChangePage {
+                    changes: Vec::new(),
+                    large: Some(last),
+                    next: last.next(),
+                };
+                return Ok(if found.is_empty() {
+                    alone
+                } else {
+                    ChangePage::new(found, last)
+                });
             }
             found.extend(item.into_owned().into_change());
         }
@@ -205,7 +253,10 @@ impl StateView {
         if keys_max == 0 {
             return Either::Left(all);
         }
-        let indexed = self.changes.first_changes(keys, from).take(keys_max.saturating_add(1));
+        let indexed = self
+            .changes
+            .first_changes(keys, from)
+            .take(keys_max.saturating_add(1));
         let indexed: Vec<_> = indexed.collect();
         if indexed.len() > keys_max {
             return Either::Left(all);
@@ -233,12 +284,24 @@ impl StateView {
         end: Index,
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
         let flushed = self.changes.flushed;
-        let unflushed = self.changes.of_key(key, flushed..self.changes.sequence(end).max(flushed));
+        let unflushed = self
+            .changes
+            .of_key(key, flushed..self.changes.sequence(end).max(flushed));
         let start = self.cutoff().index;
-        let spans = self.spans().iter().rev().take_while(move |span| start < span.indexes.end);
+        let spans = self
+            .spans()
+            .iter()
+            .rev()
+            .take_while(move |span| start < span.indexes.end);
         let spans = spans.filter(move |span| span.indexes.start < end);
-        let stored = spans.map(move |span| self.stored()?.of_key(span, key, end)).flatten_ok();
-        let changes = unflushed.rev().map(Ok).chain(stored).map(|sequence| self.change(sequence?));
+        let stored = spans
+            .map(move |span| self.stored()?.of_key(span, key, end))
+            .flatten_ok();
+        let changes = unflushed
+            .rev()
+            .map(Ok)
+            .chain(stored)
+            .map(|sequence| self.change(sequence?));
         changes.take_while(move |change| !matches!(change, Ok(change) if change.index < start))
     }
 
@@ -247,7 +310,10 @@ impl StateView {
         if index < self.compacted_index && index < self.revision() {
             let complete_from = self.compacted_index;
             let oldest_unix_ms = None;
-            return Err(ReadError::Compacted { complete_from, oldest_unix_ms });
+            return Err(ReadError::Compacted {
+                complete_from,
+                oldest_unix_ms,
+            });
         }
         Ok(())
     }
@@ -263,16 +329,23 @@ impl StateView {
         let is_old = |(_, entry): (_, &IndexEntry)| entry.metadata().modify_index <= index;
         let is_unchanged = index >= self.revision()
             || (keys.single_key().is_some() && self.range(keys).any(is_old));
-        let changed =
-            (!is_unchanged).then(|| self.first_changes(keys, index.next())).transpose()?;
-        let both = self.range(keys).merge_join_by(changed.into_iter().flatten(), |now, changed| {
-            changed.as_ref().map_or(Ordering::Greater, |changed| now.0.cmp(&changed.key))
-        });
+        let changed = (!is_unchanged)
+            .then(|| self.first_changes(keys, index.next()))
+            .transpose()?;
+        let both = self
+            .range(keys)
+            .merge_join_by(changed.into_iter().flatten(), |now, changed| {
+                changed
+                    .as_ref()
+                    .map_or(Ordering::Greater, |changed| now.0.cmp(&changed.key))
+            });
         let before = |it: KeyChange| Some((Cow::Owned(it.key), Cow::Owned(it.before?)));
-        Ok(both.filter_map(move |both: EitherOrBoth<_, _>| match both.left_and_right() {
-            (_, Some(change)) => change.map(before).transpose(),
-            (unchanged, None) => unchanged.map(borrowed).map(Ok),
-        }))
+        Ok(both.filter_map(
+            move |both: EitherOrBoth<_, _>| match both.left_and_right() {
+                (_, Some(change)) => change.map(before).transpose(),
+                (unchanged, None) => unchanged.map(borrowed).map(Ok),
+            },
+        ))
     }
 
     /// The first change of each key of a range from the entry `from` on, in the order of the keys.
@@ -282,15 +355,26 @@ impl StateView {
         from: Index,
     ) -> Result<impl Iterator<Item = Result<KeyChange, ReadError>>, ReadError> {
         let is_stored = from < self.changes.complete_from();
-        let stored = is_stored.then(|| self.stored()?.first_changes(keys, from)).transpose()?;
-        let recent = self.changes.first_changes(keys, self.changes.sequence(from));
-        let both = stored.into_iter().flatten().merge_join_by(recent, |stored, recent| {
-            stored.as_ref().map_or(Ordering::Less, |stored| stored.0.cmp(recent.0))
-        });
-        Ok(both.filter_map(|both: EitherOrBoth<_, _>| match both.left_and_right() {
-            (Some(stored), _) => Some(stored.and_then(|(_, sequence)| self.change(sequence))),
-            (None, recent) => Some(self.change(recent?.1?)),
-        }))
+        let stored = is_stored
+            .then(|| self.stored()?.first_changes(keys, from))
+            .transpose()?;
+        let recent = self
+            .changes
+            .first_changes(keys, self.changes.sequence(from));
+        let both = stored
+            .into_iter()
+            .flatten()
+            .merge_join_by(recent, |stored, recent| {
+                stored
+                    .as_ref()
+                    .map_or(Ordering::Less, |stored| stored.0.cmp(recent.0))
+            });
+        Ok(
+            both.filter_map(|both: EitherOrBoth<_, _>| match both.left_and_right() {
+                (Some(stored), _) => Some(stored.and_then(|(_, sequence)| self.change(sequence))),
+                (None, recent) => Some(self.change(recent?.1?)),
+            }),
+        )
     }
 
     /// The TTL in milliseconds of the lease of a key that was read after the entry `at`, also if the
@@ -301,11 +385,19 @@ impl StateView {
         entry: &IndexEntry,
         at: Index,
     ) -> Result<Option<u64>, ReadError> {
-        let Some(lease) = entry.metadata().lease else { return Ok(None) };
-        if self.get(key).is_some_and(|now| now.metadata() == entry.metadata()) {
+        let Some(lease) = entry.metadata().lease else {
+            return Ok(None);
+        };
+        if self
+            .get(key)
+            .is_some_and(|now| now.metadata() == entry.metadata())
+        {
             return Ok(self.lease(lease).map(|lease| lease.ttl_ms));
         }
-        let next = self.first_changes(&key.into(), at.next())?.next().transpose()?;
+        let next = self
+            .first_changes(&key.into(), at.next())?
+            .next()
+            .transpose()?;
         Ok(next.map(|change| change.before_ttl_ms))
     }
 
@@ -316,8 +408,13 @@ impl StateView {
     /// A table cannot be read.
     pub fn has_implicit_lease(&self, key: &Key, entry: &IndexEntry) -> Result<bool, ReadError> {
         let metadata = entry.metadata();
-        let Some(id) = metadata.lease else { return Ok(false) };
-        if let Some(lease) = self.lease(id).filter(|lease| lease.granted <= metadata.modify_index) {
+        let Some(id) = metadata.lease else {
+            return Ok(false);
+        };
+        if let Some(lease) = self
+            .lease(id)
+            .filter(|lease| lease.granted <= metadata.modify_index)
+        {
             return Ok(lease.is_implicit);
         }
         // A client learns the id of its lease only after the entry that grants it (KL2).
@@ -326,7 +423,9 @@ impl StateView {
             return Ok(granted == metadata.modify_index);
         }
         let change = self.key_history(key, granted.next()).next().transpose()?;
-        let then = change.and_then(|change| change.after).map(|entry| entry.metadata());
+        let then = change
+            .and_then(|change| change.after)
+            .map(|entry| entry.metadata());
         Ok(then.is_some_and(|then| then.modify_index == granted && then.lease == Some(id)))
     }
 
@@ -342,7 +441,8 @@ impl StateView {
 
     /// The index after the last applied entry.
     pub fn next_index(&self) -> Index {
-        self.applied().map_or(Index::default(), |applied| applied.index.next())
+        self.applied()
+            .map_or(Index::default(), |applied| applied.index.next())
     }
 
     pub(crate) fn spans(&self) -> &[HistorySpan] {
@@ -367,6 +467,9 @@ impl StateView {
         if from >= complete_from {
             return self.check_not_lost(from);
         }
-        Err(ReadError::Compacted { complete_from, oldest_unix_ms: self.history_start_unix_ms() })
+        Err(ReadError::Compacted {
+            complete_from,
+            oldest_unix_ms: self.history_start_unix_ms(),
+        })
     }
 }

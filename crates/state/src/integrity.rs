@@ -18,14 +18,24 @@ pub struct Corruption {
 
 fn checked_digest(key: &Key, entry: &IndexEntry) -> Result<u128, Corruption> {
     let digest = entry_digest(key, entry);
-    if digest == entry.digest() { Ok(digest) } else { Err(Corruption { key: Some(key.clone()) }) }
+    if digest == entry.digest() {
+        Ok(digest)
+    } else {
+        Err(Corruption {
+            key: Some(key.clone()),
+        })
+    }
 }
 
 impl HistoryItem {
     /// Checks both entries of a change.
     pub fn check(&self) -> Result<(), Corruption> {
-        let Some(change) = self.as_change() else { return Ok(()) };
-        change.entries().try_for_each(|entry| checked_digest(&change.key, entry).map(drop))
+        let Some(change) = self.as_change() else {
+            return Ok(());
+        };
+        change
+            .entries()
+            .try_for_each(|entry| checked_digest(&change.key, entry).map(drop))
     }
 }
 
@@ -44,11 +54,13 @@ impl StateView {
             }
             checked_digest(key, entry)?;
             bytes += KEY_OVERHEAD_BYTES + entry.memory_len() as u64;
-            if let Some(value) = entry.reference().and_then(|it| self.values.unflushed(it.id)) {
-                value
-                    .is_intact()
-                    .then_some(())
-                    .ok_or_else(|| Corruption { key: Some(key.clone()) })?;
+            if let Some(value) = entry
+                .reference()
+                .and_then(|it| self.values.unflushed(it.id))
+            {
+                value.is_intact().then_some(()).ok_or_else(|| Corruption {
+                    key: Some(key.clone()),
+                })?;
                 bytes += value.estimated_bytes();
             }
         }
@@ -57,16 +69,28 @@ impl StateView {
 
     /// Checks all that the hash covers. O(size of the index).
     pub fn check_all(&self) -> Result<(), Corruption> {
-        let writes = self.writes.iter().map(|(owner, id, write)| record_digest(owner, id, write));
+        let writes = self
+            .writes
+            .iter()
+            .map(|(owner, id, write)| record_digest(owner, id, write));
         let leases = self.leases(None).map(|(id, lease)| lease_digest(id, lease));
-        let tokens = self.tokens().map(|(id, it)| token_digest(it.created, &it.encoded(id)));
+        let tokens = self
+            .tokens()
+            .map(|(id, it)| token_digest(it.created, &it.encoded(id)));
         let tombstones = self.tokens.tombstones.iter().copied().map(tombstone_digest);
-        let mut sum =
-            writes.chain(leases).chain(tokens).chain(tombstones).fold(0, u128::wrapping_add);
+        let mut sum = writes
+            .chain(leases)
+            .chain(tokens)
+            .chain(tombstones)
+            .fold(0, u128::wrapping_add);
         for (key, entry) in self.iter() {
             sum = sum.wrapping_add(checked_digest(key, entry)?);
         }
-        if sum == self.total_digest() { Ok(()) } else { Err(Corruption { key: None }) }
+        if sum == self.total_digest() {
+            Ok(())
+        } else {
+            Err(Corruption { key: None })
+        }
     }
 }
 
@@ -81,8 +105,12 @@ mod tests {
     fn put(state: &mut State, key: &Key) {
         let expiry = Expiry::After { ttl_ms: 5000 };
         let precondition = Precondition::None;
-        let command =
-            Command::Put { key: key.clone(), value: Value::from(1), precondition, expiry };
+        let command = Command::Put {
+            key: key.clone(),
+            value: Value::from(1),
+            precondition,
+            expiry,
+        };
         let index = Index::next(state.current().next_index());
         let origin = "node1".parse().unwrap();
         let proposal = Proposal {
@@ -92,7 +120,15 @@ mod tests {
             annotation: Annotation::default(),
             command,
         };
-        state.apply(Position { term: Term::new(1), index }, Some(proposal)).unwrap();
+        state
+            .apply(
+                Position {
+                    term: Term::new(1),
+                    index,
+                },
+                Some(proposal),
+            )
+            .unwrap();
     }
 
     #[test]
@@ -103,9 +139,14 @@ mod tests {
         put(&mut state, &b);
         assert_eq!(state.current().check_all(), Ok(()));
         state.corrupt_value(&b, Value::from(9));
-        let found = Corruption { key: Some(b.clone()) };
+        let found = Corruption {
+            key: Some(b.clone()),
+        };
         assert_eq!(state.current().check_values(None, 1), Ok(Some(b.clone())));
-        assert_eq!(state.current().check_values(Some(&b), 1), Err(found.clone()));
+        assert_eq!(
+            state.current().check_values(Some(&b), 1),
+            Err(found.clone())
+        );
         put(&mut state, &b);
         assert_eq!(state.current().check_values(None, u64::MAX), Ok(None));
         assert_eq!(state.current().history_item(2).unwrap().check(), Err(found));

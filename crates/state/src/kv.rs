@@ -41,12 +41,25 @@ pub(super) fn entry_digest(key: &Key, entry: &IndexEntry) -> u128 {
         Content::Reference(value) => &value.hash.to_le_bytes(),
     };
     let key = key.as_bytes();
-    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
+    let KeyMetadata {
+        create_index,
+        modify_index,
+        version,
+        lease,
+    } = entry.metadata();
     let create = create_index.get();
     let modify = modify_index.get();
     let lease = lease.map_or(0, LeaseId::get);
     let key_len = key.len() as u64;
-    let metadata = [key_len, value_len, create, modify, version, lease, content_type_len];
+    let metadata = [
+        key_len,
+        value_len,
+        create,
+        modify,
+        version,
+        lease,
+        content_type_len,
+    ];
     let metadata = metadata.map(u64::to_le_bytes);
     hash_parts([metadata.as_flattened(), key, value])
 }
@@ -178,7 +191,11 @@ impl StateView {
 
     /// The keys of a range as they are now. O(1).
     pub(super) fn snapshot(&self, keys: KeyRange) -> KeySnapshot {
-        KeySnapshot { map: self.map.clone(), keys, values: self.values.clone() }
+        KeySnapshot {
+            map: self.map.clone(),
+            keys,
+            values: self.values.clone(),
+        }
     }
 
     /// All keys in order.
@@ -187,7 +204,8 @@ impl StateView {
     }
 
     pub(super) fn iter_from(&self, first: &[u8]) -> impl Iterator<Item = (&Key, &IndexEntry)> {
-        self.map.range::<_, [u8]>((Bound::Included(first), Bound::Unbounded))
+        self.map
+            .range::<_, [u8]>((Bound::Included(first), Bound::Unbounded))
     }
 
     /// Number of keys.
@@ -213,9 +231,12 @@ impl StateView {
     /// The memory that the index, the leases and the tokens take, roughly.
     pub fn estimated_bytes(&self) -> u64 {
         let count = self.map.len().saturating_add(self.leases_len()) as u64;
-        let fixed =
-            count.saturating_mul(KEY_OVERHEAD_BYTES).saturating_add(self.tokens.total_bytes());
-        fixed.saturating_add(self.key_bytes).saturating_add(self.inline_bytes)
+        let fixed = count
+            .saturating_mul(KEY_OVERHEAD_BYTES)
+            .saturating_add(self.tokens.total_bytes());
+        fixed
+            .saturating_add(self.key_bytes)
+            .saturating_add(self.inline_bytes)
     }
 
     /// The position of the last applied entry; `None` before the first one.
@@ -253,16 +274,26 @@ impl StateView {
         out.put_u64_le(self.discarded.unix_ms);
         out.put_u64_le(self.changes.end());
         out.put_u64_le(self.values.next_id());
-        let retention = self.retention.map_or(0, |retention| xxh3_128(&retention.to_bytes()));
+        let retention = self
+            .retention
+            .map_or(0, |retention| xxh3_128(&retention.to_bytes()));
         let lost = self.lost.iter().map(|lost| {
-            xxh3_128([lost.start.get(), lost.end.get()].map(u64::to_le_bytes).as_flattened())
+            xxh3_128(
+                [lost.start.get(), lost.end.get()]
+                    .map(u64::to_le_bytes)
+                    .as_flattened(),
+            )
         });
         let parts = [self.total_digest(), xxh3_128(&header), retention];
         StateHash(parts.into_iter().chain(lost).fold(0, u128::wrapping_add))
     }
 
     pub(super) fn total_digest(&self) -> u128 {
-        let tables = [self.writes.digest_sum(), self.leases.digest_sum(), self.tokens.digest_sum()];
+        let tables = [
+            self.writes.digest_sum(),
+            self.leases.digest_sum(),
+            self.tokens.digest_sum(),
+        ];
         tables.into_iter().fold(self.digest_sum, u128::wrapping_add)
     }
 
@@ -285,15 +316,27 @@ impl StateView {
     ) -> Option<Index> {
         let at = source.index;
         let Some(slot) = self.map.get_mut(key) else {
-            let metadata = KeyMetadata { create_index: at, modify_index: at, version: 1, lease };
+            let metadata = KeyMetadata {
+                create_index: at,
+                modify_index: at,
+                version: 1,
+                lease,
+            };
             let entry = with_digest(key, self.values.insert(value, metadata));
             self.insert_new(key.clone(), entry.clone());
             self.record_change(source, key, None, Some(entry));
             return None;
         };
         let old = slot.metadata();
-        let version = old.version.saturating_add(u64::from(old.modify_index != at));
-        let metadata = KeyMetadata { modify_index: at, version, lease, ..old };
+        let version = old
+            .version
+            .saturating_add(u64::from(old.modify_index != at));
+        let metadata = KeyMetadata {
+            modify_index: at,
+            version,
+            lease,
+            ..old
+        };
         let entry = with_digest(key, self.values.insert(value, metadata));
         let before = std::mem::replace(slot, entry.clone());
         self.subtract_totals(&before);
@@ -317,7 +360,9 @@ impl StateView {
 
     /// Empties the value of a key, and keeps its metadata. This is not a change in the history.
     pub(super) fn clear_value(&mut self, key: &Key) {
-        let Some(slot) = self.map.get_mut(key) else { return };
+        let Some(slot) = self.map.get_mut(key) else {
+            return;
+        };
         let empty = with_digest(key, IndexEntry::inline(Value::default(), slot.metadata()));
         let before = std::mem::replace(slot, empty.clone());
         self.subtract_totals(&before);
@@ -334,10 +379,19 @@ impl StateView {
     ) {
         let index = source.index;
         let header = self.changes.entry_header.clone();
-        let lease = before.as_ref().and_then(|entry| self.lease(entry.metadata().lease?));
+        let lease = before
+            .as_ref()
+            .and_then(|entry| self.lease(entry.metadata().lease?));
         let key = key.clone();
         let before_ttl_ms = lease.map_or(0, |lease| lease.ttl_ms);
-        self.changes.push(KeyChange { index, header, key, before, before_ttl_ms, after });
+        self.changes.push(KeyChange {
+            index,
+            header,
+            key,
+            before,
+            before_ttl_ms,
+            after,
+        });
     }
 
     /// Adds a key that does not exist yet. `entry` has its digest. Also used to load a snapshot.
@@ -369,7 +423,9 @@ pub(super) fn with_digest(key: &Key, mut entry: IndexEntry) -> IndexEntry {
 
 /// The bytes of its value, or of the reference to it, in the index.
 pub(super) fn inline_len(entry: &IndexEntry) -> u64 {
-    entry.reference().map_or(entry.memory_len(), |_| REFERENCE_BYTES) as u64
+    entry
+        .reference()
+        .map_or(entry.memory_len(), |_| REFERENCE_BYTES) as u64
 }
 
 impl PartialEq for StateView {
@@ -385,10 +441,22 @@ mod tests {
 
     #[test]
     fn short_and_long_entries_are_hashed_alike() {
-        for length in [0, 1, 200, SHORT_BYTES - 7, SHORT_BYTES - 6, SHORT_BYTES - 5, 5_000] {
+        for length in [
+            0,
+            1,
+            200,
+            SHORT_BYTES - 7,
+            SHORT_BYTES - 6,
+            SHORT_BYTES - 5,
+            5_000,
+        ] {
             let value = vec![7; length];
             let whole = [&b"numkey"[..], &value].concat();
-            assert_eq!(hash_parts([b"num", b"key", &value]), xxh3_128(&whole), "{length} bytes");
+            assert_eq!(
+                hash_parts([b"num", b"key", &value]),
+                xxh3_128(&whole),
+                "{length} bytes"
+            );
         }
     }
 }

@@ -39,8 +39,18 @@ pub struct Lease {
 
 impl Lease {
     pub(super) fn new(source: ChangeSource, ttl_ms: u64) -> Self {
-        let ChangeSource { index: granted, owner, .. } = source;
-        Self { ttl_ms, granted, is_implicit: false, key_count: 0, owner }
+        let ChangeSource {
+            index: granted,
+            owner,
+            ..
+        } = source;
+        Self {
+            ttl_ms,
+            granted,
+            is_implicit: false,
+            key_count: 0,
+            owner,
+        }
     }
 }
 
@@ -79,7 +89,9 @@ impl Leases {
         let first = at.get().max(1) << ID_SEQUENCE_BITS;
         let end = LeaseId::new(first.checked_add(1 << ID_SEQUENCE_BITS)?)?;
         let first = LeaseId::new(first)?;
-        let Some((last, _)) = self.by_id.range(first..end).next_back() else { return Some(first) };
+        let Some((last, _)) = self.by_id.range(first..end).next_back() else {
+            return Some(first);
+        };
         LeaseId::new(last.get().saturating_add(1)).filter(|next| *next < end)
     }
 
@@ -89,7 +101,13 @@ impl Leases {
             return false;
         }
         let keys = u32::try_from(self.lease_keys(id).count()).unwrap_or(u32::MAX);
-        self.by_id.insert(id, Lease { key_count: keys, ..lease });
+        self.by_id.insert(
+            id,
+            Lease {
+                key_count: keys,
+                ..lease
+            },
+        );
         self.granted.insert((lease.granted, id));
         self.digest_sum = self.digest_sum.wrapping_add(lease_digest(id, lease));
         true
@@ -97,8 +115,13 @@ impl Leases {
 
     /// Whether KL1 and KL2 hold.
     pub(super) fn is_consistent(&self) -> bool {
-        self.keys.iter().all(|(lease, _)| self.by_id.contains_key(lease))
-            && self.by_id.values().all(|lease| !lease.is_implicit || lease.key_count == 1)
+        self.keys
+            .iter()
+            .all(|(lease, _)| self.by_id.contains_key(lease))
+            && self
+                .by_id
+                .values()
+                .all(|lease| !lease.is_implicit || lease.key_count == 1)
     }
 
     /// The lease that a put gives to its key. Grants an implicit one, which the caller must attach.
@@ -113,7 +136,13 @@ impl Leases {
             Expiry::WithLease(id) => self.check_attach(id, key).map(|()| Some(id)),
             Expiry::After { ttl_ms } => {
                 let id = self.next_free_id(source.index);
-                self.grant(id, Lease { is_implicit: true, ..Lease::new(source, ttl_ms) });
+                self.grant(
+                    id,
+                    Lease {
+                        is_implicit: true,
+                        ..Lease::new(source, ttl_ms)
+                    },
+                );
                 Ok(Some(id))
             }
         }
@@ -122,11 +151,17 @@ impl Leases {
     /// Checks that a key can be attached to this lease.
     pub(super) fn check_attach(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
         match self.by_id.get(&id) {
-            Some(Lease { is_implicit: false, .. }) if self.keys.contains(&(id, key.clone())) => {
-                Ok(())
-            }
-            Some(Lease { is_implicit: false, key_count: ..KEYS_MAX, .. }) => Ok(()),
-            Some(Lease { is_implicit: false, .. }) => Err(TxnError::LeaseFull(id)),
+            Some(Lease {
+                is_implicit: false, ..
+            }) if self.keys.contains(&(id, key.clone())) => Ok(()),
+            Some(Lease {
+                is_implicit: false,
+                key_count: ..KEYS_MAX,
+                ..
+            }) => Ok(()),
+            Some(Lease {
+                is_implicit: false, ..
+            }) => Err(TxnError::LeaseFull(id)),
             Some(_) | None => Err(TxnError::NoSuchLease(id)),
         }
     }
@@ -168,12 +203,21 @@ impl Leases {
     pub(super) fn may_write_all_keys(&self, lease: LeaseId, rights: &Rights) -> bool {
         let mut next = self.lease_keys(lease).next();
         while let Some(key) = next {
-            let prefixes = rights.write.iter().filter(|prefix| key.as_bytes().starts_with(prefix));
-            let Some(prefix) = prefixes.min_by_key(|prefix| prefix.len()) else { return false };
+            let prefixes = rights
+                .write
+                .iter()
+                .filter(|prefix| key.as_bytes().starts_with(prefix));
+            let Some(prefix) = prefixes.min_by_key(|prefix| prefix.len()) else {
+                return false;
+            };
             // The end of a prefix is not longer than the prefix, so it is a valid key.
-            let end = KeyRange::prefix(prefix.to_vec()).end.and_then(|end| Key::new(end).ok());
+            let end = KeyRange::prefix(prefix.to_vec())
+                .end
+                .and_then(|end| Key::new(end).ok());
             let after = end.and_then(|end| self.keys.range((lease, end)..).next());
-            next = after.filter(|(other, _)| *other == lease).map(|(_, key)| key);
+            next = after
+                .filter(|(other, _)| *other == lease)
+                .map(|(_, key)| key);
         }
         true
     }
@@ -181,8 +225,12 @@ impl Leases {
     pub(super) fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
         // A key has at least one byte, so no pair is smaller than this one.
         let smallest = Key::new([0]).ok().map(|key| (lease, key));
-        let range = smallest.into_iter().flat_map(|first| self.keys.range(first..));
-        range.take_while(move |(other, _)| *other == lease).map(|(_, key)| key)
+        let range = smallest
+            .into_iter()
+            .flat_map(|first| self.keys.range(first..));
+        range
+            .take_while(move |(other, _)| *other == lease)
+            .map(|(_, key)| key)
     }
 }
 
@@ -193,8 +241,20 @@ pub(super) const fn granting_index(id: LeaseId) -> Index {
 
 pub(super) fn lease_digest(
     id: LeaseId,
-    Lease { ttl_ms, granted, is_implicit, owner, .. }: Lease,
+    Lease {
+        ttl_ms,
+        granted,
+        is_implicit,
+        owner,
+        ..
+    }: Lease,
 ) -> u128 {
-    let numbers = [id.get(), ttl_ms, granted.get(), u64::from(is_implicit), owner.0];
+    let numbers = [
+        id.get(),
+        ttl_ms,
+        granted.get(),
+        u64::from(is_implicit),
+        owner.0,
+    ];
     xxh3_128(numbers.map(u64::to_le_bytes).as_flattened())
 }

@@ -101,13 +101,25 @@ impl State {
         let view = &mut state.current;
         view.values.first_id = entries.iter().filter_map(|(_, it)| it.reference()).count() as u64;
         snapshot::insert_ascending(view, entries.into_iter());
-        view.advance_applied(Position { term: Term::new(1), index: revision });
+        view.advance_applied(Position {
+            term: Term::new(1),
+            index: revision,
+        });
         view.compacted_index = revision;
         let index = revision.next();
-        view.changes = ChangeHistory::new(Frontier { index, ..Frontier::default() }, index);
+        view.changes = ChangeHistory::new(
+            Frontier {
+                index,
+                ..Frontier::default()
+            },
+            index,
+        );
         // The index of a grant is unknown. A lock ignores keys that are older than their lease.
-        let source =
-            ChangeSource { index: Index::default(), wall_unix_ms: 0, owner: Owner::default() };
+        let source = ChangeSource {
+            index: Index::default(),
+            wall_unix_ms: 0,
+            owner: Owner::default(),
+        };
         for (id, ttl_ms) in ttls_ms {
             state.current.leases.grant(*id, Lease::new(source, *ttl_ms));
         }
@@ -121,20 +133,29 @@ impl State {
         at: Position,
         entry: impl Into<EntryContent>,
     ) -> Result<Outcome, ReadError> {
-        let is_new = self.current.applied().is_none_or(|applied| applied.index < at.index);
+        let is_new = self
+            .current
+            .applied()
+            .is_none_or(|applied| applied.index < at.index);
         debug_assert!(is_new, "S1: the entry at {at:?} was already applied");
         if !is_new {
             return Ok(Outcome::Noop);
         }
         let before = self.current.applied.replace(at);
         match entry.into() {
-            EntryContent::Proposal(proposal) => {
-                self.apply_proposal(at, &proposal).inspect_err(|_| self.current.applied = before)
-            }
-            EntryContent::Event { wall_unix_ms, action, format } => {
+            EntryContent::Proposal(proposal) => self
+                .apply_proposal(at, &proposal)
+                .inspect_err(|_| self.current.applied = before),
+            EntryContent::Event {
+                wall_unix_ms,
+                action,
+                format,
+            } => {
                 self.current.upgrade_format(format);
                 let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
-                self.current.changes.finish_entry(None, |_| (header, BTreeSet::new()));
+                self.current
+                    .changes
+                    .finish_entry(None, |_| (header, BTreeSet::new()));
                 Ok(Outcome::Noop)
             }
         }
@@ -143,10 +164,20 @@ impl State {
     fn apply_proposal(&mut self, at: Position, proposal: &Proposal) -> Result<Outcome, ReadError> {
         let header = RecordHeader::of_proposal(&self.current, at, proposal);
         self.current.changes.entry_header = Arc::new(header);
-        let Proposal { wall_unix_ms, ref principal, ref command, .. } = *proposal;
-        let source =
-            ChangeSource { index: at.index, wall_unix_ms, owner: principal.as_ref().into() };
-        let denied = principal.as_ref().and_then(|it| self.current.denial_reason(it, command));
+        let Proposal {
+            wall_unix_ms,
+            ref principal,
+            ref command,
+            ..
+        } = *proposal;
+        let source = ChangeSource {
+            index: at.index,
+            wall_unix_ms,
+            owner: principal.as_ref().into(),
+        };
+        let denied = principal
+            .as_ref()
+            .and_then(|it| self.current.denial_reason(it, command));
         let outcome = match denied {
             Some(denied) => Outcome::Denied(denied),
             None => self.execute(source, command)?,
@@ -176,14 +207,21 @@ impl State {
     pub fn start_new_cluster(&mut self, at: Position, wall_unix_ms: u64) {
         let state = &mut self.current;
         let lost = state.next_index()..at.index;
-        debug_assert!(lost.start <= lost.end, "S1: the entry at {at:?} was already applied");
-        let action = Action::Restore { last: lost.start.previous().unwrap_or_default() };
+        debug_assert!(
+            lost.start <= lost.end,
+            "S1: the entry at {at:?} was already applied"
+        );
+        let action = Action::Restore {
+            last: lost.start.previous().unwrap_or_default(),
+        };
         state.lost = state.lost.iter().cloned().chain([lost]).collect();
         state.advance_applied(at);
         state.upgrade_format(Format::NEWEST);
         state.compacted_index = at.index;
         let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
-        state.changes.finish_entry(None, |_| (header, BTreeSet::new()));
+        state
+            .changes
+            .finish_entry(None, |_| (header, BTreeSet::new()));
         state.changes.changes_end = at.index.next();
     }
 
@@ -225,7 +263,14 @@ impl State {
     /// Removes a key whose value is damaged, for such a backup.
     pub fn remove_damaged_key(&mut self, key: &Key) {
         let index = self.current.revision();
-        self.current.remove(ChangeSource { index, wall_unix_ms: 0, owner: Owner::default() }, key);
+        self.current.remove(
+            ChangeSource {
+                index,
+                wall_unix_ms: 0,
+                owner: Owner::default(),
+            },
+            key,
+        );
     }
 
     /// Returns a view that later entries do not change (S7). O(1).
@@ -240,23 +285,30 @@ impl State {
 
     fn execute(&mut self, source: ChangeSource, command: &Command) -> Result<Outcome, ReadError> {
         Ok(match command {
-            Command::Put { key, value, precondition, expiry } => {
-                match self.check_precondition(key, *precondition) {
-                    Err(rejected) => rejected,
-                    Ok(()) => self.put(source, (key, value.clone()), *expiry),
-                }
-            }
+            Command::Put {
+                key,
+                value,
+                precondition,
+                expiry,
+            } => match self.check_precondition(key, *precondition) {
+                Err(rejected) => rejected,
+                Ok(()) => self.put(source, (key, value.clone()), *expiry),
+            },
             Command::Delete { key, precondition } => {
                 match self.check_precondition(key, *precondition) {
                     Err(rejected) => rejected,
-                    Ok(()) => Outcome::Deleted { previous: self.current.remove(source, key) },
+                    Ok(()) => Outcome::Deleted {
+                        previous: self.current.remove(source, key),
+                    },
                 }
             }
             Command::Txn(txn) => self.execute_txn(source, txn)?,
             Command::Idempotent { id, command } => {
                 let hash = command_hash(command);
                 if let Some(repeated) =
-                    self.current.writes.duplicate_outcome(source.owner, id, hash)
+                    self.current
+                        .writes
+                        .duplicate_outcome(source.owner, id, hash)
                 {
                     return Ok(repeated);
                 }
@@ -271,7 +323,10 @@ impl State {
                     .map(|known| (known.position, known.outcome()));
                 match known {
                     Some((position, outcome)) if outcome != Outcome::Cancelled => {
-                        Outcome::Duplicate { position, outcome: Box::new(outcome) }
+                        Outcome::Duplicate {
+                            position,
+                            outcome: Box::new(outcome),
+                        }
                     }
                     _ => {
                         self.current.record_write(
@@ -297,7 +352,9 @@ impl State {
                 let discarded = &mut self.current.discarded;
                 // The record of this entry stays, and says who has discarded the others.
                 discarded.index = discarded.index.max(cutoff.index.min(source.index));
-                discarded.unix_ms = discarded.unix_ms.max(cutoff.unix_ms.min(source.wall_unix_ms));
+                discarded.unix_ms = discarded
+                    .unix_ms
+                    .max(cutoff.unix_ms.min(source.wall_unix_ms));
                 self.current.writes.evict_results_before(discarded.index);
                 Outcome::Applied
             }
@@ -316,7 +373,9 @@ impl State {
         expiry: Expiry,
     ) -> Outcome {
         match self.current.leases.lease_for_put(source, key, expiry) {
-            Ok(lease) => Outcome::Put { previous: self.current.set(source, key, value, lease) },
+            Ok(lease) => Outcome::Put {
+                previous: self.current.set(source, key, value, lease),
+            },
             Err(error) => Outcome::TxnFailed(error),
         }
     }
@@ -328,7 +387,10 @@ impl State {
                 Ok(Outcome::Txn(result))
             }
             Ok(result) if matches!(txn.kind, TxnKind::Undo(_)) && result.results.is_empty() => {
-                Ok(Outcome::Rejected { operation: 0, actual: None })
+                Ok(Outcome::Rejected {
+                    operation: 0,
+                    actual: None,
+                })
             }
             Ok(result) if result.succeeded => Ok(Outcome::Applied),
             Ok(_) => self.rejection(txn).inspect_err(|_| self.current = before),
@@ -351,8 +413,14 @@ impl State {
                 _ => return None,
             };
             let conditions = batch.conditions.iter().filter(|it| it.keys.contains(&key));
-            let check = Txn { conditions: conditions.cloned().collect(), ..Txn::default() };
-            let actual = self.current.get(&key).map(|entry| entry.metadata().modify_index);
+            let check = Txn {
+                conditions: conditions.cloned().collect(),
+                ..Txn::default()
+            };
+            let actual = self
+                .current
+                .get(&key)
+                .map(|entry| entry.metadata().modify_index);
             match self.current.dry_run_txn(&check) {
                 Ok(it) => (!it.succeeded).then_some(Ok(Outcome::Rejected { operation, actual })),
                 Err(TxnAbort::Failed(_)) => None,
@@ -362,20 +430,34 @@ impl State {
         (0..)
             .zip(&batch.then)
             .find_map(reject)
-            .unwrap_or(Ok(Outcome::Rejected { operation: 0, actual: None }))
+            .unwrap_or(Ok(Outcome::Rejected {
+                operation: 0,
+                actual: None,
+            }))
     }
 
     /// Checks the precondition of an operation. Most writes have none, and then the key is not
     /// looked up.
     fn check_precondition(&self, key: &Key, precondition: Precondition) -> Result<(), Outcome> {
-        let actual = || self.current.get(key).map(|entry| entry.metadata().modify_index);
+        let actual = || {
+            self.current
+                .get(key)
+                .map(|entry| entry.metadata().modify_index)
+        };
         let holds = match precondition {
             Precondition::None => true,
             Precondition::Absent => actual().is_none(),
             Precondition::Present => actual().is_some(),
             Precondition::ModifiedAt(index) => actual() == Some(index),
         };
-        if holds { Ok(()) } else { Err(Outcome::Rejected { operation: 0, actual: actual() }) }
+        if holds {
+            Ok(())
+        } else {
+            Err(Outcome::Rejected {
+                operation: 0,
+                actual: actual(),
+            })
+        }
     }
 }
 

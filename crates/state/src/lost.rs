@@ -17,15 +17,17 @@ impl StateView {
     /// The entry before the entry `index`.
     pub(crate) fn entry_before(&self, index: Index) -> Option<Index> {
         let previous = index.previous()?;
-        self.lost_range(previous).map_or(Some(previous), |lost| lost.start.previous())
+        self.lost_range(previous)
+            .map_or(Some(previous), |lost| lost.start.previous())
     }
 
     /// Refuses a reader that continues at `from`, if it has seen an entry that was lost.
     pub(crate) fn check_not_lost(&self, from: Index) -> Result<(), ReadError> {
         match self.lost_range(from) {
-            Some(lost) if from > lost.start => {
-                Err(ReadError::Lost { first: lost.start, restore: lost.end })
-            }
+            Some(lost) if from > lost.start => Err(ReadError::Lost {
+                first: lost.start,
+                restore: lost.end,
+            }),
             Some(_) | None => Ok(()),
         }
     }

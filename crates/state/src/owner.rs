@@ -18,6 +18,8 @@ impl From<&PrincipalName> for Owner {
 
 impl From<Option<&Principal>> for Owner {
     fn from(principal: Option<&Principal>) -> Self {
-        principal.map(|principal| Self::from(&principal.name)).unwrap_or_default()
+        principal
+            .map(|principal| Self::from(&principal.name))
+            .unwrap_or_default()
     }
 }

@@ -18,14 +18,27 @@ type ValueRead<'a> = (KeyRange, usize, Option<&'a Condition>);
 
 /// Includes both branches, because the entries before the transaction may decide between them.
 fn value_reads(txn: &Txn) -> Vec<ValueRead<'_>> {
-    let conditions = txn.conditions.iter().filter(|it| matches!(it.operand, Operand::Value(_)));
-    let ops = txn.then.iter().chain(&txn.otherwise).flat_map(|op| match op {
-        TxnOp::Get { key } | TxnOp::Update { key, value: None, .. } => vec![(key.into(), 1, None)],
-        TxnOp::List { keys, limit } => vec![(keys.clone(), *limit as usize, None)],
-        TxnOp::Txn(txn) | TxnOp::Branch(txn) => value_reads(txn),
-        _ => Vec::new(),
-    });
-    conditions.map(|it| (it.keys.clone(), usize::MAX, Some(it))).chain(ops).collect()
+    let conditions = txn
+        .conditions
+        .iter()
+        .filter(|it| matches!(it.operand, Operand::Value(_)));
+    let ops = txn
+        .then
+        .iter()
+        .chain(&txn.otherwise)
+        .flat_map(|op| match op {
+            TxnOp::Get { key }
+            | TxnOp::Update {
+                key, value: None, ..
+            } => vec![(key.into(), 1, None)],
+            TxnOp::List { keys, limit } => vec![(keys.clone(), *limit as usize, None)],
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => value_reads(txn),
+            _ => Vec::new(),
+        });
+    conditions
+        .map(|it| (it.keys.clone(), usize::MAX, Some(it)))
+        .chain(ops)
+        .collect()
 }
 
 impl StateView {
@@ -55,7 +68,10 @@ impl StateView {
         let reads = value_reads(txn);
         let load = |(key, entry): (&Key, &IndexEntry), condition: Option<&Condition>| {
             let is_needed = condition.is_none_or(|condition| condition.needs_value(entry));
-            is_needed.then(|| self.values.load(key, entry)).transpose().map(drop)
+            is_needed
+                .then(|| self.values.load(key, entry))
+                .transpose()
+                .map(drop)
         };
         let mut keys_read = 0;
         let mut bytes_read = 0;
@@ -87,7 +103,9 @@ impl StateView {
         // Without limits, because deletes may move any key of a range into a list.
         let is_suspect = |(_, entry): &(&Key, &IndexEntry)| self.values.is_suspect(entry);
         reads.iter().try_for_each(|(keys, _, condition)| {
-            self.range(keys).filter(is_suspect).try_for_each(|it| load(it, *condition))
+            self.range(keys)
+                .filter(is_suspect)
+                .try_for_each(|it| load(it, *condition))
         })
     }
 }

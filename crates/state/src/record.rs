@@ -62,7 +62,9 @@ impl FromStr for Author {
     type Err = ValidationError;
 
     fn from_str(text: &str) -> Result<Self, ValidationError> {
-        let system = [Self::Anonymous, Self::Cluster].into_iter().find(|it| it.as_str() == text);
+        let system = [Self::Anonymous, Self::Cluster]
+            .into_iter()
+            .find(|it| it.as_str() == text);
         system.map_or_else(|| text.parse().map(Self::Client), Ok)
     }
 }
@@ -103,7 +105,10 @@ pub enum Action {
     /// Begins a cluster from a backup that ends at the entry `last`.
     Restore { last: Index },
     /// Changes the members.
-    Membership { voters: Vec<NodeName>, learners: Vec<NodeName> },
+    Membership {
+        voters: Vec<NodeName>,
+        learners: Vec<NodeName>,
+    },
 }
 
 names! {
@@ -183,11 +188,19 @@ impl<E> HistoryItem<E> {
     }
 
     pub fn as_change(&self) -> Option<&KeyChange<E>> {
-        if let Self::Change(change) = self { Some(change) } else { None }
+        if let Self::Change(change) = self {
+            Some(change)
+        } else {
+            None
+        }
     }
 
     pub fn into_change(self) -> Option<KeyChange<E>> {
-        if let Self::Change(change) = self { Some(change) } else { None }
+        if let Self::Change(change) = self {
+            Some(change)
+        } else {
+            None
+        }
     }
 }
 
@@ -196,7 +209,10 @@ impl HistoryItem {
     pub fn memory_len(&self) -> usize {
         let unchanged = || size_of::<Self>() + self.key().map_or(0, |key| key.as_bytes().len());
         let header = size_of::<RecordHeader>() + self.header().optional_bytes();
-        header + self.as_change().map_or_else(unchanged, KeyChange::memory_len)
+        header
+            + self
+                .as_change()
+                .map_or_else(unchanged, KeyChange::memory_len)
     }
 }
 
@@ -226,22 +242,32 @@ impl EntryContent {
 
     /// The command of a proposal.
     pub const fn command(&self) -> Option<&Command> {
-        if let Self::Proposal(proposal) = self { Some(&proposal.command) } else { None }
+        if let Self::Proposal(proposal) = self {
+            Some(&proposal.command)
+        } else {
+            None
+        }
     }
 }
 
 impl From<Option<Proposal>> for EntryContent {
     /// `None` is the first entry of an unknown leader.
     fn from(proposal: Option<Proposal>) -> Self {
-        let event =
-            Self::Event { wall_unix_ms: 0, action: Action::Leader(None), format: Format::OLDEST };
+        let event = Self::Event {
+            wall_unix_ms: 0,
+            action: Action::Leader(None),
+            format: Format::OLDEST,
+        };
         proposal.map_or(event, Self::Proposal)
     }
 }
 
 impl Default for RecordHeader {
     fn default() -> Self {
-        let position = Position { term: Term::new(0), index: Index::default() };
+        let position = Position {
+            term: Term::new(0),
+            index: Index::default(),
+        };
         Self::of_cluster(position, 0, Action::Write)
     }
 }
@@ -250,15 +276,35 @@ impl RecordHeader {
     pub(crate) const fn of_cluster(position: Position, wall_unix_ms: u64, action: Action) -> Self {
         let author = Author::Cluster;
         let outcome = RecordOutcome::Applied;
-        Self { position, wall_unix_ms, author, action, outcome, write_id: None, message: None }
+        Self {
+            position,
+            wall_unix_ms,
+            author,
+            action,
+            outcome,
+            write_id: None,
+            message: None,
+        }
     }
 
     /// The memory of its message and its rights.
     pub fn optional_bytes(&self) -> usize {
-        let message = self.message.as_ref().map_or(0, |message| message.as_str().len());
-        let Action::Token { rights: Some(rights), .. } = &self.action else { return message };
+        let message = self
+            .message
+            .as_ref()
+            .map_or(0, |message| message.as_str().len());
+        let Action::Token {
+            rights: Some(rights),
+            ..
+        } = &self.action
+        else {
+            return message;
+        };
         let prefixes = rights.read.iter().chain(&rights.write);
-        message + prefixes.map(|prefix| size_of_val(prefix) + prefix.len()).sum::<usize>()
+        message
+            + prefixes
+                .map(|prefix| size_of_val(prefix) + prefix.len())
+                .sum::<usize>()
     }
 
     /// The header that a proposal has if it takes effect on `state`, without its message.
@@ -272,7 +318,10 @@ impl RecordHeader {
                 Action::Expiry
                 | Action::Upgrade(_)
                 | Action::Retention { .. }
-                | Action::Token { action: TokenAction::Expire | TokenAction::Declare, .. },
+                | Action::Token {
+                    action: TokenAction::Expire | TokenAction::Declare,
+                    ..
+                },
             ) => Author::Cluster,
             (None, _) => Author::Anonymous,
         };
@@ -280,7 +329,11 @@ impl RecordHeader {
             Command::Idempotent { id, .. } | Command::Cancel { id } => Some(id.clone()),
             _ => None,
         };
-        Self { author, write_id, ..Self::of_cluster(position, proposal.wall_unix_ms, action) }
+        Self {
+            author,
+            write_id,
+            ..Self::of_cluster(position, proposal.wall_unix_ms, action)
+        }
     }
 
     /// The header of an entry that has changed no key.
@@ -303,7 +356,10 @@ impl RecordHeader {
             }
             _ => Applied,
         };
-        Self { outcome, ..self.clone() }
+        Self {
+            outcome,
+            ..self.clone()
+        }
     }
 }
 
@@ -327,9 +383,10 @@ fn action(state: &StateView, command: &Command) -> Action {
         Command::Upgrade { format } => Action::Upgrade(*format),
         Command::Token(change) => token_action(state, change),
         Command::Discard(cutoff) => Action::Discard(cutoff.index),
-        Command::Retention(retention) => {
-            Action::Retention { first: retention.cutoff.index, limit: retention.limit }
-        }
+        Command::Retention(retention) => Action::Retention {
+            first: retention.cutoff.index,
+            limit: retention.limit,
+        },
     }
 }
 
@@ -340,7 +397,15 @@ fn txn_action(txn: &Txn) -> Action {
     } else if txn.has_op(|op| matches!(op, Put { .. } | Update { .. } | Add { .. } | Delete { .. }))
     {
         Action::Write
-    } else if txn.has_op(|op| matches!(op, Revoke { granted: Some(_), .. })) {
+    } else if txn.has_op(|op| {
+        matches!(
+            op,
+            Revoke {
+                granted: Some(_),
+                ..
+            }
+        )
+    }) {
         Action::Expiry
     } else if txn.has_op(|op| matches!(op, Grant { .. } | Revoke { .. })) {
         Action::Lease
@@ -353,13 +418,25 @@ fn txn_action(txn: &Txn) -> Action {
 
 pub(crate) fn token_action(state: &StateView, change: &TokenChange) -> Action {
     let record = |action, name: Option<&PrincipalName>, rights: Option<&Rights>| {
-        let rights = if state.format() >= Format::ANNOTATIONS { rights } else { None };
-        Action::Token { action, name: name.cloned(), rights: rights.cloned().map(Arc::new) }
+        let rights = if state.format() >= Format::ANNOTATIONS {
+            rights
+        } else {
+            None
+        };
+        Action::Token {
+            action,
+            name: name.cloned(),
+            rights: rights.cloned().map(Arc::new),
+        }
     };
     let of_new = |action, new: &NewToken| record(action, Some(&new.name), Some(&new.rights));
     let of_id = |action, id| {
         let token = state.token(id);
-        record(action, token.map(|token| &token.name), token.map(|token| &token.rights))
+        record(
+            action,
+            token.map(|token| &token.name),
+            token.map(|token| &token.rights),
+        )
     };
     match change {
         TokenChange::Create(new) => of_new(TokenAction::Create, new),

@@ -165,13 +165,20 @@ impl Progress {
     }
 
     fn finish_record(&mut self, index: Index) {
-        let RecordProgress { memory_bytes, extras, .. } = std::mem::take(&mut self.record);
+        let RecordProgress {
+            memory_bytes,
+            extras,
+            ..
+        } = std::mem::take(&mut self.record);
         if memory_bytes == 0 {
             return;
         }
         self.records += 1;
         if extras != RecordExtras::default() {
-            self.bytes += extras.message.as_ref().map_or(0, |message| message.as_str().len());
+            self.bytes += extras
+                .message
+                .as_ref()
+                .map_or(0, |message| message.as_str().len());
             self.extras.insert(index, extras);
         }
     }
@@ -188,7 +195,11 @@ impl StateView {
         mut is_wanted: impl FnMut(&HistoryItem) -> bool,
     ) -> Result<RecordPage, ReadError> {
         self.select_records(scan, |item| {
-            if is_wanted(item) { ItemVerdict::Select } else { ItemVerdict::Ignore }
+            if is_wanted(item) {
+                ItemVerdict::Select
+            } else {
+                ItemVerdict::Ignore
+            }
         })
     }
 
@@ -210,16 +221,27 @@ impl StateView {
             }
         }
         if let Some(large) = progress.large {
-            next = if scan.is_reverse { large.previous() } else { Some(large.next()) };
+            next = if scan.is_reverse {
+                large.previous()
+            } else {
+                Some(large.next())
+            };
         }
         let mut items = progress.items;
         let rest = if scan.is_reverse {
-            items.chunk_by_mut(|one, next| one.index() == next.index()).for_each(<[_]>::reverse);
+            items
+                .chunk_by_mut(|one, next| one.index() == next.index())
+                .for_each(<[_]>::reverse);
             start..next.map_or(start, Index::next).max(start)
         } else {
             next.unwrap_or(end)..end
         };
-        Ok(RecordPage { items, extras: progress.extras, large: progress.large, rest })
+        Ok(RecordPage {
+            items,
+            extras: progress.extras,
+            large: progress.large,
+            rest,
+        })
     }
 
     /// A piece of the applied record `index`, with the items that `is_wanted` accepts. `from` is the
@@ -269,12 +291,15 @@ impl StateView {
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
         let first = self.record_piece(index, None, |_| true);
         let pieces = std::iter::successors(Some(first), move |previous| match previous {
-            Ok(RecordPiece { next: Some(next), .. }) => {
-                Some(self.record_piece(index, Some(*next), |_| true))
-            }
+            Ok(RecordPiece {
+                next: Some(next), ..
+            }) => Some(self.record_piece(index, Some(*next), |_| true)),
             Ok(_) | Err(_) => None,
         });
-        pieces.map_ok(|piece| piece.items).flatten_ok().filter_map_ok(HistoryItem::into_change)
+        pieces
+            .map_ok(|piece| piece.items)
+            .flatten_ok()
+            .filter_map_ok(HistoryItem::into_change)
     }
 
     /// The wall clock in the record `index`, in milliseconds since 1970. `None` if it is not applied.
@@ -287,11 +312,19 @@ impl StateView {
     }
 
     pub(crate) fn parts(&self, indexes: Range<Index>) -> impl DoubleEndedIterator<Item = Part<'_>> {
-        let boundary = self.changes.complete_from().clamp(indexes.start, indexes.end);
+        let boundary = self
+            .changes
+            .complete_from()
+            .clamp(indexes.start, indexes.end);
         let stored = self.spans().iter().map(move |span| {
-            (span.indexes.start.max(indexes.start)..span.indexes.end.min(boundary), Some(span))
+            (
+                span.indexes.start.max(indexes.start)..span.indexes.end.min(boundary),
+                Some(span),
+            )
         });
-        stored.chain([(boundary..indexes.end, None)]).filter(|(indexes, _)| !indexes.is_empty())
+        stored
+            .chain([(boundary..indexes.end, None)])
+            .filter(|(indexes, _)| !indexes.is_empty())
     }
 
     /// Returns the first entry that does not fit into the page, if there is one.
@@ -303,10 +336,15 @@ impl StateView {
         progress: &mut Progress,
     ) -> Result<Option<Index>, ReadError> {
         if progress.is_full(scan) {
-            return Ok(if scan.is_reverse { indexes.end.previous() } else { Some(indexes.start) });
+            return Ok(if scan.is_reverse {
+                indexes.end.previous()
+            } else {
+                Some(indexes.start)
+            });
         }
-        let stored =
-            span.map(|span| self.stored()?.scan(span, indexes.clone(), scan)).transpose()?;
+        let stored = span
+            .map(|span| self.stored()?.scan(span, indexes.clone(), scan))
+            .transpose()?;
         let recent = || directed(self.changes.of_entries(indexes), scan.is_reverse);
         let items = stored.map_or_else(
             || Either::Right(recent().map(Cow::Borrowed).map(Ok)),
@@ -320,7 +358,10 @@ impl StateView {
             progress.cost += item_cost;
             let verdict = judge(&item);
             progress.add(scan, item, verdict);
-            let next = items.peek().and_then(|next| next.as_ref().ok()).map(|next| next.index());
+            let next = items
+                .peek()
+                .and_then(|next| next.as_ref().ok())
+                .map(|next| next.index());
             if next != Some(index) {
                 progress.finish_record(index);
                 if next.is_some() && progress.is_full(scan) {
@@ -337,7 +378,11 @@ pub(crate) fn directed<I: DoubleEndedIterator>(
     items: I,
     is_reverse: bool,
 ) -> impl Iterator<Item = I::Item> {
-    if is_reverse { Either::Left(items.rev()) } else { Either::Right(items) }
+    if is_reverse {
+        Either::Left(items.rev())
+    } else {
+        Either::Right(items)
+    }
 }
 
 #[cfg(test)]
@@ -362,7 +407,10 @@ mod tests {
                 annotation: Annotation::default(),
                 command,
             };
-            let at = Position { term: Term::new(1), index: Index::new(index) };
+            let at = Position {
+                term: Term::new(1),
+                index: Index::new(index),
+            };
             state.apply(at, Some(proposal)).unwrap();
         }
         state.view()
@@ -370,8 +418,17 @@ mod tests {
 
     fn page(view: &StateView, indexes: Range<u64>, is_reverse: bool, detail: Detail) -> RecordPage {
         let indexes = Index::new(indexes.start)..Index::new(indexes.end);
-        view.records(&RecordScan { indexes, is_reverse, keys: None, limit: 9, detail }, |_| true)
-            .unwrap()
+        view.records(
+            &RecordScan {
+                indexes,
+                is_reverse,
+                keys: None,
+                limit: 9,
+                detail,
+            },
+            |_| true,
+        )
+        .unwrap()
     }
 
     #[test]
@@ -382,19 +439,34 @@ mod tests {
             let page = page(&view, 0..3, is_reverse, Detail::Bounded);
             assert_eq!((page.items.len(), page.large), (1, Some(large)));
             assert_eq!(page.rest, Index::new(rest.start)..Index::new(rest.end));
-            assert!(self::page(&view, 1..2, is_reverse, Detail::Bounded).rest.is_empty());
+            assert!(
+                self::page(&view, 1..2, is_reverse, Detail::Bounded)
+                    .rest
+                    .is_empty()
+            );
         }
-        let changes =
-            |from| view.change_page(Index::new(from), &KeyRange::all(), 99, 9999).unwrap();
-        assert_eq!((changes(0).changes.len(), changes(0).large, changes(0).next), (1, None, large));
-        assert_eq!((changes(1).large, changes(1).next), (Some(large), large.next()));
+        let changes = |from| {
+            view.change_page(Index::new(from), &KeyRange::all(), 99, 9999)
+                .unwrap()
+        };
+        assert_eq!(
+            (changes(0).changes.len(), changes(0).large, changes(0).next),
+            (1, None, large)
+        );
+        assert_eq!(
+            (changes(1).large, changes(1).next),
+            (Some(large), large.next())
+        );
 
         let read = |from| view.record_piece(large, from, |_| true).unwrap();
         let pieces = std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?))));
         let pieces: Vec<_> = pieces.map(|piece| piece.items).collect();
         assert!(pieces.len() > 3);
         assert_eq!(view.record_changes(large).flatten().count(), 30);
-        assert_eq!(pieces.concat(), page(&view, 1..2, false, Detail::Whole).items);
+        assert_eq!(
+            pieces.concat(),
+            page(&view, 1..2, false, Detail::Whole).items
+        );
     }
 
     #[test]

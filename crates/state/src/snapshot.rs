@@ -103,32 +103,55 @@ pub fn encode<'a>(
     let mut header = Vec::with_capacity(64);
     header.extend_from_slice(&form.magic());
     header.push(view.format().get());
-    let (term, index) =
-        view.applied().map_or((0, 0), |applied| (applied.term.get(), applied.index.get()));
+    let (term, index) = view
+        .applied()
+        .map_or((0, 0), |applied| (applied.term.get(), applied.index.get()));
     header.push(u8::from(view.applied().is_some()));
     header.extend_from_slice(&term.to_le_bytes());
     header.extend_from_slice(&index.to_le_bytes());
     header.extend_from_slice(&(extra.len() as u64).to_le_bytes());
-    let Frontier { sequence, value_id, .. } = view.frontier();
+    let Frontier {
+        sequence, value_id, ..
+    } = view.frontier();
     let number = |number: u64| once(Section::Bytes(number.to_le_bytes().to_vec()));
     let sections = number(view.len() as u64)
         .chain(view.iter().map(|(key, entry)| Section::Entry(key, entry)))
         .chain(number(view.writes.len() as u64))
-        .chain(view.writes.iter().map(|(owner, id, write)| Section::Write(owner, id, write)))
+        .chain(
+            view.writes
+                .iter()
+                .map(|(owner, id, write)| Section::Write(owner, id, write)),
+        )
         .chain(number(view.leases_len() as u64))
-        .chain(view.leases(None).map(|(id, lease)| Section::Lease(id, lease)))
+        .chain(
+            view.leases(None)
+                .map(|(id, lease)| Section::Lease(id, lease)),
+        )
         .chain(number(view.tokens_len() as u64))
         .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
         .chain(tombstone_list(view).flat_map(number))
         .chain(number(view.compacted_index().get()))
-        .chain([view.discarded.index.get(), view.discarded.unix_ms].into_iter().flat_map(number))
+        .chain(
+            [view.discarded.index.get(), view.discarded.unix_ms]
+                .into_iter()
+                .flat_map(number),
+        )
         .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
         .chain(lost_list(view).flat_map(number))
-        .chain([sequence, value_id, view.changes.changes_end.get()].into_iter().flat_map(number))
+        .chain(
+            [sequence, value_id, view.changes.changes_end.get()]
+                .into_iter()
+                .flat_map(number),
+        )
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum));
     let values = (form == Form::Backup).then(|| view.values());
-    let mut chunks = ChunkEncoder { sections, values, pending: BytesMut::new(), crc: 0 };
+    let mut chunks = ChunkEncoder {
+        sections,
+        values,
+        pending: BytesMut::new(),
+        crc: 0,
+    };
     chunks.put(&header);
     chunks.put(extra);
     chunks
@@ -138,19 +161,27 @@ pub fn encode<'a>(
 fn tombstone_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
     let tombstones = &view.tokens.tombstones;
     let count = (view.format() >= Format::DECLARATIONS).then_some(tombstones.len() as u64);
-    count.into_iter().chain(tombstones.iter().map(|id| id.get()))
+    count
+        .into_iter()
+        .chain(tombstones.iter().map(|id| id.get()))
 }
 
 /// The number of the restores and the indexes that each has skipped, if the format has them.
 fn lost_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
     let count = (view.format() >= Format::RESTORES).then_some(view.lost.len() as u64);
-    count.into_iter().chain(view.lost.iter().flat_map(|lost| [lost.start.get(), lost.end.get()]))
+    count.into_iter().chain(
+        view.lost
+            .iter()
+            .flat_map(|lost| [lost.start.get(), lost.end.get()]),
+    )
 }
 
 /// The last retention or zeros, if the format has that field.
 fn retention_field(view: &StateView) -> Option<[u8; Retention::BYTES]> {
-    (view.format() >= Format::RETENTION)
-        .then(|| view.retention.map_or([0; Retention::BYTES], Retention::to_bytes))
+    (view.format() >= Format::RETENTION).then(|| {
+        view.retention
+            .map_or([0; Retention::BYTES], Retention::to_bytes)
+    })
 }
 
 /// Number of bytes that [`encode`] returns in total.
@@ -166,12 +197,18 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
     let content = [
         extra.len() as u64,
         view.key_bytes(),
-        if form == Form::Backup { view.value_bytes() } else { view.inline_bytes },
+        if form == Form::Backup {
+            view.value_bytes()
+        } else {
+            view.inline_bytes
+        },
         view.writes.content_bytes(),
         view.tokens.total_bytes(),
         retention_field(view).map_or(0, |bytes| bytes.len() as u64),
     ];
-    let fixed = fixed.into_iter().map(|(count, bytes)| count.saturating_mul(bytes));
+    let fixed = fixed
+        .into_iter()
+        .map(|(count, bytes)| count.saturating_mul(bytes));
     fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)
 }
 
@@ -218,7 +255,16 @@ impl<I> ChunkEncoder<'_, I> {
                 }
             }
             Section::Bytes(bytes) => self.put(&bytes),
-            Section::Lease(id, Lease { ttl_ms, granted, is_implicit, owner, .. }) => {
+            Section::Lease(
+                id,
+                Lease {
+                    ttl_ms,
+                    granted,
+                    is_implicit,
+                    owner,
+                    ..
+                },
+            ) => {
                 let numbers = [id.get(), ttl_ms, granted.get(), owner.0];
                 self.put(numbers.map(u64::to_le_bytes).as_flattened());
                 self.put(&[u8::from(is_implicit)]);
@@ -226,7 +272,11 @@ impl<I> ChunkEncoder<'_, I> {
             Section::Token(id, token) => {
                 let encoded = token.encoded(id);
                 self.put(&token.created.get().to_le_bytes());
-                self.put(&u32::try_from(encoded.len()).unwrap_or(u32::MAX).to_le_bytes());
+                self.put(
+                    &u32::try_from(encoded.len())
+                        .unwrap_or(u32::MAX)
+                        .to_le_bytes(),
+                );
                 self.put(&encoded);
             }
             Section::Write(owner, id, write) => {
@@ -238,7 +288,11 @@ impl<I> ChunkEncoder<'_, I> {
                 let outcome = &write.outcome;
                 self.put(&u8::try_from(id.len()).unwrap_or(u8::MAX).to_le_bytes());
                 self.put(id);
-                self.put(&u32::try_from(outcome.len()).unwrap_or(u32::MAX).to_le_bytes());
+                self.put(
+                    &u32::try_from(outcome.len())
+                        .unwrap_or(u32::MAX)
+                        .to_le_bytes(),
+                );
                 self.put(outcome);
             }
 

@@ -26,7 +26,10 @@ pub(crate) struct StoredHistory<'a>(pub(crate) &'a dyn Tables);
 
 impl<'a> StoredHistory<'a> {
     pub(crate) fn get(self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        self.0.items(sequence).next().unwrap_or(Err(ReadError::Damaged(None)))
+        self.0
+            .items(sequence)
+            .next()
+            .unwrap_or(Err(ReadError::Damaged(None)))
     }
 
     /// The first of some items for which `is_before` is false.
@@ -62,7 +65,12 @@ impl<'a> StoredHistory<'a> {
         let all = self.0.history();
         let (_, spans) = all.split_at(all.partition_point(|span| span.indexes.end <= index));
         let end = self.0.frontier().sequence;
-        Ok((spans.first().map_or(Ok(end), |span| self.sequence(span, index))?, spans))
+        Ok((
+            spans
+                .first()
+                .map_or(Ok(end), |span| self.sequence(span, index))?,
+            spans,
+        ))
     }
 
     /// See [`Tables::indexed_keys`].
@@ -83,13 +91,21 @@ impl<'a> StoredHistory<'a> {
         sequences: &Range<Sequence>,
         keys: &KeyRange,
     ) -> Result<Option<Vec<Sequence>>, ReadError> {
-        let found = indexes.iter().flat_map(|it| self.indexed_keys(*it, sequences.start, keys));
-        let found: Vec<_> =
-            found.map_ok(|(_, items)| items).take(INDEXED_KEYS_MAX).try_collect()?;
+        let found = indexes
+            .iter()
+            .flat_map(|it| self.indexed_keys(*it, sequences.start, keys));
+        let found: Vec<_> = found
+            .map_ok(|(_, items)| items)
+            .take(INDEXED_KEYS_MAX)
+            .try_collect()?;
         if found.len() == INDEXED_KEYS_MAX {
             return Ok(None);
         }
-        let found = found.into_iter().kmerge().take_while(|it| *it < sequences.end).collect_vec();
+        let found = found
+            .into_iter()
+            .kmerge()
+            .take_while(|it| *it < sequences.end)
+            .collect_vec();
         let is_few = found.len() as u64 * SCANNED_PER_LOOKUP <= sequences.end - sequences.start;
         Ok(is_few.then_some(found))
     }
@@ -101,10 +117,12 @@ impl<'a> StoredHistory<'a> {
         from: Sequence,
         keys: &KeyRange,
     ) -> Result<Records<'a, HistoryItem>, ReadError> {
-        Ok(match self.lookup(&[KeyIndex::Changed], &(from..span.sequences.end), keys)? {
-            Some(found) => Box::new(found.into_iter().map(move |sequence| self.get(sequence))),
-            None => self.0.items(from),
-        })
+        Ok(
+            match self.lookup(&[KeyIndex::Changed], &(from..span.sequences.end), keys)? {
+                Some(found) => Box::new(found.into_iter().map(move |sequence| self.get(sequence))),
+                None => self.0.items(from),
+            },
+        )
     }
 
     /// The items of some entries of a table, in the direction of `scan`: only the records with its
@@ -142,8 +160,18 @@ impl<'a> StoredHistory<'a> {
         if !is_reverse {
             return Box::new(read(start));
         }
-        let windows = (start..end).step_by(WINDOW_ITEMS).collect_vec().into_iter().rev();
-        let reversed = move |from| read(from).take(WINDOW_ITEMS).collect_vec().into_iter().rev();
+        let windows = (start..end)
+            .step_by(WINDOW_ITEMS)
+            .collect_vec()
+            .into_iter()
+            .rev();
+        let reversed = move |from| {
+            read(from)
+                .take(WINDOW_ITEMS)
+                .collect_vec()
+                .into_iter()
+                .rev()
+        };
         Box::new(windows.flat_map(reversed))
     }
 
@@ -177,10 +205,19 @@ impl<'a> StoredHistory<'a> {
     ) -> Result<Vec<Sequence>, ReadError> {
         let start = span.sequences.start;
         let keys = key.into();
-        let found = self.indexed_keys(KeyIndex::Changed, start, &keys).next().transpose()?;
-        let Some((_, sequences)) = found else { return Ok(Vec::new()) };
+        let found = self
+            .indexed_keys(KeyIndex::Changed, start, &keys)
+            .next()
+            .transpose()?;
+        let Some((_, sequences)) = found else {
+            return Ok(Vec::new());
+        };
         let end = self.sequence(span, end)?;
-        Ok(sequences.into_iter().rev().filter(|sequence| *sequence < end).collect())
+        Ok(sequences
+            .into_iter()
+            .rev()
+            .filter(|sequence| *sequence < end)
+            .collect())
     }
 
     /// The keys of a range that have changed from the entry `from` on, in order, each with the
@@ -217,7 +254,9 @@ impl<'a> StoredHistory<'a> {
                 if page.len() > PAGE_KEYS && page.keys().next_back() <= Some(&key) {
                     break;
                 }
-                let Some(first) = sequences.first() else { continue };
+                let Some(first) = sequences.first() else {
+                    continue;
+                };
                 page.entry(key).or_insert(*first);
                 if page.len() > PAGE_KEYS + 1 {
                     page.pop_last();

@@ -1,7 +1,10 @@
 //! Tests of the state: against a simple model, its hash against one computed from all entries, and
 //! corrupt snapshots.
 
-#![expect(clippy::unnecessary_wraps, reason = "a history is a list of optional proposals")]
+#![expect(
+    clippy::unnecessary_wraps,
+    reason = "a history is a list of optional proposals"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +36,10 @@ fn value(text: &str) -> Value {
 }
 
 fn at(index: u64) -> Position {
-    Position { term: Term::new(1 + index / 7), index: Index::new(index) }
+    Position {
+        term: Term::new(1 + index / 7),
+        index: Index::new(index),
+    }
 }
 
 fn proposal(command: Command) -> Proposal {
@@ -56,11 +62,17 @@ fn put(name: &str, text: &str, precondition: Precondition) -> Option<Proposal> {
 }
 
 fn delete(name: &str, precondition: Precondition) -> Option<Proposal> {
-    Some(proposal(Command::Delete { key: key(name), precondition }))
+    Some(proposal(Command::Delete {
+        key: key(name),
+        precondition,
+    }))
 }
 
 fn write(pairs: &[(&str, &str)]) -> Option<Proposal> {
-    let pairs = pairs.iter().map(|(name, text)| (key(name), value(text))).collect();
+    let pairs = pairs
+        .iter()
+        .map(|(name, text)| (key(name), value(text)))
+        .collect();
     Some(proposal(Command::put_all(pairs)))
 }
 
@@ -77,7 +89,9 @@ fn run(history: &[Option<Proposal>]) -> (State, Vec<Outcome>) {
 }
 
 fn snapshot_bytes(view: &StateView, extra: &[u8]) -> Vec<u8> {
-    snapshot::encode(view, extra, Form::Checkpoint).flat_map(Result::unwrap).collect()
+    snapshot::encode(view, extra, Form::Checkpoint)
+        .flat_map(Result::unwrap)
+        .collect()
 }
 
 fn load(view: &StateView, key: &Key) -> KeyEntry {
@@ -85,7 +99,10 @@ fn load(view: &StateView, key: &Key) -> KeyEntry {
 }
 
 fn rejected(actual: Option<u64>) -> Outcome {
-    Outcome::Rejected { operation: 0, actual: actual.map(Index::new) }
+    Outcome::Rejected {
+        operation: 0,
+        actual: actual.map(Index::new),
+    }
 }
 
 #[test]
@@ -98,13 +115,20 @@ fn an_entry_without_a_command_advances_applied_and_changes_nothing_s2() {
 
 #[test]
 fn a_write_with_a_key_given_twice_keeps_the_last_value_and_counts_one_change() {
-    let (state, outcomes) =
-        run(&[write(&[("a", "1"), ("b", "2"), ("a", "3")]), write(&[("a", "4")])]);
+    let (state, outcomes) = run(&[
+        write(&[("a", "1"), ("b", "2"), ("a", "3")]),
+        write(&[("a", "4")]),
+    ]);
     assert_eq!(outcomes, [Outcome::Applied, Outcome::Applied]);
     let entry = state.current().get(&key("a")).unwrap();
     let create_index = Index::new(0);
     let modify_index = Index::new(1);
-    let numbers = KeyMetadata { create_index, modify_index, version: 2, lease: None };
+    let numbers = KeyMetadata {
+        create_index,
+        modify_index,
+        version: 2,
+        lease: None,
+    };
     assert_eq!(*entry, IndexEntry::inline(value("4"), numbers));
 }
 
@@ -135,12 +159,19 @@ fn a_failed_precondition_changes_nothing_and_names_the_last_change() {
     ];
     assert_eq!(outcomes, expected);
     assert_eq!(state.current().applied(), Some(at(8)));
-    assert_eq!((state.current().key_bytes(), state.current().value_bytes()), (0, 0));
+    assert_eq!(
+        (state.current().key_bytes(), state.current().value_bytes()),
+        (0, 0)
+    );
 }
 
 #[test]
 fn a_batch_of_an_old_log_has_its_old_outcome() {
-    let set = |name| TxnOp::Put { key: key(name), value: value("1"), expiry: Expiry::Never };
+    let set = |name| TxnOp::Put {
+        key: key(name),
+        value: value("1"),
+        expiry: Expiry::Never,
+    };
     let absent = |name| Condition {
         keys: (&key(name)).into(),
         relation: Relation::Equal,
@@ -157,7 +188,10 @@ fn a_batch_of_an_old_log_has_its_old_outcome() {
         })))
     };
     let (state, outcomes) = run(&[None, batch(["a", "b"]), batch(["c", "b"])]);
-    let rejected = Outcome::Rejected { operation: 1, actual: Some(Index::new(1)) };
+    let rejected = Outcome::Rejected {
+        operation: 1,
+        actual: Some(Index::new(1)),
+    };
     assert_eq!(outcomes, [Outcome::Noop, Outcome::Applied, rejected]);
     assert!(state.current().get(&key("c")).is_none());
 }
@@ -176,7 +210,9 @@ fn a_view_is_unaffected_by_later_entries_s7() {
     let (mut state, _) = run(&[write(&[("a", "1")])]);
     let view = state.view();
     let before = snapshot_bytes(&view, b"");
-    state.apply(at(1), write(&[("a", "2"), ("b", "3")])).unwrap();
+    state
+        .apply(at(1), write(&[("a", "2"), ("b", "3")]))
+        .unwrap();
     assert_eq!(snapshot_bytes(&view, b""), before);
     assert_eq!(view.get(&key("b")), None);
     assert_eq!(view.applied(), Some(at(0)));
@@ -189,10 +225,17 @@ fn a_value_that_is_read_and_written_again_changes_no_older_view_s7() {
     // Shares its buffer with the entry in the state.
     let read = load(&view, &key("a")).value().clone();
     let pairs = vec![(key("a"), read.clone()), (key("b"), read.clone())];
-    state.apply(at(1), Some(proposal(Command::put_all(pairs)))).unwrap();
+    state
+        .apply(at(1), Some(proposal(Command::put_all(pairs))))
+        .unwrap();
     let numbers = |view: &StateView, name| {
         let entry = view.get(&key(name)).unwrap();
-        let KeyMetadata { create_index, modify_index, version, .. } = entry.metadata();
+        let KeyMetadata {
+            create_index,
+            modify_index,
+            version,
+            ..
+        } = entry.metadata();
         (create_index.get(), modify_index.get(), version)
     };
     assert_eq!((numbers(&view, "a"), read), ((0, 0, 1), value("1")));
@@ -209,10 +252,19 @@ fn the_hash_covers_the_log_position() {
 
 #[test]
 fn a_range_is_bounded_by_start_end_and_prefix_at_once() {
-    let (state, _) = run(&[write(&[("a", ""), ("b/1", ""), ("b/2", ""), ("b/3", ""), ("c", "")])]);
+    let (state, _) = run(&[write(&[
+        ("a", ""),
+        ("b/1", ""),
+        ("b/2", ""),
+        ("b/3", ""),
+        ("c", ""),
+    ])]);
     let names = |start: &str, end: Option<&str>, prefix: &str| {
         let keys = KeyRange::prefix(prefix.into()).intersect(start.into(), end.map(Vec::from));
-        let keys = state.current().range(&keys).map(|(key, _)| key.to_string_lossy().into_owned());
+        let keys = state
+            .current()
+            .range(&keys)
+            .map(|(key, _)| key.to_string_lossy().into_owned());
         keys.collect::<Vec<_>>().join(" ")
     };
     assert_eq!(names("", None, ""), "a b/1 b/2 b/3 c");
@@ -227,15 +279,24 @@ fn a_range_is_bounded_by_start_end_and_prefix_at_once() {
 #[test]
 fn a_snapshot_is_cut_into_chunks_and_read_again_from_a_stream() {
     let big = "x".repeat(400_000);
-    let pairs: Vec<_> = ["a", "b", "c", "d", "e", "f", "g"].map(|name| (name, &*big)).to_vec();
+    let pairs: Vec<_> = ["a", "b", "c", "d", "e", "f", "g"]
+        .map(|name| (name, &*big))
+        .to_vec();
     let (state, _) = run(&[write(&pairs)]);
     let chunks: Vec<Bytes> = snapshot::encode(state.current(), b"who is a member", Form::Backup)
         .map(Result::unwrap)
         .collect();
     assert_eq!(chunks.len(), 3);
-    assert!(chunks[..2].iter().all(|chunk| chunk.len() == snapshot::CHUNK_BYTES));
+    assert!(
+        chunks[..2]
+            .iter()
+            .all(|chunk| chunk.len() == snapshot::CHUNK_BYTES)
+    );
     let bytes = chunks.concat();
-    assert_eq!(bytes.len() as u64, encoded_len(state.current(), b"who is a member", Form::Backup));
+    assert_eq!(
+        bytes.len() as u64,
+        encoded_len(state.current(), b"who is a member", Form::Backup)
+    );
     let (decoded, extra) =
         snapshot::import(&*bytes, &mut DiscardValues::default(), in_turn).unwrap();
     assert_eq!(extra, b"who is a member");
@@ -254,15 +315,24 @@ fn a_snapshot_of_many_keys_is_read_as_the_same_state() {
 
 #[test]
 fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
-    let (state, _) = run(&[write(&[("a", "1"), ("b", "")]), put("a", "2", Precondition::None)]);
+    let (state, _) = run(&[
+        write(&[("a", "1"), ("b", "")]),
+        put("a", "2", Precondition::None),
+    ]);
     let bytes = snapshot_bytes(state.current(), b"extra");
     for place in 0..bytes.len() {
         for bit in [0x01, 0x80, 0xff] {
             let mut corrupt = bytes.clone();
             corrupt[place] ^= bit;
-            assert!(snapshot::decode(&*corrupt, in_turn).is_err(), "byte {place} xor {bit:#x}");
+            assert!(
+                snapshot::decode(&*corrupt, in_turn).is_err(),
+                "byte {place} xor {bit:#x}"
+            );
         }
-        assert!(snapshot::decode(&bytes[..place], in_turn).is_err(), "cut at {place}");
+        assert!(
+            snapshot::decode(&bytes[..place], in_turn).is_err(),
+            "cut at {place}"
+        );
     }
     let mut newer = bytes.clone();
     newer[8] = 200;
@@ -272,7 +342,12 @@ fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
     let checksum = crc32c::crc32c(&newer[..end]).to_le_bytes();
     newer[end..].copy_from_slice(&checksum);
     let result = snapshot::decode(&*newer, in_turn);
-    assert!(matches!(result, Err(snapshot::SnapshotError::Format(UnsupportedFormat::TooNew(200)))));
+    assert!(matches!(
+        result,
+        Err(snapshot::SnapshotError::Format(UnsupportedFormat::TooNew(
+            200
+        )))
+    ));
     let longer = [&*bytes, b"\0"].concat();
     assert!(matches!(
         snapshot::decode(&*longer, in_turn),
@@ -284,25 +359,75 @@ fn a_snapshot_with_any_byte_flipped_or_missing_or_added_is_refused_sn2() {
 fn a_branch_checks_the_state_before_its_entry() {
     let keys = KeyRange::from(&key("a"));
     let operand = Operand::Number(Field::Version, 0);
-    let conditions = vec![Condition { keys, relation: Relation::Equal, operand }];
-    let if_missing = Txn { conditions, ..Txn::default() };
-    let put = TxnOp::Put { key: key("a"), value: value("1"), expiry: Expiry::Never };
-    let ops = vec![put, TxnOp::Branch(if_missing.clone()), TxnOp::Txn(if_missing)];
+    let conditions = vec![Condition {
+        keys,
+        relation: Relation::Equal,
+        operand,
+    }];
+    let if_missing = Txn {
+        conditions,
+        ..Txn::default()
+    };
+    let put = TxnOp::Put {
+        key: key("a"),
+        value: value("1"),
+        expiry: Expiry::Never,
+    };
+    let ops = vec![
+        put,
+        TxnOp::Branch(if_missing.clone()),
+        TxnOp::Txn(if_missing),
+    ];
     let (_, outcomes) = run(&[Some(proposal(Command::Txn(ops.into())))]);
-    let did = |succeeded| TxnOpResult::Txn(TxnResult { succeeded, results: Vec::new() });
+    let did = |succeeded| {
+        TxnOpResult::Txn(TxnResult {
+            succeeded,
+            results: Vec::new(),
+        })
+    };
     let results = vec![TxnOpResult::Put { created: true }, did(true), did(false)];
-    assert_eq!(outcomes, [Outcome::Txn(TxnResult { succeeded: true, results })]);
+    assert_eq!(
+        outcomes,
+        [Outcome::Txn(TxnResult {
+            succeeded: true,
+            results
+        })]
+    );
 }
 
 #[test]
 fn a_scan_has_the_keys_at_its_point_of_the_transaction() {
-    let scan = || TxnOp::Scan { keys: KeyRange::prefix("a".into()) };
-    let put = |name| TxnOp::Put { key: key(name), value: value(""), expiry: Expiry::Never };
-    let delete = TxnOp::Delete { keys: KeyRange::all() };
-    let ops = vec![put("a1"), scan(), put("a2"), put("b"), scan(), delete, scan()];
+    let scan = || TxnOp::Scan {
+        keys: KeyRange::prefix("a".into()),
+    };
+    let put = |name| TxnOp::Put {
+        key: key(name),
+        value: value(""),
+        expiry: Expiry::Never,
+    };
+    let delete = TxnOp::Delete {
+        keys: KeyRange::all(),
+    };
+    let ops = vec![
+        put("a1"),
+        scan(),
+        put("a2"),
+        put("b"),
+        scan(),
+        delete,
+        scan(),
+    ];
     let (_, outcomes) = run(&[Some(proposal(Command::Txn(ops.into())))]);
-    let [Outcome::Txn(result)] = &outcomes[..] else { unreachable!() };
-    assert!(result.snapshots().into_iter().map(|keys| keys.iter().count()).eq([1, 2, 0]));
+    let [Outcome::Txn(result)] = &outcomes[..] else {
+        unreachable!()
+    };
+    assert!(
+        result
+            .snapshots()
+            .into_iter()
+            .map(|keys| keys.iter().count())
+            .eq([1, 2, 0])
+    );
 }
 
 #[test]
@@ -314,13 +439,21 @@ fn revoked_keys_count_as_deleted_ones() {
             value: value(""),
             expiry: lease.into(),
         };
-        let ops = [TxnOp::Grant { lease, ttl_ms: 1 }].into_iter().chain((0..7000).map(put));
+        let ops = [TxnOp::Grant { lease, ttl_ms: 1 }]
+            .into_iter()
+            .chain((0..7000).map(put));
         ops.collect::<Vec<_>>()
     };
-    let revoke = leases.into_iter().flatten().map(|lease| TxnOp::Revoke { lease, granted: None });
+    let revoke = leases.into_iter().flatten().map(|lease| TxnOp::Revoke {
+        lease,
+        granted: None,
+    });
     let txns = [fill(leases[0]), fill(leases[1]), revoke.collect()];
     let (state, outcomes) = run(&txns.map(|ops| Some(proposal(Command::Txn(ops.into())))));
-    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyKeys(12_000)));
+    assert_eq!(
+        outcomes[2],
+        Outcome::TxnFailed(TxnError::TooManyKeys(12_000))
+    );
     assert_eq!(state.current().len(), 14_000);
 }
 
@@ -328,45 +461,97 @@ fn revoked_keys_count_as_deleted_ones() {
 fn a_transaction_scans_a_limited_number_of_keys_and_bytes() {
     let keys: Vec<_> = (0..10_001).map(|number| format!("k{number:05}")).collect();
     let pairs: Vec<_> = keys.iter().map(|key| (&**key, "v")).collect();
-    let delete = |start: &str| TxnOp::Delete { keys: KeyRange { start: start.into(), end: None } };
-    let then = |op| Some(proposal(Command::Txn(Txn { then: vec![op], ..Txn::default() })));
+    let delete = |start: &str| TxnOp::Delete {
+        keys: KeyRange {
+            start: start.into(),
+            end: None,
+        },
+    };
+    let then = |op| {
+        Some(proposal(Command::Txn(Txn {
+            then: vec![op],
+            ..Txn::default()
+        })))
+    };
     let list = |start: &str| TxnOp::List {
-        keys: KeyRange { start: start.into(), end: None },
+        keys: KeyRange {
+            start: start.into(),
+            end: None,
+        },
         limit: u32::MAX,
     };
-    let (state, outcomes) =
-        run(&[write(&pairs), then(list("k")), then(list("k00001")), then(delete("k"))]);
-    assert_eq!(outcomes[1], Outcome::TxnFailed(TxnError::TooManyKeys(10_000)));
+    let (state, outcomes) = run(&[
+        write(&pairs),
+        then(list("k")),
+        then(list("k00001")),
+        then(delete("k")),
+    ]);
+    assert_eq!(
+        outcomes[1],
+        Outcome::TxnFailed(TxnError::TooManyKeys(10_000))
+    );
     assert!(matches!(&outcomes[2], Outcome::Txn(_)));
     assert!(matches!(&outcomes[3], Outcome::Txn(done)
         if done.results == [TxnOpResult::Deleted { count: 10_001 }]));
     assert!(state.current().is_empty());
 
     let long = "x".repeat(800_000);
-    let list = |limit| then(TxnOp::List { keys: KeyRange::prefix(Vec::new()), limit });
-    let (_, outcomes) =
-        run(&[write(&[("a", &long), ("b", &long), ("c", &long)]), list(2), list(3)]);
+    let list = |limit| {
+        then(TxnOp::List {
+            keys: KeyRange::prefix(Vec::new()),
+            limit,
+        })
+    };
+    let (_, outcomes) = run(&[
+        write(&[("a", &long), ("b", &long), ("c", &long)]),
+        list(2),
+        list(3),
+    ]);
     assert!(matches!(&outcomes[1], Outcome::Txn(_)));
-    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20)));
+    assert_eq!(
+        outcomes[2],
+        Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20))
+    );
 
-    let update = |key: &str| TxnOp::Update { key: key.parse().unwrap(), value: None, lease: None };
+    let update = |key: &str| TxnOp::Update {
+        key: key.parse().unwrap(),
+        value: None,
+        lease: None,
+    };
     let all = |keys: &[&str]| {
         let then: Vec<_> = keys.iter().map(|key| update(key)).collect();
         Some(proposal(Command::Txn(then.into())))
     };
-    let (_, outcomes) = run(&[write(&[("a", &long)]), all(&["a", "a"]), all(&["a", "a", "a"])]);
+    let (_, outcomes) = run(&[
+        write(&[("a", &long)]),
+        all(&["a", "a"]),
+        all(&["a", "a", "a"]),
+    ]);
     assert!(matches!(&outcomes[1], Outcome::Txn(_)));
-    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20)));
+    assert_eq!(
+        outcomes[2],
+        Outcome::TxnFailed(TxnError::TooManyBytes(2 << 20))
+    );
 }
 
 #[test]
 fn a_compaction_hides_only_the_history_before_it() {
     let compact = |before| {
-        let op = TxnOp::Compact { before: Index::new(before) };
+        let op = TxnOp::Compact {
+            before: Index::new(before),
+        };
         Some(proposal(Command::Txn(vec![op].into())))
     };
     let put = |value| write(&[("a", value)]);
-    let history = [put("0"), put("1"), put("2"), put("3"), compact(2), compact(2), compact(9)];
+    let history = [
+        put("0"),
+        put("1"),
+        put("2"),
+        put("3"),
+        compact(2),
+        compact(2),
+        compact(9),
+    ];
     let (mut state, outcomes) = run(&history);
     let refused = |index| Outcome::TxnFailed(TxnError::InvalidCompactionIndex(Index::new(index)));
 
@@ -380,7 +565,9 @@ fn a_compaction_hides_only_the_history_before_it() {
             ([false, false, true, true], Index::new(3)),
             "after a snapshot: {again}"
         );
-        state = snapshot::decode(&*snapshot_bytes(now, b""), in_turn).unwrap().0;
+        state = snapshot::decode(&*snapshot_bytes(now, b""), in_turn)
+            .unwrap()
+            .0;
     }
 }
 
@@ -394,12 +581,26 @@ fn a_condition_is_charged_for_the_large_values_that_it_reads() {
             relation,
             operand: Operand::Value(value("y")),
         }];
-        Some(proposal(Command::Txn(Txn { conditions, ..Txn::default() })))
+        Some(proposal(Command::Txn(Txn {
+            conditions,
+            ..Txn::default()
+        })))
     };
-    let fill = write(&names.iter().map(|name| (&**name, &*long)).collect::<Vec<_>>());
+    let fill = write(
+        &names
+            .iter()
+            .map(|name| (&**name, &*long))
+            .collect::<Vec<_>>(),
+    );
     let (_, outcomes) = run(&[fill, compare(Relation::NotEqual), compare(Relation::Less)]);
-    assert!(matches!(&outcomes[1], Outcome::Txn(it) if it.succeeded), "the lengths decide");
-    assert_eq!(outcomes[2], Outcome::TxnFailed(TxnError::TooManyKeys(12_000)));
+    assert!(
+        matches!(&outcomes[1], Outcome::Txn(it) if it.succeeded),
+        "the lengths decide"
+    );
+    assert_eq!(
+        outcomes[2],
+        Outcome::TxnFailed(TxnError::TooManyKeys(12_000))
+    );
 }
 
 /// A simple model of the state.
@@ -415,14 +616,22 @@ impl Model {
     fn set(&mut self, index: Index, key: &Key, value: &Value, lease: Option<LeaseId>) {
         let before = self.keys.remove(key);
         let before = before.map(|before| before.metadata());
-        let old = before.and_then(|old| old.lease).filter(|old| Some(*old) != lease);
+        let old = before
+            .and_then(|old| old.lease)
+            .filter(|old| Some(*old) != lease);
         self.remove_implicit_lease(old);
         let (create_index, changed, version) = before.map_or((index, None, 0), |old| {
             (old.create_index, Some(old.modify_index), old.version)
         });
         let version = version + u64::from(changed != Some(index));
-        let numbers = KeyMetadata { create_index, modify_index: index, version, lease };
-        self.keys.insert(key.clone(), KeyEntry::new(value.clone(), numbers));
+        let numbers = KeyMetadata {
+            create_index,
+            modify_index: index,
+            version,
+            lease,
+        };
+        self.keys
+            .insert(key.clone(), KeyEntry::new(value.clone(), numbers));
     }
 
     /// A lease of a single key ends with the key.
@@ -454,7 +663,11 @@ impl Model {
     /// The ids of an entry are used one after the other.
     fn free_id(&self, index: Index) -> LeaseId {
         let first = index.get().max(1) << 12;
-        let used = self.leases.keys().filter(|id| id.get() >> 12 == first >> 12).max();
+        let used = self
+            .leases
+            .keys()
+            .filter(|id| id.get() >> 12 == first >> 12)
+            .max();
         LeaseId::new(used.map_or(first, |id| id.get() + 1)).unwrap()
     }
 
@@ -475,8 +688,12 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
     let holds = |entry: Option<&KeyEntry>| {
         let order = match &condition.operand {
             Operand::Integer(wanted) => {
-                let number =
-                    |it: &KeyEntry| std::str::from_utf8(it.value().as_bytes()).ok()?.parse().ok();
+                let number = |it: &KeyEntry| {
+                    std::str::from_utf8(it.value().as_bytes())
+                        .ok()?
+                        .parse()
+                        .ok()
+                };
                 let found: Option<i64> = entry.map_or(Some(0), number);
                 let Some(found) = found else { return false };
                 found.cmp(wanted)
@@ -502,8 +719,16 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
             Relation::Greater => order.is_gt(),
         }
     };
-    let found: Vec<_> = model.keys.iter().filter(|(key, _)| in_range(key.as_bytes())).collect();
-    if found.is_empty() { holds(None) } else { found.iter().all(|(_, entry)| holds(Some(entry))) }
+    let found: Vec<_> = model
+        .keys
+        .iter()
+        .filter(|(key, _)| in_range(key.as_bytes()))
+        .collect();
+    if found.is_empty() {
+        holds(None)
+    } else {
+        found.iter().all(|(_, entry)| holds(Some(entry)))
+    }
 }
 
 fn model_lease(model: &mut Model, index: Index, op: &TxnOp) -> Result<TxnOpResult, TxnError> {
@@ -515,11 +740,16 @@ fn model_lease(model: &mut Model, index: Index, op: &TxnOp) -> Result<TxnOpResul
             }
             Ok(TxnOpResult::Granted { lease })
         }
-        TxnOp::Revoke { lease, granted: None } => {
+        TxnOp::Revoke {
+            lease,
+            granted: None,
+        } => {
             let exists = model.leases.contains_key(lease);
             let count = model.remove_all(|_, entry| entry.metadata().lease == Some(*lease));
             model.leases.remove(lease);
-            Ok(TxnOpResult::Revoked { keys: exists.then_some(count) })
+            Ok(TxnOpResult::Revoked {
+                keys: exists.then_some(count),
+            })
         }
         _ => unreachable!("only leaders know by which entry a lease was granted"),
     }
@@ -532,13 +762,17 @@ fn in_range(keys: &KeyRange, key: &Key) -> bool {
 
 fn model_read(model: &Model, op: &TxnOp) -> TxnOpResult {
     match op {
-        TxnOp::Get { key } => {
-            TxnOpResult::Got(model.keys.get(key).map(|found| (key.clone(), found.clone())))
-        }
+        TxnOp::Get { key } => TxnOpResult::Got(
+            model
+                .keys
+                .get(key)
+                .map(|found| (key.clone(), found.clone())),
+        ),
         TxnOp::List { keys, limit } => {
             let found = model.keys.iter().filter(|(key, _)| in_range(keys, key));
-            let mut items: Vec<_> =
-                found.map(|(key, found)| (key.clone(), found.clone())).collect();
+            let mut items: Vec<_> = found
+                .map(|(key, found)| (key.clone(), found.clone()))
+                .collect();
             let limit = usize::try_from(*limit).unwrap();
             let next = items.get(limit).map(|(key, _)| key.clone());
             items.truncate(limit);
@@ -549,7 +783,10 @@ fn model_read(model: &Model, op: &TxnOp) -> TxnOpResult {
                 .keys
                 .iter()
                 .map(|(key, it)| {
-                    (key.clone(), IndexEntry::inline(it.value().clone(), it.metadata()))
+                    (
+                        key.clone(),
+                        IndexEntry::inline(it.value().clone(), it.metadata()),
+                    )
                 })
                 .collect();
             TxnOpResult::Scanned(command::txn::KeySnapshot {
@@ -569,7 +806,10 @@ fn model_txn(
     index: Index,
     txn: &Txn,
 ) -> Result<TxnResult, TxnError> {
-    let succeeded = txn.conditions.iter().all(|condition| model_holds(seen, condition));
+    let succeeded = txn
+        .conditions
+        .iter()
+        .all(|condition| model_holds(seen, condition));
     let ops = if succeeded { &txn.then } else { &txn.otherwise };
     let mut results = Vec::new();
     for op in ops {
@@ -594,17 +834,21 @@ fn model_txn(
                 let text = found.map_or("0".into(), |found| {
                     String::from_utf8_lossy(found.value().as_bytes()).into_owned()
                 });
-                let before: i64 =
-                    text.trim_ascii().parse().map_err(|_| TxnError::NotANumber(key.clone()))?;
-                let sum = before.checked_add(*amount).ok_or(TxnError::Overflow(key.clone()))?;
+                let before: i64 = text
+                    .trim_ascii()
+                    .parse()
+                    .map_err(|_| TxnError::NotANumber(key.clone()))?;
+                let sum = before
+                    .checked_add(*amount)
+                    .ok_or(TxnError::Overflow(key.clone()))?;
                 let content_type = found.map_or("", |found| found.value().content_type());
                 let stored = Value::with_content_type(sum.to_string(), content_type).unwrap();
                 model.set(index, key, &stored, lease);
                 TxnOpResult::Added { value: sum }
             }
-            TxnOp::Delete { keys } => {
-                TxnOpResult::Deleted { count: model.remove_all(|key, _| in_range(keys, key)) }
-            }
+            TxnOp::Delete { keys } => TxnOpResult::Deleted {
+                count: model.remove_all(|key, _| in_range(keys, key)),
+            },
             TxnOp::Get { .. } | TxnOp::List { .. } | TxnOp::Scan { .. } => model_read(model, op),
             TxnOp::Update { key, value, lease } => {
                 let Some(found) = model.keys.get(key).cloned() else {
@@ -633,7 +877,10 @@ fn model_txn(
 
 fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
     let holds = |model: &Model, key, precondition| {
-        let actual = model.keys.get(key).map(|entry| entry.metadata().modify_index);
+        let actual = model
+            .keys
+            .get(key)
+            .map(|entry| entry.metadata().modify_index);
         let holds = match precondition {
             Precondition::None => true,
             Precondition::Absent => actual.is_none(),
@@ -643,9 +890,16 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
         (actual, holds)
     };
     match command {
-        Command::Put { key, value, precondition, expiry } => match holds(model, key, *precondition)
-        {
-            (actual, false) => Outcome::Rejected { operation: 0, actual },
+        Command::Put {
+            key,
+            value,
+            precondition,
+            expiry,
+        } => match holds(model, key, *precondition) {
+            (actual, false) => Outcome::Rejected {
+                operation: 0,
+                actual,
+            },
             (previous, true) => {
                 let lease = match model.resolve_lease(index, *expiry) {
                     Ok(lease) => lease,
@@ -656,7 +910,10 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
             }
         },
         Command::Delete { key, precondition } => match holds(model, key, *precondition) {
-            (actual, false) => Outcome::Rejected { operation: 0, actual },
+            (actual, false) => Outcome::Rejected {
+                operation: 0,
+                actual,
+            },
             (previous, true) => {
                 model.remove(key);
                 Outcome::Deleted { previous }
@@ -664,7 +921,9 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
         },
         Command::Txn(txn) if txn.kind != TxnKind::General => {
             for op in &txn.then {
-                let TxnOp::Put { key, value, .. } = op else { unreachable!() };
+                let TxnOp::Put { key, value, .. } = op else {
+                    unreachable!()
+                };
                 model.set(index, key, value, None);
             }
             Outcome::Applied
@@ -691,9 +950,16 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
 fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
     let once = |id: &str, name: &str| {
         let command = Box::new(put(name, "1", Precondition::None).unwrap().command);
-        proposal(Command::Idempotent { id: id.parse().unwrap(), command })
+        proposal(Command::Idempotent {
+            id: id.parse().unwrap(),
+            command,
+        })
     };
-    let cancel = |id: &str| proposal(Command::Cancel { id: id.parse().unwrap() });
+    let cancel = |id: &str| {
+        proposal(Command::Cancel {
+            id: id.parse().unwrap(),
+        })
+    };
     let mut state = State::new();
     let mut index = 0;
     let mut apply = |entry: &Proposal| {
@@ -703,14 +969,24 @@ fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
     assert_eq!(apply(&once("a", "k")), Outcome::Put { previous: None });
     assert_eq!(apply(&once("a", "other")), Outcome::WriteIdConflict);
     let outcome = Box::new(Outcome::Put { previous: None });
-    assert_eq!(apply(&cancel("a")), Outcome::Duplicate { position: at(1), outcome });
+    assert_eq!(
+        apply(&cancel("a")),
+        Outcome::Duplicate {
+            position: at(1),
+            outcome
+        }
+    );
     assert_eq!(apply(&cancel("b")), Outcome::Cancelled);
     assert_eq!(apply(&once("b", "k")), Outcome::Cancelled);
     for number in 0..DEDUP_WRITES_MAX {
         apply(&once(&format!("n{number}"), "k"));
     }
-    let is_known =
-        |id: &str| state.current().find_write(Owner::default(), &id.parse().unwrap()).is_some();
+    let is_known = |id: &str| {
+        state
+            .current()
+            .find_write(Owner::default(), &id.parse().unwrap())
+            .is_some()
+    };
     assert!(!is_known("a") && !is_known("b") && is_known("n0"));
 }
 
@@ -718,51 +994,119 @@ fn an_id_belongs_to_one_write_and_the_oldest_are_evicted_wr1() {
 fn transaction_results_are_evicted_before_their_ids_wr2() {
     const VALUE_BYTES: usize = 1 << 20;
     let once = |id: &str, command| {
-        proposal(Command::Idempotent { id: id.parse().unwrap(), command: Box::new(command) })
+        proposal(Command::Idempotent {
+            id: id.parse().unwrap(),
+            command: Box::new(command),
+        })
     };
-    let txn = |op| Command::Txn(Txn { then: vec![op], ..Txn::default() });
+    let txn = |op| {
+        Command::Txn(Txn {
+            then: vec![op],
+            ..Txn::default()
+        })
+    };
     let value = "x".repeat(VALUE_BYTES);
     let mut state = State::new();
     let mut apply = |index, entry: &Proposal| state.apply(at(index), Some(entry.clone())).unwrap();
     apply(1, &put("large", &value, Precondition::None).unwrap());
-    apply(2, &once("first", txn(TxnOp::Add { key: key("n"), amount: 1 })));
+    apply(
+        2,
+        &once(
+            "first",
+            txn(TxnOp::Add {
+                key: key("n"),
+                amount: 1,
+            }),
+        ),
+    );
     // Fails with a long outcome, and changes nothing.
-    apply(3, &once("failed", txn(TxnOp::Add { key: key("large"), amount: 1 })));
+    apply(
+        3,
+        &once(
+            "failed",
+            txn(TxnOp::Add {
+                key: key("large"),
+                amount: 1,
+            }),
+        ),
+    );
     let get = || txn(TxnOp::Get { key: key("large") });
     for index in 4..104 {
         apply(index, &once(&format!("get{index}"), get()));
     }
     let repeated = |outcome| match outcome {
         Outcome::Duplicate { outcome, .. } => match *outcome {
-            Outcome::Txn(TxnResult { succeeded: true, results }) => results,
+            Outcome::Txn(TxnResult {
+                succeeded: true,
+                results,
+            }) => results,
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),
     };
-    let add = txn(TxnOp::Add { key: key("n"), amount: 1 });
-    assert_eq!(repeated(apply(104, &once("first", add))), [TxnOpResult::Added { value: 1 }]);
-    assert_eq!(repeated(apply(105, &once("get4", get()))), [TxnOpResult::Evicted]);
+    let add = txn(TxnOp::Add {
+        key: key("n"),
+        amount: 1,
+    });
+    assert_eq!(
+        repeated(apply(104, &once("first", add))),
+        [TxnOpResult::Added { value: 1 }]
+    );
+    assert_eq!(
+        repeated(apply(105, &once("get4", get()))),
+        [TxnOpResult::Evicted]
+    );
     let newest = repeated(apply(106, &once("get103", get())));
     assert!(matches!(&newest[..], [TxnOpResult::Got(Some(_))]));
     assert!(state.current().writes.content_bytes() <= 17 << 20);
 }
 
 fn owned_by(name: &str, wall_unix_ms: u64, id: &str, command: Command) -> Proposal {
-    let principal = Some(Principal { token: TokenId::ADMIN, name: name.parse().unwrap() });
-    Proposal { wall_unix_ms, principal, ..proposal(command.with_write_id(id.parse().ok())) }
+    let principal = Some(Principal {
+        token: TokenId::ADMIN,
+        name: name.parse().unwrap(),
+    });
+    Proposal {
+        wall_unix_ms,
+        principal,
+        ..proposal(command.with_write_id(id.parse().ok()))
+    }
 }
 
 #[test]
 fn a_rejection_stays_a_rejection_when_its_reason_is_evicted_wr2() {
     let name = "accounts/europe/customers/ana/balance";
     let txn = |op| Command::Txn(vec![op].into());
-    let update = || txn(TxnOp::Update { key: key(name), value: None, lease: None });
+    let update = || {
+        txn(TxnOp::Update {
+            key: key(name),
+            value: None,
+            lease: None,
+        })
+    };
     let mut entries = vec![Some(owned_by("app", 0, "late", update()))];
     entries.push(put(name, &"x".repeat(1 << 20), Precondition::None));
-    let get = |n| Some(owned_by("app", 0, &format!("get{n}"), txn(TxnOp::Get { key: key(name) })));
-    entries.extend((0..17).map(get).chain([Some(owned_by("app", 0, "late", update()))]));
+    let get = |n| {
+        Some(owned_by(
+            "app",
+            0,
+            &format!("get{n}"),
+            txn(TxnOp::Get { key: key(name) }),
+        ))
+    };
+    entries.extend(
+        (0..17)
+            .map(get)
+            .chain([Some(owned_by("app", 0, "late", update()))]),
+    );
     let outcome = Box::new(Outcome::TxnFailed(TxnError::Evicted));
-    assert_eq!(run(&entries).1.last(), Some(&Outcome::Duplicate { position: at(0), outcome }));
+    assert_eq!(
+        run(&entries).1.last(),
+        Some(&Outcome::Duplicate {
+            position: at(0),
+            outcome
+        })
+    );
 }
 
 #[test]
@@ -771,9 +1115,13 @@ fn an_owner_evicts_only_its_own_write_ids_for_an_hour_wr3() {
     let mut index = 0;
     let mut delete = |name: &str, wall_unix_ms, id: &str| {
         index += 1;
-        let command = Command::Delete { key: key("k"), precondition: Precondition::None };
-        let outcome =
-            state.apply(at(index), Some(owned_by(name, wall_unix_ms, id, command))).unwrap();
+        let command = Command::Delete {
+            key: key("k"),
+            precondition: Precondition::None,
+        };
+        let outcome = state
+            .apply(at(index), Some(owned_by(name, wall_unix_ms, id, command)))
+            .unwrap();
         matches!(outcome, Outcome::Duplicate { .. })
     };
     assert!(!delete("bank", 0, "n0"));
@@ -796,16 +1144,34 @@ fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
     let lease = LeaseId::new(7).unwrap();
     let then = |op| Some(proposal(Command::Txn(vec![op].into())));
     let attach = |name| {
-        then(TxnOp::Put { key: key(name), value: value(""), expiry: Expiry::WithLease(lease) })
+        then(TxnOp::Put {
+            key: key(name),
+            value: value(""),
+            expiry: Expiry::WithLease(lease),
+        })
     };
     let rights = |prefixes: &[&str]| {
-        let prefixes: Vec<_> = prefixes.iter().map(|it| Prefix::from(it.as_bytes())).collect();
-        Rights { read: prefixes.clone(), write: prefixes, ..Rights::default() }
+        let prefixes: Vec<_> = prefixes
+            .iter()
+            .map(|it| Prefix::from(it.as_bytes()))
+            .collect();
+        Rights {
+            read: prefixes.clone(),
+            write: prefixes,
+            ..Rights::default()
+        }
     };
     let (_, outcomes) = run(&[
         create(1, "app", rights(&["a/", "c/"])),
         create(2, "other", rights(&["a/", "b/"])),
-        owned(1, "app", then(TxnOp::Grant { lease: Some(lease), ttl_ms: 1 })),
+        owned(
+            1,
+            "app",
+            then(TxnOp::Grant {
+                lease: Some(lease),
+                ttl_ms: 1,
+            }),
+        ),
         owned(2, "other", attach("b/1")),
         end(1),
         create(3, "app", rights(&["a/", "c/"])),
@@ -813,106 +1179,229 @@ fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
         owned(2, "other", attach("a/2")),
         owned(3, "app", attach("c/1")),
         owned(2, "other", attach("b/1")),
-        owned(2, "other", then(TxnOp::Revoke { lease, granted: None })),
+        owned(
+            2,
+            "other",
+            then(TxnOp::Revoke {
+                lease,
+                granted: None,
+            }),
+        ),
     ]);
-    let denied = outcomes.iter().enumerate().filter(|(_, it)| matches!(it, Outcome::Denied(_)));
+    let denied = outcomes
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| matches!(it, Outcome::Denied(_)));
     assert_eq!(denied.map(|(at, _)| at).collect::<Vec<_>>(), [3, 9, 10]);
 }
 
 fn owned(token: u64, name: &str, entry: Option<Proposal>) -> Option<Proposal> {
-    let principal = Some(Principal { token: TokenId::new(token), name: name.parse().unwrap() });
+    let principal = Some(Principal {
+        token: TokenId::new(token),
+        name: name.parse().unwrap(),
+    });
     entry.map(|entry| Proposal { principal, ..entry })
 }
 
-const EXPIRY: TokenExpiry = TokenExpiry { ttl_ms: 1, unix_ms: 1 };
+const EXPIRY: TokenExpiry = TokenExpiry {
+    ttl_ms: 1,
+    unix_ms: 1,
+};
 
 fn new_token(id: u64, name: &str, rights: Rights) -> NewToken {
     let id = TokenId::new(id);
     let name = name.parse().unwrap();
-    NewToken { id, name, hash: [7; 32], rights, expiry: EXPIRY }
+    NewToken {
+        id,
+        name,
+        hash: [7; 32],
+        rights,
+        expiry: EXPIRY,
+    }
 }
 
 fn create(id: u64, name: &str, rights: Rights) -> Option<Proposal> {
-    Some(proposal(Command::Token(TokenChange::Create(new_token(id, name, rights)))))
+    Some(proposal(Command::Token(TokenChange::Create(new_token(
+        id, name, rights,
+    )))))
 }
 
 fn end(id: u64) -> Option<Proposal> {
-    let change = TokenChange::Expire { id: TokenId::new(id), expires_unix_ms: EXPIRY.unix_ms };
+    let change = TokenChange::Expire {
+        id: TokenId::new(id),
+        expires_unix_ms: EXPIRY.unix_ms,
+    };
     Some(proposal(Command::Token(change)))
 }
 
 #[test]
 fn a_renewed_token_does_not_expire_at_its_earlier_time() {
-    let expiry = TokenExpiry { ttl_ms: 5, unix_ms: 9 };
-    let renew = Command::Token(TokenChange::Renew { id: TokenId::new(1), expiry });
-    let (state, outcomes) = run(&[create(1, "ci", Rights::ADMIN), Some(proposal(renew)), end(1)]);
+    let expiry = TokenExpiry {
+        ttl_ms: 5,
+        unix_ms: 9,
+    };
+    let renew = Command::Token(TokenChange::Renew {
+        id: TokenId::new(1),
+        expiry,
+    });
+    let (state, outcomes) = run(&[
+        create(1, "ci", Rights::ADMIN),
+        Some(proposal(renew)),
+        end(1),
+    ]);
     assert_eq!(outcomes[2], Outcome::Token(TokenOutcome::NotFound));
-    assert_eq!(state.current().token(TokenId::new(1)).unwrap().expiry, expiry);
+    assert_eq!(
+        state.current().token(TokenId::new(1)).unwrap().expiry,
+        expiry
+    );
 }
 
 #[test]
 fn a_rotation_keeps_the_old_token_and_a_revocation_removes_both_tn1() {
     let change = |change| Some(proposal(Command::Token(change)));
     let rotate = |old, new, name| {
-        let old_expiry = TokenExpiry { ttl_ms: 5, unix_ms: 9 };
+        let old_expiry = TokenExpiry {
+            ttl_ms: 5,
+            unix_ms: 9,
+        };
         let new = Box::new(new_token(new, name, Rights::ADMIN));
-        change(TokenChange::Rotate { old: TokenId::new(old), old_expiry, new })
+        change(TokenChange::Rotate {
+            old: TokenId::new(old),
+            old_expiry,
+            new,
+        })
     };
     let name: TokenName = "ci".parse().unwrap();
-    let mut entries = vec![create(5, "ci", Rights::ADMIN), create(6, "ci-2", Rights::ADMIN)];
+    let mut entries = vec![
+        create(5, "ci", Rights::ADMIN),
+        create(6, "ci-2", Rights::ADMIN),
+    ];
     entries.extend([rotate(5, 2, "ci"), rotate(6, 3, "ci"), rotate(7, 3, "ci")]);
     let (state, outcomes) = run(&entries);
-    assert_eq!(outcomes[3..], [TokenOutcome::NotFound; 2].map(Outcome::Token));
-    assert_eq!(state.current().newest_token(&name).unwrap().0, TokenId::new(2));
-    assert_eq!(state.current().token(TokenId::new(5)).unwrap().expiry.unix_ms, 1, "not later");
-    let renew = change(TokenChange::Renew { id: TokenId::new(5), expiry: EXPIRY });
+    assert_eq!(
+        outcomes[3..],
+        [TokenOutcome::NotFound; 2].map(Outcome::Token)
+    );
+    assert_eq!(
+        state.current().newest_token(&name).unwrap().0,
+        TokenId::new(2)
+    );
+    assert_eq!(
+        state
+            .current()
+            .token(TokenId::new(5))
+            .unwrap()
+            .expiry
+            .unix_ms,
+        1,
+        "not later"
+    );
+    let renew = change(TokenChange::Renew {
+        id: TokenId::new(5),
+        expiry: EXPIRY,
+    });
     let (_, outcomes) = run(&[&entries[..], &[renew]].concat());
-    assert_eq!(outcomes[5], Outcome::Token(TokenOutcome::NotFound), "it was replaced");
+    assert_eq!(
+        outcomes[5],
+        Outcome::Token(TokenOutcome::NotFound),
+        "it was replaced"
+    );
     for last in [change(TokenChange::Revoke { name }), end(2)] {
         let (state, _) = run(&[&entries[..], &[last]].concat());
-        assert_eq!(state.current().tokens().map(|(id, _)| id.get()).collect::<Vec<_>>(), [6]);
+        assert_eq!(
+            state
+                .current()
+                .tokens()
+                .map(|(id, _)| id.get())
+                .collect::<Vec<_>>(),
+            [6]
+        );
     }
 }
 
 #[test]
 fn the_rights_of_tokens_count_against_the_size_of_a_page() {
     let mut state = State::new();
-    let at = |index| Position { term: Term::new(1), index: Index::new(index) };
-    state.apply(at(0), Some(proposal(Command::Upgrade { format: Format::ANNOTATIONS }))).unwrap();
-    let read = (0..100_u8).map(|number| vec![number; 4000].into()).collect();
-    let rights = Rights { read, ..Rights::default() };
+    let at = |index| Position {
+        term: Term::new(1),
+        index: Index::new(index),
+    };
+    state
+        .apply(
+            at(0),
+            Some(proposal(Command::Upgrade {
+                format: Format::ANNOTATIONS,
+            })),
+        )
+        .unwrap();
+    let read = (0..100_u8)
+        .map(|number| vec![number; 4000].into())
+        .collect();
+    let rights = Rights {
+        read,
+        ..Rights::default()
+    };
     for index in 1..4 {
-        state.apply(at(index), create(index, &format!("app{index}"), rights.clone())).unwrap();
+        state
+            .apply(
+                at(index),
+                create(index, &format!("app{index}"), rights.clone()),
+            )
+            .unwrap();
     }
     let indexes = Index::new(1)..Index::new(4);
-    let scan =
-        RecordScan { indexes, is_reverse: false, keys: None, limit: 9, detail: Detail::Summary };
+    let scan = RecordScan {
+        indexes,
+        is_reverse: false,
+        keys: None,
+        limit: 9,
+        detail: Detail::Summary,
+    };
     let page = state.current().records(&scan, |_| true).unwrap();
     assert_eq!((page.items.len(), page.rest.start), (1, Index::new(2)));
 }
 
 fn declared(number: u64, name: &str, rights: Rights) -> NewToken {
     let id = TokenId::declared(number << 2).get();
-    NewToken { expiry: TokenExpiry::NEVER, ..new_token(id, name, rights) }
+    NewToken {
+        expiry: TokenExpiry::NEVER,
+        ..new_token(id, name, rights)
+    }
 }
 
 fn declare(new: &NewToken) -> Option<Proposal> {
-    let change = TokenChange::Declare { old_expiry: EXPIRY, new: Box::new(new.clone()) };
+    let change = TokenChange::Declare {
+        old_expiry: EXPIRY,
+        new: Box::new(new.clone()),
+    };
     Some(proposal(Command::Token(change)))
 }
 
 #[test]
 fn a_declared_token_that_was_revoked_or_has_expired_stays_removed_tn5() {
     let [first, second] = [1, 2].map(|number| declared(number, "ci", Rights::ADMIN));
-    let revoke = Command::Token(TokenChange::Revoke { name: "ci".parse().unwrap() });
+    let revoke = Command::Token(TokenChange::Revoke {
+        name: "ci".parse().unwrap(),
+    });
     let renamed = declared(1, "other", Rights::ADMIN);
     for removal in [Some(proposal(revoke)), end(first.id.get())] {
-        let entries =
-            [declare(&first), declare(&second), removal, declare(&first), declare(&renamed)];
+        let entries = [
+            declare(&first),
+            declare(&second),
+            removal,
+            declare(&first),
+            declare(&renamed),
+        ];
         let (mut state, outcomes) = run(&entries);
-        assert_eq!(outcomes[3..], [TokenOutcome::NotFound; 2].map(Outcome::Token));
+        assert_eq!(
+            outcomes[3..],
+            [TokenOutcome::NotFound; 2].map(Outcome::Token)
+        );
         state.drop_tokens();
-        assert_eq!(state.current().declaration_status(&first), DeclarationStatus::Removed);
+        assert_eq!(
+            state.current().declaration_status(&first),
+            DeclarationStatus::Removed
+        );
         state.current().check_all().unwrap();
     }
 }
@@ -929,9 +1418,21 @@ fn a_replaced_token_only_loses_rights_and_can_be_declared_again_before_it_expire
         (read(&["a/1"]), read(&["a/1"])),
         (read(&["a/1", "b", "c"]), read(&["a/1", "b/"])),
     ] {
-        let entries = [declare(&first), declare(&declared(2, "ci", new)), declare(&first)];
-        for (count, expected) in [(2, (kept, EXPIRY)), (3, (first.rights.clone(), first.expiry))] {
-            let token = run(&entries[..count]).0.current().token(first.id).unwrap().clone();
+        let entries = [
+            declare(&first),
+            declare(&declared(2, "ci", new)),
+            declare(&first),
+        ];
+        for (count, expected) in [
+            (2, (kept, EXPIRY)),
+            (3, (first.rights.clone(), first.expiry)),
+        ] {
+            let token = run(&entries[..count])
+                .0
+                .current()
+                .token(first.id)
+                .unwrap()
+                .clone();
             assert_eq!((token.rights.clone(), token.expiry), expected);
         }
     }
@@ -941,23 +1442,47 @@ fn a_replaced_token_only_loses_rights_and_can_be_declared_again_before_it_expire
 fn declared_rights_limit_a_write_that_a_certificate_has_sent_before_tn6() {
     let limit = NewToken::for_certificate("cert:ci".parse().unwrap(), Rights::default());
     let write = |name: &str| {
-        let principal = Principal { token: TokenId::CERTIFICATE, name: name.parse().unwrap() };
-        let delete =
-            Command::Delete { key: "a".parse().unwrap(), precondition: Precondition::None };
-        Some(Proposal { principal: Some(principal), ..proposal(delete) })
+        let principal = Principal {
+            token: TokenId::CERTIFICATE,
+            name: name.parse().unwrap(),
+        };
+        let delete = Command::Delete {
+            key: "a".parse().unwrap(),
+            precondition: Precondition::None,
+        };
+        Some(Proposal {
+            principal: Some(principal),
+            ..proposal(delete)
+        })
     };
-    let (mut state, outcomes) =
-        run(&[write("cert:ci"), declare(&limit), write("cert:ci"), write("cert:other")]);
-    let denied: Vec<_> = outcomes.iter().map(|it| matches!(it, Outcome::Denied(_))).collect();
+    let (mut state, outcomes) = run(&[
+        write("cert:ci"),
+        declare(&limit),
+        write("cert:ci"),
+        write("cert:other"),
+    ]);
+    let denied: Vec<_> = outcomes
+        .iter()
+        .map(|it| matches!(it, Outcome::Denied(_)))
+        .collect();
     assert_eq!(denied, [false, false, true, false]);
     state.drop_tokens();
-    assert_eq!(state.current().declaration_status(&limit), DeclarationStatus::Applied);
+    assert_eq!(
+        state.current().declaration_status(&limit),
+        DeclarationStatus::Applied
+    );
 }
 
 /// The same entry, requested with this token.
 fn by(token: u64, entry: Option<Proposal>) -> Option<Proposal> {
-    let by = Some(Principal { token: TokenId::new(token), name: "ci".parse().unwrap() });
-    entry.map(|entry| Proposal { principal: by, ..entry })
+    let by = Some(Principal {
+        token: TokenId::new(token),
+        name: "ci".parse().unwrap(),
+    });
+    entry.map(|entry| Proposal {
+        principal: by,
+        ..entry
+    })
 }
 
 #[test]
@@ -976,14 +1501,20 @@ fn the_ids_and_names_of_tokens_are_unique_tn1() {
         create(4, "ci"),
         end(1),
     ]);
-    let expected =
-        [Applied, Exists, Exists, Exists, Exists, Applied, NotFound, Applied, Applied, NotFound];
+    let expected = [
+        Applied, Exists, Exists, Exists, Exists, Applied, NotFound, Applied, Applied, NotFound,
+    ];
     assert_eq!(outcomes, expected.map(Outcome::Token));
     let now = state.current();
-    let tokens = now.tokens().map(|(id, token)| (token.name.as_str(), id.get()));
+    let tokens = now
+        .tokens()
+        .map(|(id, token)| (token.name.as_str(), id.get()));
     assert_eq!(tokens.collect::<Vec<_>>(), [("backup", 3), ("ci", 4)]);
     let token = now.token(TokenId::new(4)).unwrap();
-    assert_eq!((token.created, token.hash, token.expiry), (Index::new(8), [7; 32], EXPIRY));
+    assert_eq!(
+        (token.created, token.hash, token.expiry),
+        (Index::new(8), [7; 32], EXPIRY)
+    );
 }
 
 #[test]
@@ -994,16 +1525,25 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
         apply(id, create(id, &id.to_string(), Rights::default()));
     }
     let one_more = create(20_000, "more", Rights::default());
-    assert_eq!(apply(20_000, one_more.clone()), Outcome::Token(TokenOutcome::TooMany));
+    assert_eq!(
+        apply(20_000, one_more.clone()),
+        Outcome::Token(TokenOutcome::TooMany)
+    );
     apply(20_001, end(7));
-    assert_eq!(apply(20_002, one_more), Outcome::Token(TokenOutcome::Applied));
+    assert_eq!(
+        apply(20_002, one_more),
+        Outcome::Token(TokenOutcome::Applied)
+    );
     let mut empty = State::new();
     empty.apply(at(20_002), None).unwrap();
     assert_ne!(state.current().hash(), empty.current().hash());
     state.drop_tokens();
     state.start_new_cluster(at(30_000), 0);
     empty.start_new_cluster(at(30_000), 0);
-    assert_eq!(state.current().total_digest(), empty.current().total_digest());
+    assert_eq!(
+        state.current().total_digest(),
+        empty.current().total_digest()
+    );
     assert_eq!(state.current().estimated_bytes(), 0);
 }
 
@@ -1011,27 +1551,51 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
 fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
     let put = |name: &str| put(name, "1", Precondition::None);
     let lease = LeaseId::new(7).unwrap();
-    let then = |op| Some(proposal(Command::Txn(Txn { then: vec![op], ..Txn::default() })));
+    let then = |op| {
+        Some(proposal(Command::Txn(Txn {
+            then: vec![op],
+            ..Txn::default()
+        })))
+    };
     let with_lease = |name: &str| {
         let key = key(name);
         let expiry = Expiry::WithLease(lease);
         let value = value("1");
         let precondition = Precondition::None;
-        Some(proposal(Command::Put { key, value, precondition, expiry }))
+        Some(proposal(Command::Put {
+            key,
+            value,
+            precondition,
+            expiry,
+        }))
     };
-    let revoke = || then(TxnOp::Revoke { lease, granted: None });
+    let revoke = || {
+        then(TxnOp::Revoke {
+            lease,
+            granted: None,
+        })
+    };
     let once = || {
         let command = put("a/2").unwrap().command.with_write_id("id".parse().ok());
         Some(proposal(command))
     };
-    let rights = Rights { write: vec![Prefix::from(*b"a/")], ..Rights::default() };
+    let rights = Rights {
+        write: vec![Prefix::from(*b"a/")],
+        ..Rights::default()
+    };
     let (state, outcomes) = run(&[
         by(1, put("a/1")),
         create(1, "ci", rights),
         by(1, put("a/1")),
         by(1, put("b")),
         by(1, end(1)),
-        by(1, then(TxnOp::Grant { lease: Some(lease), ttl_ms: 1 })),
+        by(
+            1,
+            then(TxnOp::Grant {
+                lease: Some(lease),
+                ttl_ms: 1,
+            }),
+        ),
         by(1, with_lease("a/1")),
         with_lease("b"),
         by(1, revoke()),
@@ -1044,22 +1608,34 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
     ]);
     let denied = Outcome::Denied;
     let keys = KeyRange::from(&key("b"));
-    let done = |result| Outcome::Txn(TxnResult { succeeded: true, results: vec![result] });
+    let done = |result| {
+        Outcome::Txn(TxnResult {
+            succeeded: true,
+            results: vec![result],
+        })
+    };
     let expected = [
         denied(Denied::ExpiredOrRevoked),
         Outcome::Token(TokenOutcome::Applied),
         Outcome::Put { previous: None },
-        denied(Denied::Keys { right: Right::Write, keys }),
+        denied(Denied::Keys {
+            right: Right::Write,
+            keys,
+        }),
         denied(Denied::NotAdmin),
         done(TxnOpResult::Granted { lease }),
-        Outcome::Put { previous: Some(Index::new(2)) },
+        Outcome::Put {
+            previous: Some(Index::new(2)),
+        },
         Outcome::Put { previous: None },
         denied(Denied::Lease(lease)),
         Outcome::Put { previous: None },
         Outcome::Token(TokenOutcome::Applied),
         denied(Denied::ExpiredOrRevoked),
         denied(Denied::ExpiredOrRevoked),
-        Outcome::Put { previous: Some(Index::new(6)) },
+        Outcome::Put {
+            previous: Some(Index::new(6)),
+        },
         done(TxnOpResult::Revoked { keys: Some(1) }),
     ];
     assert_eq!(outcomes, expected);
@@ -1068,21 +1644,37 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
 
 #[test]
 fn a_snapshot_keeps_tokens_and_refuses_invalid_ones() {
-    let admin = Rights { read: vec![Prefix::from(*b"a/")], ..Rights::ADMIN };
-    let (state, _) = run(&[create(1, "ci", admin), create(2, "backup", Rights::default()), None]);
+    let admin = Rights {
+        read: vec![Prefix::from(*b"a/")],
+        ..Rights::ADMIN
+    };
+    let (state, _) = run(&[
+        create(1, "ci", admin),
+        create(2, "backup", Rights::default()),
+        None,
+    ]);
     let bytes = snapshot_bytes(state.current(), b"");
-    assert_eq!(bytes.len() as u64, encoded_len(state.current(), b"", Form::Checkpoint));
+    assert_eq!(
+        bytes.len() as u64,
+        encoded_len(state.current(), b"", Form::Checkpoint)
+    );
     let (decoded, _) = snapshot::decode(&*bytes, in_turn).unwrap();
     assert!(decoded.current().tokens().eq(state.current().tokens()));
     // Changes a byte, counted back from the first one of a name.
     let is_refused = |name: &str, back: usize, byte: u8| {
-        let place = bytes.windows(name.len()).position(|part| part == name.as_bytes()).unwrap();
+        let place = bytes
+            .windows(name.len())
+            .position(|part| part == name.as_bytes())
+            .unwrap();
         let mut bytes = bytes.clone();
         bytes[place - back] = byte;
         let error = snapshot::decode(&*bytes, in_turn).err().unwrap();
         error.to_string().contains("a token is not valid")
     };
-    assert!(is_refused("backup", 0, b'd'), "not in the order of their names");
+    assert!(
+        is_refused("backup", 0, b'd'),
+        "not in the order of their names"
+    );
     assert!(is_refused("backup", 0, b' '), "not a name");
     assert!(is_refused("ci", 9, 0), "the id of the admin token");
     assert!(is_refused("ci", 9, 2), "the id of another token");
@@ -1155,21 +1747,44 @@ fn any_expiry() -> impl Strategy<Value = Expiry> {
 
 fn any_txn() -> impl Strategy<Value = Txn> {
     let op = prop_oneof![
-        (any_key(), any_number(), option::of(any_lease()))
-            .prop_map(|(key, value, lease)| TxnOp::Put { key, value, expiry: lease.into() }),
-        (any_key(), option::of(any_number()), option::of(option::of(any_lease())))
+        (any_key(), any_number(), option::of(any_lease())).prop_map(|(key, value, lease)| {
+            TxnOp::Put {
+                key,
+                value,
+                expiry: lease.into(),
+            }
+        }),
+        (
+            any_key(),
+            option::of(any_number()),
+            option::of(option::of(any_lease()))
+        )
             .prop_map(|(key, value, lease)| TxnOp::Update { key, value, lease }),
-        option::of(any_lease()).prop_map(|lease| TxnOp::Grant { lease, ttl_ms: 1000 }),
-        any_lease().prop_map(|lease| TxnOp::Revoke { lease, granted: None }),
+        option::of(any_lease()).prop_map(|lease| TxnOp::Grant {
+            lease,
+            ttl_ms: 1000
+        }),
+        any_lease().prop_map(|lease| TxnOp::Revoke {
+            lease,
+            granted: None
+        }),
         (any_key(), -2..3_i64).prop_map(|(key, amount)| TxnOp::Add { key, amount }),
         any_range().prop_map(|keys| TxnOp::Delete { keys }),
         any_key().prop_map(|key| TxnOp::Get { key }),
         (any_range(), 1..4_u32).prop_map(|(keys, limit)| TxnOp::List { keys, limit }),
     ];
     let txn = |op: BoxedStrategy<TxnOp>| {
-        (vec(any_condition(), 0..3), vec(op.clone(), 0..4), vec(op, 0..4)).prop_map(
-            |(conditions, then, otherwise)| Txn { conditions, then, otherwise, ..Txn::default() },
+        (
+            vec(any_condition(), 0..3),
+            vec(op.clone(), 0..4),
+            vec(op, 0..4),
         )
+            .prop_map(|(conditions, then, otherwise)| Txn {
+                conditions,
+                then,
+                otherwise,
+                ..Txn::default()
+            })
     };
     let inner = txn(op.clone().boxed()).prop_map(TxnOp::Txn);
     let branch = txn(op.clone().boxed()).prop_map(TxnOp::Branch);
@@ -1180,13 +1795,20 @@ fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
     let command = prop_oneof![
         vec((any_key(), any_value()), 0..5).prop_map(Command::put_all),
         (any_key(), any_value(), any_precondition(), any_expiry()).prop_map(
-            |(key, value, precondition, expiry)| Command::Put { key, value, precondition, expiry }
+            |(key, value, precondition, expiry)| Command::Put {
+                key,
+                value,
+                precondition,
+                expiry
+            }
         ),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
         any_txn().prop_map(Command::Txn),
         any_txn().prop_map(Command::Txn),
-        Just(Command::Upgrade { format: Format::NEWEST }),
+        Just(Command::Upgrade {
+            format: Format::NEWEST
+        }),
     ];
     prop_oneof![9 => command.prop_map(|command| Some(proposal(command))), 1 => Just(None)]
 }
@@ -1197,9 +1819,20 @@ fn any_token() -> impl Strategy<Value = TokenId> {
 }
 
 fn any_token_change() -> impl Strategy<Value = TokenChange> {
-    let prefixes = || vec("[ab]{0,2}".prop_map(|text| Prefix::from(text.into_bytes())), 0..3);
-    let rights = (prefixes(), prefixes(), any::<bool>(), any::<bool>())
-        .prop_map(|(read, write, metrics, admin)| Rights { read, write, metrics, admin });
+    let prefixes = || {
+        vec(
+            "[ab]{0,2}".prop_map(|text| Prefix::from(text.into_bytes())),
+            0..3,
+        )
+    };
+    let rights = (prefixes(), prefixes(), any::<bool>(), any::<bool>()).prop_map(
+        |(read, write, metrics, admin)| Rights {
+            read,
+            write,
+            metrics,
+            admin,
+        },
+    );
     let name = || "[ab]".prop_map(|name| name.parse::<TokenName>().unwrap());
     let expiry = || (1..3_u64).prop_map(|unix_ms| TokenExpiry { ttl_ms: 1, unix_ms });
     let new = (any_token(), name(), rights)
@@ -1222,20 +1855,28 @@ fn any_history() -> impl Strategy<Value = Vec<Option<Proposal>>> {
     let id = || select(vec!["a", "b", "c"]).prop_map(|id| id.parse::<WriteId>().unwrap());
     let once = (any_entry(), option::of(id())).prop_map(|(entry, id)| match (entry, id) {
         (Some(entry), Some(id)) if !matches!(entry.command, Command::Upgrade { .. }) => {
-            Some(proposal(Command::Idempotent { id, command: Box::new(entry.command) }))
+            Some(proposal(Command::Idempotent {
+                id,
+                command: Box::new(entry.command),
+            }))
         }
         (entry, _) => entry,
     });
     let cancel = id().prop_map(|id| Some(proposal(Command::Cancel { id })));
     let change = any_token_change().prop_map(|change| Some(proposal(Command::Token(change))));
-    let compact = (0..40_u64).prop_map(|before| TxnOp::Compact { before: Index::new(before) });
+    let compact = (0..40_u64).prop_map(|before| TxnOp::Compact {
+        before: Index::new(before),
+    });
     let compact = compact.prop_map(|op| Some(proposal(Command::Txn(vec![op].into()))));
     let entry = prop_oneof![9 => once, 1 => cancel, 1 => change, 1 => compact];
     let by = |(entry, token): (Option<Proposal>, Option<TokenId>)| match token {
         Some(token) => by(token.get(), entry),
         None => entry,
     };
-    vec((entry, option::weighted(0.2, any_token())).prop_map(by), 0..40)
+    vec(
+        (entry, option::weighted(0.2, any_token())).prop_map(by),
+        0..40,
+    )
 }
 
 /// Reads pages that scan `limit` changes each, and large entries in pieces.
@@ -1443,20 +2084,47 @@ fn written_bytes_count_operands_and_copies_but_not_reads() {
     let large = "x".repeat(100_000);
     let puts =
         (0..1000).map(|number| put(&format!("k{number}"), &large[..200], Precondition::None));
-    let (state, _) =
-        run(&puts.chain([put("large", &large, Precondition::None)]).collect::<Vec<_>>());
+    let (state, _) = run(&puts
+        .chain([put("large", &large, Precondition::None)])
+        .collect::<Vec<_>>());
     let written = |txn| state.current().written_bytes(&Command::Txn(txn));
     let compare = |keys, text| {
         let operand = Operand::Value(value(text));
-        let conditions = vec![Condition { keys, relation: Relation::Less, operand }];
-        Txn { conditions, ..Txn::default() }
+        let conditions = vec![Condition {
+            keys,
+            relation: Relation::Less,
+            operand,
+        }];
+        Txn {
+            conditions,
+            ..Txn::default()
+        }
     };
     assert!(written(compare(KeyRange::all(), "x")) < 100);
-    assert!(written(vec![TxnOp::List { keys: KeyRange::all(), limit: 2000 }].into()) < 100);
+    assert!(
+        written(
+            vec![TxnOp::List {
+                keys: KeyRange::all(),
+                limit: 2000
+            }]
+            .into()
+        ) < 100
+    );
     assert!(written(compare(KeyRange::from(&key("k0")), &large)) > 100_000);
-    let copy = |name| TxnOp::Update { key: key(name), value: None, lease: None };
+    let copy = |name| TxnOp::Update {
+        key: key(name),
+        value: None,
+        lease: None,
+    };
     assert!(written(vec![copy("large")].into()) > 100_000);
-    assert!(written(vec![copy("large"); 4000].into()) < 3 << 20, "it fails after 2 MiB");
-    let new = TxnOp::Put { key: key("new"), value: value(&large), expiry: Expiry::Never };
+    assert!(
+        written(vec![copy("large"); 4000].into()) < 3 << 20,
+        "it fails after 2 MiB"
+    );
+    let new = TxnOp::Put {
+        key: key("new"),
+        value: value(&large),
+        expiry: Expiry::Never,
+    };
     assert!(written(vec![new, copy("new"), copy("new")].into()) > 300_000);
 }

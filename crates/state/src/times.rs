@@ -27,7 +27,10 @@ impl StateView {
     pub fn index_after(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
         // A later time is from a wrong clock.
         let horizon = now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
-        if self.history_start_unix_ms().is_none_or(|start| unix_ms < start && start <= horizon) {
+        if self
+            .history_start_unix_ms()
+            .is_none_or(|start| unix_ms < start && start <= horizon)
+        {
             self.check_records_retained(Index::default())?;
         }
         let all = self.records_start()..self.next_index();
@@ -46,7 +49,10 @@ impl StateView {
             return Ok(later);
         }
         let last = self.entry_before(uncertain.end).unwrap_or_default();
-        Err(ReadError::AmbiguousTime { first: uncertain.start, last })
+        Err(ReadError::AmbiguousTime {
+            first: uncertain.start,
+            last,
+        })
     }
 
     /// The first entry that is not before this time. See [`Self::index_after`].
@@ -59,7 +65,9 @@ impl StateView {
 
     /// An index at which the keys were as at this time. See [`Self::index_after`].
     pub fn index_at(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
-        Ok(self.entry_before(self.index_after(unix_ms, now_unix_ms)?).unwrap_or_default())
+        Ok(self
+            .entry_before(self.index_after(unix_ms, now_unix_ms)?)
+            .unwrap_or_default())
     }
 
     /// The index after the oldest records that are all before the time `unix_ms`. A record that is
@@ -69,7 +77,9 @@ impl StateView {
     /// # Errors
     /// [`ReadError::Damaged`] if the table that has this time is damaged.
     pub fn expired_end(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Option<Index>, ReadError> {
-        let Some(last_expired) = unix_ms.checked_sub(1) else { return Ok(None) };
+        let Some(last_expired) = unix_ms.checked_sub(1) else {
+            return Ok(None);
+        };
         let start = self.records_start();
         let horizon = now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
         let kept = self.first_within(start..self.next_index(), &(unix_ms..=horizon))?;
@@ -79,8 +89,13 @@ impl StateView {
 
     /// Whether all these records are known to be those of retention. True if there are none.
     pub fn has_only_retention(&self, indexes: Range<Index>) -> bool {
-        let scan =
-            RecordScan { indexes, is_reverse: false, keys: None, limit: 1, detail: Detail::Whole };
+        let scan = RecordScan {
+            indexes,
+            is_reverse: false,
+            keys: None,
+            limit: 1,
+            detail: Detail::Whole,
+        };
         let mut has_other = false;
         // Accepts one item, which ends the page.
         let is_first_other = |item: &HistoryItem| {
@@ -104,7 +119,9 @@ impl StateView {
         let start = self.records_start();
         let end = self.next_index();
         let mut uncertain = crossing..crossing;
-        if let Some(previous) = self.entry_before(crossing).filter(|previous| *previous >= start)
+        if let Some(previous) = self
+            .entry_before(crossing)
+            .filter(|previous| *previous >= start)
             && let Some(own) = self.record_unix_ms(previous)?
         {
             let later = own.saturating_add(CLOCK_SKEW_MAX_MS + 1)..=unix_ms;
@@ -121,8 +138,12 @@ impl StateView {
 
     /// Whether all these records are close to this time.
     fn is_skew(&self, indexes: Range<Index>, unix_ms: u64) -> Result<bool, ReadError> {
-        let earlier = unix_ms.checked_sub(CLOCK_SKEW_MAX_MS + 1).map(|last| 0..=last);
-        let later = unix_ms.checked_add(CLOCK_SKEW_MAX_MS + 1).map(|first| first..=u64::MAX);
+        let earlier = unix_ms
+            .checked_sub(CLOCK_SKEW_MAX_MS + 1)
+            .map(|last| 0..=last);
+        let later = unix_ms
+            .checked_add(CLOCK_SKEW_MAX_MS + 1)
+            .map(|first| first..=u64::MAX);
         for times in earlier.into_iter().chain(later) {
             if self.first_within(indexes.clone(), &times)? < indexes.end {
                 return Ok(false);
@@ -137,7 +158,9 @@ impl StateView {
         indexes: Range<Index>,
         times: &RangeInclusive<u64>,
     ) -> Result<Index, ReadError> {
-        let found = self.parts(indexes.clone()).map(|part| self.bounds_within(part, times));
+        let found = self
+            .parts(indexes.clone())
+            .map(|part| self.bounds_within(part, times));
         let first = found.flatten_ok().next().transpose()?;
         Ok(first.map_or(indexes.end, |bounds| bounds.start))
     }
@@ -149,7 +172,10 @@ impl StateView {
         indexes: Range<Index>,
         times: &RangeInclusive<u64>,
     ) -> Result<Index, ReadError> {
-        let found = self.parts(indexes.clone()).rev().map(|part| self.bounds_within(part, times));
+        let found = self
+            .parts(indexes.clone())
+            .rev()
+            .map(|part| self.bounds_within(part, times));
         let last = found.flatten_ok().next().transpose()?;
         Ok(last.map_or(indexes.start, |bounds| bounds.end))
     }
@@ -168,7 +194,11 @@ impl StateView {
                 .then(|| item.index())
         };
         let found = match span {
-            None => self.changes.of_entries(indexes.clone()).filter_map(matching).minmax(),
+            None => self
+                .changes
+                .of_entries(indexes.clone())
+                .filter_map(matching)
+                .minmax(),
             Some(span) if span.times.end() < times.start() || times.end() < span.times.start() => {
                 return Ok(None);
             }
@@ -197,7 +227,10 @@ mod tests {
     fn history(times_s: &[u64]) -> StateView {
         let mut state = State::new();
         for (index, time_s) in (0..).zip(times_s) {
-            let at = Position { term: Term::new(1), index: Index::new(index) };
+            let at = Position {
+                term: Term::new(1),
+                index: Index::new(index),
+            };
             let action = Action::Leader(None);
             state
                 .apply(
@@ -233,12 +266,36 @@ mod tests {
         assert_eq!(after(&behind, 650), Ok(5));
         let ahead = [100, 99_999, 300, 400];
         assert_eq!(after(&ahead, 200), Err((1, 1)));
-        assert_eq!(after(&ahead, 350), Ok(3), "a record in the future does not spoil later times");
-        assert_eq!(after(&[100, 200, 300, 150, 200, 250], 199), Err((1, 3)), "set back for good");
-        assert_eq!(after(&[300, 20, 900], 600), Err((1, 1)), "behind, in a quiet cluster");
-        assert_eq!(after(&[100, 800, 700], 400), Err((1, 1)), "ahead, in a quiet cluster");
-        assert_eq!(after(&[100, 2000], 500), Err((1, 1)), "the newest record is in the future");
-        assert_eq!(after(&[100, 900, 20], 400), Err((1, 2)), "the leader is behind now");
+        assert_eq!(
+            after(&ahead, 350),
+            Ok(3),
+            "a record in the future does not spoil later times"
+        );
+        assert_eq!(
+            after(&[100, 200, 300, 150, 200, 250], 199),
+            Err((1, 3)),
+            "set back for good"
+        );
+        assert_eq!(
+            after(&[300, 20, 900], 600),
+            Err((1, 1)),
+            "behind, in a quiet cluster"
+        );
+        assert_eq!(
+            after(&[100, 800, 700], 400),
+            Err((1, 1)),
+            "ahead, in a quiet cluster"
+        );
+        assert_eq!(
+            after(&[100, 2000], 500),
+            Err((1, 1)),
+            "the newest record is in the future"
+        );
+        assert_eq!(
+            after(&[100, 900, 20], 400),
+            Err((1, 2)),
+            "the leader is behind now"
+        );
     }
 
     #[test]
@@ -249,8 +306,12 @@ mod tests {
 
     #[test]
     fn records_expire_only_after_all_older_ones() {
-        let end =
-            |times_s| history(times_s).expired_end(500_000, NOW_S * 1000).unwrap().map(Index::get);
+        let end = |times_s| {
+            history(times_s)
+                .expired_end(500_000, NOW_S * 1000)
+                .unwrap()
+                .map(Index::get)
+        };
         assert_eq!(end(&[100, 200, 600]), Some(2));
         assert_eq!(end(&[600, 20, 700]), None, "a clock was behind");
         assert_eq!(end(&[100, 99_999, 200, 600]), Some(3), "a clock was ahead");

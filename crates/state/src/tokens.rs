@@ -46,13 +46,28 @@ impl Token {
     }
 
     fn expire_by(&mut self, latest: TokenExpiry) {
-        self.expiry = TokenExpiry { unix_ms: self.expiry.unix_ms.min(latest.unix_ms), ..latest };
+        self.expiry = TokenExpiry {
+            unix_ms: self.expiry.unix_ms.min(latest.unix_ms),
+            ..latest
+        };
     }
 
     /// The token, encoded as in the command that created it.
     pub(super) fn encoded(&self, id: TokenId) -> Vec<u8> {
-        let Self { name, hash, rights, created: _, expiry } = self.clone();
-        encode_token(&NewToken { id, name, hash, rights, expiry })
+        let Self {
+            name,
+            hash,
+            rights,
+            created: _,
+            expiry,
+        } = self.clone();
+        encode_token(&NewToken {
+            id,
+            name,
+            hash,
+            rights,
+            expiry,
+        })
     }
 }
 
@@ -106,19 +121,36 @@ impl Tokens {
                 TokenOutcome::Applied
             }
             TokenChange::Renew { .. } => TokenOutcome::NotFound,
-            TokenChange::Rotate { old, old_expiry, new } => self.rotate(at, old, old_expiry, *new),
+            TokenChange::Rotate {
+                old,
+                old_expiry,
+                new,
+            } => self.rotate(at, old, old_expiry, *new),
             TokenChange::Revoke { name } => {
                 let ids: Vec<_> = self.named(&name.into()).collect();
                 let removed = ids.into_iter().filter_map(|id| self.remove(id)).count();
-                if removed > 0 { TokenOutcome::Applied } else { TokenOutcome::NotFound }
+                if removed > 0 {
+                    TokenOutcome::Applied
+                } else {
+                    TokenOutcome::NotFound
+                }
             }
-            TokenChange::Expire { id, expires_unix_ms } => self.expire(id, expires_unix_ms),
+            TokenChange::Expire {
+                id,
+                expires_unix_ms,
+            } => self.expire(id, expires_unix_ms),
         }
     }
 
     /// Does not check that the name is new. Also used to load a snapshot.
     pub(super) fn create(&mut self, created: Index, new: NewToken) -> TokenOutcome {
-        let NewToken { id, name, hash, rights, expiry } = new;
+        let NewToken {
+            id,
+            name,
+            hash,
+            rights,
+            expiry,
+        } = new;
         let is_reserved = [TokenId::ADMIN, TokenId::CERTIFICATE].contains(&id)
             || name == TokenName::admin().into();
         if is_reserved || self.by_id.contains_key(&id) {
@@ -127,7 +159,16 @@ impl Tokens {
         if self.by_id.len() >= TOKENS_MAX {
             return TokenOutcome::TooMany;
         }
-        self.insert(id, Token { name, hash, rights, created, expiry });
+        self.insert(
+            id,
+            Token {
+                name,
+                hash,
+                rights,
+                created,
+                expiry,
+            },
+        );
         TokenOutcome::Applied
     }
 
@@ -146,7 +187,10 @@ impl Tokens {
             return TokenOutcome::NotFound;
         }
         let outcome = self.create(at, new);
-        for id in replaced.into_iter().filter(|_| outcome == TokenOutcome::Applied) {
+        for id in replaced
+            .into_iter()
+            .filter(|_| outcome == TokenOutcome::Applied)
+        {
             self.update(id, |token| token.expire_by(old_expiry));
         }
         outcome
@@ -190,9 +234,17 @@ impl Tokens {
     /// Also removes the tokens that this one has replaced. Otherwise one of them would be the
     /// newest again, and could be renewed.
     fn expire(&mut self, id: TokenId, expires_unix_ms: u64) -> TokenOutcome {
-        let token = self.by_id.get(&id).filter(|token| token.expiry.unix_ms == expires_unix_ms);
-        let Some(token) = token else { return TokenOutcome::NotFound };
-        let replaced: Vec<_> = self.named(&token.name).take_while(|other| *other != id).collect();
+        let token = self
+            .by_id
+            .get(&id)
+            .filter(|token| token.expiry.unix_ms == expires_unix_ms);
+        let Some(token) = token else {
+            return TokenOutcome::NotFound;
+        };
+        let replaced: Vec<_> = self
+            .named(&token.name)
+            .take_while(|other| *other != id)
+            .collect();
         for id in replaced.into_iter().chain([id]) {
             self.remove(id);
         }
@@ -200,7 +252,9 @@ impl Tokens {
     }
 
     fn is_newest(&self, id: TokenId) -> bool {
-        self.by_id.get(&id).is_some_and(|token| self.named(&token.name).next_back() == Some(id))
+        self.by_id
+            .get(&id)
+            .is_some_and(|token| self.named(&token.name).next_back() == Some(id))
     }
 
     fn update(&mut self, id: TokenId, change: impl FnOnce(&mut Token)) {
@@ -216,13 +270,17 @@ impl Tokens {
         name: &PrincipalName,
     ) -> impl DoubleEndedIterator<Item = TokenId> + use<'_> {
         let bound = |number| (name.clone(), Index::new(number), TokenId::new(number));
-        self.by_name.range(bound(0)..=bound(u64::MAX)).map(|(.., id)| *id)
+        self.by_name
+            .range(bound(0)..=bound(u64::MAX))
+            .map(|(.., id)| *id)
     }
 
     fn insert(&mut self, id: TokenId, token: Token) {
         let encoded = token.encoded(id);
         self.total_bytes = self.total_bytes.saturating_add(encoded.len() as u64);
-        self.digest_sum = self.digest_sum.wrapping_add(token_digest(token.created, &encoded));
+        self.digest_sum = self
+            .digest_sum
+            .wrapping_add(token_digest(token.created, &encoded));
         self.by_name.insert((token.name.clone(), token.created, id));
         self.by_id.insert(id, Arc::new(token));
     }
@@ -256,8 +314,11 @@ impl Tokens {
         let token = self.by_id.remove(&id)?;
         let encoded = token.encoded(id);
         self.total_bytes = self.total_bytes.saturating_sub(encoded.len() as u64);
-        self.digest_sum = self.digest_sum.wrapping_sub(token_digest(token.created, &encoded));
-        self.by_name.remove(&(token.name.clone(), token.created, id));
+        self.digest_sum = self
+            .digest_sum
+            .wrapping_sub(token_digest(token.created, &encoded));
+        self.by_name
+            .remove(&(token.name.clone(), token.created, id));
         Some(token)
     }
 }

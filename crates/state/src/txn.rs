@@ -50,8 +50,16 @@ pub(super) fn execute(
     let deleted_left = DELETED_MAX;
     let bytes_left = READ_MAX_BYTES;
     let compared_left = COMPARED_MAX as u64;
-    Executor { state, before, source, keys_left, deleted_left, compared_left, bytes_left }
-        .txn(txn, None)
+    Executor {
+        state,
+        before,
+        source,
+        keys_left,
+        deleted_left,
+        compared_left,
+        bytes_left,
+    }
+    .txn(txn, None)
 }
 
 impl StateView {
@@ -63,7 +71,11 @@ impl StateView {
         execute(
             &mut self.clone(),
             self,
-            ChangeSource { index: self.next_index(), wall_unix_ms: 0, owner: Owner::default() },
+            ChangeSource {
+                index: self.next_index(),
+                wall_unix_ms: 0,
+                owner: Owner::default(),
+            },
             txn,
         )
     }
@@ -115,7 +127,10 @@ impl Executor<'_> {
         match op {
             TxnOp::Put { key, value, expiry } => {
                 let lease = self.state.leases.lease_for_put(self.source, key, *expiry)?;
-                let created = self.state.set(self.source, key, value.clone(), lease).is_none();
+                let created = self
+                    .state
+                    .set(self.source, key, value.clone(), lease)
+                    .is_none();
                 Ok(TxnOpResult::Put { created })
             }
             TxnOp::Update { key, value, lease } => {
@@ -144,7 +159,10 @@ impl Executor<'_> {
             TxnOp::Grant { lease, ttl_ms } => {
                 let lease =
                     lease.unwrap_or_else(|| self.state.leases.next_free_id(self.source.index));
-                let is_new = self.state.leases.grant(lease, Lease::new(self.source, *ttl_ms));
+                let is_new = self
+                    .state
+                    .leases
+                    .grant(lease, Lease::new(self.source, *ttl_ms));
                 is_new.then_some(()).ok_or(TxnError::LeaseExists(lease))?;
                 Ok(TxnOpResult::Granted { lease })
             }
@@ -155,7 +173,10 @@ impl Executor<'_> {
                 let Some(entry) = self.state.get(key).cloned() else {
                     return Ok(TxnOpResult::Got(None));
                 };
-                Ok(TxnOpResult::Got(Some((key.clone(), self.load(key, &entry)?))))
+                Ok(TxnOpResult::Got(Some((
+                    key.clone(),
+                    self.load(key, &entry)?,
+                ))))
             }
             TxnOp::List { keys, limit } => self.list(keys, *limit),
             TxnOp::Scan { keys } => Ok(TxnOpResult::Scanned(self.state.snapshot(keys.clone()))),
@@ -178,7 +199,8 @@ impl Executor<'_> {
         let content_type = entry.and_then(inline_value).map_or("", Value::content_type);
         let stored = Value::with_content_type(value.to_string(), content_type);
         let lease = entry.and_then(|entry| entry.metadata().lease);
-        self.state.set(self.source, key, stored.map_err(|_| not_a_number())?, lease);
+        self.state
+            .set(self.source, key, stored.map_err(|_| not_a_number())?, lease);
         Ok(TxnOpResult::Added { value })
     }
 
@@ -200,7 +222,9 @@ impl Executor<'_> {
     fn delete(&mut self, keys: &KeyRange) -> Result<TxnOpResult, TxnError> {
         let found = self.state.range(keys).map(|(key, _)| key.clone());
         let found: Vec<Key> = found.take(self.deleted_left.saturating_add(1)).collect();
-        Ok(TxnOpResult::Deleted { count: self.remove_all(&found)? })
+        Ok(TxnOpResult::Deleted {
+            count: self.remove_all(&found)?,
+        })
     }
 
     /// Returns the number of keys.
@@ -217,13 +241,25 @@ impl Executor<'_> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         let needed = limit.saturating_add(1).min(self.scan_limit());
         let found = self.state.range(keys).take(needed);
-        let mut items: Vec<_> = found.map(|(key, entry)| (key.clone(), entry.clone())).collect();
-        let next = if items.len() > limit { items.pop().map(|(key, _)| key) } else { None };
+        let mut items: Vec<_> = found
+            .map(|(key, entry)| (key.clone(), entry.clone()))
+            .collect();
+        let next = if items.len() > limit {
+            items.pop().map(|(key, _)| key)
+        } else {
+            None
+        };
         self.charge_keys(items.len())?;
         self.charge_bytes(
-            items.iter().map(|(key, entry)| item_bytes(key, entry.stored_len())).sum(),
+            items
+                .iter()
+                .map(|(key, entry)| item_bytes(key, entry.stored_len()))
+                .sum(),
         )?;
-        Ok(TxnOpResult::Listed { items: items.load(&self.state.values)?, next })
+        Ok(TxnOpResult::Listed {
+            items: items.load(&self.state.values)?,
+            next,
+        })
     }
 
     /// One more than the remaining key budget.
@@ -232,7 +268,10 @@ impl Executor<'_> {
     }
 
     fn charge_keys(&mut self, keys: usize) -> Result<(), TxnError> {
-        self.keys_left = self.keys_left.checked_sub(keys).ok_or(TxnError::TooManyKeys(KEYS_MAX))?;
+        self.keys_left = self
+            .keys_left
+            .checked_sub(keys)
+            .ok_or(TxnError::TooManyKeys(KEYS_MAX))?;
         Ok(())
     }
 
@@ -271,9 +310,11 @@ fn compare(
     let signed = |one: u64, other: u64| one.cast_signed().cmp(&other.cast_signed());
     let found = match (&condition.operand, entry) {
         (Operand::Value(_), None) => return Ok(false),
-        (Operand::Value(wanted), Some((key, entry))) if condition.needs_value(entry) => {
-            values.load(key, entry)?.value().as_bytes().cmp(wanted.as_bytes())
-        }
+        (Operand::Value(wanted), Some((key, entry))) if condition.needs_value(entry) => values
+            .load(key, entry)?
+            .value()
+            .as_bytes()
+            .cmp(wanted.as_bytes()),
         (Operand::Value(_), Some(_)) => return Ok(condition.relation == Relation::NotEqual),
         (Operand::Number(Field::Lease, wanted), None) => signed(0, *wanted),
         (Operand::Number(_, wanted), None) => 0.cmp(wanted),
@@ -298,7 +339,11 @@ fn compare(
 }
 
 fn inline_value(entry: &IndexEntry) -> Option<&Value> {
-    if let Content::Inline(entry) = entry.content() { Some(entry.value()) } else { None }
+    if let Content::Inline(entry) = entry.content() {
+        Some(entry.value())
+    } else {
+        None
+    }
 }
 
 /// Parses a value as an integer. A long value is not parsed, to bound the time of a transaction.

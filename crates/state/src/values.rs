@@ -57,9 +57,13 @@ pub trait ValueSink {
     /// The index entry for a value. Stores the value if it is large.
     fn index_entry(&mut self, value: Value, metadata: KeyMetadata) -> io::Result<IndexEntry> {
         Ok(match reference(0, &value) {
-            Some(it) => {
-                IndexEntry::referring_to(ValueRef { id: self.store(&value)?, ..it }, metadata)
-            }
+            Some(it) => IndexEntry::referring_to(
+                ValueRef {
+                    id: self.store(&value)?,
+                    ..it
+                },
+                metadata,
+            ),
             None => IndexEntry::inline(value, metadata),
         })
     }
@@ -98,25 +102,34 @@ impl Values {
         let metadata = entry.metadata();
         let damaged = || ReadError::Damaged(Some(key.clone()));
         let verified = |entry| {
-            let found = LargeValue { hash: value.hash, entry };
+            let found = LargeValue {
+                hash: value.hash,
+                entry,
+            };
             (found.is_intact() && found.entry.metadata() == metadata).then_some(found.entry)
         };
         if let Some(found) = self.unflushed(value.id) {
             return verified(found.entry.clone()).ok_or_else(damaged);
         }
-        let cached = self.tables.as_ref().and_then(|tables| tables.cached_value(value.id));
+        let cached = self
+            .tables
+            .as_ref()
+            .and_then(|tables| tables.cached_value(value.id));
         if let Some(entry) = cached.and_then(verified) {
             return Ok(entry);
         }
-        self.disk()?.read_value(value, metadata).map_err(|error| match error {
-            ReadError::Damaged(_) => damaged(),
-            error => error,
-        })
+        self.disk()?
+            .read_value(value, metadata)
+            .map_err(|error| match error {
+                ReadError::Damaged(_) => damaged(),
+                error => error,
+            })
     }
 
     /// The value with this id, if it is not in a table yet.
     pub fn unflushed(&self, id: u64) -> Option<&LargeValue> {
-        self.unflushed.get(usize::try_from(id.checked_sub(self.first_id)?).ok()?)
+        self.unflushed
+            .get(usize::try_from(id.checked_sub(self.first_id)?).ok()?)
     }
 
     /// The memory of the values that are not in a table yet.
@@ -141,7 +154,11 @@ impl Values {
     /// The tables, for a read that blocks.
     pub(crate) fn disk(&self) -> Result<&dyn Tables, ReadError> {
         let tables = self.tables.as_deref().ok_or(ReadError::Removed)?;
-        if self.may_block { Ok(tables) } else { Err(ReadError::NotCached) }
+        if self.may_block {
+            Ok(tables)
+        } else {
+            Err(ReadError::NotCached)
+        }
     }
 
     pub(crate) fn next_id(&self) -> u64 {
@@ -153,7 +170,10 @@ impl Values {
         let Some(reference) = reference(self.next_id(), &value) else {
             return IndexEntry::inline(value, metadata);
         };
-        let value = LargeValue { hash: reference.hash, entry: KeyEntry::new(value, metadata) };
+        let value = LargeValue {
+            hash: reference.hash,
+            entry: KeyEntry::new(value, metadata),
+        };
         self.unflushed_bytes += value.estimated_bytes();
         self.unflushed.push_back(value);
         IndexEntry::referring_to(reference, metadata)
@@ -264,7 +284,9 @@ impl HistoryItem {
     /// Sum of the lengths of the key, the values, the message and the rights.
     pub fn content_bytes(&self) -> usize {
         let key_len = || self.key().map_or(0, |key| key.as_bytes().len());
-        let key_and_values = self.as_change().map_or_else(key_len, KeyChange::content_bytes);
+        let key_and_values = self
+            .as_change()
+            .map_or_else(key_len, KeyChange::content_bytes);
         key_and_values + self.header().optional_bytes()
     }
 }

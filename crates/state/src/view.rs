@@ -22,15 +22,26 @@ impl StateView {
 
     pub(super) fn record_write(
         &mut self,
-        ChangeSource { owner, wall_unix_ms, .. }: ChangeSource,
+        ChangeSource {
+            owner,
+            wall_unix_ms,
+            ..
+        }: ChangeSource,
         id: &WriteId,
         command_hash: u128,
         outcome: &Outcome,
     ) {
-        let Some(position) = self.applied() else { return };
+        let Some(position) = self.applied() else {
+            return;
+        };
         if self.find_write(owner, id).is_none() {
             let outcome = encode_outcome(outcome).into();
-            let record = WriteRecord { position, wall_unix_ms, command_hash, outcome };
+            let record = WriteRecord {
+                position,
+                wall_unix_ms,
+                command_hash,
+                outcome,
+            };
             self.writes.insert(owner, id.clone(), record);
             self.writes.evict(wall_unix_ms);
         }
@@ -48,7 +59,9 @@ impl StateView {
     /// The leases from this id on.
     pub fn leases(&self, from: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, Lease)> + Send {
         let first = from.or(LeaseId::new(1));
-        let range = first.into_iter().flat_map(|first| self.leases.by_id.range(first..));
+        let range = first
+            .into_iter()
+            .flat_map(|first| self.leases.by_id.range(first..));
         range.map(|(id, lease)| (*id, *lease))
     }
 
@@ -58,7 +71,10 @@ impl StateView {
         last: Option<(Index, LeaseId)>,
     ) -> impl Iterator<Item = (LeaseId, Lease)> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let range = self.leases.granted.range((last.map_or(Unbounded, Excluded), Unbounded));
+        let range = self
+            .leases
+            .granted
+            .range((last.map_or(Unbounded, Excluded), Unbounded));
         range.filter_map(|(_, id)| Some((*id, self.lease(*id)?)))
     }
 
@@ -85,7 +101,10 @@ impl StateView {
 
     /// The tokens in the order of their names. Of one name, the oldest is first.
     pub fn tokens(&self) -> impl Iterator<Item = (TokenId, &Arc<Token>)> + Send {
-        self.tokens.by_name.iter().filter_map(|(.., id)| Some((*id, self.token(*id)?)))
+        self.tokens
+            .by_name
+            .iter()
+            .filter_map(|(.., id)| Some((*id, self.token(*id)?)))
     }
 
     /// What declaring this token would do.
@@ -96,7 +115,12 @@ impl StateView {
     /// The declared rights of a certificate, as a token with its name (TN6).
     pub fn certificate_token(&self, name: &PrincipalName) -> Option<Arc<Token>> {
         let [own, others] = certificate_token_ids(name).map(|id| self.token(id));
-        let rename = |it: &Arc<Token>| Arc::new(Token { name: name.clone(), ..Token::clone(it) });
+        let rename = |it: &Arc<Token>| {
+            Arc::new(Token {
+                name: name.clone(),
+                ..Token::clone(it)
+            })
+        };
         own.cloned().or_else(|| others.map(rename))
     }
 
@@ -106,7 +130,11 @@ impl StateView {
         match principal.token {
             TokenId::ADMIN => Ok(None),
             TokenId::CERTIFICATE => Ok(self.certificate_token(&principal.name)),
-            id => self.token(id).cloned().map(Some).ok_or(Denied::ExpiredOrRevoked),
+            id => self
+                .token(id)
+                .cloned()
+                .map(Some)
+                .ok_or(Denied::ExpiredOrRevoked),
         }
     }
 
@@ -130,7 +158,11 @@ impl StateView {
                 return None;
             }
             let is_denied = |lease: &LeaseId| !self.may_use_lease(&token, *lease);
-            command.used_leases().into_iter().find(is_denied).map(Denied::Lease)
+            command
+                .used_leases()
+                .into_iter()
+                .find(is_denied)
+                .map(Denied::Lease)
         })
     }
 

@@ -29,7 +29,10 @@ pub(crate) fn put_record(block: &mut Vec<u8>, key: &[u8], value: &[&[u8]]) -> io
 fn take_record<'a>(input: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     let key_len = input.try_get_u16_le().ok()?;
     let value_len = input.try_get_u32_le().ok()?;
-    Some((input.split_off(..usize::from(key_len))?, input.split_off(..value_len as usize)?))
+    Some((
+        input.split_off(..usize::from(key_len))?,
+        input.split_off(..value_len as usize)?,
+    ))
 }
 
 pub(crate) struct Block {
@@ -51,12 +54,18 @@ impl Block {
             offsets.push(bytes.len() - rest.len());
             take_record(&mut rest).ok_or_else(|| invalid("a record is truncated"))?;
         }
-        Ok(Self { bytes: bytes.into(), offsets })
+        Ok(Self {
+            bytes: bytes.into(),
+            offsets,
+        })
     }
 
     fn at(&self, offset: usize) -> (&[u8], &[u8]) {
         // `decode` has checked each record.
-        self.bytes.get(offset..).and_then(|mut rest| take_record(&mut rest)).unwrap_or_default()
+        self.bytes
+            .get(offset..)
+            .and_then(|mut rest| take_record(&mut rest))
+            .unwrap_or_default()
     }
 
     /// The key and the value of the record at this position.
@@ -67,7 +76,8 @@ impl Block {
 
     /// The position of the first record whose key is not before `key`.
     pub(crate) fn seek(&self, key: &[u8]) -> usize {
-        self.offsets.partition_point(|offset| self.at(*offset).0 < key)
+        self.offsets
+            .partition_point(|offset| self.at(*offset).0 < key)
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {

@@ -153,7 +153,8 @@ impl Cache {
             return Ok(block);
         }
         let block = Arc::new(read()?);
-        self.items.insert(Key::Index { file }, Item::Index(block.clone()));
+        self.items
+            .insert(Key::Index { file }, Item::Index(block.clone()));
         Ok(block)
     }
 

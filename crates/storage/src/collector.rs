@@ -71,9 +71,15 @@ impl Collector {
     /// The ids that the checkpoint and the history before it need. Below the second result, more
     /// may be needed, because a history table is damaged.
     pub(crate) fn needed_ids(&self, durable: &TableSet) -> (RoaringTreemap, u64) {
-        let Some(mut needed) = self.live.clone() else { return (RoaringTreemap::new(), u64::MAX) };
+        let Some(mut needed) = self.live.clone() else {
+            return (RoaringTreemap::new(), u64::MAX);
+        };
         let mut unknown_end = 0;
-        for table in durable.history.iter().filter(|it| it.meta.history.replaced_end > 0) {
+        for table in durable
+            .history
+            .iter()
+            .filter(|it| it.meta.history.replaced_end > 0)
+        {
             match table.replaced() {
                 Ok(replaced) => needed |= replaced,
                 Err(_) => unknown_end = table.meta.history.replaced_end.max(unknown_end),
@@ -107,7 +113,11 @@ impl Collector {
         let (needed, unknown_end) = self.needed_ids(durable);
         let mut all = Vec::new();
         let mut open = Rewrite::default();
-        for table in durable.values.iter().filter(|table| table.meta.start >= unknown_end) {
+        for table in durable
+            .values
+            .iter()
+            .filter(|table| table.meta.start >= unknown_end)
+        {
             let next = Rewrite::of(table, &needed, self.share)
                 .filter(|it| it.has_garbage || it.raw_bytes < table_bytes / 4);
             // A table without needed values is removed by itself, which needs no space.
@@ -138,12 +148,20 @@ impl Rewrite {
             0 => bytes,
             _ if table.is_damaged() => return None,
             count if count == meta.records => 0,
-            _ => table.garbage_bytes(needed).map_err(|error| table.report(&error)).ok()?,
+            _ => table
+                .garbage_bytes(needed)
+                .map_err(|error| table.report(&error))
+                .ok()?,
         };
         let file_bytes = bytes - garbage;
         let has_garbage = share.is_reached(garbage, bytes);
         let raw_bytes = meta.raw_bytes.saturating_mul(file_bytes).div_ceil(bytes);
-        Some(Self { tables: vec![table.clone()], raw_bytes, file_bytes, has_garbage })
+        Some(Self {
+            tables: vec![table.clone()],
+            raw_bytes,
+            file_bytes,
+            has_garbage,
+        })
     }
 
     fn append(&mut self, next: Self) {
@@ -157,9 +175,15 @@ impl Rewrite {
 impl Storage {
     /// Does the next rewrite that [`Collector::search_if_due`] has found.
     pub(crate) fn collect(&self, writer: &mut Collector, durable: &Snapshot) -> io::Result<()> {
-        let Some(rewrite) = writer.rewrites.pop() else { return Ok(()) };
+        let Some(rewrite) = writer.rewrites.pop() else {
+            return Ok(());
+        };
         // A repair or an installed snapshot may have replaced a table since the search.
-        if !rewrite.tables.iter().all(|table| durable.tables.contains(table)) {
+        if !rewrite
+            .tables
+            .iter()
+            .all(|table| durable.tables.contains(table))
+        {
             return Ok(());
         }
         self.rewrite(writer, durable, &rewrite).inspect_err(|_| {
@@ -182,9 +206,15 @@ impl Storage {
         let mut new = None;
         if writer.needed.range_cardinality(span.clone()) > 0 {
             let mut out = TableWriter::create(&self.dir, FileKind::Values, rewrite.file_bytes)?;
-            for record in rewrite.tables.iter().flat_map(|table| table.numbered(table.meta.start)) {
+            for record in rewrite
+                .tables
+                .iter()
+                .flat_map(|table| table.numbered(table.meta.start))
+            {
                 // The table is marked as damaged, and stays until it is repaired.
-                let Ok((id, value)) = record else { return Ok(()) };
+                let Ok((id, value)) = record else {
+                    return Ok(());
+                };
                 if writer.needed.contains(id) {
                     out.add(&numbered_key(id), &[&value])?;
                 }
@@ -192,6 +222,7 @@ impl Storage {
             new = Some(out.finish(span.clone())?);
         }
         let replace = |tables: &mut TableSet| tables.replace(FileKind::Values, &span, new.as_ref());
-        self.commit(writer, durable.checkpoint.clone(), replace).map(drop)
+        self.commit(writer, durable.checkpoint.clone(), replace)
+            .map(drop)
     }
 }

@@ -44,7 +44,11 @@ impl FileKind {
 
 fn parse_number(name: &str) -> Option<u64> {
     let kinds = [FileKind::Values, FileKind::History, FileKind::Checkpoint];
-    kinds.iter().find_map(|kind| name.strip_suffix(kind.suffix()))?.parse().ok()
+    kinds
+        .iter()
+        .find_map(|kind| name.strip_suffix(kind.suffix()))?
+        .parse()
+        .ok()
 }
 
 /// A reference to this keeps the file on disk, unless the disk is full.
@@ -97,7 +101,9 @@ impl Directory {
 
     /// Unlimited if the file system does not say.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.disk.space(&self.path).map_or(u64::MAX, |space| space.free)
+        self.disk
+            .space(&self.path)
+            .map_or(u64::MAX, |space| space.free)
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
@@ -109,7 +115,11 @@ impl Directory {
 
     /// The numbers of all tables and checkpoints on the disk.
     pub(crate) fn file_numbers(&self) -> io::Result<BTreeSet<u64>> {
-        Ok(self.names()?.iter().filter_map(|name| parse_number(name)).collect())
+        Ok(self
+            .names()?
+            .iter()
+            .filter_map(|name| parse_number(name))
+            .collect())
     }
 
     /// Reads the manifest, or else its copy.
@@ -136,7 +146,9 @@ impl Directory {
 
     fn read_manifest_file(&self, name: &str) -> io::Result<Manifest> {
         let file = self.disk.open(&self.path.join(name), OpenMode::Read)?;
-        let length = usize::try_from(file.len()?).map_err(invalid)?.min(MANIFEST_MAX_BYTES);
+        let length = usize::try_from(file.len()?)
+            .map_err(invalid)?
+            .min(MANIFEST_MAX_BYTES);
         Manifest::from_bytes(&disk::read_exact_at(&*file, 0, length)?)
     }
 
@@ -176,7 +188,9 @@ impl Directory {
             }
             replaced => replaced?,
         }
-        self.copy_manifest(bytes).inspect_err(|_| self.close()).map_err(io::Error::other)
+        self.copy_manifest(bytes)
+            .inspect_err(|_| self.close())
+            .map_err(io::Error::other)
     }
 
     /// Afterwards the copy has these bytes, or does not exist.
@@ -207,13 +221,18 @@ impl Directory {
         }
         match self.disk.rename(&next, &self.path.join(name)) {
             Err(error) if disk::is_full(&error) => Err(error),
-            renamed => renamed.inspect_err(|_| self.close()).and_then(|()| self.sync()),
+            renamed => renamed
+                .inspect_err(|_| self.close())
+                .and_then(|()| self.sync()),
         }
     }
 
     /// A failure is final, also for lack of space: it is unknown which names are durable.
     fn sync(&self) -> io::Result<()> {
-        self.disk.sync_dir(&self.path).inspect_err(|_| self.close()).map_err(io::Error::other)
+        self.disk
+            .sync_dir(&self.path)
+            .inspect_err(|_| self.close())
+            .map_err(io::Error::other)
     }
 
     /// Makes the manifest durable, removes the files that it does not name, and allows writes.
@@ -221,14 +240,18 @@ impl Directory {
         self.disk.create_dir_all(&self.path)?;
         // The last process may have ended between its rename and its sync.
         self.sync()?;
-        self.disk.sync_dir(self.path.parent().unwrap_or(&self.path))?;
+        self.disk
+            .sync_dir(self.path.parent().unwrap_or(&self.path))?;
         // It may also have ended before it wrote the copy, which must not outlive its files.
         if let Ok(manifest) = self.read_manifest_file(MANIFEST)
             && self.read_manifest_file(MANIFEST_COPY).ok().as_ref() != Some(&manifest)
         {
             self.copy_manifest(&manifest.to_bytes())?;
         }
-        let named: BTreeSet<_> = lock(&self.files).iter().map(|file| file.path.clone()).collect();
+        let named: BTreeSet<_> = lock(&self.files)
+            .iter()
+            .map(|file| file.path.clone())
+            .collect();
         let names = self.names()?;
         for name in &names {
             let path = self.path.join(name);
@@ -251,7 +274,10 @@ impl Directory {
 
     fn check_writable(&self) -> io::Result<()> {
         let closed = || io::Error::new(io::ErrorKind::WouldBlock, "the storage is closed");
-        self.is_writable.load(Ordering::SeqCst).then_some(()).ok_or_else(closed)
+        self.is_writable
+            .load(Ordering::SeqCst)
+            .then_some(())
+            .ok_or_else(closed)
     }
 
     pub(crate) fn register(&self, kind: FileKind, number: u64) -> Arc<File> {
@@ -263,7 +289,8 @@ impl Directory {
             retired: OnceLock::new(),
             is_removed: false.into(),
         });
-        self.next_number.fetch_max(number.saturating_add(1), Ordering::Relaxed);
+        self.next_number
+            .fetch_max(number.saturating_add(1), Ordering::Relaxed);
         lock(&self.files).push(file.clone());
         file
     }
@@ -274,8 +301,16 @@ impl Directory {
         disk::check_free_space(&*self.disk, &self.path, expected_bytes)?;
         let file = self.register(kind, self.next_number.fetch_add(1, Ordering::Relaxed));
         let handle = self.disk.open(&file.path, OpenMode::CreateNew)?;
-        let meta = FileMeta { number: file.number, ..FileMeta::default() };
-        Ok(FileWriter { file, handle, meta, buffer: Vec::new() })
+        let meta = FileMeta {
+            number: file.number,
+            ..FileMeta::default()
+        };
+        Ok(FileWriter {
+            file,
+            handle,
+            meta,
+            buffer: Vec::new(),
+        })
     }
 
     pub(crate) fn open(&self, file: &File) -> io::Result<Arc<dyn DiskFile>> {
@@ -305,7 +340,11 @@ impl Directory {
             let length = handle.read_at(&mut buffer, offset)?;
             crc = crc32c::crc32c_append(crc, buffer.get(..length).unwrap_or_default());
         }
-        if crc == expected.crc { Ok(()) } else { Err(invalid("it has a wrong checksum")) }
+        if crc == expected.crc {
+            Ok(())
+        } else {
+            Err(invalid("it has a wrong checksum"))
+        }
     }
 
     /// Removes the files that nothing refers to, and those that were retired before this time.
@@ -324,12 +363,18 @@ impl Directory {
 
     /// Whether readers keep a file that was retired before this time.
     pub(crate) fn has_retired_before(&self, time: Option<Duration>) -> bool {
-        lock(&self.files).iter().any(|file| file.is_retired_before(time))
+        lock(&self.files)
+            .iter()
+            .any(|file| file.is_retired_before(time))
     }
 
     /// The length of the files that only readers keep.
     pub(crate) fn retired_bytes(&self) -> u64 {
-        lock(&self.files).iter().filter_map(|file| file.retired.get()).map(|(_, bytes)| bytes).sum()
+        lock(&self.files)
+            .iter()
+            .filter_map(|file| file.retired.get())
+            .map(|(_, bytes)| bytes)
+            .sum()
     }
 }
 

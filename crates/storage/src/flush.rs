@@ -69,7 +69,8 @@ impl Storage {
         let _flushing = lock(&self.flushing);
         let cut = lock(&self.current).cut.clone();
         self.with_sweep(|| {
-            cut.iter().try_for_each(|cut| self.write_tables(cut, Purpose::Checkpoint))?;
+            cut.iter()
+                .try_for_each(|cut| self.write_tables(cut, Purpose::Checkpoint))?;
             self.write_tables(view, Purpose::FreeMemory)
         })?;
         let end = self.version().tables.end;
@@ -86,14 +87,26 @@ impl Storage {
         }
         self.drop_reusable_tables()?;
         // The history has no gaps, so a flush omits records only after all tables are pruned.
-        let cutoff = if version.tables.history.is_empty() { self.cutoff() } else { start.index };
+        let cutoff = if version.tables.history.is_empty() {
+            self.cutoff()
+        } else {
+            start.index
+        };
         let kept_free_bytes = self.check_space(view, purpose, end.index <= cutoff)?;
-        let attempt =
-            Attempt { end, cutoff, free_bytes: self.dir.free_bytes(), at: self.clock.monotonic() };
-        if let Some(failed) =
-            lock(&self.current).failed_flush.filter(|it| it.is_as_good_as(attempt))
+        let attempt = Attempt {
+            end,
+            cutoff,
+            free_bytes: self.dir.free_bytes(),
+            at: self.clock.monotonic(),
+        };
+        if let Some(failed) = lock(&self.current)
+            .failed_flush
+            .filter(|it| it.is_as_good_as(attempt))
         {
-            return Err(disk::no_space_error(failed.free_bytes + 1, attempt.free_bytes));
+            return Err(disk::no_space_error(
+                failed.free_bytes + 1,
+                attempt.free_bytes,
+            ));
         }
         let added = self.add_tables(view, &version.tables, cutoff, kept_free_bytes);
         let is_full = added.as_ref().is_err_and(disk::is_full);
@@ -128,9 +141,15 @@ impl Storage {
     fn write_values(&self, view: &StateView, ids: Range<u64>) -> io::Result<Vec<Arc<Table>>> {
         let mut values = ValueWriter::new(self, ids.start, 2 * self.table_bytes);
         for id in ids {
-            let value = view.values().unflushed(id).filter(|value| value.is_intact());
+            let value = view
+                .values()
+                .unflushed(id)
+                .filter(|value| value.is_intact());
             values.store(
-                value.ok_or_else(|| io::Error::other(Corruption { key: None }))?.entry.value(),
+                value
+                    .ok_or_else(|| io::Error::other(Corruption { key: None }))?
+                    .entry
+                    .value(),
             )?;
         }
         values.into_tables()
@@ -188,7 +207,11 @@ impl Storage {
 
     fn require_free(&self, bytes: u64) -> io::Result<()> {
         let free = self.dir.free_bytes();
-        if free >= bytes { Ok(()) } else { Err(disk::no_space_error(bytes, free)) }
+        if free >= bytes {
+            Ok(())
+        } else {
+            Err(disk::no_space_error(bytes, free))
+        }
     }
 
     /// Values that were just written are likely to be read, and replaced ones are not.
@@ -201,7 +224,9 @@ impl Storage {
         for (id, value) in kept {
             self.dir.cache.insert_value(id, value.clone());
         }
-        self.dir.cache.skip_values(freed.iter().map(|(_, value)| *value));
+        self.dir
+            .cache
+            .skip_values(freed.iter().map(|(_, value)| *value));
     }
 }
 
@@ -216,7 +241,13 @@ pub(crate) struct ValueWriter<'a> {
 
 impl<'a> ValueWriter<'a> {
     pub(crate) fn new(storage: &'a Storage, next_id: u64, table_bytes: u64) -> Self {
-        Self { storage, table_bytes, next_id, open: None, tables: Vec::new() }
+        Self {
+            storage,
+            table_bytes,
+            next_id,
+            open: None,
+            tables: Vec::new(),
+        }
     }
 
     /// Returns the id of the value.

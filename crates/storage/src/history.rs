@@ -19,7 +19,9 @@ use crate::version::TableSet;
 
 /// The tables that have only records before the cutoff.
 pub(crate) fn prunable(tables: &[Arc<Table>], cutoff: Index) -> &[Arc<Table>] {
-    tables.split_at(tables.partition_point(|it| it.meta.history.end_index <= cutoff.get())).0
+    tables
+        .split_at(tables.partition_point(|it| it.meta.history.end_index <= cutoff.get()))
+        .0
 }
 
 /// The oldest table, if it has records from both sides of the cutoff.
@@ -30,16 +32,22 @@ pub(crate) fn straddling(tables: &[Arc<Table>], cutoff: Index) -> Option<&[Arc<T
             && cutoff.get() < history.end_index
             && !table.is_damaged()
     };
-    tables.get(..1).filter(|oldest| oldest.iter().all(straddles))
+    tables
+        .get(..1)
+        .filter(|oldest| oldest.iter().all(straddles))
 }
 
 /// A table of 0.2.0, or else neighbours that are small together.
 pub(crate) fn mergeable(tables: &[Arc<Table>], table_bytes: u64) -> Option<&[Arc<Table>]> {
     let are_small = |run: &&[Arc<Table>]| {
-        let bytes = run.iter().map(|it| it.meta.raw_bytes + it.meta.history.replaced_bytes);
+        let bytes = run
+            .iter()
+            .map(|it| it.meta.raw_bytes + it.meta.history.replaced_bytes);
         bytes.sum::<u64>() <= table_bytes / 4 && !run.iter().any(|table| table.is_damaged())
     };
-    let outdated = tables.windows(1).find(|one| one.iter().all(|table| is_outdated(table)));
+    let outdated = tables
+        .windows(1)
+        .find(|one| one.iter().all(|table| is_outdated(table)));
     outdated.or_else(|| tables.windows(SMALL_TABLES_MAX).find(are_small))
 }
 
@@ -49,7 +57,10 @@ fn is_outdated(table: &Table) -> bool {
 }
 
 fn latest_unix_ms(table: &TableMeta) -> u64 {
-    table.history.extremes.map_or(table.history.last_unix_ms, |known| known.latest_unix_ms)
+    table
+        .history
+        .extremes
+        .map_or(table.history.last_unix_ms, |known| known.latest_unix_ms)
 }
 
 impl Storage {
@@ -65,9 +76,16 @@ impl Storage {
         }
         let tables: Vec<_> = tables.iter().map(|table| &table.meta).collect();
         let surplus = count_surplus(&tables, max_bytes, recent_unix_ms.start);
-        let removed = tables.into_iter().take(surplus).filter(|table| table.end <= durable_end);
+        let removed = tables
+            .into_iter()
+            .take(surplus)
+            .filter(|table| table.end <= durable_end);
         let times = removed.clone().flat_map(|table| {
-            [table.history.first_unix_ms, table.history.last_unix_ms, latest_unix_ms(table)]
+            [
+                table.history.first_unix_ms,
+                table.history.last_unix_ms,
+                latest_unix_ms(table),
+            ]
         });
         // A time in the future is from a wrong clock.
         let latest = times.filter(|unix_ms| *unix_ms < recent_unix_ms.end).max();
@@ -86,7 +104,8 @@ impl Storage {
         let span = 0..last.meta.end;
         drop(version);
         let remove = |tables: &mut TableSet| tables.replace(FileKind::History, &span, None);
-        self.commit(writer, durable.checkpoint.clone(), remove).map(drop)
+        self.commit(writer, durable.checkpoint.clone(), remove)
+            .map(drop)
     }
 
     /// Like [`Self::prune`], before the first checkpoint.
@@ -94,7 +113,9 @@ impl Storage {
         let cutoff = self.cutoff();
         if !prunable(&self.version().tables.history, cutoff).is_empty() {
             self.edit(|tables| {
-                tables.history.drain(..prunable(&tables.history, cutoff).len());
+                tables
+                    .history
+                    .drain(..prunable(&tables.history, cutoff).len());
             });
         }
     }
@@ -108,9 +129,14 @@ impl Storage {
         old: &[Arc<Table>],
         first: Index,
     ) -> io::Result<()> {
-        let Some((oldest, newest)) = old.first().zip(old.last()) else { return Ok(()) };
+        let Some((oldest, newest)) = old.first().zip(old.last()) else {
+            return Ok(());
+        };
         let mut start = oldest.meta.history_start();
-        let mut items = old.iter().flat_map(|table| table.items(table.meta.start)).peekable();
+        let mut items = old
+            .iter()
+            .flat_map(|table| table.items(table.meta.start))
+            .peekable();
         while let Some(Ok(item)) =
             items.next_if(|it| it.as_ref().is_ok_and(|it| it.index() < first))
         {
@@ -124,19 +150,25 @@ impl Storage {
         let (new, _) = out.finish()?;
         let span = oldest.meta.start..newest.meta.end;
         let replace = |tables: &mut TableSet| tables.replace(FileKind::History, &span, Some(&new));
-        self.commit(writer, durable.checkpoint.clone(), replace).map(drop)
+        self.commit(writer, durable.checkpoint.clone(), replace)
+            .map(drop)
     }
 }
 
 /// How many of the oldest tables are not needed for a history of `max_bytes`.
 fn count_surplus(tables: &[&TableMeta], max_bytes: u64, recent_unix_ms: u64) -> usize {
-    let first_recent = tables.iter().position(|table| latest_unix_ms(table) >= recent_unix_ms);
+    let first_recent = tables
+        .iter()
+        .position(|table| latest_unix_ms(table) >= recent_unix_ms);
     let mut bytes = 0;
     let mut largest_record_bytes = 0;
     for (position, table) in tables.iter().enumerate().rev() {
         bytes += table.history_bytes();
         if first_recent.is_some_and(|first| first <= position) {
-            let own = table.history.extremes.map_or(0, |known| known.largest_record_bytes);
+            let own = table
+                .history
+                .extremes
+                .map_or(0, |known| known.largest_record_bytes);
             largest_record_bytes = own.max(largest_record_bytes);
         }
         if bytes.saturating_sub(largest_record_bytes) >= max_bytes {

@@ -83,7 +83,10 @@ impl HistorySink for Import<'_> {
     }
 
     fn add_item(&mut self, item: HistoryItem) -> io::Result<()> {
-        let begins_record = self.items.last().is_some_and(|last| last.index() != item.index());
+        let begins_record = self
+            .items
+            .last()
+            .is_some_and(|last| last.index() != item.index());
         if begins_record && self.item_bytes >= self.storage.table_bytes {
             self.write_history_table()?;
         }

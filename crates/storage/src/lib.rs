@@ -122,8 +122,13 @@ impl Storage {
         let manifest = dir.read_manifest()?;
         let durable = Snapshot::open(&dir, &manifest).map(Arc::new);
         let reusable = reuse::open_reusable(&dir, &manifest);
-        let version =
-            Version::new(&dir, durable.as_ref().map(|it| it.tables.clone()).unwrap_or_default());
+        let version = Version::new(
+            &dir,
+            durable
+                .as_ref()
+                .map(|it| it.tables.clone())
+                .unwrap_or_default(),
+        );
         let current = Mutex::new(Current {
             version,
             durable,
@@ -134,7 +139,14 @@ impl Storage {
             cutoff: Index::default(),
         });
         let (flushing, writer) = Default::default();
-        Ok(Self { dir, clock: os.clock.clone(), table_bytes, flushing, writer, current })
+        Ok(Self {
+            dir,
+            clock: os.clock.clone(),
+            table_bytes,
+            flushing,
+            writer,
+            current,
+        })
     }
 
     /// The state of the checkpoint, or an empty one. Blocks.
@@ -142,8 +154,11 @@ impl Storage {
     /// # Errors
     /// Those of [`Snapshot::decode`].
     pub fn load(&self) -> io::Result<State> {
-        let mut state =
-            self.snapshot().map(|it| it.decode(&|_| Ok(()))).transpose()?.unwrap_or_default();
+        let mut state = self
+            .snapshot()
+            .map(|it| it.decode(&|_| Ok(())))
+            .transpose()?
+            .unwrap_or_default();
         lock(&self.writer).live = Some(live_ids(state.current()));
         self.attach(&mut state);
         Ok(state)
@@ -196,13 +211,22 @@ impl Storage {
     /// The free space that a flush, a rewrite and a checkpoint of this state need.
     pub fn reserve_bytes(&self, view: &StateView) -> u64 {
         let checkpoint = encoded_len(view, &[], Form::Checkpoint);
-        let rewrite = self.version().tables.values.iter().map(|it| it.meta.file.bytes).max();
+        let rewrite = self
+            .version()
+            .tables
+            .values
+            .iter()
+            .map(|it| it.meta.file.bytes)
+            .max();
         checkpoint + view.unflushed_bytes() + rewrite.unwrap_or_default()
     }
 
     /// The free space for a snapshot that did not fit, unless the state has caught up without it.
     pub fn wanted_bytes(&self, next: Index) -> Option<u64> {
-        lock(&self.current).wanted.filter(|(_, end)| next.get() < *end).map(|(bytes, _)| bytes)
+        lock(&self.current)
+            .wanted
+            .filter(|(_, end)| next.get() < *end)
+            .map(|(bytes, _)| bytes)
     }
 
     /// Takes time for each table.
@@ -293,5 +317,7 @@ impl Storage {
 
 /// The ids of the large values in the index.
 fn live_ids(view: &StateView) -> RoaringTreemap {
-    view.iter().filter_map(|(_, entry)| Some(entry.reference()?.id)).collect()
+    view.iter()
+        .filter_map(|(_, entry)| Some(entry.reference()?.id))
+        .collect()
 }

@@ -63,12 +63,30 @@ enum Remedy {
 /// a record after the cutoff.
 const fn next_remedy(found: Observations) -> Option<Remedy> {
     Some(match found {
-        Observations { has_prunable_table: true, .. } => Remedy::Prune,
-        Observations { is_full: true, has_overdue_readers: true, .. } => Remedy::EvictReaders,
-        Observations { has_straddling_table: true, .. } => Remedy::Trim,
-        Observations { has_garbage: true, .. } => Remedy::Collect,
-        Observations { lacks_manifest_copy: true, .. } => Remedy::CopyManifest,
-        Observations { has_mergeable_tables: true, .. } => Remedy::Merge,
+        Observations {
+            has_prunable_table: true,
+            ..
+        } => Remedy::Prune,
+        Observations {
+            is_full: true,
+            has_overdue_readers: true,
+            ..
+        } => Remedy::EvictReaders,
+        Observations {
+            has_straddling_table: true,
+            ..
+        } => Remedy::Trim,
+        Observations {
+            has_garbage: true, ..
+        } => Remedy::Collect,
+        Observations {
+            lacks_manifest_copy: true,
+            ..
+        } => Remedy::CopyManifest,
+        Observations {
+            has_mergeable_tables: true,
+            ..
+        } => Remedy::Merge,
         _ => return None,
     })
 }
@@ -76,7 +94,9 @@ const fn next_remedy(found: Observations) -> Option<Remedy> {
 impl Storage {
     /// Whether the checkpoint is damaged, or is before this cutoff: it then keeps replaced values.
     pub fn is_checkpoint_due(&self, cutoff: Index) -> bool {
-        let Some(durable) = self.snapshot() else { return cutoff > Index::default() };
+        let Some(durable) = self.snapshot() else {
+            return cutoff > Index::default();
+        };
         durable.tables.end.index < cutoff || durable.checkpoint.is_damaged.load(Ordering::Relaxed)
     }
 
@@ -116,7 +136,9 @@ impl Storage {
             _ => GarbageShare::Half,
         };
         let history = &durable.tables.history;
-        let may_rewrite = writer.history_paused_at.is_none_or(|at| now >= at + TRIM_PAUSE);
+        let may_rewrite = writer
+            .history_paused_at
+            .is_none_or(|at| now >= at + TRIM_PAUSE);
         let has_prunable_table = !prunable(&self.version().tables.history, cutoff).is_empty();
         let has_straddling_table = may_rewrite && straddling(history, cutoff).is_some();
         if !has_prunable_table && !has_straddling_table {

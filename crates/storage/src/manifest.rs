@@ -146,7 +146,11 @@ pub(crate) struct CheckpointMeta {
 
 impl CheckpointMeta {
     pub(crate) const fn frontier(&self) -> Frontier {
-        Frontier { sequence: self.sequence, value_id: self.value_id, index: Index::new(self.index) }
+        Frontier {
+            sequence: self.sequence,
+            value_id: self.value_id,
+            index: Index::new(self.index),
+        }
     }
 }
 
@@ -181,12 +185,23 @@ impl Manifest {
         let message = checked.and_then(|(rest, _)| rest.get(4..));
         let manifest =
             Self::decode(message.ok_or_else(|| invalid("the manifest has a wrong checksum"))?);
-        manifest.ok().filter(Self::is_valid).ok_or_else(|| invalid("the manifest is not valid"))
+        manifest
+            .ok()
+            .filter(Self::is_valid)
+            .ok_or_else(|| invalid("the manifest is not valid"))
     }
 
     pub(crate) fn file_numbers(&self) -> impl Iterator<Item = u64> {
-        let tables = self.values.iter().chain(&self.history).map(|table| table.file.number);
-        tables.chain(self.checkpoint.as_ref().map(|checkpoint| checkpoint.file.number))
+        let tables = self
+            .values
+            .iter()
+            .chain(&self.history)
+            .map(|table| table.file.number);
+        tables.chain(
+            self.checkpoint
+                .as_ref()
+                .map(|checkpoint| checkpoint.file.number),
+        )
     }
 
     fn is_valid(&self) -> bool {
@@ -198,9 +213,16 @@ impl Manifest {
             (one.end, one.history.end_index) == (next.start, next.history.start_index)
         };
         end.file.bytes < SIZE_LIMIT
-            && self.values.iter().chain(&self.history).all(TableMeta::is_valid)
+            && self
+                .values
+                .iter()
+                .chain(&self.history)
+                .all(TableMeta::is_valid)
             && self.values.is_sorted_by(|one, next| one.end <= next.start)
-            && self.values.last().is_none_or(|last| last.end <= end.value_id)
+            && self
+                .values
+                .last()
+                .is_none_or(|last| last.end <= end.value_id)
             && self.history.iter().all(is_complete)
             && self.history.iter().tuple_windows().all(adjoins)
             && self

@@ -36,11 +36,16 @@ fn content_type_len(value: &Value) -> [u8; 1] {
 }
 
 pub(crate) fn add_value(table: &mut TableWriter, id: u64, value: &Value) -> io::Result<()> {
-    table.add(&numbered_key(id), &[&content_type_len(value), value.stored_bytes()])
+    table.add(
+        &numbered_key(id),
+        &[&content_type_len(value), value.stored_bytes()],
+    )
 }
 
 pub(crate) fn encode_value(value: &Value) -> Bytes {
-    [&content_type_len(value), value.stored_bytes()].concat().into()
+    [&content_type_len(value), value.stored_bytes()]
+        .concat()
+        .into()
 }
 
 pub(crate) fn decode_value(record: &[u8]) -> Option<Value> {
@@ -104,7 +109,10 @@ impl<'a> HistoryWriter<'a> {
                 earlier_changes_end: start.earlier_changes_end.get(),
                 ..HistoryMeta::default()
             },
-            extremes: Extremes { earliest_unix_ms: u64::MAX, ..Extremes::default() },
+            extremes: Extremes {
+                earliest_unix_ms: u64::MAX,
+                ..Extremes::default()
+            },
             changed: Vec::new(),
             unchanged: Vec::new(),
             replaced: RoaringTreemap::new(),
@@ -124,8 +132,11 @@ impl<'a> HistoryWriter<'a> {
         if self.meta.end_index != item.index().next().get() {
             self.begin_record(item.header());
         }
-        let by_key =
-            if item.as_change().is_some() { &mut self.changed } else { &mut self.unchanged };
+        let by_key = if item.as_change().is_some() {
+            &mut self.changed
+        } else {
+            &mut self.unchanged
+        };
         by_key.extend(item.key().map(|key| (key.clone(), sequence)));
         let before = item.as_change().and_then(|change| change.before.as_ref());
         if let Some(value) = before.and_then(IndexEntry::reference) {
@@ -163,10 +174,16 @@ impl<'a> HistoryWriter<'a> {
         self.replaced.serialize_into(&mut self.buffer)?;
         self.table.add(REPLACED, &[&self.buffer])?;
         add_index(&mut self.table, KeyIndex::Unchanged, self.unchanged)?;
-        let file_share = (self.table.stored_bytes()?.saturating_mul(self.largest_record.raw_bytes))
+        let file_share = (self
+            .table
+            .stored_bytes()?
+            .saturating_mul(self.largest_record.raw_bytes))
             / self.raw_bytes.max(1);
         self.extremes.largest_record_bytes = file_share + self.largest_record.replaced_bytes;
-        self.table.meta.history = HistoryMeta { extremes: Some(self.extremes), ..self.meta };
+        self.table.meta.history = HistoryMeta {
+            extremes: Some(self.extremes),
+            ..self.meta
+        };
         Ok((self.table.finish(self.sequences)?, self.replaced))
     }
 }
@@ -179,10 +196,19 @@ fn add_index(
     items.sort_unstable();
     let mut record = Vec::new();
     for group in items.chunk_by(|one, next| one.0 == next.0) {
-        let Some((key, _)) = group.first() else { continue };
+        let Some((key, _)) = group.first() else {
+            continue;
+        };
         record.clear();
-        record.extend(group.iter().flat_map(|(_, sequence)| sequence.to_le_bytes()));
-        table.add(&[&[index_prefix(index)], key.as_bytes()].concat(), &[&record])?;
+        record.extend(
+            group
+                .iter()
+                .flat_map(|(_, sequence)| sequence.to_le_bytes()),
+        );
+        table.add(
+            &[&[index_prefix(index)], key.as_bytes()].concat(),
+            &[&record],
+        )?;
     }
     Ok(())
 }
@@ -199,7 +225,10 @@ impl Table {
     ) -> impl Iterator<Item = Result<HistoryItem, ReadError>> {
         let mut records = self.numbered(from);
         (from..self.meta.end).map(move |sequence| {
-            let record = records.next().transpose()?.filter(|(found, _)| *found == sequence);
+            let record = records
+                .next()
+                .transpose()?
+                .filter(|(found, _)| *found == sequence);
             record
                 .and_then(|(_, record)| HistoryItem::decode(&record))
                 .ok_or_else(|| self.invalid_record())
@@ -214,18 +243,21 @@ impl Table {
     ) -> impl Iterator<Item = Result<(Key, Vec<Sequence>), ReadError>> + use<'_> {
         let prefix = [index_prefix(index)];
         let records = self.scan([&prefix, first_key].concat().into());
-        records.take_while(move |it| !matches!(it, Ok((key, _)) if !key.starts_with(&prefix))).map(
-            move |record| {
+        records
+            .take_while(move |it| !matches!(it, Ok((key, _)) if !key.starts_with(&prefix)))
+            .map(move |record| {
                 let (key, sequences) = record?;
                 let key = key.strip_prefix(&prefix).and_then(|key| Key::new(key).ok());
-                let sequences =
-                    sequences.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
+                let sequences = sequences
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|bytes| u64::from_le_bytes(*bytes));
                 Ok((
                     key.ok_or_else(|| self.invalid_record())?,
                     sequences.filter(|it| *it >= from).collect(),
                 ))
-            },
-        )
+            })
     }
 
     /// The ids of the large values that its changes have replaced.

@@ -64,7 +64,9 @@ impl RecordsResponse {
 fn checksum(request: &RecordsRequest, records: &[Bytes]) -> u32 {
     records
         .iter()
-        .fold(crc32c::crc32c(&request.encode_to_vec()), |crc, it| crc32c::crc32c_append(crc, it))
+        .fold(crc32c::crc32c(&request.encode_to_vec()), |crc, it| {
+            crc32c::crc32c_append(crc, it)
+        })
 }
 
 /// The records of one damaged table, while they are gathered.
@@ -92,9 +94,16 @@ impl Repair {
 
     /// The request for the missing records from this number on, if there are any.
     pub fn request(&self, from: u64) -> Option<RecordsRequest> {
-        let numbers: Vec<_> =
-            self.missing.iter().skip_while(|it| *it < from).take(REQUEST_NUMBERS_MAX).collect();
-        (!numbers.is_empty()).then(|| RecordsRequest { is_history: self.is_history(), numbers })
+        let numbers: Vec<_> = self
+            .missing
+            .iter()
+            .skip_while(|it| *it < from)
+            .take(REQUEST_NUMBERS_MAX)
+            .collect();
+        (!numbers.is_empty()).then(|| RecordsRequest {
+            is_history: self.is_history(),
+            numbers,
+        })
     }
 
     /// Takes the records of a response. Returns the number to continue at; `None` if it is not valid.
@@ -115,7 +124,11 @@ impl Repair {
         if !self.is_history() || !is_inside || index > self.cutoff {
             return;
         }
-        self.start = HistoryStart { sequence, index, earlier_changes_end: index };
+        self.start = HistoryStart {
+            sequence,
+            index,
+            earlier_changes_end: index,
+        };
         self.missing.remove_range(..sequence);
         self.readable.remove_range(..sequence);
         self.fetched = self.fetched.split_off(&sequence);
@@ -141,7 +154,10 @@ impl Repair {
     /// In the order of their numbers. Some lack if the damage has spread.
     fn records(&self) -> impl Iterator<Item = (u64, Bytes)> {
         let own = self.table.numbered(self.table.meta.start).flatten();
-        let fetched = self.fetched.iter().map(|(number, record)| (*number, record.clone()));
+        let fetched = self
+            .fetched
+            .iter()
+            .map(|(number, record)| (*number, record.clone()));
         own.filter(|(number, _)| self.readable.contains(*number))
             .merge_by(fetched, |own, fetched| own.0 < fetched.0)
     }
@@ -197,7 +213,12 @@ impl Storage {
 
     /// Reads what is left of a damaged table; `None` if it is gone. Blocks.
     pub fn start_repair(&self, file_number: u64) -> Option<Repair> {
-        let table = self.version().tables.iter().find(|it| it.file.number == file_number)?.clone();
+        let table = self
+            .version()
+            .tables
+            .iter()
+            .find(|it| it.file.number == file_number)?
+            .clone();
         let wrong = lock(&table.damage).clone()?;
         let (missing, required) = self.needed_numbers(&table);
         let mut repair = Repair {
@@ -235,12 +256,22 @@ impl Storage {
         let span = table.meta.span();
         let all: RoaringTreemap = span.clone().collect();
         let is_covered = |end| table.file.kind == FileKind::Values && span.end <= end;
-        let Some(durable) = self.snapshot().filter(|it| is_covered(it.tables.end.value_id)) else {
+        let Some(durable) = self
+            .snapshot()
+            .filter(|it| is_covered(it.tables.end.value_id))
+        else {
             return (all.clone(), all);
         };
         let (needed, unknown_end) = writer.needed_ids(&durable.tables);
         let required = writer.live.as_ref().unwrap_or(&all) & &all;
-        (if span.start < unknown_end { all } else { all & needed }, required)
+        (
+            if span.start < unknown_end {
+                all
+            } else {
+                all & needed
+            },
+            required,
+        )
     }
 
     /// Replaces the table if that makes more records readable. Returns whether it is complete now.
@@ -255,7 +286,9 @@ impl Storage {
             return Ok(false);
         }
         let is_replaced = self.with_sweep(|| {
-            let Some(new) = self.write_repaired(repair)? else { return Ok(false) };
+            let Some(new) = self.write_repaired(repair)? else {
+                return Ok(false);
+            };
             let replace =
                 |tables: &mut TableSet| tables.replace(old.file.kind, &old.meta.span(), Some(&new));
             match self.snapshot() {
@@ -282,19 +315,29 @@ impl Storage {
         }
         let mut out = TableWriter::create(&self.dir, FileKind::Values, meta.file.bytes)?;
         out.meta.is_damaged = !repair.missing.is_empty();
-        repair.records().try_for_each(|(id, record)| out.add(&numbered_key(id), &[&record]))?;
-        (out.meta.records == count).then(|| out.finish(meta.span())).transpose()
+        repair
+            .records()
+            .try_for_each(|(id, record)| out.add(&numbered_key(id), &[&record]))?;
+        (out.meta.records == count)
+            .then(|| out.finish(meta.span()))
+            .transpose()
     }
 
     fn write_repaired_history(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
         let tables = &self.version().tables;
-        let is_oldest = tables.history.first().is_some_and(|it| Arc::ptr_eq(it, &repair.table));
+        let is_oldest = tables
+            .history
+            .first()
+            .is_some_and(|it| Arc::ptr_eq(it, &repair.table));
         if repair.start.sequence != repair.table.meta.start && !is_oldest {
             // It would leave a gap until the older tables are pruned.
             return Ok(None);
         }
         let mut writer = HistoryWriter::create(&self.dir, repair.start, &tables.values)?;
-        for item in repair.records().filter_map(|(_, record)| HistoryItem::decode(&record)) {
+        for item in repair
+            .records()
+            .filter_map(|(_, record)| HistoryItem::decode(&record))
+        {
             writer.add(&item)?;
         }
         let (new, _) = writer.finish()?;
@@ -318,7 +361,10 @@ impl Storage {
             }
         }
         let tables = &self.version().tables;
-        let oldest = tables.history.first().map(|table| table.meta.history_start());
+        let oldest = tables
+            .history
+            .first()
+            .map(|table| table.meta.history_start());
         RecordsResponse {
             crc: checksum(request, &records),
             records,
@@ -334,7 +380,9 @@ impl Storage {
         }
         let version = self.version();
         let table = find(&version.tables.values, id).ok()?;
-        let is_wrong = lock(&table.damage).as_ref().is_some_and(|wrong| wrong.contains(id));
+        let is_wrong = lock(&table.damage)
+            .as_ref()
+            .is_some_and(|wrong| wrong.contains(id));
         table.get(id).ok().filter(|_| !is_wrong)
     }
 }
@@ -345,6 +393,9 @@ fn intact_record(value: &LargeValue) -> Option<Bytes> {
 
 fn change_record(view: &StateView, sequence: u64) -> Option<Bytes> {
     let mut record = Vec::new();
-    view.history_item(sequence).ok().filter(|item| item.check().is_ok())?.encode(&mut record);
+    view.history_item(sequence)
+        .ok()
+        .filter(|item| item.check().is_ok())?
+        .encode(&mut record);
     Some(record.into())
 }

@@ -29,11 +29,17 @@ impl Storage {
         };
         let target = Self::open(os, new, 0)?;
         target.recover()?;
-        let manifest = Manifest { reusable: snapshot.manifest.clone(), ..Manifest::default() };
+        let manifest = Manifest {
+            reusable: snapshot.manifest.clone(),
+            ..Manifest::default()
+        };
         target.dir.write_manifest(&manifest.to_bytes())?;
         for table in snapshot.tables.iter() {
             let name = table.file.path.file_name().unwrap_or_default();
-            match os.disk.rename(&table.file.path, &target.dir.path.join(name)) {
+            match os
+                .disk
+                .rename(&table.file.path, &target.dir.path.join(name))
+            {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 moved => moved?,
             }
@@ -54,7 +60,9 @@ impl Storage {
             return None;
         }
         tables.values.retain(|table| table.meta.end <= end.value_id);
-        tables.history.retain(|table| table.meta.end <= end.sequence);
+        tables
+            .history
+            .retain(|table| table.meta.end <= end.sequence);
         let newest = tables.history.last().map(|table| table.meta);
         tables.end = Frontier {
             sequence: newest.map_or(oldest.start, |table| table.end),
@@ -83,5 +91,7 @@ pub(crate) fn open_reusable(dir: &Arc<Directory>, manifest: &Manifest) -> Option
     let old = Manifest::from_bytes(&manifest.reusable).ok()?;
     let numbers = dir.file_numbers().ok()?;
     let mut tables = old.values.iter().chain(&old.history);
-    tables.all(|table| numbers.contains(&table.file.number)).then(|| TableSet::open(dir, &old))
+    tables
+        .all(|table| numbers.contains(&table.file.number))
+        .then(|| TableSet::open(dir, &old))
 }

@@ -29,12 +29,18 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     pub(crate) fn new(file: Arc<File>, meta: CheckpointMeta) -> Arc<Self> {
-        Arc::new(Self { file, meta, is_damaged: false.into() })
+        Arc::new(Self {
+            file,
+            meta,
+            is_damaged: false.into(),
+        })
     }
 
     pub(crate) fn write(dir: &Directory, view: &StateView, extra: Bytes) -> io::Result<Arc<Self>> {
-        let mut out = dir
-            .create(FileKind::Checkpoint, snapshot::encoded_len(view, &extra, Form::Checkpoint))?;
+        let mut out = dir.create(
+            FileKind::Checkpoint,
+            snapshot::encoded_len(view, &extra, Form::Checkpoint),
+        )?;
         for chunk in snapshot::encode(view, &extra, Form::Checkpoint) {
             out.append(&chunk.map_err(io::Error::other)?)?;
         }
@@ -89,7 +95,10 @@ pub(crate) enum Skipped {
 
 impl Snapshot {
     pub(crate) fn new(dir: &Arc<Directory>, checkpoint: Arc<Checkpoint>, tables: TableSet) -> Self {
-        let meta = |table: &Arc<Table>| TableMeta { is_damaged: table.is_damaged(), ..table.meta };
+        let meta = |table: &Arc<Table>| TableMeta {
+            is_damaged: table.is_damaged(),
+            ..table.meta
+        };
         let manifest = Manifest {
             checkpoint: Some(checkpoint.meta.clone()),
             values: tables.values.iter().map(meta).collect(),
@@ -116,7 +125,10 @@ impl Snapshot {
 
     /// The tables, then the checkpoint.
     pub(crate) fn files(&self) -> impl Iterator<Item = (&File, u64)> {
-        let tables = self.tables.iter().map(|table| (&*table.file, table.meta.file.bytes));
+        let tables = self
+            .tables
+            .iter()
+            .map(|table| (&*table.file, table.meta.file.bytes));
         tables.chain([(&*self.checkpoint.file, self.checkpoint.meta.file.bytes)])
     }
 
@@ -140,8 +152,9 @@ impl Snapshot {
     /// # Errors
     /// `InvalidData` if it is corrupt or missing, and `Unsupported` for another format.
     pub fn decode(&self, progress: Progress<'_>) -> io::Result<State> {
-        let state =
-            self.read_checkpoint(progress, |it| snapshot::decode(it, process::run_in_parallel))?;
+        let state = self.read_checkpoint(progress, |it| {
+            snapshot::decode(it, process::run_in_parallel)
+        })?;
         let view = state.current();
         let meta = &self.checkpoint.meta;
         if (view.frontier(), view.next_index().get()) != (meta.frontier(), meta.next_index) {
@@ -152,7 +165,9 @@ impl Snapshot {
 
     /// Like [`Self::decode`], without the memory for the state. Returns the number of keys.
     pub fn verify_checkpoint(&self, progress: Progress<'_>) -> io::Result<u64> {
-        Ok(self.read_checkpoint(progress, |it| snapshot::verify(it, Form::Checkpoint))?.keys)
+        Ok(self
+            .read_checkpoint(progress, |it| snapshot::verify(it, Form::Checkpoint))?
+            .keys)
     }
 
     fn read_checkpoint<T>(
@@ -160,11 +175,17 @@ impl Snapshot {
         progress: Progress<'_>,
         decode: impl FnOnce(BufReader<ProgressReader<'_>>) -> Result<(T, Vec<u8>), SnapshotError>,
     ) -> io::Result<T> {
-        let file = self.dir.open(&self.checkpoint.file).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => invalid("the checkpoint is missing"),
-            _ => error,
-        })?;
-        let bytes = ProgressReader { file: FileReader::new(&*file), progress };
+        let file = self
+            .dir
+            .open(&self.checkpoint.file)
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => invalid("the checkpoint is missing"),
+                _ => error,
+            })?;
+        let bytes = ProgressReader {
+            file: FileReader::new(&*file),
+            progress,
+        };
         match decode(BufReader::with_capacity(READ_BYTES, bytes)) {
             Ok((decoded, extra)) if extra == self.checkpoint.meta.extra => Ok(decoded),
             Ok(_) => Err(invalid("the checkpoint does not match the manifest")),
@@ -179,9 +200,13 @@ impl Snapshot {
     /// Reads each table while the iterator runs. Returns its path, its length in bytes, and whether
     /// it is intact.
     pub fn verify_tables(&self) -> impl Iterator<Item = (&Path, u64, bool)> {
-        self.tables
-            .iter()
-            .map(|it| (&*it.file.path, it.meta.file.bytes, it.verify().is_ok() && !it.is_damaged()))
+        self.tables.iter().map(|it| {
+            (
+                &*it.file.path,
+                it.meta.file.bytes,
+                it.verify().is_ok() && !it.is_damaged(),
+            )
+        })
     }
 
     /// Verifies the checksums of the checkpoint and the manifest. If one is wrong, that file is

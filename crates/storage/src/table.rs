@@ -37,7 +37,9 @@ pub(crate) fn numbered_key(number: u64) -> [u8; 9] {
 }
 
 fn key_number(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(key.strip_prefix(&[NUMBERED])?.try_into().ok()?))
+    Some(u64::from_be_bytes(
+        key.strip_prefix(&[NUMBERED])?.try_into().ok()?,
+    ))
 }
 
 /// The value of an index record.
@@ -72,7 +74,12 @@ pub(crate) struct Table {
 impl Table {
     pub(crate) fn new(dir: &Arc<Directory>, file: Arc<File>, meta: &TableMeta) -> Arc<Self> {
         let damage = Mutex::new(meta.is_damaged.then(RoaringTreemap::new));
-        Arc::new(Self { dir: dir.clone(), file, meta: *meta, damage })
+        Arc::new(Self {
+            dir: dir.clone(),
+            file,
+            meta: *meta,
+            damage,
+        })
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
@@ -98,7 +105,9 @@ impl Table {
 
     /// Reads the whole file.
     pub(crate) fn verify(&self) -> Result<(), ReadError> {
-        self.dir.verify(&self.file, &self.meta.file).map_err(|error| self.report(&error))
+        self.dir
+            .verify(&self.file, &self.meta.file)
+            .map_err(|error| self.report(&error))
     }
 
     fn read_block(&self, offset: u64, length: u64, crc: u32) -> io::Result<Block> {
@@ -107,13 +116,20 @@ impl Table {
         }
         let stored = self.dir.read(&self.file, offset, length)?;
         if crc32c::crc32c(&stored) != crc {
-            return Err(invalid(format_args!("the block at byte {offset} has a wrong checksum")));
+            return Err(invalid(format_args!(
+                "the block at byte {offset} has a wrong checksum"
+            )));
         }
         Block::decode(&stored)
     }
 
     fn index(&self) -> io::Result<Arc<Block>> {
-        let TableMeta { file, index_offset, index_crc, .. } = self.meta;
+        let TableMeta {
+            file,
+            index_offset,
+            index_crc,
+            ..
+        } = self.meta;
         self.dir.cache.index(file.number, || {
             self.read_block(index_offset, file.bytes - index_offset, index_crc)
         })
@@ -128,11 +144,18 @@ impl Table {
             .index()
             .map(|index| (index.seek(&first)..).map_while(move |position| index.get(position)));
         let blocks = std::iter::once(handles).flatten_ok().map(move |handle| {
-            let BlockHandle { offset, length, crc, .. } = BlockHandle::decode(handle?.1)?;
+            let BlockHandle {
+                offset,
+                length,
+                crc,
+                ..
+            } = BlockHandle::decode(handle?.1)?;
             let block = self.read_block(offset, length, crc)?;
             Ok((block.seek(&first)..).map_while(move |position| block.get(position)))
         });
-        blocks.map(|block| block.map_err(|error| self.report(&error))).flatten_ok()
+        blocks
+            .map(|block| block.map_err(|error| self.report(&error)))
+            .flatten_ok()
     }
 
     /// The values or the changes from this number on.
@@ -141,7 +164,9 @@ impl Table {
         from: u64,
     ) -> impl Iterator<Item = Result<(u64, Bytes), ReadError>> {
         let records = self.scan(Bytes::copy_from_slice(&numbered_key(from)));
-        records.map_ok(|(key, value)| Some((key_number(&key)?, value))).map_while(Result::transpose)
+        records
+            .map_ok(|(key, value)| Some((key_number(&key)?, value)))
+            .map_while(Result::transpose)
     }
 
     /// The value or the change with this number.
@@ -159,8 +184,13 @@ impl Table {
         let mut start = self.meta.start;
         let mut garbage = 0;
         for (last, handle) in (0..).map_while(|position| index.get(position)) {
-            let BlockHandle { length, records, .. } = BlockHandle::decode(handle)?;
-            let end = key_number(&last).unwrap_or_default().saturating_add(1).max(start);
+            let BlockHandle {
+                length, records, ..
+            } = BlockHandle::decode(handle)?;
+            let end = key_number(&last)
+                .unwrap_or_default()
+                .saturating_add(1)
+                .max(start);
             let unneeded = records.saturating_sub(needed.range_cardinality(start..end));
             start = end;
             garbage = garbage + (length * unneeded).div_ceil(records.max(1));
@@ -189,7 +219,15 @@ impl TableWriter {
     ) -> io::Result<Self> {
         let (dir, out) = (dir.clone(), dir.create(kind, expected_bytes)?);
         let (meta, index, block, last_key) = Default::default();
-        Ok(Self { dir, out, meta, index, block, block_records: 0, last_key })
+        Ok(Self {
+            dir,
+            out,
+            meta,
+            index,
+            block,
+            block_records: 0,
+            last_key,
+        })
     }
 
     /// Adds a record whose value has these parts.

@@ -22,7 +22,11 @@ use crate::{Goals, IncomingSnapshot, Storage, fuzzing};
 
 const TABLE_BYTES: u64 = 12_000;
 
-const FULL: Goals = Goals { low_free_bytes: 0, full_free_bytes: u64::MAX, is_discarded: false };
+const FULL: Goals = Goals {
+    low_free_bytes: 0,
+    full_free_bytes: u64::MAX,
+    is_discarded: false,
+};
 
 fn key(number: u64) -> Key {
     Key::new(format!("k{number:02}")).unwrap()
@@ -34,7 +38,10 @@ fn value(random: &mut StdRng, length: usize) -> Value {
 }
 
 fn put(number: u64, length: usize) -> Command {
-    Command::put_all(vec![(key(number), value(&mut StdRng::seed_from_u64(number), length))])
+    Command::put_all(vec![(
+        key(number),
+        value(&mut StdRng::seed_from_u64(number), length),
+    )])
 }
 
 fn any_command(random: &mut StdRng) -> Command {
@@ -43,20 +50,39 @@ fn any_command(random: &mut StdRng) -> Command {
     let key = key(random.random_range(0..6) * random.random_range(1..6));
     let value = value(random, length);
     let keys = KeyRange::prefix(key.as_bytes()[..2].to_vec());
-    let put = TxnOp::Put { key: key.clone(), value: value.clone(), expiry: Expiry::Never };
+    let put = TxnOp::Put {
+        key: key.clone(),
+        value: value.clone(),
+        expiry: Expiry::Never,
+    };
     let ops = match random.random_range(0..20) {
         0 => vec![TxnOp::Delete { keys }],
-        1 => vec![put, TxnOp::Delete { keys: (&key).into() }],
+        1 => vec![
+            put,
+            TxnOp::Delete {
+                keys: (&key).into(),
+            },
+        ],
         2 => vec![put.clone(), put],
         3 | 4 => vec![put, TxnOp::List { keys, limit: 3 }],
-        5 => vec![TxnOp::Get { key: key.clone() }, TxnOp::Update { key, value: None, lease: None }],
+        5 => vec![
+            TxnOp::Get { key: key.clone() },
+            TxnOp::Update {
+                key,
+                value: None,
+                lease: None,
+            },
+        ],
         6 | 7 => {
             let conditions = vec![Condition {
                 keys: (&key).into(),
                 relation: Relation::Less,
                 operand: Operand::Value(value),
             }];
-            return Command::Txn(Txn { conditions, ..vec![put].into() });
+            return Command::Txn(Txn {
+                conditions,
+                ..vec![put].into()
+            });
         }
         ttl_ms @ (8 | 9) => {
             return Command::Put {
@@ -75,7 +101,10 @@ fn any_command(random: &mut StdRng) -> Command {
 struct Model(Vec<(Proposal, Outcome, StateView)>);
 
 fn at(index: usize) -> Position {
-    Position { term: Term::new(1), index: Index::new(index as u64) }
+    Position {
+        term: Term::new(1),
+        index: Index::new(index as u64),
+    }
 }
 
 impl Model {
@@ -87,10 +116,17 @@ impl Model {
                 wall_unix_ms: index as u64,
                 origin: "a".parse().unwrap(),
                 principal: None,
-                annotation: Annotation { author: None, message },
+                annotation: Annotation {
+                    author: None,
+                    message,
+                },
                 command,
             };
-            (proposal.clone(), state.apply(at(index), Some(proposal)).unwrap(), state.view())
+            (
+                proposal.clone(),
+                state.apply(at(index), Some(proposal)).unwrap(),
+                state.view(),
+            )
         };
         Self(commands.into_iter().enumerate().map(apply).collect())
     }
@@ -137,17 +173,28 @@ struct Node {
 impl Node {
     fn open(disk: &MemDisk) -> io::Result<Self> {
         let clock = Arc::new(ManualClock::default());
-        let os = Os { disk: Arc::new(disk.clone()), clock: clock.clone(), ..Os::system() };
+        let os = Os {
+            disk: Arc::new(disk.clone()),
+            clock: clock.clone(),
+            ..Os::system()
+        };
         let storage = Arc::new(Storage::open(&os, Path::new("/"), TABLE_BYTES)?);
         let state = storage.load()?;
         storage.recover()?;
-        Ok(Self { disk: disk.clone(), clock, storage, state })
+        Ok(Self {
+            disk: disk.clone(),
+            clock,
+            storage,
+            state,
+        })
     }
 
     /// With a checkpoint after so many entries, and an empty cache.
     fn at(model: &Model, end: usize) -> Self {
         let mut node = Self::open(&MemDisk::new()).unwrap();
-        node.apply(model, end).and_then(|()| node.checkpoint()).unwrap();
+        node.apply(model, end)
+            .and_then(|()| node.checkpoint())
+            .unwrap();
         node.restarted()
     }
 
@@ -164,10 +211,17 @@ impl Node {
             model.0.iter().enumerate().take(end).skip(self.next())
         {
             let before = self.state.current().hash();
-            let found = self.state.apply(at(index), Some(proposal.clone())).or_else(|_| {
-                assert_eq!(self.state.current().hash(), before, "a cache miss changes nothing");
-                self.state.apply_blocking(at(index), Some(proposal.clone()))
-            });
+            let found = self
+                .state
+                .apply(at(index), Some(proposal.clone()))
+                .or_else(|_| {
+                    assert_eq!(
+                        self.state.current().hash(),
+                        before,
+                        "a cache miss changes nothing"
+                    );
+                    self.state.apply_blocking(at(index), Some(proposal.clone()))
+                });
             assert_eq!(found.map_err(io::Error::other)?, *outcome);
             if self.storage.is_flush_due(self.state.current()) {
                 match self.storage.flush(self.state.current()) {
@@ -198,8 +252,10 @@ impl Node {
 
     /// Removes what a leader with this limit would.
     fn keep(&mut self, max_bytes: u64) -> io::Result<()> {
-        let cutoff =
-            self.storage.cutoff_for_size(max_bytes, &(u64::MAX..u64::MAX)).unwrap_or_default();
+        let cutoff = self
+            .storage
+            .cutoff_for_size(max_bytes, &(u64::MAX..u64::MAX))
+            .unwrap_or_default();
         self.storage.raise_cutoff(cutoff.index);
         self.maintain(Goals::default())
     }
@@ -249,8 +305,9 @@ impl Node {
             for peer in peers {
                 let mut next = 0;
                 while let Some(request) = repair.request(next) {
-                    let response =
-                        peer.storage.read_records(&peer.state.view().blocking(), &request);
+                    let response = peer
+                        .storage
+                        .read_records(&peer.state.view().blocking(), &request);
                     next = repair.add(&request, response).unwrap();
                 }
             }
@@ -270,16 +327,27 @@ impl Node {
 
     /// Each read fails, or agrees with the model.
     fn check(&self, model: &Model) -> Result<(), ReadError> {
-        let Some((.., expected)) = model.0[..self.next()].last() else { return Ok(()) };
+        let Some((.., expected)) = model.0[..self.next()].last() else {
+            return Ok(());
+        };
         let view = self.state.view().blocking();
         let one = key(self.next() as u64 % 6);
-        assert_eq!((view.hash(), view.revision()), (expected.hash(), expected.revision()));
+        assert_eq!(
+            (view.hash(), view.revision()),
+            (expected.hash(), expected.revision())
+        );
         for (key, entry) in view.iter() {
-            assert_eq!(view.values().load(key, entry)?, expected.values().load(key, entry)?);
+            assert_eq!(
+                view.values().load(key, entry)?,
+                expected.values().load(key, entry)?
+            );
         }
         let start = view.history_start();
         for keys in [KeyRange::all(), (&one).into()] {
-            assert_eq!(all_changes(&view, start, &keys)?, all_changes(expected, start, &keys)?);
+            assert_eq!(
+                all_changes(&view, start, &keys)?,
+                all_changes(expected, start, &keys)?
+            );
         }
         let kept: Range<usize> = usize::try_from(start.get()).unwrap()..self.next();
         for index in kept.clone().step_by(1 + kept.len() / 3) {
@@ -303,8 +371,9 @@ impl Node {
                     .collect_vec()
             );
         }
-        for (keys, is_reverse) in
-            [None, Some((&one).into())].into_iter().cartesian_product([false, true])
+        for (keys, is_reverse) in [None, Some((&one).into())]
+            .into_iter()
+            .cartesian_product([false, true])
         {
             let indexes = view.records_start()..view.next_index();
             let scan = RecordScan {
@@ -314,10 +383,16 @@ impl Node {
                 limit: 1 + self.next() % 40,
                 detail: Detail::Whole,
             };
-            assert_eq!(all_records(&view, scan.clone())?, all_records(expected, scan)?);
+            assert_eq!(
+                all_records(&view, scan.clone())?,
+                all_records(expected, scan)?
+            );
         }
         let first = view.history_start_unix_ms();
-        for time in first.iter().flat_map(|first| [*first, first.midpoint(kept.end as u64)]) {
+        for time in first
+            .iter()
+            .flat_map(|first| [*first, first.midpoint(kept.end as u64)])
+        {
             assert_eq!(view.index_at(time, 0)?, expected.index_at(time, 0)?);
         }
         Ok(())
@@ -358,7 +433,8 @@ fn compare_with_model(seeds: u64) -> usize {
                     node.cut(cutoff).unwrap();
                 }
                 3 | 4 if is_behind => {
-                    node.checkpoint_while(|it| it.install_from(other).map(drop)).unwrap();
+                    node.checkpoint_while(|it| it.install_from(other).map(drop))
+                        .unwrap();
                     installs += 1;
                 }
                 3..7 => node.checkpoint_while(|it| it.apply(&model, end)).unwrap(),
@@ -404,8 +480,16 @@ fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
             assert!(node.next() >= durable, "call {call}");
             node.check(&model).unwrap();
             let named = node.storage.snapshot().map_or(0, |it| it.files().count());
-            assert_eq!(node.files("").len(), named + 2, "call {call} leaves no other file");
-            assert_eq!(node.restarted().next(), node.next(), "what a start finds is durable");
+            assert_eq!(
+                node.files("").len(),
+                named + 2,
+                "call {call} leaves no other file"
+            );
+            assert_eq!(
+                node.restarted().next(),
+                node.next(),
+                "what a start finds is durable"
+            );
         }
     }
 }
@@ -416,7 +500,10 @@ fn damage_anywhere_is_never_read_and_a_peer_repairs_it() {
     let intact = Node::at(&model, 25);
     let peer = Node::at(&model, 30);
     for (path, length) in intact.files("") {
-        for offset in (0..length).rev().step_by(1 + usize::try_from(length).unwrap() / 40) {
+        for offset in (0..length)
+            .rev()
+            .step_by(1 + usize::try_from(length).unwrap() / 40)
+        {
             let disk = intact.restarted().disk;
             match offset % 9 {
                 0 => disk.erase(&path),
@@ -425,14 +512,28 @@ fn damage_anywhere_is_never_read_and_a_peer_repairs_it() {
             }
             let before = disk.all_file_contents();
             let Ok(mut node) = Node::open(&disk) else {
-                assert!(path.extension().is_some_and(|it| it == "checkpoint"), "{path:?}");
-                assert_eq!(disk.all_file_contents(), before, "a refused start changes nothing");
+                assert!(
+                    path.extension().is_some_and(|it| it == "checkpoint"),
+                    "{path:?}"
+                );
+                assert_eq!(
+                    disk.all_file_contents(),
+                    before,
+                    "a refused start changes nothing"
+                );
                 continue;
             };
-            assert!(matches!(node.check(&model), Ok(()) | Err(ReadError::Damaged(_))));
+            assert!(matches!(
+                node.check(&model),
+                Ok(()) | Err(ReadError::Damaged(_))
+            ));
             node.scrub_and_repair(&[&peer]).unwrap();
             assert!(
-                node.storage.snapshot().unwrap().verify_tables().all(|(.., is_intact)| is_intact)
+                node.storage
+                    .snapshot()
+                    .unwrap()
+                    .verify_tables()
+                    .all(|(.., is_intact)| is_intact)
             );
             node.restarted().check(&model).unwrap();
         }
@@ -444,7 +545,9 @@ fn nodes_with_damage_in_different_values_repair_each_other() {
     let model = Model::new([put(0, 5000), put(1, 5000)]);
     let [mut one, mut other] = [100, 6000].map(|offset| {
         let node = Node::at(&model, 2);
-        node.disk.flip_bits(&node.files("values")[0].0, offset, 1).unwrap();
+        node.disk
+            .flip_bits(&node.files("values")[0].0, offset, 1)
+            .unwrap();
         node
     });
     let mut joined = Node::open(&MemDisk::new()).unwrap();
@@ -459,16 +562,40 @@ fn nodes_with_damage_in_different_values_repair_each_other() {
 fn a_single_node_keeps_a_damaged_table_until_its_key_is_replaced() {
     let model = Model::new([put(0, 5000), put(1, 5000), put(1, 1)]);
     let mut node = Node::at(&model, 2);
-    node.disk.flip_bits(&node.files("values")[0].0, 6000, 1).unwrap();
+    node.disk
+        .flip_bits(&node.files("values")[0].0, 6000, 1)
+        .unwrap();
     let before = node.files("values");
-    node.scrub_and_repair(&[]).and_then(|()| node.cut(2)).unwrap();
+    node.scrub_and_repair(&[])
+        .and_then(|()| node.cut(2))
+        .unwrap();
     let damaged = Err(ReadError::Damaged(Some(key(1))));
-    assert_eq!((&node.check(&model), node.files("values")), (&damaged, before));
-    let list = Command::Txn(vec![TxnOp::List { keys: KeyRange::all(), limit: 1 }].into());
-    assert_eq!(node.state.view().blocking().preload(&list), damaged, "a delete may come first");
-    node.apply(&model, 3).and_then(|()| node.checkpoint()).unwrap();
-    node.cut(3).and_then(|()| node.scrub_and_repair(&[])).unwrap();
-    assert_eq!((node.check(&model), node.storage.usage().damaged_tables), (Ok(()), 0));
+    assert_eq!(
+        (&node.check(&model), node.files("values")),
+        (&damaged, before)
+    );
+    let list = Command::Txn(
+        vec![TxnOp::List {
+            keys: KeyRange::all(),
+            limit: 1,
+        }]
+        .into(),
+    );
+    assert_eq!(
+        node.state.view().blocking().preload(&list),
+        damaged,
+        "a delete may come first"
+    );
+    node.apply(&model, 3)
+        .and_then(|()| node.checkpoint())
+        .unwrap();
+    node.cut(3)
+        .and_then(|()| node.scrub_and_repair(&[]))
+        .unwrap();
+    assert_eq!(
+        (node.check(&model), node.storage.usage().damaged_tables),
+        (Ok(()), 0)
+    );
 }
 
 #[test]
@@ -488,7 +615,9 @@ fn a_repair_keeps_a_table_that_is_unreadable_for_a_while() {
     let view = node.state.view().blocking();
     let (path, length) = node.files("values").remove(0);
     // The cache and the peer have only the first value.
-    view.values().load(&key(0), view.get(&key(0)).unwrap()).unwrap();
+    view.values()
+        .load(&key(0), view.get(&key(0)).unwrap())
+        .unwrap();
     for peers in [&[][..], &[&Node::at(&model, 1)]] {
         let flip = |disk: &MemDisk| {
             [100, 6000, length - 1].map(|at| disk.flip_bits(&path, at, 1).unwrap())
@@ -519,41 +648,85 @@ fn missing_tables_are_found_at_a_start_and_values_wait_for_the_repair_of_their_h
 #[test]
 fn a_list_after_a_delete_finds_damage_before_it_is_proposed() {
     let node = Node::at(&Model::new([put(0, 5000), put(1, 5000)]), 2);
-    node.disk.flip_bits(&node.files("values")[0].0, 6000, 1).unwrap();
+    node.disk
+        .flip_bits(&node.files("values")[0].0, 6000, 1)
+        .unwrap();
     let pop = vec![
-        TxnOp::Delete { keys: (&key(0)).into() },
-        TxnOp::List { keys: KeyRange::all(), limit: 1 },
+        TxnOp::Delete {
+            keys: (&key(0)).into(),
+        },
+        TxnOp::List {
+            keys: KeyRange::all(),
+            limit: 1,
+        },
     ];
-    assert!(node.state.view().blocking().preload(&Command::Txn(pop.into())).is_err());
+    assert!(
+        node.state
+            .view()
+            .blocking()
+            .preload(&Command::Txn(pop.into()))
+            .is_err()
+    );
 }
 
 #[test]
 fn pruned_records_without_changes_do_not_shorten_the_history_of_keys() {
     let read = || Command::Txn(vec![TxnOp::Get { key: key(0) }].into());
     let reads = (0..100).map(|_| read());
-    let model = Model::new([put(0, 9)].into_iter().chain(reads).chain((0..40).map(|_| put(1, 9))));
+    let model = Model::new(
+        [put(0, 9)]
+            .into_iter()
+            .chain(reads)
+            .chain((0..40).map(|_| put(1, 9))),
+    );
     let mut node = Node::at(&model, 101);
     node.cut(101).unwrap();
     for end in [102, 141] {
         node.apply(&model, end).unwrap();
         let view = node.state.view().blocking();
         let after_first = Index::new(1);
-        assert_eq!((view.records_start().get(), view.history_start()), (101, after_first));
-        assert_eq!(all_changes(&view, after_first, &KeyRange::all()).unwrap().len(), end - 101);
-        assert_eq!(view.range_at(Index::new(0), &KeyRange::all()).unwrap().flatten().count(), 1);
+        assert_eq!(
+            (view.records_start().get(), view.history_start()),
+            (101, after_first)
+        );
+        assert_eq!(
+            all_changes(&view, after_first, &KeyRange::all())
+                .unwrap()
+                .len(),
+            end - 101
+        );
+        assert_eq!(
+            view.range_at(Index::new(0), &KeyRange::all())
+                .unwrap()
+                .flatten()
+                .count(),
+            1
+        );
     }
 }
 
 #[test]
 fn a_delete_whose_record_does_not_fit_waits_for_a_cutoff() {
-    let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
-    let model = Model::new((0..300).map(|number| put(number, 200)).chain([delete, put(0, 300)]));
+    let delete = Command::Txn(
+        vec![TxnOp::Delete {
+            keys: KeyRange::all(),
+        }]
+        .into(),
+    );
+    let model = Model::new(
+        (0..300)
+            .map(|number| put(number, 200))
+            .chain([delete, put(0, 300)]),
+    );
     let mut node = Node::at(&model, 300);
     node.disk.set_capacity(node.disk.used_bytes() + TABLE_BYTES);
     assert!(disk::is_full(&node.apply(&model, 302).unwrap_err()));
     node.maintain(FULL).unwrap();
     assert_eq!((node.records_start(), node.check(&model)), (0, Ok(())));
-    node.cut(301).and_then(|()| node.apply(&model, 302)).and_then(|()| node.checkpoint()).unwrap();
+    node.cut(301)
+        .and_then(|()| node.apply(&model, 302))
+        .and_then(|()| node.checkpoint())
+        .unwrap();
     node.restarted().check(&model).unwrap();
     assert_eq!(node.records_start(), 301);
     assert!(node.disk.used_bytes() < TABLE_BYTES);
@@ -561,10 +734,14 @@ fn a_delete_whose_record_does_not_fit_waits_for_a_cutoff() {
 
 #[test]
 fn flushes_leave_room_for_the_checkpoint_after_which_their_tables_can_be_collected() {
-    let model =
-        Model::new((0..200).map(|number| put(number, 200)).chain((0..200).map(|_| put(0, 5000))));
+    let model = Model::new(
+        (0..200)
+            .map(|number| put(number, 200))
+            .chain((0..200).map(|_| put(0, 5000))),
+    );
     let mut node = Node::at(&model, 200);
-    node.disk.set_capacity(node.disk.used_bytes() + 20 * TABLE_BYTES);
+    node.disk
+        .set_capacity(node.disk.used_bytes() + 20 * TABLE_BYTES);
     for _ in 0..200 {
         if node.apply(&model, 400).is_err() {
             node.storage.raise_cutoff(at(400).index);
@@ -588,19 +765,32 @@ fn a_snapshot_that_does_not_fit_is_reported_until_the_node_has_caught_up() {
 fn a_time_before_the_history_is_refused_also_if_a_received_table_has_it() {
     let model = Model::new((0..20).map(|number| put(number, 1)));
     let mut node = Node::at(&model, 10);
-    node.cut(10).and_then(|()| node.install_from(&Node::at(&model, 20))).unwrap();
+    node.cut(10)
+        .and_then(|()| node.install_from(&Node::at(&model, 20)))
+        .unwrap();
     let view = node.state.view().blocking();
     assert_eq!(
         view.index_at(5, 0),
-        Err(ReadError::Compacted { complete_from: Index::new(10), oldest_unix_ms: Some(10) })
+        Err(ReadError::Compacted {
+            complete_from: Index::new(10),
+            oldest_unix_ms: Some(10)
+        })
     );
     assert_eq!(view.index_at(10, 0), Ok(Index::new(10)));
 }
 
 #[test]
 fn long_keys_do_not_make_the_index_of_a_table_large() {
-    let pair = |number| (Key::new(format!("{number:x>4000}")).unwrap(), Value::default());
-    let node = Node::at(&Model::new([Command::put_all((0..500).map(pair).collect())]), 1);
+    let pair = |number| {
+        (
+            Key::new(format!("{number:x>4000}")).unwrap(),
+            Value::default(),
+        )
+    };
+    let node = Node::at(
+        &Model::new([Command::put_all((0..500).map(pair).collect())]),
+        1,
+    );
     node.storage.set_cache_bytes(u64::MAX);
     node.storage.version().tables.history[0].replaced().unwrap();
     assert!((1..100_000).contains(&node.storage.usage().cache_bytes));
@@ -613,7 +803,10 @@ fn a_follower_gets_only_the_tables_that_it_lacks() {
     let mut follower = Node::at(&model, 90);
     assert!(follower.install_from(&leader).unwrap() < leader.disk.used_bytes() / 5);
     assert_eq!(
-        (follower.check(&model), follower.state.current().history_start()),
+        (
+            follower.check(&model),
+            follower.state.current().history_start()
+        ),
         (Ok(()), Index::new(0))
     );
 }
@@ -631,13 +824,20 @@ fn overwrites_leave_at_most_twice_the_kept_bytes() {
 
 #[test]
 fn a_full_disk_keeps_the_history_and_frees_each_deleted_value_after_a_cutoff() {
-    let delete =
-        |number: u64| Command::Delete { key: key(number * 10), precondition: Precondition::None };
-    let model = Model::new((0..300).map(|number| put(number, 1000)).chain((0..30).map(delete)));
+    let delete = |number: u64| Command::Delete {
+        key: key(number * 10),
+        precondition: Precondition::None,
+    };
+    let model = Model::new(
+        (0..300)
+            .map(|number| put(number, 1000))
+            .chain((0..30).map(delete)),
+    );
     let mut node = Node::at(&model, 330);
     let reader = node.state.view().blocking();
     let before = node.storage.usage().value_table_bytes;
-    node.disk.set_capacity(node.disk.used_bytes() + 2 * TABLE_BYTES);
+    node.disk
+        .set_capacity(node.disk.used_bytes() + 2 * TABLE_BYTES);
     node.maintain(FULL).unwrap();
     assert_eq!((node.records_start(), node.check(&model)), (0, Ok(())));
     node.storage.raise_cutoff(at(330).index);
@@ -647,7 +847,9 @@ fn a_full_disk_keeps_the_history_and_frees_each_deleted_value_after_a_cutoff() {
     let usage = node.storage.usage();
     assert!(usage.value_table_bytes <= before - 30 * 1000, "{usage:?}");
     assert_eq!(
-        reader.values().load(&key(0), model.0[0].2.get(&key(0)).unwrap()),
+        reader
+            .values()
+            .load(&key(0), model.0[0].2.get(&key(0)).unwrap()),
         Err(ReadError::Removed)
     );
     node.check(&model).unwrap();
@@ -660,7 +862,13 @@ fn a_disk_without_any_free_space_can_be_pruned() {
     node.disk.set_capacity(node.disk.used_bytes());
     node.cut(30).unwrap();
     assert!(node.disk.used_bytes() < TABLE_BYTES);
-    assert_eq!((node.files("manifest.copy").len(), node.restarted().check(&model)), (1, Ok(())));
+    assert_eq!(
+        (
+            node.files("manifest.copy").len(),
+            node.restarted().check(&model)
+        ),
+        (1, Ok(()))
+    );
 }
 
 #[test]
@@ -683,7 +891,9 @@ fn an_outdated_copy_of_the_manifest_is_not_used() {
     let outdated = node.disk.file_content(&copy).unwrap();
     node.cut(30).unwrap();
     node.disk.put(&copy, &outdated);
-    node.disk.flip_bits(&node.files("manifest")[0].0, 9, 1).unwrap();
+    node.disk
+        .flip_bits(&node.files("manifest")[0].0, 9, 1)
+        .unwrap();
     let before = node.disk.all_file_contents();
     assert!(Node::open(&node.disk).is_err());
     assert_eq!(node.disk.all_file_contents(), before);
@@ -692,26 +902,40 @@ fn an_outdated_copy_of_the_manifest_is_not_used() {
 #[test]
 fn the_size_of_the_history_is_about_what_removing_it_frees() {
     let text = |_| Command::put_all(vec![(key(0), Value::new(vec![b'x'; 5000]).unwrap())]);
-    for model in [Model::new((0..100).map(text)), Model::new((0..100).map(|_| put(0, 5000)))] {
+    for model in [
+        Model::new((0..100).map(text)),
+        Model::new((0..100).map(|_| put(0, 5000))),
+    ] {
         let mut node = Node::at(&model, 100);
         let counted = node.storage.usage().history_bytes;
         let before =
             node.storage.usage().value_table_bytes + node.storage.usage().history_table_bytes;
         node.cut(100).unwrap();
         let freed = before - node.storage.usage().value_table_bytes;
-        assert!(counted.abs_diff(freed) < freed / 10, "{counted} were counted, {freed} freed");
+        assert!(
+            counted.abs_diff(freed) < freed / 10,
+            "{counted} were counted, {freed} freed"
+        );
     }
 }
 
 #[test]
 fn the_largest_recent_record_does_not_count() {
-    let delete = Command::Txn(vec![TxnOp::Delete { keys: KeyRange::all() }].into());
+    let delete = Command::Txn(
+        vec![TxnOp::Delete {
+            keys: KeyRange::all(),
+        }]
+        .into(),
+    );
     let puts = |count| (0..count).map(|number| put(number, 5000));
     let model = Model::new(puts(50).chain([delete]).chain(puts(10)));
     let mut node = Node::at(&model, 61);
     assert_eq!(node.storage.cutoff_for_size(50_000, &(50..99)), None);
     node.keep(50_000).unwrap();
-    assert!((40..=50).contains(&node.records_start()), "later it counts, but the delete stays");
+    assert!(
+        (40..=50).contains(&node.records_start()),
+        "later it counts, but the delete stays"
+    );
 }
 
 #[test]
@@ -719,11 +943,16 @@ fn small_history_tables_are_merged() {
     let model = Model::new((0..100).map(|number| put(number, 1)));
     let mut node = Node::at(&model, 1);
     for end in 2..=100 {
-        node.apply(&model, end).and_then(|()| node.checkpoint()).unwrap();
+        node.apply(&model, end)
+            .and_then(|()| node.checkpoint())
+            .unwrap();
         node.maintain(Goals::default()).unwrap();
     }
     assert!(node.files("history").len() < 20);
-    assert_eq!((node.records_start(), node.restarted().check(&model)), (0, Ok(())));
+    assert_eq!(
+        (node.records_start(), node.restarted().check(&model)),
+        (0, Ok(()))
+    );
 }
 
 #[test]
@@ -733,9 +962,18 @@ fn a_lost_table_is_repaired_by_a_peer_that_has_only_its_records_after_the_cutoff
     peer.cut(7).unwrap();
     node.disk.erase(&node.files("history")[0].0);
     node.scrub_and_repair(&[&peer]).unwrap();
-    assert_eq!(node.storage.usage().damaged_tables, 1, "it does not know that cutoff");
-    node.cut(7).and_then(|()| node.scrub_and_repair(&[&peer])).unwrap();
-    assert_eq!((node.records_start(), node.restarted().check(&model)), (7, Ok(())));
+    assert_eq!(
+        node.storage.usage().damaged_tables,
+        1,
+        "it does not know that cutoff"
+    );
+    node.cut(7)
+        .and_then(|()| node.scrub_and_repair(&[&peer]))
+        .unwrap();
+    assert_eq!(
+        (node.records_start(), node.restarted().check(&model)),
+        (7, Ok(()))
+    );
 }
 
 #[test]
@@ -747,14 +985,23 @@ fn a_node_that_rejoins_reuses_its_tables_for_an_older_or_a_newer_snapshot() {
         old.cut(75).unwrap();
         let disk = MemDisk::new();
         for (path, bytes) in old.disk.all_file_contents() {
-            disk.put(&Path::new("/old").join(path.strip_prefix("/").unwrap()), &bytes);
+            disk.put(
+                &Path::new("/old").join(path.strip_prefix("/").unwrap()),
+                &bytes,
+            );
         }
-        let os = Os { disk: Arc::new(disk.clone()), ..Os::system() };
+        let os = Os {
+            disk: Arc::new(disk.clone()),
+            ..Os::system()
+        };
         Storage::move_tables(&os, Path::new("/old"), Path::new("/")).unwrap();
         let mut node = Node::open(&disk).unwrap().restarted();
         assert_eq!(node.next(), 0);
         assert!(node.install_from(&leader).unwrap() < leader.disk.used_bytes() / 3);
-        assert_eq!((node.records_start(), node.restarted().check(&model)), (75, Ok(())));
+        assert_eq!(
+            (node.records_start(), node.restarted().check(&model)),
+            (75, Ok(()))
+        );
         node.apply(&model, 120).unwrap();
         node.check(&model).unwrap();
     }
@@ -773,7 +1020,9 @@ fn the_cache_is_cleared_when_few_values_hold_the_pages_of_many() {
     let mut node = Node::open(&MemDisk::new()).unwrap();
     node.storage.set_cache_bytes(200_000);
     for (end, is_cached) in [(100, true), (101, false)] {
-        node.apply(&model, end).and_then(|()| node.checkpoint()).unwrap();
+        node.apply(&model, end)
+            .and_then(|()| node.checkpoint())
+            .unwrap();
         node.maintain(Goals::default()).unwrap();
         assert_eq!(node.storage.dir.cache.value(0).is_some(), is_cached);
     }
@@ -782,7 +1031,12 @@ fn the_cache_is_cleared_when_few_values_hold_the_pages_of_many() {
 #[test]
 fn an_old_state_of_thousands_of_keys_is_read_in_pages() {
     let set = |step| {
-        Command::put_all((0..2500).step_by(step).map(|it| (key(it), Value::from(7))).collect())
+        Command::put_all(
+            (0..2500)
+                .step_by(step)
+                .map(|it| (key(it), Value::from(7)))
+                .collect(),
+        )
     };
     let model = Model::new([set(1), set(3), set(2), set(1)]);
     let node = Node::at(&model, 4);

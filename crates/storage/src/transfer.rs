@@ -34,7 +34,9 @@ impl Snapshot {
 
     /// Tells the streams of one checkpoint apart: each node has other tables.
     pub fn fingerprint(&self) -> u32 {
-        self.manifest.last_chunk().map_or(0, |crc| u32::from_le_bytes(*crc))
+        self.manifest
+            .last_chunk()
+            .map_or(0, |crc| u32::from_le_bytes(*crc))
     }
 
     /// At most `max_bytes` of the stream; empty only at its end. Unreadable parts of a table are
@@ -50,7 +52,10 @@ impl Snapshot {
         let to_usize = |number| usize::try_from(number).map_err(io::Error::other);
         let mut parts = Vec::new();
         if let Some((from, length)) = overlap(self.manifest.len() as u64) {
-            parts.push(self.manifest.slice(to_usize(from)?..to_usize(from + length)?));
+            parts.push(
+                self.manifest
+                    .slice(to_usize(from)?..to_usize(from + length)?),
+            );
         }
         let tables = self.tables.iter().map(Some).chain([None]);
         let files = self
@@ -71,7 +76,11 @@ impl Snapshot {
                 }
             });
         }
-        Ok(if let [only] = parts.as_slice() { only.clone() } else { parts.concat().into() })
+        Ok(if let [only] = parts.as_slice() {
+            only.clone()
+        } else {
+            parts.concat().into()
+        })
     }
 }
 
@@ -129,8 +138,9 @@ impl IncomingSnapshot {
     /// `InvalidData` if the stream is not valid. After any error, the transfer must start again.
     pub fn append(&mut self, chunk: &[u8]) -> io::Result<Option<Snapshot>> {
         let start = self.position;
-        while let Some(rest) =
-            usize::try_from(self.position - start).ok().and_then(|at| chunk.get(at..))
+        while let Some(rest) = usize::try_from(self.position - start)
+            .ok()
+            .and_then(|at| chunk.get(at..))
             && !rest.is_empty()
         {
             if self.checkpoint.is_none() {
@@ -148,33 +158,49 @@ impl IncomingSnapshot {
     fn append_to_manifest(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.manifest.extend_from_slice(bytes);
         self.position += bytes.len() as u64;
-        let Some(length) = self.manifest.first_chunk().map(|it| u32::from_le_bytes(*it) as usize)
+        let Some(length) = self
+            .manifest
+            .first_chunk()
+            .map(|it| u32::from_le_bytes(*it) as usize)
         else {
             return Ok(());
         };
         if length > MANIFEST_MAX_BYTES {
             return Err(invalid("the manifest is too long"));
         }
-        let Some(manifest) = self.manifest.get(..length) else { return Ok(()) };
+        let Some(manifest) = self.manifest.get(..length) else {
+            return Ok(());
+        };
         self.plan(Manifest::from_bytes(manifest)?, length as u64)?;
         self.check_space()?;
-        self.position = self.parts.front().map_or(self.total_bytes, |first| first.offset);
+        self.position = self
+            .parts
+            .front()
+            .map_or(self.total_bytes, |first| first.offset);
         Ok(())
     }
 
     fn plan(&mut self, manifest: Manifest, mut offset: u64) -> io::Result<()> {
-        let checkpoint =
-            manifest.checkpoint.ok_or_else(|| invalid("the snapshot has no checkpoint"))?;
+        let checkpoint = manifest
+            .checkpoint
+            .ok_or_else(|| invalid("the snapshot has no checkpoint"))?;
         // Tables that reach beyond a later snapshot are from a state that has diverged.
         self.own_end.take_if(|own| {
             own.value_id > checkpoint.value_id || own.sequence > checkpoint.sequence
         });
-        self.reused =
-            self.own_end.and_then(|_| self.storage.reusable_tables(checkpoint.frontier()));
-        self.own_end = self.reused.as_ref().map(|tables| tables.end).or(self.own_end);
+        self.reused = self
+            .own_end
+            .and_then(|_| self.storage.reusable_tables(checkpoint.frontier()));
+        self.own_end = self
+            .reused
+            .as_ref()
+            .map(|tables| tables.end)
+            .or(self.own_end);
         let own = self.own_end.unwrap_or_default();
-        let values =
-            manifest.values.into_iter().map(|it| (FileKind::Values, it, it.end > own.value_id));
+        let values = manifest
+            .values
+            .into_iter()
+            .map(|it| (FileKind::Values, it, it.end > own.value_id));
         let cutoff = self.storage.cutoff().get();
         let history = manifest.history.into_iter().map(|table| {
             let is_needed = table.end > own.sequence && table.history.end_index > cutoff;
@@ -182,11 +208,15 @@ impl IncomingSnapshot {
         });
         let last = (
             FileKind::Checkpoint,
-            TableMeta { file: checkpoint.file, ..TableMeta::default() },
+            TableMeta {
+                file: checkpoint.file,
+                ..TableMeta::default()
+            },
             true,
         );
         for (kind, meta, is_needed) in values.chain(history).chain([last]) {
-            self.parts.extend(is_needed.then_some(Part { offset, kind, meta }));
+            self.parts
+                .extend(is_needed.then_some(Part { offset, kind, meta }));
             offset += meta.file.bytes;
         }
         self.tables.end = checkpoint.frontier();
@@ -208,8 +238,11 @@ impl IncomingSnapshot {
         if needed > free && self.reused.is_none() {
             self.storage.drop_reusable_tables()?;
         }
-        let wanted =
-            self.checkpoint.as_ref().filter(|_| needed > free).map(|it| (needed, it.next_index));
+        let wanted = self
+            .checkpoint
+            .as_ref()
+            .filter(|_| needed > free)
+            .map(|it| (needed, it.next_index));
         let before = std::mem::replace(&mut lock(&self.storage.current).wanted, wanted);
         if before.is_none() && wanted.is_some() {
             tracing::error!(
@@ -223,10 +256,15 @@ impl IncomingSnapshot {
     }
 
     fn append_to_file(&mut self, bytes: &[u8]) -> io::Result<Option<Snapshot>> {
-        let Part { kind, meta, .. } =
-            *self.parts.front().ok_or_else(|| invalid("the snapshot is complete"))?;
+        let Part { kind, meta, .. } = *self
+            .parts
+            .front()
+            .ok_or_else(|| invalid("the snapshot is complete"))?;
         let dir = &self.storage.dir;
-        let mut out = self.open.take().map_or_else(|| dir.create(kind, meta.file.bytes), Ok)?;
+        let mut out = self
+            .open
+            .take()
+            .map_or_else(|| dir.create(kind, meta.file.bytes), Ok)?;
         let lacking = usize::try_from(meta.file.bytes - out.meta.bytes).unwrap_or(usize::MAX);
         out.append(bytes.get(..lacking).unwrap_or(bytes))?;
         if bytes.len() < lacking {
@@ -235,16 +273,25 @@ impl IncomingSnapshot {
             return Ok(None);
         }
         let (name, written) = out.finish()?;
-        let file = FileMeta { number: written.number, ..meta.file };
+        let file = FileMeta {
+            number: written.number,
+            ..meta.file
+        };
         self.parts.pop_front();
-        self.position = self.parts.front().map_or(self.total_bytes, |next| next.offset);
+        self.position = self
+            .parts
+            .front()
+            .map_or(self.total_bytes, |next| next.offset);
         let tables = match kind {
             FileKind::Values => &mut self.tables.values,
             FileKind::History => &mut self.tables.history,
             FileKind::Checkpoint => {
                 let checkpoint = Checkpoint::new(
                     name,
-                    CheckpointMeta { file, ..self.checkpoint.clone().unwrap_or_default() },
+                    CheckpointMeta {
+                        file,
+                        ..self.checkpoint.clone().unwrap_or_default()
+                    },
                 );
                 let snapshot = Snapshot::new(dir, checkpoint, std::mem::take(&mut self.tables));
                 let skipped = match (self.reused.take(), self.own_end) {
@@ -252,7 +299,10 @@ impl IncomingSnapshot {
                     (None, Some(_)) => Skipped::Own,
                     (None, None) => Skipped::None,
                 };
-                return Ok(Some(Snapshot { skipped, ..snapshot }));
+                return Ok(Some(Snapshot {
+                    skipped,
+                    ..snapshot
+                }));
             }
         };
         let table = Table::new(dir, name, &TableMeta { file, ..meta });
@@ -277,7 +327,9 @@ impl Storage {
             Skipped::Reused(tables) => tables.clone(),
         };
         let joined = self.join(own, &snapshot.tables);
-        self.commit(&mut writer, snapshot.checkpoint.clone(), |tables| tables.clone_from(&joined))?;
+        self.commit(&mut writer, snapshot.checkpoint.clone(), |tables| {
+            tables.clone_from(&joined)
+        })?;
         writer.live = live;
         // It has the values of the old index.
         self.dir.cache.clear();
@@ -293,23 +345,37 @@ impl Storage {
         let clip = |table: &Arc<Table>, start: u64, history| {
             let start = table.meta.start.max(start);
             let is_damaged = table.is_damaged();
-            let meta = TableMeta { start, is_damaged, history, ..table.meta };
+            let meta = TableMeta {
+                start,
+                is_damaged,
+                history,
+                ..table.meta
+            };
             Table::new(&self.dir, table.file.clone(), &meta)
         };
         let history = from_number(&received.history, end.sequence);
-        if history.first().map_or(received.end.sequence, |first| first.meta.start) > end.sequence {
+        if history
+            .first()
+            .map_or(received.end.sequence, |first| first.meta.start)
+            > end.sequence
+        {
             // The sender has removed only what is before a committed cutoff, and these are older.
             own.history.clear();
         }
         own.history.extend(
-            history.iter().map(|table| clip(table, end.sequence, history_from(table, end))),
+            history
+                .iter()
+                .map(|table| clip(table, end.sequence, history_from(table, end))),
         );
         own.values.extend(
             from_number(&received.values, end.value_id)
                 .iter()
                 .map(|it| clip(it, end.value_id, it.meta.history)),
         );
-        TableSet { end: received.end, ..own }
+        TableSet {
+            end: received.end,
+            ..own
+        }
     }
 }
 
@@ -323,5 +389,10 @@ fn history_from(table: &Table, start: Frontier) -> HistoryMeta {
     let first = table.items(start.sequence).next().and_then(Result::ok);
     let first_unix_ms = first.map_or(whole.last_unix_ms, |item| item.header().wall_unix_ms);
     let start_index = start.index.get();
-    HistoryMeta { start_index, earlier_changes_end: start_index, first_unix_ms, ..whole }
+    HistoryMeta {
+        start_index,
+        earlier_changes_end: start_index,
+        first_unix_ms,
+        ..whole
+    }
 }

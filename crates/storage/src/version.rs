@@ -28,19 +28,25 @@ pub(crate) struct TableSet {
 
 /// The tables that end after this number.
 pub(crate) fn from_number(tables: &[Arc<Table>], number: u64) -> &[Arc<Table>] {
-    tables.split_at(tables.partition_point(|table| table.meta.end <= number)).1
+    tables
+        .split_at(tables.partition_point(|table| table.meta.end <= number))
+        .1
 }
 
 /// The table whose span has this number.
 pub(crate) fn find(tables: &[Arc<Table>], number: u64) -> Result<&Table, ReadError> {
-    let found = from_number(tables, number).first().filter(|table| table.meta.start <= number);
+    let found = from_number(tables, number)
+        .first()
+        .filter(|table| table.meta.start <= number);
     found.map(|table| &**table).ok_or(ReadError::Removed)
 }
 
 /// About the disk space of a value in one of these tables, at the compression ratio of its table.
 pub(crate) fn stored_bytes(tables: &[Arc<Table>], value: ValueRef) -> u64 {
     let raw_bytes = u64::from(value.value_len);
-    let Ok(table) = find(tables, value.id) else { return raw_bytes };
+    let Ok(table) = find(tables, value.id) else {
+        return raw_bytes;
+    };
     raw_bytes
         .saturating_mul(table.meta.file.bytes)
         .div_ceil(table.meta.raw_bytes.max(raw_bytes).max(1))
@@ -57,7 +63,11 @@ impl TableSet {
         Self {
             values: open(FileKind::Values, &manifest.values),
             history: open(FileKind::History, &manifest.history),
-            end: manifest.checkpoint.as_ref().map(CheckpointMeta::frontier).unwrap_or_default(),
+            end: manifest
+                .checkpoint
+                .as_ref()
+                .map(CheckpointMeta::frontier)
+                .unwrap_or_default(),
         }
     }
 
@@ -70,7 +80,10 @@ impl TableSet {
     }
 
     pub(crate) fn history_bytes(&self) -> u64 {
-        self.history.iter().map(|table| table.meta.history_bytes()).sum()
+        self.history
+            .iter()
+            .map(|table| table.meta.history_bytes())
+            .sum()
     }
 
     /// The tables of an earlier state, at which a flush has ended.
@@ -82,7 +95,11 @@ impl TableSet {
 
     /// Replaces the tables of one kind that are within `span`.
     pub(crate) fn replace(&mut self, kind: FileKind, span: &Range<u64>, new: Option<&Arc<Table>>) {
-        let tables = if kind == FileKind::History { &mut self.history } else { &mut self.values };
+        let tables = if kind == FileKind::History {
+            &mut self.history
+        } else {
+            &mut self.values
+        };
         let [start, end] = [span.start, span.end]
             .map(|number| tables.partition_point(|it| it.meta.start < number));
         tables.splice(start..end, new.cloned());
@@ -97,17 +114,31 @@ pub(crate) struct Version {
 
 impl Version {
     pub(crate) fn new(dir: &Arc<Directory>, tables: TableSet) -> Arc<Self> {
-        let span = |TableMeta { start, end, history, .. }| HistorySpan {
+        let span = |TableMeta {
+                        start,
+                        end,
+                        history,
+                        ..
+                    }| HistorySpan {
             sequences: start..end,
             indexes: Index::new(history.start_index)..Index::new(history.end_index),
             earlier_changes_end: Index::new(history.earlier_changes_end),
             first_unix_ms: history.first_unix_ms,
             last_unix_ms: history.last_unix_ms,
-            times: (history.extremes)
-                .map_or(0..=u64::MAX, |known| known.earliest_unix_ms..=known.latest_unix_ms),
+            times: (history.extremes).map_or(0..=u64::MAX, |known| {
+                known.earliest_unix_ms..=known.latest_unix_ms
+            }),
         };
-        let spans = tables.history.iter().map(|table| span(table.meta)).collect();
-        Arc::new(Self { dir: dir.clone(), tables, spans })
+        let spans = tables
+            .history
+            .iter()
+            .map(|table| span(table.meta))
+            .collect();
+        Arc::new(Self {
+            dir: dir.clone(),
+            tables,
+            spans,
+        })
     }
 }
 
@@ -128,7 +159,9 @@ impl Tables for Version {
 
     fn is_damaged(&self, ids: Range<u64>) -> bool {
         let tables = from_number(&self.tables.values, ids.start).iter();
-        tables.take_while(|table| table.meta.start < ids.end).any(|table| table.is_damaged())
+        tables
+            .take_while(|table| table.meta.start < ids.end)
+            .any(|table| table.is_damaged())
     }
 
     fn cached_value(&self, id: u64) -> Option<KeyEntry> {
@@ -141,7 +174,10 @@ impl Tables for Version {
         self.dir.value_reads.fetch_add(1, Ordering::Relaxed);
         let found = decode_value(&table.get(id)?)
             .filter(|it| it.as_bytes().len() == value.value_len as usize);
-        let found = found.map(|found| LargeValue { hash, entry: KeyEntry::new(found, metadata) });
+        let found = found.map(|found| LargeValue {
+            hash,
+            entry: KeyEntry::new(found, metadata),
+        });
         let Some(found) = found.filter(LargeValue::is_intact) else {
             let error = table.report(&invalid(format_args!("value {id} has a wrong hash")));
             lock(&table.damage).get_or_insert_default().insert(id);

@@ -92,13 +92,19 @@ impl Tasks {
             is_idle: watch::Sender::new(true),
             running: Mutex::default(),
         };
-        Self { shared: Arc::new(shared), on_panic: PanicPolicy::Abort }
+        Self {
+            shared: Arc::new(shared),
+            on_panic: PanicPolicy::Abort,
+        }
     }
 
     /// A handle whose tasks serve clients: a panic ends only the task.
     #[must_use]
     pub fn with_panics_isolated(&self) -> Self {
-        Self { shared: self.shared.clone(), on_panic: PanicPolicy::Unwind }
+        Self {
+            shared: self.shared.clone(),
+            on_panic: PanicPolicy::Unwind,
+        }
     }
 
     /// The token that signals shutdown to a task.
@@ -113,10 +119,15 @@ impl Tasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display + Send + 'static,
     {
-        self.start(name, on_error, future, |run| match scope::SimulatedProcess::current() {
-            Some(process) => process.spawn(run).abort_handle(),
-            None => self.main_runtime().spawn(run).abort_handle(),
-        });
+        self.start(
+            name,
+            on_error,
+            future,
+            |run| match scope::SimulatedProcess::current() {
+                Some(process) => process.spawn(run).abort_handle(),
+                None => self.main_runtime().spawn(run).abort_handle(),
+            },
+        );
     }
 
     /// Like [`Self::spawn`], but on another thread. Objects that belong to a runtime, such as
@@ -184,7 +195,10 @@ impl Tasks {
             let _guard = guard;
             let closure = AssertUnwindSafe(|| tasks.on_panic.call(|| span.in_scope(closure)));
             let result = std::panic::catch_unwind(closure).map_err(|panic| {
-                let failure = TaskFailure { task: name, cause: panic_message(&*panic) };
+                let failure = TaskFailure {
+                    task: name,
+                    cause: panic_message(&*panic),
+                };
                 tasks.report(failure.clone(), OnError::Log);
                 failure
             });
@@ -195,8 +209,12 @@ impl Tasks {
             Some(process) => process.spawn_blocking(name, run),
             None => drop(self.main_runtime().spawn_blocking(run)),
         }
-        let lost =
-            move |_| Err(TaskFailure { task: name, cause: "the runtime has shut down".to_owned() });
+        let lost = move |_| {
+            Err(TaskFailure {
+                task: name,
+                cause: "the runtime has shut down".to_owned(),
+            })
+        };
         async move { receiver.await.unwrap_or_else(lost) }
     }
 
@@ -205,7 +223,11 @@ impl Tasks {
         let tasks = self.clone();
         let mut failed = self.shared.failed.subscribe();
         async move {
-            let failure = failed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+            let failure = failed
+                .wait_for(Option::is_some)
+                .await
+                .ok()
+                .and_then(|it| it.clone());
             // Until here `tasks` keeps the sender alive, so there is a failure.
             drop(tasks);
             match failure {
@@ -219,7 +241,10 @@ impl Tasks {
     /// names of the tasks that did not end by themselves.
     pub async fn shutdown(&self, timeout: Duration) -> Vec<&'static str> {
         self.shared.stop.token().cancel();
-        if tokio::time::timeout(timeout, self.wait_idle()).await.is_ok() {
+        if tokio::time::timeout(timeout, self.wait_idle())
+            .await
+            .is_ok()
+        {
             return Vec::new();
         }
         let mut overdue = Vec::new();
@@ -257,7 +282,10 @@ impl Tasks {
         }
         running.tasks.insert(id, (name, None));
         drop(running);
-        TaskGuard { id, shared: Arc::clone(&self.shared) }
+        TaskGuard {
+            id,
+            shared: Arc::clone(&self.shared),
+        }
     }
 
     fn report(&self, failure: TaskFailure, on_error: OnError) {
@@ -318,7 +346,9 @@ impl StopToken {
 
     /// Sleeps for this time, or until shutdown. Returns whether the task should continue.
     pub async fn sleep(&self, time: Duration) -> bool {
-        tokio::time::timeout(time, self.wait_until_requested()).await.is_err()
+        tokio::time::timeout(time, self.wait_until_requested())
+            .await
+            .is_err()
     }
 
     /// Whether shutdown was requested.
@@ -377,7 +407,10 @@ mod tests {
             tokio::time::sleep(MINUTE).await;
             Err("disk is gone")
         });
-        let expected = TaskFailure { task: "vital", cause: "disk is gone".to_owned() };
+        let expected = TaskFailure {
+            task: "vital",
+            cause: "disk is gone".to_owned(),
+        };
         assert_eq!(early.await, expected);
         tasks.spawn("second", OnError::StopNode, async { Err("too late") });
         assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
@@ -400,7 +433,9 @@ mod tests {
     async fn a_blocking_closure_returns_its_result_or_failure() {
         let tasks = Tasks::new();
         assert_eq!(tasks.spawn_blocking("sum", || 1 + 1).await, Ok(2));
-        let failure = tasks.spawn_blocking("broken", || -> u8 { panic!("by design") }).await;
+        let failure = tasks
+            .spawn_blocking("broken", || -> u8 { panic!("by design") })
+            .await;
         assert_eq!(failure.unwrap_err().task, "broken");
         assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
     }
@@ -415,7 +450,10 @@ mod tests {
             let span = tracing::info_span!("request");
             let registry = registry.clone();
             let probe = move || current(&registry);
-            (span.id(), span.in_scope(|| Tasks::new().spawn_blocking("look", probe)))
+            (
+                span.id(),
+                span.in_scope(|| Tasks::new().spawn_blocking("look", probe)),
+            )
         });
         assert!(span.is_some());
         assert_eq!(found.await, Ok(span));
@@ -441,7 +479,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn without_a_failure_failed_waits() {
         let tasks = Tasks::new();
-        tasks.spawn("fine", OnError::StopNode, async { Ok::<(), Infallible>(()) });
-        assert!(tokio::time::timeout(MINUTE, tasks.wait_for_failure()).await.is_err());
+        tasks.spawn("fine", OnError::StopNode, async {
+            Ok::<(), Infallible>(())
+        });
+        assert!(
+            tokio::time::timeout(MINUTE, tasks.wait_for_failure())
+                .await
+                .is_err()
+        );
     }
 }

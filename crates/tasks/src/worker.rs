@@ -30,12 +30,18 @@ impl Worker {
         let (alive, dropped) = oneshot::channel();
         let run = move || runtime.block_on(dropped);
         std::thread::Builder::new().name(name).spawn(run)?;
-        Ok(Self { runtime: handle, alive: Some(Arc::new(alive)) })
+        Ok(Self {
+            runtime: handle,
+            alive: Some(Arc::new(alive)),
+        })
     }
 
     /// The thread of the caller, which runs a runtime.
     pub fn current() -> Self {
-        Self { runtime: Handle::current(), alive: None }
+        Self {
+            runtime: Handle::current(),
+            alive: None,
+        }
     }
 
     /// Starts a task on this thread.
@@ -107,7 +113,11 @@ mod tests {
             let _alive = alive;
             std::future::pending::<()>().await;
         });
-        assert!(tokio::time::timeout(std::time::Duration::from_millis(1), work).await.is_err());
+        assert!(
+            tokio::time::timeout(std::time::Duration::from_millis(1), work)
+                .await
+                .is_err()
+        );
         assert!(dropped.await.is_err());
     }
 }

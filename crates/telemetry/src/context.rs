@@ -49,14 +49,25 @@ impl TraceContext {
 
     /// Formats the `traceparent` header.
     pub fn header(self) -> String {
-        format!("00-{}-{:016x}-{:02x}", self.trace, self.span, u8::from(self.is_sampled))
+        format!(
+            "00-{}-{:016x}-{:02x}",
+            self.trace,
+            self.span,
+            u8::from(self.is_sampled)
+        )
     }
 }
 
 /// Converts a trace context to the type of the library.
 pub(super) fn to_span_context(context: TraceContext, is_remote: bool) -> SpanContext {
     let flags = TraceFlags::default().with_sampled(context.is_sampled);
-    SpanContext::new(context.trace, context.span.into(), flags, is_remote, TraceState::NONE)
+    SpanContext::new(
+        context.trace,
+        context.span.into(),
+        flags,
+        is_remote,
+        TraceState::NONE,
+    )
 }
 
 /// Converts a trace context of the library to ours.
@@ -77,7 +88,10 @@ mod tests {
     #[test]
     fn header_round_trips() {
         let context = TraceContext::parse(SAMPLED).unwrap();
-        assert_eq!(context.trace.to_string(), "4bf92f3577b34da6a3ce929d0e0e4736");
+        assert_eq!(
+            context.trace.to_string(),
+            "4bf92f3577b34da6a3ce929d0e0e4736"
+        );
         assert_eq!(context.span, 0x00f0_67aa_0ba9_02b7);
         assert!(context.is_sampled);
         assert_eq!(context.header(), SAMPLED);

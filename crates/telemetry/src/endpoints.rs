@@ -22,8 +22,12 @@ pub struct EndpointInfo {
 }
 
 /// Stands for all requests that match no endpoint.
-const OTHER: EndpointInfo =
-    EndpointInfo { method: "other", route: "other", is_traced: false, is_internal: false };
+const OTHER: EndpointInfo = EndpointInfo {
+    method: "other",
+    route: "other",
+    is_traced: false,
+    is_internal: false,
+};
 
 /// The metrics of all endpoints.
 pub struct Endpoints {
@@ -44,7 +48,10 @@ impl Metrics {
     /// call on.
     pub fn endpoints(&self, all: impl Iterator<Item = EndpointInfo>) -> Endpoints {
         let one = |endpoint| EndpointMetrics::new(&self.recorder, endpoint);
-        Endpoints { all: all.map(one).collect(), other: one(OTHER) }
+        Endpoints {
+            all: all.map(one).collect(),
+            other: one(OTHER),
+        }
     }
 }
 
@@ -59,7 +66,11 @@ impl Endpoints {
 
 impl EndpointMetrics {
     fn new(recorder: &Arc<Recorder>, endpoint: EndpointInfo) -> Self {
-        let metrics = Self { endpoint, codes: Mutex::default(), recorder: recorder.clone() };
+        let metrics = Self {
+            endpoint,
+            codes: Mutex::default(),
+            recorder: recorder.clone(),
+        };
         metrics.count(200, endpoint.is_internal, 0);
         metrics
     }
@@ -69,10 +80,17 @@ impl EndpointMetrics {
             let code = code.to_string();
             let EndpointInfo { method, route, .. } = self.endpoint;
             let labels = [("method", method), ("route", route), ("code", &code)];
-            let metric = if is_internal { &HTTP_INTERNAL_REQUESTS } else { &HTTP_REQUESTS };
+            let metric = if is_internal {
+                &HTTP_INTERNAL_REQUESTS
+            } else {
+                &HTTP_REQUESTS
+            };
             Counter::new(&self.recorder, metric, &labels)
         };
-        lock(&self.codes).entry((code, is_internal)).or_insert_with(counter).add(amount);
+        lock(&self.codes)
+            .entry((code, is_internal))
+            .or_insert_with(counter)
+            .add(amount);
     }
 
     /// Counts a response. A request that another node has forwarded is internal.

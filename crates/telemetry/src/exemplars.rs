@@ -46,7 +46,12 @@ impl Exemplars {
             // Writing to a String does not fail.
             let _ = write!(prefix, "{label}=\"{value}\",");
         }
-        let new = || Arc::new(HistogramExemplars { bounds, buckets: Mutex::default() });
+        let new = || {
+            Arc::new(HistogramExemplars {
+                bounds,
+                buckets: Mutex::default(),
+            })
+        };
         lock(&self.0).entry(prefix).or_insert_with(new).clone()
     }
 
@@ -55,6 +60,8 @@ impl Exemplars {
         let (prefix, rest) = line.rsplit_once("le=\"")?;
         let bound = rest.split_once('"')?.0.parse().ok()?;
         let histogram = lock(&self.0).get(prefix)?.clone();
-        lock(&histogram.buckets).get(&histogram.bucket_index(bound)).copied()
+        lock(&histogram.buckets)
+            .get(&histogram.bucket_index(bound))
+            .copied()
     }
 }

@@ -37,8 +37,12 @@ pub(super) fn render(recorder: &Recorder, format: Format, hidden: &[String]) -> 
             out.push('\n');
         }
         // Writing to a String does not fail.
-        let _ = comments.iter().try_for_each(|line| write_comment(&mut out, line, format));
-        let _ = series.iter().try_for_each(|line| write_series(&mut out, line, recorder, format));
+        let _ = comments
+            .iter()
+            .try_for_each(|line| write_comment(&mut out, line, format));
+        let _ = series
+            .iter()
+            .try_for_each(|line| write_series(&mut out, line, recorder, format));
     }
     if format == Format::OpenMetrics {
         out.push_str("# EOF\n");
@@ -51,11 +55,20 @@ fn write_comment(out: &mut String, line: &str, format: Format) -> fmt::Result {
     let mut words = line.splitn(4, ' ').skip(1);
     let [keyword, name, text] = [(); 3].map(|()| words.next().unwrap_or_default());
     let counter = name.strip_suffix("_total");
-    let text = if keyword == "TYPE" && counter.is_some() { "counter" } else { text };
+    let text = if keyword == "TYPE" && counter.is_some() {
+        "counter"
+    } else {
+        text
+    };
     match format {
         Format::Prometheus => writeln!(out, "# {keyword} {name} {text}"),
         Format::OpenMetrics => {
-            writeln!(out, "# {keyword} {} {}", counter.unwrap_or(name), text.replace('"', "\\\""))
+            writeln!(
+                out,
+                "# {keyword} {} {}",
+                counter.unwrap_or(name),
+                text.replace('"', "\\\"")
+            )
         }
     }
 }
@@ -65,7 +78,11 @@ fn write_series(out: &mut String, line: &str, recorder: &Recorder, format: Forma
     if format == Format::OpenMetrics
         && let Some((value, Exemplar { trace, unix })) = recorder.exemplars.find_for_line(line)
     {
-        write!(out, " # {{trace_id=\"{trace}\"}} {value} {:.3}", unix.as_secs_f64())?;
+        write!(
+            out,
+            " # {{trace_id=\"{trace}\"}} {value} {:.3}",
+            unix.as_secs_f64()
+        )?;
     }
     writeln!(out)
 }
@@ -122,15 +139,28 @@ b_count 4
     #[test]
     fn both_formats_escape_labels_and_show_values_and_exemplars_in_their_buckets() {
         let kind = MetricKind::Histogram(Buckets::Long);
-        let times = MetricSpec { name: "b", kind, labels: &[], help: "Times." };
+        let times = MetricSpec {
+            name: "b",
+            kind,
+            labels: &[],
+            help: "Times.",
+        };
         let kind = MetricKind::Counter;
         let help = "All \"of\" them.";
-        let all = MetricSpec { name: "a_total", kind, labels: &["of"], help };
+        let all = MetricSpec {
+            name: "a_total",
+            kind,
+            labels: &["of"],
+            help,
+        };
         let recorder = Recorder::new(&[times, all]);
         let histogram = Histogram::new(&recorder, &times, &[]);
         let unix = Duration::from_millis(1_700_000_000_125);
         for (trace, nanos) in [(0xaa, 4_000_000), (0xab, 10_000_000), (0xac, 10_000_001)] {
-            let exemplar = Exemplar { trace: TraceId::from(trace), unix };
+            let exemplar = Exemplar {
+                trace: TraceId::from(trace),
+                unix,
+            };
             histogram.observe_with_exemplar(Duration::from_nanos(nanos), Some(exemplar));
         }
         histogram.observe(Duration::from_secs(100));
@@ -140,6 +170,9 @@ b_count 4
         counter("hidden").increment();
         let hidden = ["of=\"hidden\"".to_owned()];
         assert_eq!(render(&recorder, Format::Prometheus, &hidden), PROMETHEUS);
-        assert_eq!(render(&recorder, Format::OpenMetrics, &hidden), OPEN_METRICS);
+        assert_eq!(
+            render(&recorder, Format::OpenMetrics, &hidden),
+            OPEN_METRICS
+        );
     }
 }

@@ -101,7 +101,10 @@ impl Metrics {
         let tenant = if has_series { tenant } else { "other" };
         let labels = [("resource", resource), ("tenant", tenant)];
         let counter = || Counter::new(&self.recorder, &ADMISSION_SHED, &labels);
-        series.entry((resource, tenant.to_owned())).or_insert_with(counter).add(amount);
+        series
+            .entry((resource, tenant.to_owned()))
+            .or_insert_with(counter)
+            .add(amount);
     }
 
     /// Publishes the id of the cluster and the name of this node.
@@ -118,12 +121,20 @@ impl Metrics {
 
     /// All series in the Prometheus text format.
     pub fn render(&self) -> String {
-        exposition::render(&self.recorder, Format::Prometheus, &self.hidden_label_prefixes())
+        exposition::render(
+            &self.recorder,
+            Format::Prometheus,
+            &self.hidden_label_prefixes(),
+        )
     }
 
     /// All series in the OpenMetrics format, which can link buckets to traces.
     pub fn render_open_metrics(&self) -> String {
-        exposition::render(&self.recorder, Format::OpenMetrics, &self.hidden_label_prefixes())
+        exposition::render(
+            &self.recorder,
+            Format::OpenMetrics,
+            &self.hidden_label_prefixes(),
+        )
     }
 
     /// Sorts the observations of histograms into their buckets. Call it regularly: until then, or

@@ -103,6 +103,10 @@ label! { /// Why a message from another node was refused.
 impl OkOrError {
     /// `Ok` or `Error`, like the result.
     pub fn from_result<T, E>(result: &Result<T, E>) -> Self {
-        if result.is_ok() { Self::Ok } else { Self::Error }
+        if result.is_ok() {
+            Self::Ok
+        } else {
+            Self::Error
+        }
     }
 }

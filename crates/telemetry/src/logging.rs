@@ -84,7 +84,11 @@ fn on_panic(info: &PanicHookInfo<'_>, queue: &Queue) {
         location = info.location().map(tracing::field::display),
         backtrace = backtrace.map(tracing::field::display),
         "a panic has aborted {}; please report this bug",
-        if may_unwind { "one request" } else { "this node" }
+        if may_unwind {
+            "one request"
+        } else {
+            "this node"
+        }
     );
     if !may_unwind {
         queue.close();
@@ -106,7 +110,10 @@ fn fmt_layer(
     let filter = format!("openraft=error,{directives}");
     let filter = filter
         .parse::<Targets>()
-        .map_err(|source| DiagnosticsError::Filter { found: config.log_level.clone(), source })?;
+        .map_err(|source| DiagnosticsError::Filter {
+            found: config.log_level.clone(),
+            source,
+        })?;
     // Spans go to the trace collector only. Without the hint, `tracing` forgets the configured
     // level, and evaluates each `debug!` and `trace!` of all libraries whenever it is reached.
     let filter = filter.and(filter_fn(|it| !it.is_span()).with_max_level_hint(Level::TRACE));
@@ -117,14 +124,31 @@ fn fmt_layer(
         LogFormat::Json => true,
         LogFormat::Text => false,
     };
-    let writer = LineWriter { queue, events, is_json, node: node.cloned() };
+    let writer = LineWriter {
+        queue,
+        events,
+        is_json,
+        node: node.cloned(),
+    };
     let printed = tracing_subscriber::fmt::layer().with_writer(writer);
     Ok(if is_json {
-        printed.json().flatten_event(true).with_filter(filter).boxed()
+        printed
+            .json()
+            .flatten_event(true)
+            .with_filter(filter)
+            .boxed()
     } else if config.language == LogLanguage::Spanish {
-        printed.with_ansi(false).event_format(SpanishFormat).with_filter(filter).boxed()
+        printed
+            .with_ansi(false)
+            .event_format(SpanishFormat)
+            .with_filter(filter)
+            .boxed()
     } else {
-        printed.with_ansi(false).with_target(false).with_filter(filter).boxed()
+        printed
+            .with_ansi(false)
+            .with_target(false)
+            .with_filter(filter)
+            .boxed()
     })
 }
 
@@ -139,7 +163,11 @@ impl FlushGuard {
         metrics: &Metrics,
     ) -> Result<Self, DiagnosticsError> {
         let dropped = metrics.output.log_lines_dropped.clone();
-        let queue = Arc::new(Queue { state: Mutex::default(), changed: Condvar::new(), dropped });
+        let queue = Arc::new(Queue {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            dropped,
+        });
         let waiting = Arc::clone(&queue);
         let write = move || {
             while let Some(lines) = waiting.take() {
@@ -150,7 +178,9 @@ impl FlushGuard {
             waiting.lock().closed = true;
             waiting.changed.notify_all();
         };
-        let thread = std::thread::Builder::new().name("logging".to_owned()).spawn(write);
+        let thread = std::thread::Builder::new()
+            .name("logging".to_owned())
+            .spawn(write);
         thread.map_err(DiagnosticsError::Thread)?;
         Ok(Self(queue))
     }
@@ -187,7 +217,10 @@ impl Queue {
         let mut state = self.lock();
         state.closing = true;
         self.changed.notify_all();
-        drop(self.changed.wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.closed));
+        drop(
+            self.changed
+                .wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.closed),
+        );
     }
 
     /// Waits for lines and returns all of them; `None` when the queue is closed and empty.
@@ -248,13 +281,18 @@ impl Write for &LineWriter {
         if self.is_json {
             line.push(b'{');
             // Node names and trace ids need no escaping.
-            node.iter().try_for_each(|node| write!(line, "\"node\":\"{node}\","))?;
-            trace.iter().try_for_each(|trace| write!(line, "\"trace_id\":\"{trace}\","))?;
+            node.iter()
+                .try_for_each(|node| write!(line, "\"node\":\"{node}\","))?;
+            trace
+                .iter()
+                .try_for_each(|trace| write!(line, "\"trace_id\":\"{trace}\","))?;
             line.extend_from_slice(event.strip_prefix(b"{").unwrap_or(event));
         } else {
             node.iter().try_for_each(|node| write!(line, "{node} "))?;
             line.extend_from_slice(event.strip_suffix(b"\n").unwrap_or(event));
-            trace.iter().try_for_each(|trace| write!(line, " trace_id={trace}"))?;
+            trace
+                .iter()
+                .try_for_each(|trace| write!(line, " trace_id={trace}"))?;
             line.push(b'\n');
         }
         self.queue.push(&line);
@@ -317,7 +355,13 @@ mod tests {
         assert_eq!(line["message"], "this node leads");
         assert_eq!(line["term"], 3);
         assert!(line["timestamp"].as_str().unwrap().ends_with('Z'), "{text}");
-        assert!(line["target"].as_str().unwrap().starts_with("bitacora_telemetry::"), "{text}");
+        assert!(
+            line["target"]
+                .as_str()
+                .unwrap()
+                .starts_with("bitacora_telemetry::"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -331,12 +375,17 @@ mod tests {
             tracing::warn!(%trace, "two");
         };
         let text = printed(LogFormat::Json, "warn", log);
-        let lines: Vec<serde_json::Value> =
-            text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let lines: Vec<serde_json::Value> = text
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
         assert_eq!(lines[0]["trace_id"], lines[1]["trace"], "{text}");
         assert_eq!(lines[1]["trace_id"], serde_json::Value::Null, "{text}");
         let text = printed(LogFormat::Text, "warn", log);
-        let ends = text.lines().map(|line| line.contains(" trace_id=")).collect::<Vec<_>>();
+        let ends = text
+            .lines()
+            .map(|line| line.contains(" trace_id="))
+            .collect::<Vec<_>>();
         assert_eq!(ends, [true, false], "{text}");
     }
 
@@ -354,7 +403,10 @@ mod tests {
             let fmt_layer = fmt_layer(&config, None, &guard, &metrics).unwrap();
             let subscriber =
                 Registry::default().with(vec![fmt_layer, requests::tests::collecting_layer().0]);
-            assert_eq!(tracing::Subscriber::max_level_hint(&subscriber), Some(expected.into()));
+            assert_eq!(
+                tracing::Subscriber::max_level_hint(&subscriber),
+                Some(expected.into())
+            );
         }
     }
 
@@ -365,7 +417,10 @@ mod tests {
             tracing::warn!(peer = "node2", "no heartbeat");
         });
         assert!(text.starts_with("node1 20"), "{text}");
-        assert!(text.contains("WARN") && text.contains("no heartbeat peer=\"node2\""), "{text}");
+        assert!(
+            text.contains("WARN") && text.contains("no heartbeat peer=\"node2\""),
+            "{text}"
+        );
         assert_eq!(text.lines().count(), 1, "{text}");
     }
 
@@ -394,9 +449,16 @@ mod tests {
             guard.0.push(&line);
         }
         let text = metrics.render();
-        let dropped =
-            text.lines().find(|line| line.starts_with("bitacora_log_lines_dropped_total"));
-        let dropped: usize = dropped.unwrap().rsplit(' ').next().unwrap().parse().unwrap();
+        let dropped = text
+            .lines()
+            .find(|line| line.starts_with("bitacora_log_lines_dropped_total"));
+        let dropped: usize = dropped
+            .unwrap()
+            .rsplit(' ')
+            .next()
+            .unwrap()
+            .parse()
+            .unwrap();
         assert!((fit..=2 * fit).contains(&dropped), "{dropped}");
         drop(release);
         drop(guard);

@@ -401,9 +401,12 @@ impl FollowerMetrics {
     /// Publishes the options for heartbeats and elections, so that dashboards can compare with
     /// them.
     pub fn set_timing_options(&self, timing: &TimingConfig) {
-        self.heartbeat_interval.set_duration(timing.heartbeat_interval);
-        self.election_timeout_min.set_duration(timing.election_timeout_min);
-        self.election_timeout_max.set_duration(timing.election_timeout_max);
+        self.heartbeat_interval
+            .set_duration(timing.heartbeat_interval);
+        self.election_timeout_min
+            .set_duration(timing.election_timeout_min);
+        self.election_timeout_max
+            .set_duration(timing.election_timeout_max);
     }
 }
 
@@ -423,7 +426,11 @@ pub fn reference_markdown() -> String {
             MetricKind::Histogram(buckets) => format!("histogram ({buckets:?})"),
             other => other.as_str().to_owned(),
         };
-        let labels: Vec<_> = row.labels.iter().map(|label| format!("`{label}`")).collect();
+        let labels: Vec<_> = row
+            .labels
+            .iter()
+            .map(|label| format!("`{label}`"))
+            .collect();
         let name = row.name;
         let labels = labels.join(", ");
         let help = row.help;
@@ -441,6 +448,9 @@ pub fn reference_markdown() -> String {
 }
 
 fn values<L: Label>(out: &mut String, name: &str) {
-    let values: Vec<_> = L::ALL.iter().map(|value| format!("`{}`", value.as_str())).collect();
+    let values: Vec<_> = L::ALL
+        .iter()
+        .map(|value| format!("`{}`", value.as_str()))
+        .collect();
     let _ = writeln!(out, "- `{name}` `{}`: {}", L::NAME, values.join(", "));
 }

@@ -19,9 +19,16 @@ impl Metrics {
     pub fn peer(&self, name: &NodeName) -> Arc<PeerMetrics> {
         let new = || {
             let metrics = PeerMetrics::new(&self.recorder, &[("peer", name.as_str())]);
-            Peer { metrics: Arc::new(metrics), is_visible: false }
+            Peer {
+                metrics: Arc::new(metrics),
+                is_visible: false,
+            }
         };
-        lock(&self.peers).entry(name.clone()).or_insert_with(new).metrics.clone()
+        lock(&self.peers)
+            .entry(name.clone())
+            .or_insert_with(new)
+            .metrics
+            .clone()
     }
 
     /// Makes the series of these peers visible, and hides those of all others. The leader passes
@@ -40,7 +47,9 @@ impl Metrics {
     pub(super) fn hidden_label_prefixes(&self) -> Vec<String> {
         let peers = lock(&self.peers);
         let hidden = peers.iter().filter(|(_, peer)| !peer.is_visible);
-        hidden.map(|(name, _)| format!("{{peer=\"{name}\"")).collect()
+        hidden
+            .map(|(name, _)| format!("{{peer=\"{name}\""))
+            .collect()
     }
 }
 
@@ -48,7 +57,11 @@ impl PeerMetrics {
     /// Resets the values that are only valid while this node leads.
     fn reset_gauges(&self) {
         let lag = [&self.match_index, &self.lag_entries, &self.lag_seconds];
-        let snapshot = [&self.snapshot_size, &self.snapshot_received, &self.snapshot_decoded];
+        let snapshot = [
+            &self.snapshot_size,
+            &self.snapshot_received,
+            &self.snapshot_decoded,
+        ];
         for gauge in lag.into_iter().chain(snapshot) {
             gauge.set(0);
         }

@@ -116,7 +116,10 @@ impl Recorder {
                 MetricKind::Histogram(_) => recorder.describe_histogram(name, None, help),
             }
         }
-        Self { inner: recorder, exemplars: Exemplars::default() }
+        Self {
+            inner: recorder,
+            exemplars: Exemplars::default(),
+        }
     }
 
     /// All series in the Prometheus text format, in no particular order.
@@ -131,7 +134,11 @@ impl Recorder {
 
 fn key(row: &MetricSpec, labels: &[(&'static str, &str)]) -> Key {
     let names: Vec<_> = labels.iter().map(|(name, _)| *name).collect();
-    debug_assert_eq!(names, row.labels, "{}: the labels must be those of its row", row.name);
+    debug_assert_eq!(
+        names, row.labels,
+        "{}: the labels must be those of its row",
+        row.name
+    );
     let label =
         |(name, value): &(&'static str, &str)| metrics::Label::new(*name, (*value).to_owned());
     Key::from_parts(row.name, labels.iter().map(label).collect::<Vec<_>>())
@@ -149,7 +156,11 @@ pub struct Counter(metrics::Counter);
 
 impl Series for Counter {
     fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
-        Self(recorder.inner.register_counter(&key(row, fixed_labels), &METADATA))
+        Self(
+            recorder
+                .inner
+                .register_counter(&key(row, fixed_labels), &METADATA),
+        )
     }
 }
 
@@ -171,7 +182,9 @@ pub struct Gauge(metrics::Gauge);
 
 impl Series for Gauge {
     fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
-        let gauge = recorder.inner.register_gauge(&key(row, fixed_labels), &METADATA);
+        let gauge = recorder
+            .inner
+            .register_gauge(&key(row, fixed_labels), &METADATA);
         // The system may not report a value of the process. An unknown value must not look like 0.
         if row.name.starts_with("process_") && row.kind == MetricKind::Gauge {
             gauge.set(f64::NAN);
@@ -182,7 +195,10 @@ impl Series for Gauge {
 
 impl Gauge {
     /// Sets the value. Exact up to 2^53.
-    #[expect(clippy::cast_precision_loss, reason = "a gauge is a float, and no value reaches 2^53")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "a gauge is a float, and no value reaches 2^53"
+    )]
     pub fn set(&self, value: u64) {
         self.0.set(value as f64);
     }
@@ -238,7 +254,10 @@ pub struct SecondsCounter {
 
 impl Series for SecondsCounter {
     fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
-        Self { gauge: Gauge::new(recorder, row, fixed_labels), total: Arc::default() }
+        Self {
+            gauge: Gauge::new(recorder, row, fixed_labels),
+            total: Arc::default(),
+        }
     }
 }
 
@@ -260,10 +279,18 @@ pub struct Histogram {
 
 impl Series for Histogram {
     fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
-        let bounds =
-            if let MetricKind::Histogram(buckets) = row.kind { buckets.bounds() } else { &[] };
-        let inner = recorder.inner.register_histogram(&key(row, fixed_labels), &METADATA);
-        Self { inner, exemplars: recorder.exemplars.register(row.name, fixed_labels, bounds) }
+        let bounds = if let MetricKind::Histogram(buckets) = row.kind {
+            buckets.bounds()
+        } else {
+            &[]
+        };
+        let inner = recorder
+            .inner
+            .register_histogram(&key(row, fixed_labels), &METADATA);
+        Self {
+            inner,
+            exemplars: recorder.exemplars.register(row.name, fixed_labels, bounds),
+        }
     }
 }
 
@@ -290,7 +317,11 @@ pub struct Labeled<L, S>(Vec<S>, PhantomData<L>);
 impl<L: Label, S: Series> Series for Labeled<L, S> {
     fn new(recorder: &Recorder, row: &MetricSpec, fixed_labels: &[(&'static str, &str)]) -> Self {
         let one = |value: &L| {
-            S::new(recorder, row, &[fixed_labels, &[(L::NAME, value.as_str())]].concat())
+            S::new(
+                recorder,
+                row,
+                &[fixed_labels, &[(L::NAME, value.as_str())]].concat(),
+            )
         };
         Self(L::ALL.iter().map(one).collect(), PhantomData)
     }

@@ -25,7 +25,10 @@ impl FormatEvent<Registry, DefaultFields> for SpanishFormat {
     ) -> fmt::Result {
         let mut fields = BTreeMap::new();
         event.record(&mut |field: &Field, value: &dyn fmt::Debug| {
-            fields.insert(field.name(), format!("{value:?}").trim_matches('"').to_owned());
+            fields.insert(
+                field.name(),
+                format!("{value:?}").trim_matches('"').to_owned(),
+            );
         });
         let name = fields.get("event").map_or("", String::as_str);
         let is_routine =
@@ -48,7 +51,10 @@ fn translate(event: &str, fields: &BTreeMap<&str, String>) -> Option<String> {
     Some(match event {
         "waiting" => match fields.get("misdirected") {
             Some(nodes) => format!("{nodes} no encuentra a este nodo: corrige su URL_LIDER"),
-            None => format!("Esperando a {} para crear el clúster", fields.get("absent")?),
+            None => format!(
+                "Esperando a {} para crear el clúster",
+                fields.get("absent")?
+            ),
         },
         "waiting_for_leader" => "Esperando un líder; si tarda, ejecuta bitacora doctor".to_owned(),
         "member_found" => format!("Un miembro responde en {}", fields.get("url")?),

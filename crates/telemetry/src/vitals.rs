@@ -47,7 +47,11 @@ impl DurationWindow {
         drop(samples);
         elapsed.sort_unstable();
         let at = |percentile: usize| elapsed.get(elapsed.len() * percentile / 100).copied();
-        Some(DurationStats { median: at(50)?, p95: at(95)?, max: *elapsed.last()? })
+        Some(DurationStats {
+            median: at(50)?,
+            p95: at(95)?,
+            max: *elapsed.last()?,
+        })
     }
 }
 
@@ -92,14 +96,22 @@ mod tests {
         }
         assert_eq!(
             recent.stats_since(ms(50)),
-            Some(DurationStats { median: ms(3), p95: ms(7), max: ms(7) })
+            Some(DurationStats {
+                median: ms(3),
+                p95: ms(7),
+                max: ms(7)
+            })
         );
         for at in 0..2 * SAMPLES_MAX as u64 {
             recent.add(ms(1000 + at), ms(2));
         }
         assert_eq!(
             recent.stats_since(ms(0)),
-            Some(DurationStats { median: ms(2), p95: ms(2), max: ms(2) })
+            Some(DurationStats {
+                median: ms(2),
+                p95: ms(2),
+                max: ms(2)
+            })
         );
     }
 
@@ -112,7 +124,21 @@ mod tests {
             }
             recent.stats_since(ms(0)).unwrap()
         };
-        assert_eq!(stats_since(1), DurationStats { median: ms(1), p95: ms(1), max: ms(90) });
-        assert_eq!(stats_since(5), DurationStats { median: ms(1), p95: ms(90), max: ms(90) });
+        assert_eq!(
+            stats_since(1),
+            DurationStats {
+                median: ms(1),
+                p95: ms(1),
+                max: ms(90)
+            }
+        );
+        assert_eq!(
+            stats_since(5),
+            DurationStats {
+                median: ms(1),
+                p95: ms(90),
+                max: ms(90)
+            }
+        );
     }
 }

@@ -24,7 +24,10 @@ pub struct Key(Repr);
 
 #[derive(Clone)]
 enum Repr {
-    Inline { length: u8, bytes: [u8; INLINE_BYTES] },
+    Inline {
+        length: u8,
+        bytes: [u8; INLINE_BYTES],
+    },
     Heap(Arc<[u8]>),
 }
 
@@ -70,10 +73,16 @@ impl Repr {
     /// A short key as numbers with the same order, which need no call of `memcmp`. The bytes after
     /// the key are zero, so the length decides between `a` and `a\0`. The two chunks overlap.
     fn as_integers(&self) -> Option<(u128, u64, u8)> {
-        let Self::Inline { length, bytes } = self else { return None };
+        let Self::Inline { length, bytes } = self else {
+            return None;
+        };
         let first = bytes.first_chunk()?;
         let last = bytes.last_chunk()?;
-        Some((u128::from_be_bytes(*first), u64::from_be_bytes(*last), *length))
+        Some((
+            u128::from_be_bytes(*first),
+            u64::from_be_bytes(*last),
+            *length,
+        ))
     }
 }
 
@@ -137,7 +146,10 @@ mod tests {
         assert_eq!(Key::new(""), Err(ValidationError::KeyEmpty));
         assert!(Key::new("k".repeat(KEY_MAX_BYTES)).is_ok());
         let long = "k".repeat(KEY_MAX_BYTES + 1);
-        assert_eq!(Key::new(long), Err(ValidationError::KeyTooLong(KEY_MAX_BYTES + 1)));
+        assert_eq!(
+            Key::new(long),
+            Err(ValidationError::KeyTooLong(KEY_MAX_BYTES + 1))
+        );
         assert_eq!(Key::new(b"a\xff").unwrap().as_bytes(), b"a\xff");
     }
 
@@ -149,16 +161,33 @@ mod tests {
                 all.push(Key::new([&vec![0; zeros], end].concat()).unwrap());
             }
         }
-        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
-            assert_eq!(one.cmp(other), one.as_bytes().cmp(other.as_bytes()), "{one:?} {other:?}");
+        for (one, other) in all
+            .iter()
+            .flat_map(|one| all.iter().map(move |other| (one, other)))
+        {
+            assert_eq!(
+                one.cmp(other),
+                one.as_bytes().cmp(other.as_bytes()),
+                "{one:?} {other:?}"
+            );
         }
     }
 
     #[test]
     fn short_and_long_keys_are_one_order() {
-        let lengths =
-            [1, INLINE_BYTES - 1, INLINE_BYTES, INLINE_BYTES + 1, 255, 256, KEY_MAX_BYTES];
-        let texts: Vec<_> = ["a", "b"].iter().flat_map(|c| lengths.map(|n| c.repeat(n))).collect();
+        let lengths = [
+            1,
+            INLINE_BYTES - 1,
+            INLINE_BYTES,
+            INLINE_BYTES + 1,
+            255,
+            256,
+            KEY_MAX_BYTES,
+        ];
+        let texts: Vec<_> = ["a", "b"]
+            .iter()
+            .flat_map(|c| lengths.map(|n| c.repeat(n)))
+            .collect();
         let keys: Vec<Key> = texts.iter().map(|text| text.parse().unwrap()).collect();
         assert!(keys.is_sorted());
         for (key, text) in keys.iter().zip(&texts) {

@@ -132,7 +132,10 @@ pub enum ValidationError {
          not only dots; found {0:?}"
     )]
     WriteId(String),
-    #[error("a message is one line of text, of 1 to {} bytes in UTF-8", Message::MAX_BYTES)]
+    #[error(
+        "a message is one line of text, of 1 to {} bytes in UTF-8",
+        Message::MAX_BYTES
+    )]
     Message,
     #[error("a cluster id has 32 hexadecimal digits; found {0:?}")]
     ClusterId(String),
@@ -149,29 +152,45 @@ pub enum ValidationError {
 /// Parses a duration like `500ms`, `2s`, `1m`, `24h` or `30d`. The unit is required.
 pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
     let invalid = || ValidationError::Duration(text.to_owned());
-    let unit_at = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
+    let unit_at = text
+        .find(|c: char| !c.is_ascii_digit())
+        .ok_or_else(invalid)?;
     let (number, unit) = text.split_at(unit_at);
     let number: u64 = number.parse().map_err(|_| invalid())?;
-    let (_, unit_ms) = TIME_UNITS.into_iter().find(|it| it.0 == unit).ok_or_else(invalid)?;
-    number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(invalid)
+    let (_, unit_ms) = TIME_UNITS
+        .into_iter()
+        .find(|it| it.0 == unit)
+        .ok_or_else(invalid)?;
+    number
+        .checked_mul(unit_ms)
+        .map(Duration::from_millis)
+        .ok_or_else(invalid)
 }
 
 /// The name of each unit, and its milliseconds.
-const TIME_UNITS: [(&str, u64); 5] =
-    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+const TIME_UNITS: [(&str, u64); 5] = [
+    ("d", 86_400_000),
+    ("h", 3_600_000),
+    ("m", 60_000),
+    ("s", 1000),
+    ("ms", 1),
+];
 
 /// Whole milliseconds in the largest unit that is exact, as [`parse_duration`] reads them.
 pub fn format_duration(duration: Duration) -> String {
     let ms = whole_ms(duration);
-    let (unit, unit_ms) =
-        TIME_UNITS.into_iter().find(|it| ms.is_multiple_of(it.1)).unwrap_or(("ms", 1));
+    let (unit, unit_ms) = TIME_UNITS
+        .into_iter()
+        .find(|it| ms.is_multiple_of(it.1))
+        .unwrap_or(("ms", 1));
     format!("{}{unit}", ms / unit_ms)
 }
 
 /// Parses a number of bytes, or a size with a unit, like `4GiB` or `500MB`.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let size =
-        text.parse().map_err(|_| format!("expected a size like 256 or 16KiB, found {text:?}"));
+    let size = text
+        .parse()
+        .map_err(|_| format!("expected a size like 256 or 16KiB, found {text:?}"));
     size.map(|bytesize::ByteSize(bytes)| bytes)
 }
 
@@ -278,7 +297,9 @@ impl FromStr for LeaseId {
     fn from_str(text: &str) -> Result<Self, ValidationError> {
         let is_hex = (1..=16).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_hexdigit());
         let number = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
-        number.and_then(Self::new).ok_or_else(|| ValidationError::LeaseId(text.to_owned()))
+        number
+            .and_then(Self::new)
+            .ok_or_else(|| ValidationError::LeaseId(text.to_owned()))
     }
 }
 
@@ -413,7 +434,9 @@ impl NodeUrl {
     /// The host name, or the IP address without brackets.
     pub fn host(&self) -> &str {
         let host = self.authority().rsplit_once(':');
-        host.map_or("", |(host, _)| host.trim_start_matches('[').trim_end_matches(']'))
+        host.map_or("", |(host, _)| {
+            host.trim_start_matches('[').trim_end_matches(']')
+        })
     }
 
     /// The same URL for TLS: it begins with `https://`.
@@ -463,13 +486,17 @@ impl FromStr for NodeUrl {
             return Err(invalid("the host must be a name or an IP address"));
         }
         if !host.is_ascii() {
-            return Err(invalid("the host must be ASCII: write the form that begins with xn--"));
+            return Err(invalid(
+                "the host must be ASCII: write the form that begins with xn--",
+            ));
         }
         let Some(port) = port.parse::<u16>().ok().filter(|port| *port != 0) else {
             return Err(invalid("the port must be a number from 1 to 65535"));
         };
         let host = host.to_ascii_lowercase();
-        let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let ipv6 = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'));
         let normalized = match ipv6.and_then(|ipv6| ipv6.parse::<Ipv6Addr>().ok()) {
             // Nodes and clients try all addresses of `localhost`, and a node listens at only one.
             Some(Ipv6Addr::LOCALHOST) => format!("http://localhost:{port}"),
@@ -495,7 +522,10 @@ mod tests {
 
     #[test]
     fn a_key_with_its_entry_is_small_because_a_state_has_millions_of_them() {
-        assert_eq!((size_of::<(Key, KeyEntry)>(), size_of::<Option<KeyEntry>>()), (32, 8));
+        assert_eq!(
+            (size_of::<(Key, KeyEntry)>(), size_of::<Option<KeyEntry>>()),
+            (32, 8)
+        );
     }
 
     #[test]
@@ -519,17 +549,31 @@ mod tests {
             assert_eq!(url.as_str(), normalized, "{given}");
             assert_eq!(normalized.parse(), Ok(url));
         }
-        for wrong in
-            ["localhost:5000", "ftp://a:1", "http://", "http://:1", "http://a:0", "http://a:1/x"]
-        {
+        for wrong in [
+            "localhost:5000",
+            "ftp://a:1",
+            "http://",
+            "http://:1",
+            "http://a:0",
+            "http://a:1/x",
+        ] {
             assert!(wrong.parse::<NodeUrl>().is_err(), "{wrong}");
         }
-        assert!("http://::1:5000".parse::<NodeUrl>().is_err(), "an IPv6 address without brackets");
-        let foreign = "http://b\u{fc}cher:5000".parse::<NodeUrl>().unwrap_err().to_string();
+        assert!(
+            "http://::1:5000".parse::<NodeUrl>().is_err(),
+            "an IPv6 address without brackets"
+        );
+        let foreign = "http://b\u{fc}cher:5000"
+            .parse::<NodeUrl>()
+            .unwrap_err()
+            .to_string();
         assert!(foreign.contains("xn--"), "{foreign}");
         // An HTTP client ignores these zeros, so such a URL could even be reachable.
         let long = format!("http://{}127.0.0.1:5000", "0".repeat(70_000));
-        assert_eq!(long.parse::<NodeUrl>(), Err(ValidationError::NodeUrlTooLong(70_021)));
+        assert_eq!(
+            long.parse::<NodeUrl>(),
+            Err(ValidationError::NodeUrlTooLong(70_021))
+        );
     }
 
     #[test]
@@ -538,10 +582,23 @@ mod tests {
         assert_eq!(parse_duration("2s"), Ok(Duration::from_secs(2)));
         assert_eq!(parse_duration("1m"), Ok(Duration::from_mins(1)));
         assert_eq!(parse_duration("24h"), Ok(Duration::from_hours(24)));
-        let wrong =
-            ["", "5", "s", "-1s", "+1s", "1.5s", "1 s", "1w", "1S", "18446744073709551615m"];
+        let wrong = [
+            "",
+            "5",
+            "s",
+            "-1s",
+            "+1s",
+            "1.5s",
+            "1 s",
+            "1w",
+            "1S",
+            "18446744073709551615m",
+        ];
         for wrong in wrong {
-            assert_eq!(parse_duration(wrong), Err(ValidationError::Duration(wrong.to_owned())));
+            assert_eq!(
+                parse_duration(wrong),
+                Err(ValidationError::Duration(wrong.to_owned()))
+            );
         }
     }
 
@@ -549,6 +606,10 @@ mod tests {
     fn a_cluster_id_round_trips_through_text() {
         let id = ClusterId::from_bytes([7; 16]);
         assert_eq!(id.to_string().parse::<ClusterId>(), Ok(id));
-        assert!("+0000000000000000000000000000000".parse::<ClusterId>().is_err());
+        assert!(
+            "+0000000000000000000000000000000"
+                .parse::<ClusterId>()
+                .is_err()
+        );
     }
 }

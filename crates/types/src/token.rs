@@ -169,13 +169,22 @@ pub struct Rights {
 
 impl Rights {
     /// All rights.
-    pub const ADMIN: Self =
-        Self { read: Vec::new(), write: Vec::new(), metrics: false, admin: true };
+    pub const ADMIN: Self = Self {
+        read: Vec::new(),
+        write: Vec::new(),
+        metrics: false,
+        admin: true,
+    };
 
     /// The rights of a client certificate, unless others are declared for its name.
     pub fn of_certificate() -> Self {
         let all = || vec![Prefix::default()];
-        Self { read: all(), write: all(), metrics: true, admin: false }
+        Self {
+            read: all(),
+            write: all(),
+            metrics: true,
+            admin: false,
+        }
     }
 
     /// Whether these rights allow all that `other` allows.
@@ -203,7 +212,11 @@ impl Rights {
     fn retained_by(&self, limit: &Self) -> Self {
         let retain = |prefixes: &[Prefix], allowed: &[Prefix]| {
             let is_allowed = |it: &&Prefix| allowed.iter().any(|start| it.starts_with(start));
-            prefixes.iter().filter(|it| limit.admin || is_allowed(it)).cloned().collect()
+            prefixes
+                .iter()
+                .filter(|it| limit.admin || is_allowed(it))
+                .cloned()
+                .collect()
         };
         Self {
             read: retain(&self.read, &limit.read),
@@ -219,7 +232,11 @@ impl Rights {
         if count > PREFIXES_MAX {
             return Err(ValidationError::TooManyPrefixes(count));
         }
-        let mut lengths = self.read.iter().chain(&self.write).map(|prefix| prefix.len());
+        let mut lengths = self
+            .read
+            .iter()
+            .chain(&self.write)
+            .map(|prefix| prefix.len());
         match lengths.find(|length| *length > KEY_MAX_BYTES) {
             Some(long) => Err(ValidationError::KeyTooLong(long)),
             None => Ok(self),
@@ -237,7 +254,12 @@ mod tests {
             let prefix: Prefix = vec![b'a'; length].into();
             let read = vec![prefix.clone(); count / 2];
             let write = vec![prefix; count - count / 2];
-            Rights { read, write, ..Rights::default() }.validated()
+            Rights {
+                read,
+                write,
+                ..Rights::default()
+            }
+            .validated()
         };
         assert!(rights(PREFIXES_MAX, KEY_MAX_BYTES).is_ok());
         assert_eq!(
@@ -253,7 +275,10 @@ mod tests {
     #[test]
     fn every_common_name_gives_a_valid_principal_that_no_token_has() {
         let name = |common_name: &str| PrincipalName::for_certificate(common_name.as_bytes());
-        assert_eq!(name("system:api server\n").as_str(), "cert:system:api%20server%0A");
+        assert_eq!(
+            name("system:api server\n").as_str(),
+            "cert:system:api%20server%0A"
+        );
         for common_name in ["", "admin", "100%", &"ñ".repeat(300)] {
             let name = name(common_name);
             assert_eq!(name.as_str().parse(), Ok(name.clone()));

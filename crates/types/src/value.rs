@@ -87,10 +87,15 @@ impl Value {
         if both.is_empty() {
             return Ok(Self::default());
         }
-        let is_text = content_type.iter().all(|byte| *byte == b' ' || byte.is_ascii_graphic());
+        let is_text = content_type
+            .iter()
+            .all(|byte| *byte == b' ' || byte.is_ascii_graphic());
         let content_type_len = u8::try_from(content_type.len()).ok().filter(|_| is_text);
         let content_type_len = content_type_len.ok_or(ValidationError::ContentType)?;
-        let header = Header { content_type_len, ..Header::default() };
+        let header = Header {
+            content_type_len,
+            ..Header::default()
+        };
         Ok(Self(ThinArc::from_header_and_slice(header, both)))
     }
 
@@ -108,7 +113,10 @@ impl Value {
     /// The value and its content type.
     fn parts(&self) -> (&[u8], &[u8]) {
         let both = self.stored_bytes();
-        both.split_at(both.len().saturating_sub(self.header().content_type_len.into()))
+        both.split_at(
+            both.len()
+                .saturating_sub(self.header().content_type_len.into()),
+        )
     }
 
     /// The bytes of the value. Shares the buffer.
@@ -128,7 +136,9 @@ impl Value {
     /// Replaces the header. Copies the buffer if it is shared.
     fn set_header(&mut self, header: Header) {
         let is_set = self.0.with_arc_mut(|buffer| {
-            Arc::get_mut(buffer).map(|own| *own.header_mut() = header).is_some()
+            Arc::get_mut(buffer)
+                .map(|own| *own.header_mut() = header)
+                .is_some()
         });
         if !is_set {
             self.0 = ThinArc::from_header_and_slice(header, self.stored_bytes());
@@ -152,7 +162,10 @@ impl Eq for Value {}
 
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Value").field(&self.as_bytes()).field(&self.content_type()).finish()
+        f.debug_tuple("Value")
+            .field(&self.as_bytes())
+            .field(&self.content_type())
+            .finish()
     }
 }
 
@@ -176,9 +189,20 @@ pub struct KeyEntry(Value);
 impl KeyEntry {
     /// Writes the metadata into the buffer of the value, or into a copy if the buffer is shared.
     pub fn new(mut value: Value, metadata: KeyMetadata) -> Self {
-        let KeyMetadata { create_index, modify_index, version, lease } = metadata;
+        let KeyMetadata {
+            create_index,
+            modify_index,
+            version,
+            lease,
+        } = metadata;
         let [version @ .., _, _] = version.min(VERSION_MAX).to_le_bytes();
-        value.set_header(Header { create_index, modify_index, version, lease, ..value.header() });
+        value.set_header(Header {
+            create_index,
+            modify_index,
+            version,
+            lease,
+            ..value.header()
+        });
         Self(value)
     }
 
@@ -188,10 +212,21 @@ impl KeyEntry {
     }
 
     pub fn metadata(&self) -> KeyMetadata {
-        let Header { create_index, modify_index, version: low, lease, .. } = self.0.header();
+        let Header {
+            create_index,
+            modify_index,
+            version: low,
+            lease,
+            ..
+        } = self.0.header();
         let mut version = [0; 8];
         version[..6].copy_from_slice(&low);
-        KeyMetadata { create_index, modify_index, version: u64::from_le_bytes(version), lease }
+        KeyMetadata {
+            create_index,
+            modify_index,
+            version: u64::from_le_bytes(version),
+            lease,
+        }
     }
 }
 
@@ -205,7 +240,10 @@ impl Eq for KeyEntry {}
 
 impl fmt::Debug for KeyEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Entry").field(&self.metadata()).field(self.value()).finish()
+        f.debug_tuple("Entry")
+            .field(&self.metadata())
+            .field(self.value())
+            .finish()
     }
 }
 
@@ -246,18 +284,28 @@ impl IndexEntry {
         out.put_u64_le(value.hash ^ value.id);
         out.put_u32_le(value.value_len);
         out.put_u8(value.content_type_len);
-        let header = Header { is_reference: true, ..Header::default() };
-        Self(KeyEntry::new(Value(ThinArc::from_header_and_slice(header, &bytes)), metadata))
+        let header = Header {
+            is_reference: true,
+            ..Header::default()
+        };
+        Self(KeyEntry::new(
+            Value(ThinArc::from_header_and_slice(header, &bytes)),
+            metadata,
+        ))
     }
 
     pub fn content(&self) -> Content<'_> {
-        self.reference().map_or(Content::Inline(&self.0), Content::Reference)
+        self.reference()
+            .map_or(Content::Inline(&self.0), Content::Reference)
     }
 
     /// `None` if the entry has its value.
     pub fn reference(&self) -> Option<ValueRef> {
         let buffer = self.0.value();
-        let mut bytes = buffer.header().is_reference.then(|| buffer.stored_bytes())?;
+        let mut bytes = buffer
+            .header()
+            .is_reference
+            .then(|| buffer.stored_bytes())?;
         let id = bytes.try_get_u64_le().ok()?;
         Some(ValueRef {
             id,
@@ -273,7 +321,8 @@ impl IndexEntry {
 
     /// The length of [`Value::as_bytes`].
     pub fn value_len(&self) -> usize {
-        self.reference().map_or(self.0.value().as_bytes().len(), |it| it.value_len as usize)
+        self.reference()
+            .map_or(self.0.value().as_bytes().len(), |it| it.value_len as usize)
     }
 
     /// The length of [`Value::stored_bytes`].
@@ -290,7 +339,10 @@ impl IndexEntry {
     /// Keeps a digest of the entry in its buffer. Copies the buffer if it is shared.
     pub fn set_digest(&mut self, digest: u128) {
         let KeyEntry(buffer) = &mut self.0;
-        buffer.set_header(Header { digest: digest.to_le_bytes(), ..buffer.header() });
+        buffer.set_header(Header {
+            digest: digest.to_le_bytes(),
+            ..buffer.header()
+        });
     }
 
     /// The stored digest; 0 if none was set.
@@ -311,9 +363,11 @@ impl fmt::Debug for IndexEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.content() {
             Content::Inline(entry) => entry.fmt(f),
-            Content::Reference(it) => {
-                f.debug_tuple("Entry").field(&self.metadata()).field(&it).finish()
-            }
+            Content::Reference(it) => f
+                .debug_tuple("Entry")
+                .field(&self.metadata())
+                .field(&it)
+                .finish(),
         }
     }
 }
@@ -334,14 +388,26 @@ mod tests {
     #[test]
     fn a_buffer_has_64_bytes_before_the_value() {
         let value = Value::new("x").unwrap();
-        assert_eq!(value.stored_bytes().as_ptr().addr() - value.0.heap_ptr().addr(), 64);
+        assert_eq!(
+            value.stored_bytes().as_ptr().addr() - value.0.heap_ptr().addr(),
+            64
+        );
     }
 
     #[test]
     fn the_highest_version_and_the_longest_content_type_do_not_disturb_each_other() {
         let value = Value::with_content_type("x", &"t".repeat(255)).unwrap();
-        let entry = KeyEntry::new(value.clone(), KeyMetadata { version: u64::MAX, ..metadata(1) });
-        assert_eq!((entry.value(), entry.metadata().version), (&value, VERSION_MAX));
+        let entry = KeyEntry::new(
+            value.clone(),
+            KeyMetadata {
+                version: u64::MAX,
+                ..metadata(1)
+            },
+        );
+        assert_eq!(
+            (entry.value(), entry.metadata().version),
+            (&value, VERSION_MAX)
+        );
     }
 
     #[test]
@@ -355,16 +421,25 @@ mod tests {
     fn a_value_keeps_its_content_type_beside_its_bytes() {
         let plain = Value::new(b"{}").unwrap();
         let json = Value::with_content_type(&plain, "application/json").unwrap();
-        assert_eq!((json.as_bytes(), json.content_type()), (&b"{}"[..], "application/json"));
+        assert_eq!(
+            (json.as_bytes(), json.content_type()),
+            (&b"{}"[..], "application/json")
+        );
         assert_eq!(json.to_bytes(), plain.to_bytes());
         assert_eq!(Value::with_content_type(&json, "").unwrap(), plain);
         assert_eq!(
             (json.stored_bytes(), json.as_bytes()),
             (&b"{}application/json"[..], plain.as_bytes())
         );
-        assert_eq!(Value::from_stored_bytes(json.stored_bytes(), 16).unwrap(), json);
+        assert_eq!(
+            Value::from_stored_bytes(json.stored_bytes(), 16).unwrap(),
+            json
+        );
         let empty = Value::with_content_type("", "text/plain").unwrap();
-        assert_eq!((empty.as_bytes(), empty.content_type()), (&b""[..], "text/plain"));
+        assert_eq!(
+            (empty.as_bytes(), empty.content_type()),
+            (&b""[..], "text/plain")
+        );
         assert_eq!(empty.as_bytes(), b"");
         for wrong in ["text/plain\n", "ñ", &"x".repeat(256)] {
             assert_eq!(
@@ -406,14 +481,26 @@ mod tests {
         let first = KeyEntry::new(Value::new("x").unwrap(), metadata(1));
         let read = first.value().clone();
         let second = KeyEntry::new(read.clone(), metadata(2));
-        assert_eq!((first.metadata(), second.metadata()), (metadata(1), metadata(2)));
-        assert_eq!((read.as_bytes(), second.value()), (&b"x"[..], first.value()));
+        assert_eq!(
+            (first.metadata(), second.metadata()),
+            (metadata(1), metadata(2))
+        );
+        assert_eq!(
+            (read.as_bytes(), second.value()),
+            (&b"x"[..], first.value())
+        );
     }
 
     #[test]
     fn an_entry_takes_the_buffer_of_a_value_if_no_other_value_shares_it() {
         let value = Value::new("x").unwrap();
         let address = value.as_bytes().as_ptr();
-        assert_eq!(KeyEntry::new(value, metadata(1)).value().as_bytes().as_ptr(), address);
+        assert_eq!(
+            KeyEntry::new(value, metadata(1))
+                .value()
+                .as_bytes()
+                .as_ptr(),
+            address
+        );
     }
 }

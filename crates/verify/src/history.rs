@@ -39,7 +39,11 @@ pub struct RunInfo {
 
 impl Default for RunInfo {
     fn default() -> Self {
-        Self { version: VERSION, run: String::new(), log_from: None }
+        Self {
+            version: VERSION,
+            run: String::new(),
+            log_from: None,
+        }
     }
 }
 
@@ -68,7 +72,10 @@ pub enum Action {
     /// Changes keys.
     Change(Change),
     /// Reads a key.
-    Get { key: String, consistency: Consistency },
+    Get {
+        key: String,
+        consistency: Consistency,
+    },
 }
 
 /// The consistency of a read.
@@ -117,7 +124,8 @@ impl Change {
             Self::Write { pairs } => (None, Some(pairs)),
         };
         let pairs = pairs.into_iter().flatten();
-        one.into_iter().chain(pairs.map(|(key, value)| (key.as_str(), Some(value.as_str()))))
+        one.into_iter()
+            .chain(pairs.map(|(key, value)| (key.as_str(), Some(value.as_str()))))
     }
 
     /// What must hold for the change to happen.
@@ -269,7 +277,10 @@ enum Line {
 #[derive(Debug, thiserror::Error)]
 pub enum ParseError {
     #[error("line {line}: {source}")]
-    Line { line: usize, source: serde_json::Error },
+    Line {
+        line: usize,
+        source: serde_json::Error,
+    },
     #[error("it does not begin with the head of a history")]
     MissingHead,
     #[error("it has version {0}, but this bitacora reads only version {VERSION}")]
@@ -282,11 +293,18 @@ impl History {
         let head = std::iter::once(Line::Head(self.head.clone()));
         let operations = self.operations.iter().cloned().map(Line::Operation);
         let logs = self.logs.iter().flat_map(|NodeLog { node, entries }| {
-            entries.iter().map(move |entry| Line::Log { node: node.clone(), entry: entry.clone() })
+            entries.iter().map(move |entry| Line::Log {
+                node: node.clone(),
+                entry: entry.clone(),
+            })
         });
         let scans = self.scans.iter().cloned().map(Line::Scan);
         let events = self.events.iter().cloned().map(Line::Event);
-        let lines = head.chain(operations).chain(logs).chain(scans).chain(events);
+        let lines = head
+            .chain(operations)
+            .chain(logs)
+            .chain(scans)
+            .chain(events);
         lines.map(|line| serde_json::to_string(&line))
     }
 
@@ -294,10 +312,16 @@ impl History {
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut history = Self::default();
         let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
-        let lines = complete.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
+        let lines = complete
+            .lines()
+            .enumerate()
+            .filter(|(_, line)| !line.trim().is_empty());
         let mut has_head = false;
         for (number, line) in lines {
-            let unreadable = |source| ParseError::Line { line: number.saturating_add(1), source };
+            let unreadable = |source| ParseError::Line {
+                line: number.saturating_add(1),
+                source,
+            };
             match serde_json::from_str::<Line>(line).map_err(unreadable)? {
                 Line::Head(head) if head.version != VERSION => {
                     return Err(ParseError::Version(head.version));
@@ -313,13 +337,20 @@ impl History {
                 Line::Event(event) => history.events.push(event),
             }
         }
-        if has_head { Ok(history) } else { Err(ParseError::MissingHead) }
+        if has_head {
+            Ok(history)
+        } else {
+            Err(ParseError::MissingHead)
+        }
     }
 
     fn push_entry(&mut self, node: String, entry: Entry) {
         match self.logs.iter_mut().find(|log| log.node == node) {
             Some(log) => log.entries.push(entry),
-            None => self.logs.push(NodeLog { node, entries: vec![entry] }),
+            None => self.logs.push(NodeLog {
+                node,
+                entries: vec![entry],
+            }),
         }
     }
 }

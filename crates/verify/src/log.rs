@@ -40,13 +40,20 @@ pub(super) fn check(
             && log.entries.last().map(|entry| entry.index) == last
     };
     let owners = EntryOwners::build(writes, &merged, out);
-    let covers_start = history.head.log_from.zip(first).is_some_and(|(from, first)| first <= from);
+    let covers_start = history
+        .head
+        .log_from
+        .zip(first)
+        .is_some_and(|(from, first)| first <= from);
     let mut coverage = LogCoverage {
         nodes: history.logs.len(),
         complete: history.logs.iter().filter(is_complete).count(),
         first,
         last,
-        entries: merged.values().filter(|entry| entry.change.is_some()).count(),
+        entries: merged
+            .values()
+            .filter(|entry| entry.change.is_some())
+            .count(),
         trimmed: check_acknowledged(writes, &merged, &owners, out),
         replayed: has_no_gap && covers_start,
         ..LogCoverage::default()
@@ -84,7 +91,10 @@ fn merge<'a>(logs: &'a [NodeLog], out: &mut Vec<Violation>) -> MergedLog<'a> {
             out.push(Violation::new(Rule::LogShape, [], message));
         }
     }
-    merged.into_iter().map(|(index, (entry, _))| (index, entry)).collect()
+    merged
+        .into_iter()
+        .map(|(index, (entry, _))| (index, entry))
+        .collect()
 }
 
 /// The log of a node must have no gap, no entry twice, and no decreasing term.
@@ -107,7 +117,10 @@ fn check_contiguous(NodeLog { node, entries }: &NodeLog, out: &mut Vec<Violation
 }
 
 fn describe_entry(entry: &Entry) -> String {
-    let what = entry.change.as_ref().map_or_else(|| "something else".to_owned(), describe_change);
+    let what = entry
+        .change
+        .as_ref()
+        .map_or_else(|| "something else".to_owned(), describe_change);
     format!("{what} of term {}", entry.term)
 }
 
@@ -120,11 +133,16 @@ struct EntryOwners {
 
 impl EntryOwners {
     fn build(writes: &WriteMap<'_>, merged: &MergedLog<'_>, out: &mut Vec<Violation>) -> Self {
-        let mut owners = Self { by_index: HashMap::new(), positions: HashMap::new() };
+        let mut owners = Self {
+            by_index: HashMap::new(),
+            positions: HashMap::new(),
+        };
         let mut unmatched: HashMap<&Change, Vec<u64>> = HashMap::new();
         for (index, entry) in merged {
             let Some(change) = &entry.change else {
-                let number = writes.operation_at(*index).filter(|it| is_empty_delete(writes, *it));
+                let number = writes
+                    .operation_at(*index)
+                    .filter(|it| is_empty_delete(writes, *it));
                 if let Some(number) = number {
                     owners.record(writes, *index, number, out);
                 }
@@ -153,8 +171,14 @@ impl EntryOwners {
                 format!("the change is in the log twice, at index {other} and at index {index}");
             out.push(Violation::new(Rule::Duplicate, [number], message));
         }
-        let outcome = writes.operations.get(number).map(|operation| &operation.outcome);
-        if matches!(outcome, Some(Outcome::NotApplied | Outcome::PreconditionFailed { .. })) {
+        let outcome = writes
+            .operations
+            .get(number)
+            .map(|operation| &operation.outcome);
+        if matches!(
+            outcome,
+            Some(Outcome::NotApplied | Outcome::PreconditionFailed { .. })
+        ) {
             let message = format!(
                 "the change was reported as not applied, but is in the log at index {index}"
             );
@@ -167,7 +191,13 @@ impl EntryOwners {
 fn is_empty_delete(writes: &WriteMap<'_>, number: usize) -> bool {
     writes.operations.get(number).is_some_and(|operation| {
         matches!(operation.change(), Some(Change::Delete { .. }))
-            && matches!(operation.outcome, Outcome::Changed { existed: None | Some(false), .. })
+            && matches!(
+                operation.outcome,
+                Outcome::Changed {
+                    existed: None | Some(false),
+                    ..
+                }
+            )
     })
 }
 
@@ -189,8 +219,10 @@ fn find_operation(
     let Some((number, _)) = writer.filter(|(number, _)| {
         requested(*number).is_some_and(|requested| is_same_change(requested, change))
     }) else {
-        let message =
-            format!("index {index} is {}, but no client requested it", describe_change(change));
+        let message = format!(
+            "index {index} is {}, but no client requested it",
+            describe_change(change)
+        );
         let involved = writer.map(|(number, _)| number);
         out.push(Violation::new(Rule::Phantom, involved, message).with_key(key));
         return None;
@@ -215,13 +247,20 @@ fn check_unmatched_deletes(
     }
     let mut possible: HashMap<Vec<_>, Vec<usize>> = HashMap::new();
     for (number, operation) in writes.operations.iter().enumerate() {
-        if let Some(change) = operation.change().filter(|_| operation.outcome == Outcome::Unknown) {
-            possible.entry(change.effects().collect()).or_default().push(number);
+        if let Some(change) = operation
+            .change()
+            .filter(|_| operation.outcome == Outcome::Unknown)
+        {
+            possible
+                .entry(change.effects().collect())
+                .or_default()
+                .push(number);
         }
     }
     for (change, indexes) in unmatched {
-        let possible =
-            possible.get(&change.effects().collect::<Vec<_>>()).map_or(&[][..], Vec::as_slice);
+        let possible = possible
+            .get(&change.effects().collect::<Vec<_>>())
+            .map_or(&[][..], Vec::as_slice);
         if indexes.len() > possible.len() {
             let what = describe_change(change);
             let logged = indexes.len();
@@ -230,7 +269,11 @@ fn check_unmatched_deletes(
                 "{what} is in the log {logged} times (at {indexes:?}), not counting the \
                  acknowledged ones, but only {requested} operations can explain this"
             );
-            out.push(Violation::new(Rule::Duplicate, possible.iter().copied(), message));
+            out.push(Violation::new(
+                Rule::Duplicate,
+                possible.iter().copied(),
+                message,
+            ));
         }
     }
 }
@@ -259,7 +302,10 @@ fn check_acknowledged(
             None => format!("the write was acknowledged at index {}", position.index),
             Some(read) => format!("#{read} read the write with index {}", position.index),
         };
-        let found = match (owners.by_index.get(&position.index), merged.get(&position.index)) {
+        let found = match (
+            owners.by_index.get(&position.index),
+            merged.get(&position.index),
+        ) {
             (Some(at), Some(entry)) if *at == number => match position.term {
                 Some(term) if term != entry.term => {
                     format!("in term {term}, but the log says term {}", entry.term)
@@ -273,7 +319,11 @@ fn check_acknowledged(
             },
         };
         let involved = [number].into_iter().chain(position.seen_by);
-        out.push(Violation::new(Rule::Lost, involved, format!("{claim}, {found}")));
+        out.push(Violation::new(
+            Rule::Lost,
+            involved,
+            format!("{claim}, {found}"),
+        ));
     }
     trimmed
 }

@@ -20,13 +20,16 @@ pub(super) fn check(writes: &WriteMap<'_>, out: &mut Vec<Violation>) {
     let keys = changes_by_key(writes);
     let unchanged = KeyChanges::default();
     for (number, operation) in writes.operations.iter().enumerate() {
-        let Some(key) = operation.keys().next() else { continue };
+        let Some(key) = operation.keys().next() else {
+            continue;
+        };
         let key_changes = keys.get(key).unwrap_or(&unchanged);
         let (rule, mismatch) = match operation.change() {
             None => (Rule::ReadAtIndex, check_read(key_changes, operation)),
-            Some(change) => {
-                (Rule::Precondition, check_precondition(key_changes, operation, change.condition()))
-            }
+            Some(change) => (
+                Rule::Precondition,
+                check_precondition(key_changes, operation, change.condition()),
+            ),
         };
         if let Some((message, with)) = mismatch {
             let involved = with.map(|known| known.writer).into_iter().chain([number]);
@@ -65,7 +68,9 @@ fn check_real_time(writes: &WriteMap<'_>, out: &mut Vec<Violation>) {
     // The highest index that was seen so far, and the operation that saw it.
     let mut newest: Option<(u64, usize)> = None;
     for (_, is_return, number) in events {
-        let Some(operation) = writes.operations.get(number) else { continue };
+        let Some(operation) = writes.operations.get(number) else {
+            continue;
+        };
         if is_return {
             if let Outcome::Changed { index, .. } | Outcome::Read { index, .. } = operation.outcome
                 && newest.is_none_or(|(newest, _)| newest < index)
@@ -93,7 +98,10 @@ fn real_time_mismatch(
             format!("a linearizable read at index {index} was called after index {newest} was seen")
         }
         (_, None) => {
-            let index = writes.position(number).filter(|position| position.index <= newest)?.index;
+            let index = writes
+                .position(number)
+                .filter(|position| position.index <= newest)?
+                .index;
             format!("a write was called after index {newest} was seen, but got index {index}")
         }
         _ => return None,
@@ -133,7 +141,9 @@ impl KeyChanges {
 
     /// Whether a change at an unknown index may have made the key exist, or not exist, by then.
     fn may_have_presence(&self, exists: bool, until_ns: u64) -> bool {
-        self.possible.iter().any(|one| one.exists == exists && one.call_ns <= until_ns)
+        self.possible
+            .iter()
+            .any(|one| one.exists == exists && one.call_ns <= until_ns)
     }
 }
 
@@ -144,9 +154,16 @@ fn changes_by_key<'a>(writes: &WriteMap<'a>) -> HashMap<&'a str, KeyChanges> {
             let key_changes = keys.entry(key).or_default();
             let exists = value.is_some();
             if let Some(position) = writes.position(writer) {
-                key_changes.known.push(KnownChange { index: position.index, exists, writer });
+                key_changes.known.push(KnownChange {
+                    index: position.index,
+                    exists,
+                    writer,
+                });
             } else if operation.outcome == Outcome::Unknown {
-                key_changes.possible.push(PossibleChange { call_ns: operation.call_ns, exists });
+                key_changes.possible.push(PossibleChange {
+                    call_ns: operation.call_ns,
+                    exists,
+                });
             }
         }
     }
@@ -161,12 +178,17 @@ type Mismatch = Option<(String, Option<KnownChange>)>;
 
 /// A read must show what the key had at the index of the read.
 fn check_read(key_changes: &KeyChanges, operation: &Operation) -> Mismatch {
-    let Outcome::Read { index, found } = &operation.outcome else { return None };
+    let Outcome::Read { index, found } = &operation.outcome else {
+        return None;
+    };
     let last = key_changes.last_at(*index);
     match (found, last) {
         (Some(found), _) if found.modify_index > *index => {
             let changed = found.modify_index;
-            Some((format!("the read at index {index} shows a change at index {changed}"), None))
+            Some((
+                format!("the read at index {index} shows a change at index {changed}"),
+                None,
+            ))
         }
         (Some(found), Some(known)) if known.index > found.modify_index => {
             let what = if known.exists { "changed" } else { "deleted" };
@@ -180,7 +202,10 @@ fn check_read(key_changes: &KeyChanges, operation: &Operation) -> Mismatch {
             if known.exists && !key_changes.may_have_presence(false, operation.return_ns) =>
         {
             let at = known.index;
-            Some((format!("the key was not found at index {index}, but was set at {at}"), last))
+            Some((
+                format!("the key was not found at index {index}, but was set at {at}"),
+                last,
+            ))
         }
         _ => None,
     }
@@ -194,7 +219,9 @@ fn check_precondition(
 ) -> Mismatch {
     match operation.outcome {
         Outcome::Changed { index, existed, .. } => {
-            let before = index.checked_sub(1).and_then(|index| key_changes.last_at(index));
+            let before = index
+                .checked_sub(1)
+                .and_then(|index| key_changes.last_at(index));
             check_condition(key_changes, operation, before, condition)
                 .or_else(|| check_presence(key_changes, operation, before, existed?))
         }
@@ -202,7 +229,9 @@ fn check_precondition(
             let message = "the response says that the precondition failed, but also that it held";
             Some((message.to_owned(), None))
         }
-        Outcome::PreconditionFailed { actual: Some(actual) } => {
+        Outcome::PreconditionFailed {
+            actual: Some(actual),
+        } => {
             let last = key_changes.last_at(actual);
             let deleted = last.filter(|known| known.index == actual && !known.exists)?;
             let message =
@@ -251,10 +280,16 @@ fn check_presence(
     }
     let message = match before {
         Some(last) if existed => {
-            format!("the response says that the key existed, but index {} deleted it", last.index)
+            format!(
+                "the response says that the key existed, but index {} deleted it",
+                last.index
+            )
         }
         Some(last) => {
-            format!("the response says that the key did not exist, but index {} set it", last.index)
+            format!(
+                "the response says that the key did not exist, but index {} set it",
+                last.index
+            )
         }
         None => "the response says that the key existed, but no write had set it".to_owned(),
     };

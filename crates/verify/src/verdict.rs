@@ -94,14 +94,22 @@ pub(super) fn check_with_step_limit(history: &History, steps_max: u64) -> Verdic
     violations.sort_by_key(|violation| violation.rule);
     let involved = involved(history, &violations);
     let counts = count(history);
-    Verdict { counts, log, keys_ordered, keys_given_up, violations, involved }
+    Verdict {
+        counts,
+        log,
+        keys_ordered,
+        keys_given_up,
+        violations,
+        involved,
+    }
 }
 
 /// The operations of the violations that are printed.
 fn involved(history: &History, violations: &[Violation]) -> BTreeMap<usize, String> {
     let reported = reported(violations).flat_map(|(_, reported, _)| reported);
-    let numbers: BTreeSet<usize> =
-        reported.flat_map(|one| one.operations.iter().copied()).collect();
+    let numbers: BTreeSet<usize> = reported
+        .flat_map(|one| one.operations.iter().copied())
+        .collect();
     let describe = |number: usize| {
         let operation = history.operations.get(number)?;
         Some((number, describe_operation(number, operation)))
@@ -113,14 +121,22 @@ fn involved(history: &History, violations: &[Violation]) -> BTreeMap<usize, Stri
 fn reported(
     violations: &[Violation],
 ) -> impl Iterator<Item = (Rule, impl Iterator<Item = &Violation>, usize)> {
-    violations.chunk_by(|one, other| one.rule == other.rule).filter_map(|group| {
-        Some((group.first()?.rule, group.iter().take(REPORTED_MAX), group.len()))
-    })
+    violations
+        .chunk_by(|one, other| one.rule == other.rule)
+        .filter_map(|group| {
+            Some((
+                group.first()?.rule,
+                group.iter().take(REPORTED_MAX),
+                group.len(),
+            ))
+        })
 }
 
 fn count(history: &History) -> OperationCounts {
-    let mut counts =
-        OperationCounts { operations: history.operations.len(), ..OperationCounts::default() };
+    let mut counts = OperationCounts {
+        operations: history.operations.len(),
+        ..OperationCounts::default()
+    };
     let mut clients = BTreeSet::new();
     let mut keys = BTreeSet::new();
     let mut acknowledged = Vec::new();
@@ -129,7 +145,10 @@ fn count(history: &History) -> OperationCounts {
         keys.extend(operation.keys());
         let is_change = operation.change().is_some();
         let requests = match &operation.action {
-            Action::Get { consistency: Consistency::Stale, .. } => &mut counts.stale_gets,
+            Action::Get {
+                consistency: Consistency::Stale,
+                ..
+            } => &mut counts.stale_gets,
             Action::Get { .. } => &mut counts.gets,
             Action::Change(Change::Delete { .. }) => &mut counts.deletes,
             Action::Change(Change::Write { .. }) => &mut counts.writes,
@@ -154,12 +173,24 @@ fn count(history: &History) -> OperationCounts {
     }
     counts.clients = clients.len();
     counts.keys = keys.len();
-    let first = history.operations.iter().map(|operation| operation.call_ns).min().unwrap_or(0);
-    let last = history.operations.iter().map(|operation| operation.return_ns).max().unwrap_or(0);
+    let first = history
+        .operations
+        .iter()
+        .map(|operation| operation.call_ns)
+        .min()
+        .unwrap_or(0);
+    let last = history
+        .operations
+        .iter()
+        .map(|operation| operation.return_ns)
+        .max()
+        .unwrap_or(0);
     counts.lasted_ns = last.saturating_sub(first);
     acknowledged.extend([first, last]);
     acknowledged.sort_unstable();
-    let pauses = acknowledged.array_windows::<2>().map(|[one, other]| other.saturating_sub(*one));
+    let pauses = acknowledged
+        .array_windows::<2>()
+        .map(|[one, other]| other.saturating_sub(*one));
     counts.longest_pause_ns = pauses.max().unwrap_or(0);
     counts
 }
@@ -187,17 +218,29 @@ impl fmt::Display for Verdict {
 
 impl Verdict {
     fn fmt_checks(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LogCoverage { nodes, first, last, entries, .. } = &self.log;
+        let LogCoverage {
+            nodes,
+            first,
+            last,
+            entries,
+            ..
+        } = &self.log;
         match (nodes, first, last) {
             (0, ..) => writeln!(f, "log       none was seen")?,
             (_, Some(first), Some(last)) => {
-                writeln!(f, "log       {first} to {last} of {nodes} nodes, {entries} of this run")?;
+                writeln!(
+                    f,
+                    "log       {first} to {last} of {nodes} nodes, {entries} of this run"
+                )?;
             }
             _ => writeln!(f, "log       empty on {nodes} nodes")?,
         }
         if self.log.replayed {
             let LogCoverage { reads, scans, .. } = self.log;
-            writeln!(f, "replayed  {reads} reads and {scans} scans compared with the log")?;
+            writeln!(
+                f,
+                "replayed  {reads} reads and {scans} scans compared with the log"
+            )?;
         } else if *nodes > 0 {
             let trimmed = self.log.trimmed;
             writeln!(
@@ -206,7 +249,11 @@ impl Verdict {
                  writes are before its first entry)"
             )?;
         }
-        writeln!(f, "ordered   {} of {} keys", self.keys_ordered, self.counts.keys)?;
+        writeln!(
+            f,
+            "ordered   {} of {} keys",
+            self.keys_ordered, self.counts.keys
+        )?;
         if let Some(key) = self.keys_given_up.first() {
             let count = self.keys_given_up.len();
             let key = super::violation::printable(key);
@@ -222,7 +269,13 @@ impl Verdict {
 
 impl fmt::Display for OperationCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { operations, clients, keys, lasted_ns, .. } = self;
+        let Self {
+            operations,
+            clients,
+            keys,
+            lasted_ns,
+            ..
+        } = self;
         let lasted = format_seconds(*lasted_ns);
         writeln!(
             f,
@@ -230,7 +283,10 @@ impl fmt::Display for OperationCounts {
         )?;
         let list = |parts: &[(usize, &str)]| {
             let parts = parts.iter().filter(|(count, _)| *count > 0);
-            parts.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")
+            parts
+                .map(|(count, what)| format!("{count} {what}"))
+                .collect::<Vec<_>>()
+                .join(", ")
         };
         let requests = list(&[
             (self.puts, "puts"),

@@ -67,7 +67,12 @@ impl Violation {
         operations: impl IntoIterator<Item = usize>,
         says: impl Into<String>,
     ) -> Self {
-        Self { rule, key: None, says: says.into(), operations: operations.into_iter().collect() }
+        Self {
+            rule,
+            key: None,
+            says: says.into(),
+            operations: operations.into_iter().collect(),
+        }
     }
 
     /// Adds the key that it is about, if there is one.
@@ -83,8 +88,11 @@ const DISPLAY_CHARS_MAX: usize = 60;
 
 /// A key or value, escaped for a terminal and not too long.
 pub(super) fn printable(text: &str) -> String {
-    let mut out: String =
-        text.chars().take(DISPLAY_CHARS_MAX).flat_map(char::escape_debug).collect();
+    let mut out: String = text
+        .chars()
+        .take(DISPLAY_CHARS_MAX)
+        .flat_map(char::escape_debug)
+        .collect();
     if text.chars().nth(DISPLAY_CHARS_MAX).is_some() {
         out.push('…');
     }
@@ -93,8 +101,17 @@ pub(super) fn printable(text: &str) -> String {
 
 /// Describes an operation in one line: the client, the time, the request and the response.
 pub fn describe_operation(number: usize, operation: &Operation) -> String {
-    let Operation { client, node, call_ns, return_ns, action, outcome } = operation;
-    let via = node.as_ref().map_or_else(String::new, |node| format!(" on {}", printable(node)));
+    let Operation {
+        client,
+        node,
+        call_ns,
+        return_ns,
+        action,
+        outcome,
+    } = operation;
+    let via = node
+        .as_ref()
+        .map_or_else(String::new, |node| format!(" on {}", printable(node)));
     let request = match action {
         Action::Change(change) => describe_change(change),
         Action::Get { key, consistency } => {
@@ -121,7 +138,11 @@ pub(super) fn format_seconds(ns: u64) -> String {
 /// Describes a change.
 pub(super) fn describe_change(change: &Change) -> String {
     match change {
-        Change::Put { key, value, condition } => {
+        Change::Put {
+            key,
+            value,
+            condition,
+        } => {
             format!(
                 "put {} = {}{}",
                 printable(key),
@@ -130,7 +151,11 @@ pub(super) fn describe_change(change: &Change) -> String {
             )
         }
         Change::Delete { key, condition } => {
-            format!("delete {}{}", printable(key), describe_condition(*condition))
+            format!(
+                "delete {}{}",
+                printable(key),
+                describe_condition(*condition)
+            )
         }
         Change::Write { pairs } => {
             let pair = |(key, value): &(String, String)| {
@@ -153,7 +178,11 @@ fn describe_condition(condition: Condition) -> String {
 
 fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
-        Outcome::Changed { index, term, existed } => {
+        Outcome::Changed {
+            index,
+            term,
+            existed,
+        } => {
             let before = match existed {
                 Some(true) => ", the key existed",
                 Some(false) => ", the key did not exist",
@@ -161,12 +190,23 @@ fn describe_outcome(outcome: &Outcome) -> String {
             };
             format!("done at index {index}, term {term}{before}")
         }
-        Outcome::Read { index, found: Some(found) } => {
-            let VersionedValue { value, modify_index } = found;
-            format!("{}, changed at {modify_index}, read at index {index}", printable(value))
+        Outcome::Read {
+            index,
+            found: Some(found),
+        } => {
+            let VersionedValue {
+                value,
+                modify_index,
+            } = found;
+            format!(
+                "{}, changed at {modify_index}, read at index {index}",
+                printable(value)
+            )
         }
         Outcome::Read { index, found: None } => format!("no such key, read at index {index}"),
-        Outcome::PreconditionFailed { actual: Some(actual) } => {
+        Outcome::PreconditionFailed {
+            actual: Some(actual),
+        } => {
             format!("precondition failed: last changed at {actual}")
         }
         Outcome::PreconditionFailed { actual: None } => {

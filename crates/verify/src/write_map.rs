@@ -34,11 +34,20 @@ impl<'a> WriteMap<'a> {
         let writers = HashMap::new();
         let positions = HashMap::new();
         let operation_at = HashMap::new();
-        let mut writes = Self { operations, writers, positions, operation_at };
+        let mut writes = Self {
+            operations,
+            writers,
+            positions,
+            operation_at,
+        };
         for (number, operation) in operations.iter().enumerate() {
             writes.record_values(number, operation, &mut violations);
             if let Outcome::Changed { index, term, .. } = operation.outcome {
-                let position = LogPosition { index, term: Some(term), seen_by: None };
+                let position = LogPosition {
+                    index,
+                    term: Some(term),
+                    seen_by: None,
+                };
                 writes.record_position(number, position, &mut violations);
             }
         }
@@ -100,26 +109,39 @@ impl<'a> WriteMap<'a> {
 
     /// Compares a value that was read with its write, and learns the write's position.
     fn record_read(&mut self, number: usize, read: &Operation, out: &mut Vec<Violation>) {
-        let (Some((key, _)), Some(seen)) = (read.read_key(), read.found_value()) else { return };
+        let (Some((key, _)), Some(seen)) = (read.read_key(), read.found_value()) else {
+            return;
+        };
         let value = printable(&seen.value);
         let Some((writer, written_key)) = self.writer(&seen.value) else {
             let message = format!("{value} was read, but no client wrote it");
             out.push(Violation::new(Rule::Phantom, [number], message).with_key(key));
             return;
         };
-        let Some(write) = self.operations.get(writer) else { return };
+        let Some(write) = self.operations.get(writer) else {
+            return;
+        };
         let mut report = |rule: Rule, message: String| {
             out.push(Violation::new(rule, [writer, number], message).with_key(key));
         };
         if written_key != key {
             let written_key = printable(written_key);
-            report(Rule::Phantom, format!("{value} was read, but it was written to {written_key}"));
+            report(
+                Rule::Phantom,
+                format!("{value} was read, but it was written to {written_key}"),
+            );
             return;
         }
         if write.call_ns > read.return_ns {
-            report(Rule::Future, format!("{value} was read before its write was sent"));
+            report(
+                Rule::Future,
+                format!("{value} was read before its write was sent"),
+            );
         }
-        if matches!(write.outcome, Outcome::NotApplied | Outcome::PreconditionFailed { .. }) {
+        if matches!(
+            write.outcome,
+            Outcome::NotApplied | Outcome::PreconditionFailed { .. }
+        ) {
             let message = format!("{value} was read, but its write was reported as not applied");
             report(Rule::NotApplied, message);
             return;
@@ -129,7 +151,11 @@ impl<'a> WriteMap<'a> {
             None => {
                 self.record_position(
                     writer,
-                    LogPosition { index, term: None, seen_by: Some(number) },
+                    LogPosition {
+                        index,
+                        term: None,
+                        seen_by: Some(number),
+                    },
                     out,
                 );
             }
@@ -139,7 +165,9 @@ impl<'a> WriteMap<'a> {
                      twice",
                     position.index
                 );
-                let involved = [Some(writer), position.seen_by, Some(number)].into_iter().flatten();
+                let involved = [Some(writer), position.seen_by, Some(number)]
+                    .into_iter()
+                    .flatten();
                 out.push(Violation::new(Rule::Duplicate, involved, message).with_key(key));
             }
             Some(_) => {}

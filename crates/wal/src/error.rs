@@ -53,12 +53,20 @@ pub enum WalError {
         "{file} belongs to {found}, but this is {expected}: the data directories of two nodes \
          were mixed up. Start this node with its own data directory"
     )]
-    IdentityMismatch { file: String, found: String, expected: String },
+    IdentityMismatch {
+        file: String,
+        found: String,
+        expected: String,
+    },
     #[error(
         "{file} has format version {found}; this release reads versions up to {known}. Start this \
          node with the newer release"
     )]
-    UnsupportedVersion { file: String, found: u16, known: u16 },
+    UnsupportedVersion {
+        file: String,
+        found: u16,
+        known: u16,
+    },
     #[error("unknown file {0:?} in the log directory: move it to another directory")]
     UnknownFile(String),
     #[error("no log in {0}, although this node has run before: its entries and votes are lost")]
@@ -105,20 +113,28 @@ impl WalError {
     }
 
     pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::Io { operation, path: path.to_owned(), source: Arc::new(source) }
+        Self::Io {
+            operation,
+            path: path.to_owned(),
+            source: Arc::new(source),
+        }
     }
 
     /// The error for requests that arrive after the failure `first`.
     pub(crate) fn poisoned(first: &Self) -> Self {
         match first {
             Self::Poisoned { .. } | Self::Closed => first.clone(),
-            first => Self::Poisoned { first: Arc::new(first.clone()) },
+            first => Self::Poisoned {
+                first: Arc::new(first.clone()),
+            },
         }
     }
 }
 
 fn at_index(index: Option<Index>) -> String {
-    index.map_or(String::new(), |index| format!(" (entries from index {index} on)"))
+    index.map_or(String::new(), |index| {
+        format!(" (entries from index {index} on)")
+    })
 }
 
 /// What is wrong with a segment file.

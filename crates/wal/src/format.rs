@@ -191,7 +191,9 @@ pub(crate) const fn record_bytes(payload: usize) -> usize {
 
 /// Size of the record at the start of `bytes`, from its header. The checksum is not verified.
 pub(crate) fn record_length(bytes: &[u8]) -> Option<usize> {
-    usize::try_from(u32_at(bytes, 4)?).ok()?.checked_add(RECORD_HEADER_BYTES)
+    usize::try_from(u32_at(bytes, 4)?)
+        .ok()?
+        .checked_add(RECORD_HEADER_BYTES)
 }
 
 /// Decodes the record at the start of `bytes` and verifies its checksum.
@@ -204,7 +206,11 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Option<Record<'_>> {
 fn parse_record(whole: &[u8]) -> Option<Record<'_>> {
     let kind = RecordKind::from_code(u32_at(whole, 16)?)?;
     let index = Index::new(u64_at(whole, 8)?);
-    Some(Record { kind, index, payload: whole.get(RECORD_HEADER_BYTES..)? })
+    Some(Record {
+        kind,
+        index,
+        payload: whole.get(RECORD_HEADER_BYTES..)?,
+    })
 }
 
 /// Builds batches in one reused buffer.
@@ -226,7 +232,10 @@ pub(crate) struct BatchLink {
 
 impl Default for BatchBuilder {
     fn default() -> Self {
-        Self { bytes: vec![0; BATCH_HEADER_BYTES], records: 0 }
+        Self {
+            bytes: vec![0; BATCH_HEADER_BYTES],
+            records: 0,
+        }
     }
 }
 
@@ -335,7 +344,9 @@ impl BatchHeader {
 
     /// Size of the whole batch with its padding.
     pub(crate) fn total_bytes(&self) -> usize {
-        self.body.saturating_add(BATCH_HEADER_BYTES).next_multiple_of(8)
+        self.body
+            .saturating_add(BATCH_HEADER_BYTES)
+            .next_multiple_of(8)
     }
 
     /// The bytes of the records; `None` if they are incomplete or their checksum is wrong.
@@ -384,8 +395,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const SEGMENT: SegmentRef = SegmentRef { salt: 7, segment: 3 };
-    const LINK: BatchLink = BatchLink { previous: 9, synced_offset: 4096, synced: None };
+    const SEGMENT: SegmentRef = SegmentRef {
+        salt: 7,
+        segment: 3,
+    };
+    const LINK: BatchLink = BatchLink {
+        previous: 9,
+        synced_offset: 4096,
+        synced: None,
+    };
 
     fn batch(payloads: &[&[u8]], offset: u64) -> Vec<u8> {
         let mut builder = BatchBuilder::default();
@@ -411,7 +429,11 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&bytes), Ok((header, crc)));
         for at in 0..bytes.len() {
             bytes[at] ^= 0x10;
-            assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Unreadable), "byte {at}");
+            assert_eq!(
+                SegmentHeader::decode(&bytes),
+                Err(HeaderError::Unreadable),
+                "byte {at}"
+            );
             bytes[at] ^= 0x10;
         }
     }
@@ -422,9 +444,17 @@ mod tests {
         file.extend(batch(&[b"one", b"two"], 64));
         let header = BatchHeader::decode(&file, 64, SEGMENT).unwrap();
         let body = header.body(&file, 64).unwrap();
-        let payloads: Vec<_> = records(body).map(|found| found.unwrap().1.payload).collect();
+        let payloads: Vec<_> = records(body)
+            .map(|found| found.unwrap().1.payload)
+            .collect();
         assert_eq!(payloads, [b"one", b"two"]);
-        for other in [SegmentRef { salt: 8, ..SEGMENT }, SegmentRef { segment: 4, ..SEGMENT }] {
+        for other in [
+            SegmentRef { salt: 8, ..SEGMENT },
+            SegmentRef {
+                segment: 4,
+                ..SEGMENT
+            },
+        ] {
             assert_eq!(BatchHeader::decode(&file, 64, other), None);
         }
         file.drain(..8);
@@ -435,7 +465,10 @@ mod tests {
     fn a_control_batch_has_its_reserved_length() {
         let mut builder = BatchBuilder::default();
         builder.push(RecordKind::Seal, Index::new(0), b"");
-        assert_eq!(builder.finish(SEGMENT, 0, LINK).0.len() as u64, CONTROL_BATCH_BYTES);
+        assert_eq!(
+            builder.finish(SEGMENT, 0, LINK).0.len() as u64,
+            CONTROL_BATCH_BYTES
+        );
     }
 
     #[test]

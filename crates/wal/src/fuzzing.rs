@@ -30,7 +30,10 @@ use super::{
 };
 
 const DIR: &str = "log";
-const SEGMENT: SegmentRef = SegmentRef { salt: 0x5A17, segment: 3 };
+const SEGMENT: SegmentRef = SegmentRef {
+    salt: 0x5A17,
+    segment: 3,
+};
 const OFFSET: u64 = 8192;
 /// Maximum number of times that the files of a log are corrupted.
 const CORRUPTIONS_MAX: usize = 16;
@@ -87,33 +90,58 @@ pub fn fuzz_records(bytes: &[u8]) {
 
 fn record(bytes: &[u8]) {
     rewrite_record(bytes);
-    let Some(payload) = bytes.len().checked_sub(RECORD_HEADER_BYTES) else { return };
+    let Some(payload) = bytes.len().checked_sub(RECORD_HEADER_BYTES) else {
+        return;
+    };
     let mut valid = bytes.to_vec();
-    put(&mut valid, 4, &u32::try_from(payload).unwrap_or(u32::MAX).to_le_bytes());
+    put(
+        &mut valid,
+        4,
+        &u32::try_from(payload).unwrap_or(u32::MAX).to_le_bytes(),
+    );
     let crc = crc_from(&valid, 4);
     put(&mut valid, 0, &crc);
     let kind = valid.get(16..).unwrap_or_default().try_get_u32_le();
     let is_known = kind.is_ok_and(|kind| (1..=7).contains(&kind));
-    assert_eq!(rewrite_record(&valid), is_known, "a valid record of a known kind is decoded");
+    assert_eq!(
+        rewrite_record(&valid),
+        is_known,
+        "a valid record of a known kind is decoded"
+    );
     // With a changed length, the checksum covers other bytes. Then an error is likely but not
     // certain.
     let (at, flipped) = flip_one_bit(&valid, 4..8);
-    assert!(decode_record(&flipped).is_none(), "W12: bit flipped in byte {at}");
+    assert!(
+        decode_record(&flipped).is_none(),
+        "W12: bit flipped in byte {at}"
+    );
 }
 
 /// Whether the bytes are a record. If so, encoding it again must give the same bytes.
 fn rewrite_record(bytes: &[u8]) -> bool {
-    let Some(record) = decode_record(bytes) else { return false };
+    let Some(record) = decode_record(bytes) else {
+        return false;
+    };
     let mut builder = BatchBuilder::default();
     let start = builder.push(record.kind, record.index, record.payload);
     let (batch, _) = builder.finish(SEGMENT, OFFSET, link());
-    let end = start.saturating_add(RECORD_HEADER_BYTES).saturating_add(record.payload.len());
-    assert_eq!(batch.get(start..end), bytes.get(..end.saturating_sub(start)), "W11: a record");
+    let end = start
+        .saturating_add(RECORD_HEADER_BYTES)
+        .saturating_add(record.payload.len());
+    assert_eq!(
+        batch.get(start..end),
+        bytes.get(..end.saturating_sub(start)),
+        "W11: a record"
+    );
     true
 }
 
 fn link() -> BatchLink {
-    BatchLink { previous: 9, synced_offset: 4096, synced: Some(Index::new(7)) }
+    BatchLink {
+        previous: 9,
+        synced_offset: 4096,
+        synced: Some(Index::new(7)),
+    }
 }
 
 /// Builds a batch of records from the input, decodes it, and then moves and corrupts it.
@@ -131,9 +159,15 @@ fn batch(bytes: &[u8]) {
             RecordKind::Seal,
             RecordKind::Marker,
         ];
-        let kind =
-            kinds.get(usize::from(take_u8(&mut input) % 7)).copied().unwrap_or(RecordKind::Entry);
-        let index = Index::new(input.try_get_u64_le().unwrap_or(u64::from(take_u8(&mut input))));
+        let kind = kinds
+            .get(usize::from(take_u8(&mut input) % 7))
+            .copied()
+            .unwrap_or(RecordKind::Entry);
+        let index = Index::new(
+            input
+                .try_get_u64_le()
+                .unwrap_or(u64::from(take_u8(&mut input))),
+        );
         let length = usize::from(take_u8(&mut input));
         let payload = take(&mut input, length);
         builder.push(kind, index, payload);
@@ -143,21 +177,33 @@ fn batch(bytes: &[u8]) {
     let mut file = vec![0; usize::try_from(OFFSET).unwrap_or_default()];
     file.extend_from_slice(batch);
     let read = BatchHeader::decode(&file, OFFSET, SEGMENT);
-    let facts = read.as_ref().map(|header| (header.checksum, header.link, header.total_bytes()));
-    assert_eq!(facts, Some((check, link(), batch.len())), "W11: a batch's header");
+    let facts = read
+        .as_ref()
+        .map(|header| (header.checksum, header.link, header.total_bytes()));
+    assert_eq!(
+        facts,
+        Some((check, link(), batch.len())),
+        "W11: a batch's header"
+    );
     let body = read.as_ref().and_then(|header| header.body(&file, OFFSET));
     let found: Option<Vec<_>> = body.map(|body| records_of(body).flatten().collect());
     let found = found.unwrap_or_default();
-    let same =
-        |(one, other): (&(usize, super::format::Record<'_>), &(RecordKind, Index, &[u8]))| {
-            (one.1.kind, one.1.index, one.1.payload) == *other
-        };
-    assert!(found.len() == written.len() && found.iter().zip(&written).all(same), "W11: records");
+    let same = |(one, other): (
+        &(usize, super::format::Record<'_>),
+        &(RecordKind, Index, &[u8]),
+    )| { (one.1.kind, one.1.index, one.1.payload) == *other };
+    assert!(
+        found.len() == written.len() && found.iter().zip(&written).all(same),
+        "W11: records"
+    );
     assert!(
         BatchHeader::decode(&file, OFFSET.saturating_sub(8), SEGMENT).is_none(),
         "a moved batch is accepted"
     );
-    let elsewhere = SegmentRef { segment: 4, ..SEGMENT };
+    let elsewhere = SegmentRef {
+        segment: 4,
+        ..SEGMENT
+    };
     assert!(
         BatchHeader::decode(&file, OFFSET, elsewhere).is_none(),
         "a batch of another segment is accepted"
@@ -166,7 +212,9 @@ fn batch(bytes: &[u8]) {
     file.truncate(usize::try_from(OFFSET).unwrap_or_default());
     file.extend_from_slice(&flipped);
     let header = BatchHeader::decode(&file, OFFSET, SEGMENT);
-    let body = header.as_ref().and_then(|header| header.body(&file, OFFSET));
+    let body = header
+        .as_ref()
+        .and_then(|header| header.body(&file, OFFSET));
     assert!(body.is_none(), "W12: bit flipped in byte {at} of a batch");
 }
 
@@ -176,15 +224,22 @@ fn batch_header(bytes: &[u8]) {
     if file.len() >= BATCH_HEADER_BYTES {
         fix_batch_checksums(&mut file, 0, SEGMENT);
     }
-    let Some(header) = BatchHeader::decode(&file, 0, SEGMENT) else { return };
-    assert!(header.total_bytes() >= BATCH_HEADER_BYTES, "a batch has at least its header");
+    let Some(header) = BatchHeader::decode(&file, 0, SEGMENT) else {
+        return;
+    };
+    assert!(
+        header.total_bytes() >= BATCH_HEADER_BYTES,
+        "a batch has at least its header"
+    );
     if let Some(body) = header.body(&file, 0) {
         let read = records_of(body).count();
         assert!(read <= body.len(), "each record takes at least a byte");
     }
     // Also decode records from bytes without a valid checksum.
     for record in records_of(bytes) {
-        let Some((start, record)) = record else { return };
+        let Some((start, record)) = record else {
+            return;
+        };
         assert!(start.saturating_add(record.payload.len()) <= bytes.len());
     }
 }
@@ -192,9 +247,14 @@ fn batch_header(bytes: &[u8]) {
 /// Corrects both checksums of the batch at `at`.
 fn fix_batch_checksums(file: &mut [u8], at: usize, segment_ref: SegmentRef) {
     let body = at.saturating_add(BATCH_HEADER_BYTES);
-    let length = file.get(at.saturating_add(8)..).unwrap_or_default().try_get_u32_le();
+    let length = file
+        .get(at.saturating_add(8)..)
+        .unwrap_or_default()
+        .try_get_u32_le();
     let length = usize::try_from(length.unwrap_or_default()).unwrap_or(usize::MAX);
-    let end = length.saturating_add(BATCH_HEADER_BYTES).checked_next_multiple_of(8);
+    let end = length
+        .saturating_add(BATCH_HEADER_BYTES)
+        .checked_next_multiple_of(8);
     let end = at.saturating_add(end.unwrap_or(usize::MAX));
     if let Some(padded) = file.get(body..end) {
         let crc = crc32c::crc32c(padded).to_le_bytes();
@@ -217,13 +277,25 @@ fn header(bytes: &[u8]) {
     put(&mut block, 0, b"BITACWAL\x01\0\0\0");
     fix_header_checksum(&mut block);
     let read = SegmentHeader::decode(&block);
-    assert!(read.is_ok(), "W11: a header with a right checksum: {read:?}");
+    assert!(
+        read.is_ok(),
+        "W11: a header with a right checksum: {read:?}"
+    );
     let Ok((header, crc)) = read else { return };
-    assert_eq!(crc.to_le_bytes().as_slice(), block.get(12..16).unwrap_or_default());
+    assert_eq!(
+        crc.to_le_bytes().as_slice(),
+        block.get(12..16).unwrap_or_default()
+    );
     let (again, _) = header.encode();
-    assert!(SegmentHeader::decode(&again).is_ok_and(|(read, _)| read == header), "W11: a header");
+    assert!(
+        SegmentHeader::decode(&again).is_ok_and(|(read, _)| read == header),
+        "W11: a header"
+    );
     let (at, flipped) = flip_one_bit(&block, 0..0);
-    assert!(SegmentHeader::decode(&flipped).is_err(), "W12: bit flipped in byte {at} of a header");
+    assert!(
+        SegmentHeader::decode(&flipped).is_err(),
+        "W12: bit flipped in byte {at} of a header"
+    );
 }
 
 fn fix_header_checksum(file: &mut [u8]) {
@@ -264,10 +336,18 @@ impl TestLog {
     fn open(disk: &MemDisk, options: &Options) -> Result<Self, WalError> {
         let disk = Arc::new(disk.clone());
         let clock = Arc::new(ManualClock::default());
-        let OpenedLog { writer, log, recovered } =
-            open(disk, clock, Path::new(DIR), options, Arc::new(NoopObserver))?;
+        let OpenedLog {
+            writer,
+            log,
+            recovered,
+        } = open(disk, clock, Path::new(DIR), options, Arc::new(NoopObserver))?;
         let queue = Arc::new(ManualQueue::default());
-        Ok(Self { handle: log.handle(queue.clone()), writer, recovered, queue })
+        Ok(Self {
+            handle: log.handle(queue.clone()),
+            writer,
+            recovered,
+            queue,
+        })
     }
 
     fn process(&mut self) {
@@ -310,9 +390,11 @@ impl TestLog {
                 self.handle.append(next, vec![payload()], done())
             }
             4 => self.handle.truncate_after(back(take_u8(input) % 8), done()),
-            5 => {
-                self.handle.save_slot(Slot::Vote, payload().split_to(usize::from(kind) / 4), done())
-            }
+            5 => self.handle.save_slot(
+                Slot::Vote,
+                payload().split_to(usize::from(kind) / 4),
+                done(),
+            ),
             6 => {
                 let hint = payload().split_to(usize::from(kind) / 4);
                 self.handle.save_slot(Slot::Committed, hint, done())
@@ -358,9 +440,13 @@ pub fn fuzz_recovery(bytes: &[u8]) {
         },
     };
     let disk = MemDisk::new();
-    let create_options =
-        Options { create_policy: CreatePolicy::CreateIfMissing, ..options.clone() };
-    let Ok(mut rig) = TestLog::open(&disk, &create_options) else { return };
+    let create_options = Options {
+        create_policy: CreatePolicy::CreateIfMissing,
+        ..options.clone()
+    };
+    let Ok(mut rig) = TestLog::open(&disk, &create_options) else {
+        return;
+    };
     let mut history = vec![rig.contents()];
     for _ in 0..steps {
         rig.step(&mut input);
@@ -391,12 +477,18 @@ fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
     let which = usize::from(take_u8(input));
     let at = take_u16(input);
     let pick = |which: usize| files.get(which.checked_rem(files.len())?);
-    let Some((path, found)) = pick(which) else { return };
+    let Some((path, found)) = pick(which) else {
+        return;
+    };
     let mut bytes = found.clone();
     let offset = usize::from(at).checked_rem(bytes.len()).unwrap_or_default();
     match kind % 7 {
         0 => {
-            put(&mut bytes, offset, &[found.get(offset).copied().unwrap_or_default() ^ (kind | 1)]);
+            put(
+                &mut bytes,
+                offset,
+                &[found.get(offset).copied().unwrap_or_default() ^ (kind | 1)],
+            );
         }
         1 => bytes.truncate(offset),
         2 => return disk.erase(path),
@@ -405,16 +497,32 @@ fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
             put(&mut bytes, offset, chunk);
         }
         4 => {
-            let Some((_, other)) = pick(usize::from(at)) else { return };
+            let Some((_, other)) = pick(usize::from(at)) else {
+                return;
+            };
             bytes.clone_from(other);
         }
         5 => {
             // Counts of batches and records are small numbers at multiples of four.
-            put(&mut bytes, offset & !3, &u32::from(take_u8(input)).to_le_bytes());
+            put(
+                &mut bytes,
+                offset & !3,
+                &u32::from(take_u8(input)).to_le_bytes(),
+            );
         }
         _ => {
-            let names = ["spare.1", "spare.9", "00000000000000000009.wal", "lost+found", "1.wal"];
-            let name = names.iter().cycle().nth(usize::from(kind / 7)).unwrap_or(&"spare.1");
+            let names = [
+                "spare.1",
+                "spare.9",
+                "00000000000000000009.wal",
+                "lost+found",
+                "1.wal",
+            ];
+            let name = names
+                .iter()
+                .cycle()
+                .nth(usize::from(kind / 7))
+                .unwrap_or(&"spare.1");
             return disk.put(&Path::new(DIR).join(name), &bytes);
         }
     }
@@ -427,13 +535,23 @@ fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
 /// Corrects the checksums of the header and of every batch.
 fn fix_file_checksums(file: &mut [u8]) {
     fix_header_checksum(file);
-    let Ok((header, mut chain)) = SegmentHeader::decode(file) else { return };
-    let segment_ref = SegmentRef { salt: header.salt, segment: header.segment };
+    let Ok((header, mut chain)) = SegmentHeader::decode(file) else {
+        return;
+    };
+    let segment_ref = SegmentRef {
+        salt: header.salt,
+        segment: header.segment,
+    };
     let mut at = usize::try_from(HEADER_BYTES).unwrap_or_default();
-    while file.get(at..at.saturating_add(4)).is_some_and(|magic| magic == b"BTCH") {
+    while file
+        .get(at..at.saturating_add(4))
+        .is_some_and(|magic| magic == b"BTCH")
+    {
         put(file, at.saturating_add(16), &chain.to_le_bytes());
         fix_batch_checksums(file, at, segment_ref);
-        let Some(header) = BatchHeader::decode(file, at as u64, segment_ref) else { return };
+        let Some(header) = BatchHeader::decode(file, at as u64, segment_ref) else {
+            return;
+        };
         chain = header.checksum;
         at = at.saturating_add(header.total_bytes());
     }
@@ -455,9 +573,18 @@ fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, 
     let contents = rig.contents();
     if !repaired {
         let contents = contents.as_ref().map_err(ToString::to_string);
-        assert!(contents.is_ok(), "W13: an opened log cannot be read: {contents:?}");
-        let known = history.iter().flatten().any(|state| Ok(state) == contents.as_ref().copied());
-        assert!(known, "W13: the log has a content that it never had: {contents:?}");
+        assert!(
+            contents.is_ok(),
+            "W13: an opened log cannot be read: {contents:?}"
+        );
+        let known = history
+            .iter()
+            .flatten()
+            .any(|state| Ok(state) == contents.as_ref().copied());
+        assert!(
+            known,
+            "W13: the log has a content that it never had: {contents:?}"
+        );
     }
     if let Ok(report) = &seen
         && !rig.recovered.created
@@ -476,10 +603,20 @@ fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, 
 fn check_second_recovery(disk: &MemDisk, options: &Options, contents: Option<&LogContents>) {
     let before = disk.all_file_contents();
     let again = TestLog::open(disk, options).map_err(|error| error.to_string());
-    assert!(again.is_ok(), "W14: it opens the first time but not the second: {:?}", again.err());
+    assert!(
+        again.is_ok(),
+        "W14: it opens the first time but not the second: {:?}",
+        again.err()
+    );
     let Ok(mut rig) = again else { return };
-    assert!(rig.recovered.torn.is_none() && !rig.recovered.seal_finished, "W14: repaired twice");
-    assert!(disk.all_file_contents() == before, "W14: the second recovery changes files");
+    assert!(
+        rig.recovered.torn.is_none() && !rig.recovered.seal_finished,
+        "W14: repaired twice"
+    );
+    assert!(
+        disk.all_file_contents() == before,
+        "W14: the second recovery changes files"
+    );
     assert_eq!(
         rig.contents().ok().as_ref(),
         contents,
@@ -492,8 +629,13 @@ fn check_second_recovery(disk: &MemDisk, options: &Options, contents: Option<&Lo
         return;
     }
     let payload = Bytes::from_static(b"one more");
-    let taken = rig.handle.append(next, vec![payload.clone()], Box::new(|_| ()));
-    assert!(taken.is_ok(), "W14: a recovered log refuses an entry: {taken:?}");
+    let taken = rig
+        .handle
+        .append(next, vec![payload.clone()], Box::new(|_| ()));
+    assert!(
+        taken.is_ok(),
+        "W14: a recovered log refuses an entry: {taken:?}"
+    );
     rig.process();
     let again = TestLog::open(disk, options);
     let kept = again.map(|again| again.handle.read(next, next.next(), 100));

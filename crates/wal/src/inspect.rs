@@ -79,7 +79,10 @@ pub enum Verdict {
 /// is in the report.
 pub fn inspect(disk: &dyn Disk, dir: &Path, covered: Option<Index>) -> Result<Report, WalError> {
     let listing = DirListing::read(disk, dir)?;
-    let mut report = Report { spares: listing.spares.len(), ..Report::default() };
+    let mut report = Report {
+        spares: listing.spares.len(),
+        ..Report::default()
+    };
     let read = read_all(disk, dir, &listing, covered, &mut report);
     if let Err(error) = read {
         report.verdict = Verdict::Refused(error);
@@ -101,15 +104,25 @@ impl ReadOnlyLog {
     /// Those of [`super::open`].
     pub fn open(disk: &dyn Disk, dir: &Path, covered: Option<Index>) -> Result<Self, WalError> {
         let mut report = Report::default();
-        let (content, map) =
-            read_all(disk, dir, &DirListing::read(disk, dir)?, covered, &mut report)?;
+        let (content, map) = read_all(
+            disk,
+            dir,
+            &DirListing::read(disk, dir)?,
+            covered,
+            &mut report,
+        )?;
         if report.damage.is_some() {
-            report.purged = report.purged.max(covered.filter(|last| map.find(*last).is_none()));
+            report.purged = report
+                .purged
+                .max(covered.filter(|last| map.find(*last).is_none()));
         }
         if report.segments.is_empty() {
             return Err(WalError::Missing(dir.to_owned()));
         }
-        Ok(Self { report, view: View::new(content, map, 0) })
+        Ok(Self {
+            report,
+            view: View::new(content, map, 0),
+        })
     }
 
     /// About `max_bytes` of entries from this index on; none if the log does not have the index.
@@ -130,7 +143,12 @@ fn read_all(
 ) -> Result<(LogState, OffsetIndex), WalError> {
     if listing.segments.is_empty() && !listing.spares.is_empty() {
         let corruption = Corruption::MissingFile;
-        return Err(WalError::Corrupt { segment: 1, offset: 0, index: None, corruption });
+        return Err(WalError::Corrupt {
+            segment: 1,
+            offset: 0,
+            index: None,
+            corruption,
+        });
     }
     let mut scanner = LogScanner::new(None, covered);
     let ids = &listing.segments;
@@ -150,7 +168,13 @@ fn read_all(
             report.verdict = Verdict::TornTail(torn);
         }
     });
-    let LogScanner { owner, content, map, damage, .. } = scanner;
+    let LogScanner {
+        owner,
+        content,
+        map,
+        damage,
+        ..
+    } = scanner;
     report.owner = owner;
     report.purged = content.purged_upto();
     (report.first, report.last) = content.range.unzip();

@@ -38,7 +38,10 @@
 //!
 //! Corruption is tolerated only in what the caller no longer needs ([`Options::covered`]).
 
-#![cfg_attr(not(test), deny(clippy::arithmetic_side_effects, clippy::indexing_slicing))]
+#![cfg_attr(
+    not(test),
+    deny(clippy::arithmetic_side_effects, clippy::indexing_slicing)
+)]
 
 mod error;
 mod format;

@@ -77,15 +77,18 @@ pub fn open(
     let longest = options.segment_size_bytes.max(ENTRY_MAX_BYTES);
     disk::check_file_size_limit(longest).map_err(|e| WalError::io("open", dir, e))?;
     let started = clock.monotonic();
-    disk.create_dir_all(dir).map_err(|e| WalError::io("create", dir, e))?;
+    disk.create_dir_all(dir)
+        .map_err(|e| WalError::io("create", dir, e))?;
     let listing = DirListing::read(&*disk, dir)?;
     for name in &listing.temporary {
         let path = dir.join(name);
-        disk.remove(&path).map_err(|e| WalError::io("remove", &path, e))?;
+        disk.remove(&path)
+            .map_err(|e| WalError::io("remove", &path, e))?;
     }
     // Sync the directory first: after a kill the name of the newest segment may not be durable. A
     // power loss must not leave the seal of the previous segment without its successor.
-    disk.sync_dir(dir).map_err(|e| WalError::io("sync", dir, e))?;
+    disk.sync_dir(dir)
+        .map_err(|e| WalError::io("sync", dir, e))?;
     let mut initial = if listing.segments.is_empty() {
         create_log(&disk, dir, options, &listing)?
     } else {
@@ -93,8 +96,17 @@ pub fn open(
     };
     let spares = usable_spares(&*disk, dir, options.segment_size_bytes, &listing.spares)?;
     initial.recovered.duration = clock.monotonic().saturating_sub(started);
-    let view = Arc::new(View::new(initial.content.clone(), initial.map, options.cache_bytes));
-    let spares = Arc::new(SparePool::new(disk, dir, options.segment_size_bytes, &spares));
+    let view = Arc::new(View::new(
+        initial.content.clone(),
+        initial.map,
+        options.cache_bytes,
+    ));
+    let spares = Arc::new(SparePool::new(
+        disk,
+        dir,
+        options.segment_size_bytes,
+        &spares,
+    ));
     spares.set_active_free_bytes(initial.active.free_bytes());
     // The last process may have crashed after it wrote a purge record and before it removed the
     // files.
@@ -111,7 +123,11 @@ pub fn open(
         pending: PendingBatch::default(),
         failed: None,
     };
-    Ok(OpenedLog { writer, log: Log(view, spares), recovered: initial.recovered })
+    Ok(OpenedLog {
+        writer,
+        log: Log(view, spares),
+        recovered: initial.recovered,
+    })
 }
 
 /// The initial state of the writer and the view.
@@ -134,7 +150,8 @@ fn create_log(
         return Err(WalError::Missing(dir.to_owned()));
     }
     if let Some(parent) = dir.parent() {
-        disk.sync_dir(parent).map_err(|e| WalError::io("sync", parent, e))?;
+        disk.sync_dir(parent)
+            .map_err(|e| WalError::io("sync", parent, e))?;
     }
     let size = options.segment_size_bytes;
     let temporary = dir.join(format!("{}.tmp", segment_name(1)));
@@ -153,9 +170,18 @@ fn create_log(
     let (file, crc) = spares.install(&temporary, &header)?;
     let mut map = OffsetIndex::default();
     map.push_segment(Segment::new(1, file.clone(), size));
-    let recovered = RecoveryReport { created: true, segments: 1, ..RecoveryReport::default() };
+    let recovered = RecoveryReport {
+        created: true,
+        segments: 1,
+        ..RecoveryReport::default()
+    };
     let active = ActiveSegment::new(file, &header, crc);
-    Ok(InitialState { active, content: LogState::default(), map, recovered })
+    Ok(InitialState {
+        active,
+        content: LogState::default(),
+        map,
+        recovered,
+    })
 }
 
 fn recover(
@@ -176,16 +202,32 @@ fn recover(
                 ActiveSegment::new(loaded.file.clone(), &loaded.header, loaded.header_crc);
             active.resume(scan);
             let bytes = tail(loaded, scan, &torn_offsets);
-            newest = Some((Rewrite::new(loaded, scan.durable_offset, bytes), torn, active));
+            newest = Some((
+                Rewrite::new(loaded, scan.durable_offset, bytes),
+                torn,
+                active,
+            ));
         } else if scan.sealed {
-            before =
-                Some((Rewrite::new(loaded, scan.durable_offset, tail(loaded, scan, &[])), true));
+            before = Some((
+                Rewrite::new(loaded, scan.durable_offset, tail(loaded, scan, &[])),
+                true,
+            ));
         } else {
-            before = Some((Rewrite::new(loaded, scan.end, build_seal(loaded, scan)), false));
+            before = Some((
+                Rewrite::new(loaded, scan.end, build_seal(loaded, scan)),
+                false,
+            ));
         }
     })?;
     let (rewrite, torn, active) = newest.ok_or_else(|| WalError::Missing(dir.to_owned()))?;
-    let LogScanner { content, map, entries, damage, unsealed, .. } = scanner;
+    let LogScanner {
+        content,
+        map,
+        entries,
+        damage,
+        unsealed,
+        ..
+    } = scanner;
     let seal_finished = unsealed.is_some();
     // A segment whose end is damaged gets no seal.
     if let Some((before, _)) = before.filter(|(_, is_sealed)| *is_sealed || seal_finished) {
@@ -200,7 +242,12 @@ fn recover(
         damage,
         ..RecoveryReport::default()
     };
-    Ok(InitialState { active, content, map, recovered })
+    Ok(InitialState {
+        active,
+        content,
+        map,
+        recovered,
+    })
 }
 
 /// The missing seal of a segment, if a crash came after the next segment got its name and before
@@ -209,7 +256,11 @@ fn build_seal(loaded: &LoadedSegment, scan: &SegmentScan) -> Vec<u8> {
     let mut builder = BatchBuilder::default();
     builder.push(RecordKind::Seal, Index::default(), b"");
     let synced_offset = u32::try_from(scan.end).unwrap_or(u32::MAX);
-    let link = BatchLink { previous: scan.chain, synced_offset, synced: None };
+    let link = BatchLink {
+        previous: scan.chain,
+        synced_offset,
+        synced: None,
+    };
     std::mem::take(builder.finish(loaded.segment_ref(), scan.end, link).0)
 }
 
@@ -220,7 +271,9 @@ fn tail(loaded: &LoadedSegment, scan: &SegmentScan, torn_offsets: &[u64]) -> Vec
     // Nothing is read after a seal.
     let next = (!scan.sealed).then_some(&scan.written);
     let cleared = || torn_offsets.iter().chain(next).map(|at| index(*at));
-    let end = cleared().map(|at| at.saturating_add(BATCH_HEADER_BYTES)).max();
+    let end = cleared()
+        .map(|at| at.saturating_add(BATCH_HEADER_BYTES))
+        .max();
     let end = end.unwrap_or(index(scan.written)).min(loaded.bytes.len());
     let start = index(scan.durable_offset);
     let mut tail = loaded.bytes.get(start..end).unwrap_or_default().to_vec();
@@ -245,7 +298,13 @@ impl Rewrite {
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let old = loaded.bytes.get(start..).unwrap_or_default();
         let old = old.get(..new.len()).unwrap_or(old).to_vec();
-        Self { segment: loaded.header.segment, file: loaded.file.clone(), offset, old, new }
+        Self {
+            segment: loaded.header.segment,
+            file: loaded.file.clone(),
+            offset,
+            old,
+            new,
+        }
     }
 
     /// Writes the bytes and syncs the file (W10). Most of them are the same as before. A power loss
@@ -279,7 +338,8 @@ fn usable_spares(
         if length == size && size > HEADER_BYTES && usable.len() < SPARES_MAX {
             usable.push(*number);
         } else {
-            disk.remove(&path).map_err(|e| WalError::io("remove", &path, e))?;
+            disk.remove(&path)
+                .map_err(|e| WalError::io("remove", &path, e))?;
         }
     }
     Ok(usable)

@@ -55,9 +55,9 @@ impl Request {
     /// Number of payload bytes, for the limits of queues and batches.
     pub fn payload_bytes(&self) -> u64 {
         let bytes = match &self.operation {
-            Operation::Append { payloads, .. } => {
-                payloads.iter().fold(0, |sum: usize, payload| sum.saturating_add(payload.len()))
-            }
+            Operation::Append { payloads, .. } => payloads
+                .iter()
+                .fold(0, |sum: usize, payload| sum.saturating_add(payload.len())),
             Operation::TruncateFrom(_) => 0,
             Operation::Save(_, bytes) | Operation::Purge { note: bytes, .. } => bytes.len(),
         };
@@ -72,7 +72,9 @@ impl Request {
 
 impl std::fmt::Debug for Request {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Request").field("work", &self.operation).finish_non_exhaustive()
+        f.debug_struct("Request")
+            .field("work", &self.operation)
+            .finish_non_exhaustive()
     }
 }
 
@@ -85,7 +87,10 @@ pub(crate) struct Completion {
 
 impl Completion {
     pub(crate) fn new(done: Callback) -> Self {
-        Self { done: Some(done), older: Vec::new() }
+        Self {
+            done: Some(done),
+            older: Vec::new(),
+        }
     }
 
     pub(crate) fn finish(mut self, result: Result<(), WalError>) {
@@ -134,7 +139,11 @@ impl CommitHintBuffer {
             request.completion.join(older.completion);
         }
         self.waiting = Some(request);
-        if self.writer_is_idle { self.take() } else { None }
+        if self.writer_is_idle {
+            self.take()
+        } else {
+            None
+        }
     }
 
     /// Returns the hint that must be queued before the next request.
@@ -204,7 +213,11 @@ mod tests {
         let done: Callback = Box::new(move |result| recorded.lock().unwrap().push(result.is_ok()));
         let operation = Operation::TruncateFrom(Index::new(0));
         let stamp = ViewStamp::default();
-        drop(Request { operation, stamp, completion: Completion::new(done) });
+        drop(Request {
+            operation,
+            stamp,
+            completion: Completion::new(done),
+        });
         assert_eq!(*results.lock().unwrap(), [false]);
     }
 
@@ -215,9 +228,16 @@ mod tests {
     ) -> Request {
         let recorded = results.clone();
         let done: Callback = Box::new(move |result| {
-            recorded.lock().unwrap().push(format!("{name} {}", result.is_ok()));
+            recorded
+                .lock()
+                .unwrap()
+                .push(format!("{name} {}", result.is_ok()));
         });
-        Request { operation, stamp: ViewStamp::default(), completion: Completion::new(done) }
+        Request {
+            operation,
+            stamp: ViewStamp::default(),
+            completion: Completion::new(done),
+        }
     }
 
     #[test]
@@ -232,21 +252,39 @@ mod tests {
             assert!(hints.defer(hint(name)).is_none());
         }
         assert!(
-            hints.defer(request(Operation::TruncateFrom(Index::new(0)), "cut", &results)).is_some()
+            hints
+                .defer(request(
+                    Operation::TruncateFrom(Index::new(0)),
+                    "cut",
+                    &results
+                ))
+                .is_some()
         );
         let newest = hints.take().unwrap();
-        assert_eq!(newest.operation, Operation::Save(Slot::Committed, Bytes::from_static(b"3")));
+        assert_eq!(
+            newest.operation,
+            Operation::Save(Slot::Committed, Bytes::from_static(b"3"))
+        );
         assert!(hints.defer(hint("4")).is_none());
         assert!(hints.take().is_none(), "one is in the queue");
         newest.completion.finish(Ok(()));
-        assert_eq!(*results.lock().unwrap(), ["cut false", "1 true", "2 true", "3 true"]);
+        assert_eq!(
+            *results.lock().unwrap(),
+            ["cut false", "1 true", "2 true", "3 true"]
+        );
         assert!(hints.take().is_some());
     }
 
     #[test]
     fn a_hint_does_not_wait_when_the_writer_has_nothing_to_do() {
         let results = Arc::default();
-        let hint = |name| request(Operation::Save(Slot::Committed, Bytes::new()), name, &results);
+        let hint = |name| {
+            request(
+                Operation::Save(Slot::Committed, Bytes::new()),
+                name,
+                &results,
+            )
+        };
         let mut hints = CommitHintBuffer::default();
         assert!(hints.defer(hint("1")).is_none());
         drop(hints.on_writer_idle().unwrap());

@@ -67,15 +67,26 @@ pub(crate) struct LoadedSegment {
 impl LoadedSegment {
     fn read(file: Arc<dyn DiskFile>, path: &Path, id: u64) -> Result<Self, WalError> {
         let read = |length| read_exact_at(&*file, 0, usize::try_from(length).unwrap_or(usize::MAX));
-        let bytes = file.len().and_then(read).map_err(|e| WalError::io("read", path, e))?;
-        let corrupt =
-            |corruption| WalError::Corrupt { segment: id, offset: 0, index: None, corruption };
+        let bytes = file
+            .len()
+            .and_then(read)
+            .map_err(|e| WalError::io("read", path, e))?;
+        let corrupt = |corruption| WalError::Corrupt {
+            segment: id,
+            offset: 0,
+            index: None,
+            corruption,
+        };
         let (header, header_crc) = match SegmentHeader::decode(&bytes) {
             Ok(decoded) => decoded,
             Err(HeaderError::Unreadable) => return Err(corrupt(Corruption::InvalidHeader)),
             Err(HeaderError::Version(found)) => {
                 let file = segment_name(id);
-                return Err(WalError::UnsupportedVersion { file, found, known: VERSION });
+                return Err(WalError::UnsupportedVersion {
+                    file,
+                    found,
+                    known: VERSION,
+                });
             }
         };
         if header.segment != id {
@@ -83,19 +94,32 @@ impl LoadedSegment {
         }
         let found = bytes.len() as u64;
         if header.size != found {
-            return Err(corrupt(Corruption::WrongLength { expected: header.size, found }));
+            return Err(corrupt(Corruption::WrongLength {
+                expected: header.size,
+                found,
+            }));
         }
-        Ok(Self { file, bytes, header, header_crc })
+        Ok(Self {
+            file,
+            bytes,
+            header,
+            header_crc,
+        })
     }
 
     pub(crate) fn segment_ref(&self) -> SegmentRef {
-        SegmentRef { salt: self.header.salt, segment: self.header.segment }
+        SegmentRef {
+            salt: self.header.salt,
+            segment: self.header.segment,
+        }
     }
 
     /// The valid batch headers from offset `from` on.
     pub(crate) fn headers_from(&self, from: u64) -> impl Iterator<Item = (u64, BatchHeader)> {
         let segment_ref = self.segment_ref();
-        let rest = usize::try_from(from).ok().and_then(|from| self.bytes.get(from..));
+        let rest = usize::try_from(from)
+            .ok()
+            .and_then(|from| self.bytes.get(from..));
         // Search for the magic bytes instead of decoding at each offset, because most of a file is
         // zeros.
         memchr::memmem::find_iter(rest.unwrap_or_default(), BATCH_MAGIC)
@@ -108,7 +132,9 @@ impl LoadedSegment {
     /// The offset of a batch which says that the bytes at `offset` were durable.
     fn proof_of_durability(&self, offset: u64) -> Option<u64> {
         let mut headers = self.headers_from(offset);
-        headers.find(|(_, header)| u64::from(header.link.synced_offset) > offset).map(|(at, _)| at)
+        headers
+            .find(|(_, header)| u64::from(header.link.synced_offset) > offset)
+            .map(|(at, _)| at)
     }
 
     /// The header and the body of the batch at `offset`, if both are valid.
@@ -156,7 +182,11 @@ pub(crate) struct LogScanner {
 impl LogScanner {
     /// Without `owner`, the oldest segment names it. `covered`: see [`super::Options::covered`].
     pub(crate) fn new(owner: Option<(ClusterId, RaftId)>, covered: Option<Index>) -> Self {
-        Self { owner, covered, ..Self::default() }
+        Self {
+            owner,
+            covered,
+            ..Self::default()
+        }
     }
 
     /// Reads and verifies the segments, one at a time, and passes each readable one to `visit`.
@@ -170,7 +200,9 @@ impl LogScanner {
         for id in ids {
             let path = dir.join(segment_name(*id));
             let is_last = Some(id) == ids.last();
-            let file = disk.open(&path, mode).map_err(|e| WalError::io("open", &path, e))?;
+            let file = disk
+                .open(&path, mode)
+                .map_err(|e| WalError::io("open", &path, e))?;
             let loaded = LoadedSegment::read(file.clone(), &path, *id);
             let size_bytes = loaded.as_ref().map_or(0, |loaded| loaded.header.size);
             self.map.push_segment(Segment::new(*id, file, size_bytes));
@@ -196,7 +228,12 @@ impl LogScanner {
     }
 
     fn corrupt(&self, segment: u64, offset: u64, corruption: Corruption) -> WalError {
-        WalError::Corrupt { segment, offset, index: self.content.next_index(), corruption }
+        WalError::Corrupt {
+            segment,
+            offset,
+            index: self.content.next_index(),
+            corruption,
+        }
     }
 
     /// Reads the next segment. `is_last` says that no other follows.
@@ -218,9 +255,17 @@ impl LogScanner {
         }
         self.oldest.get_or_insert(header.segment);
         let previous = self.previous.take();
-        match previous.as_ref().map(|it| self.check_continuity(it, loaded, is_last)) {
+        match previous
+            .as_ref()
+            .map(|it| self.check_continuity(it, loaded, is_last))
+        {
             None => self.start_at(header),
-            Some(Err(damage @ WalError::Corrupt { corruption: Unsealed | MissingFile, .. })) => {
+            Some(Err(
+                damage @ WalError::Corrupt {
+                    corruption: Unsealed | MissingFile,
+                    ..
+                },
+            )) => {
                 self.skip(damage)?;
                 self.start_at(header);
             }
@@ -263,7 +308,11 @@ impl LogScanner {
             && loaded.header.next_index == self.content.next_index();
         if previous.sealed {
             let corruption = Corruption::BrokenSegmentChain;
-            return if continues { Ok(()) } else { Err(self.corrupt(id, 0, corruption)) };
+            return if continues {
+                Ok(())
+            } else {
+                Err(self.corrupt(id, 0, corruption))
+            };
         }
         // The seal is durable before the next segment gets its first batch.
         if !is_last || loaded.headers_from(HEADER_BYTES).next().is_some() {
@@ -300,8 +349,10 @@ impl LogScanner {
             let replayed = self.replay(body, header.records, &mut scan);
             replayed
                 .map_err(|reason| self.corrupt(id, scan.end, Corruption::InvalidRecords(reason)))?;
-            scan.durable_offset =
-                scan.durable_offset.max(u64::from(header.link.synced_offset)).min(scan.end);
+            scan.durable_offset = scan
+                .durable_offset
+                .max(u64::from(header.link.synced_offset))
+                .min(scan.end);
             scan.written = scan.end.saturating_add(header.total_bytes() as u64);
             if !scan.sealed {
                 scan.end = scan.written;
@@ -318,13 +369,25 @@ impl LogScanner {
         loaded: &LoadedSegment,
         scan: &mut SegmentScan,
     ) -> Result<bool, WalError> {
-        let Some(later) = loaded.proof_of_durability(scan.end) else { return Ok(false) };
-        let next = loaded.headers_from(scan.end).find(|(at, _)| loaded.batch_at(*at).is_some());
-        let Some((offset, BatchHeader { link, .. })) = next else { return Ok(false) };
+        let Some(later) = loaded.proof_of_durability(scan.end) else {
+            return Ok(false);
+        };
+        let next = loaded
+            .headers_from(scan.end)
+            .find(|(at, _)| loaded.batch_at(*at).is_some());
+        let Some((offset, BatchHeader { link, .. })) = next else {
+            return Ok(false);
+        };
         self.skip(self.corrupt(scan.id, scan.end, Corruption::CorruptDurableBatch { later }))?;
         // The writer syncs each change of the entries before the next batch.
-        let first = self.content.purged_upto().map_or(Index::default(), Index::next);
-        self.content.range = link.synced.filter(|last| first <= *last).map(|last| (first, last));
+        let first = self
+            .content
+            .purged_upto()
+            .map_or(Index::default(), Index::next);
+        self.content.range = link
+            .synced
+            .filter(|last| first <= *last)
+            .map(|last| (first, last));
         scan.end = offset;
         scan.chain = link.previous;
         Ok(true)
@@ -336,7 +399,9 @@ impl LogScanner {
         count: u32,
         scan: &mut SegmentScan,
     ) -> Result<(), &'static str> {
-        let body_at = scan.end.saturating_add(super::format::BATCH_HEADER_BYTES as u64);
+        let body_at = scan
+            .end
+            .saturating_add(super::format::BATCH_HEADER_BYTES as u64);
         let mut seen = 0_u32;
         for found in records(body) {
             let (begin, record) = found.ok_or("a record cannot be decoded")?;
@@ -345,7 +410,11 @@ impl LogScanner {
             let offset = u32::try_from(body_at.saturating_add(begin as u64));
             self.apply_record(record, offset.unwrap_or(u32::MAX), scan)?;
         }
-        if seen == count { Ok(()) } else { Err("the number of records is wrong") }
+        if seen == count {
+            Ok(())
+        } else {
+            Err("the number of records is wrong")
+        }
     }
 
     fn apply_record(
@@ -357,7 +426,11 @@ impl LogScanner {
         let payload = || Bytes::copy_from_slice(record.payload);
         match record.kind {
             RecordKind::Entry => {
-                if self.content.next_index().is_some_and(|expected| expected != record.index) {
+                if self
+                    .content
+                    .next_index()
+                    .is_some_and(|expected| expected != record.index)
+                {
                     return Err("an entry does not follow the one before it");
                 }
                 self.content.append(record.index);
@@ -408,11 +481,20 @@ impl LogScanner {
                 corruption: Corruption::MissingEntry,
             });
         }
-        let Some(damage) = &self.damage else { return Ok(()) };
+        let Some(damage) = &self.damage else {
+            return Ok(());
+        };
         let uncovered = self.covered.map_or(Index::default(), Index::next);
-        let needed = self.content.range.map(|(first, last)| (first.max(uncovered), last));
+        let needed = self
+            .content
+            .range
+            .map(|(first, last)| (first.max(uncovered), last));
         let is_harmless = self.content.vote.is_some() && self.map.first_missing(needed).is_none();
-        if is_harmless { Ok(()) } else { Err(damage.clone()) }
+        if is_harmless {
+            Ok(())
+        } else {
+            Err(damage.clone())
+        }
     }
 }
 
@@ -436,23 +518,37 @@ pub(crate) fn find_torn_tail(
     scan: &SegmentScan,
 ) -> (Vec<u64>, Option<TornTail>) {
     let end = scan.end;
-    let rest = usize::try_from(end).ok().and_then(|at| loaded.bytes.get(at..)).unwrap_or_default();
+    let rest = usize::try_from(end)
+        .ok()
+        .and_then(|at| loaded.bytes.get(at..))
+        .unwrap_or_default();
     let mut offsets = Vec::new();
     let mut bytes = 0;
     if rest.iter().take(8).any(|byte| *byte != 0) {
         let ends = |chunk: &[u8]| chunk.iter().all(|byte| *byte == 0);
-        let length = rest.chunks(8).position(ends).unwrap_or(rest.len().div_ceil(8));
-        bytes = (length as u64).saturating_mul(ALIGNMENT).min(rest.len() as u64);
+        let length = rest
+            .chunks(8)
+            .position(ends)
+            .unwrap_or(rest.len().div_ceil(8));
+        bytes = (length as u64)
+            .saturating_mul(ALIGNMENT)
+            .min(rest.len() as u64);
         offsets.push(end);
     }
     for (at, header) in loaded.headers_from(end) {
-        let batch_end = at.saturating_add(header.total_bytes() as u64).min(loaded.header.size);
+        let batch_end = at
+            .saturating_add(header.total_bytes() as u64)
+            .min(loaded.header.size);
         bytes = bytes.max(batch_end.saturating_sub(end));
         if at != end {
             offsets.push(at);
         }
     }
-    let torn = TornTail { segment: scan.id, offset: end, bytes };
+    let torn = TornTail {
+        segment: scan.id,
+        offset: end,
+        bytes,
+    };
     let torn = (!offsets.is_empty()).then_some(torn);
     (offsets, torn)
 }

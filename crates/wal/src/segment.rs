@@ -89,7 +89,9 @@ fn create_in_steps(
     size: u64,
     before_step: impl Fn(&dyn DiskFile) -> io::Result<Fill>,
 ) -> Result<Arc<dyn DiskFile>, WalError> {
-    let file = disk.open(path, OpenMode::CreateNew).map_err(|e| WalError::io("create", path, e))?;
+    let file = disk
+        .open(path, OpenMode::CreateNew)
+        .map_err(|e| WalError::io("create", path, e))?;
     let write = || -> io::Result<()> {
         let chunk = vec![0; ZERO_CHUNK_BYTES];
         let mut at = 0_u64;
@@ -130,8 +132,14 @@ pub(crate) struct SparePool {
 impl SparePool {
     /// Starts with the spares found in the directory.
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, size: u64, numbers: &[u64]) -> Self {
-        let ready = numbers.iter().map(|number| dir.join(spare_name(*number))).collect();
-        let next = numbers.iter().max().map_or(0, |number| number.saturating_add(1));
+        let ready = numbers
+            .iter()
+            .map(|number| dir.join(spare_name(*number)))
+            .collect();
+        let next = numbers
+            .iter()
+            .max()
+            .map_or(0, |number| number.saturating_add(1));
         Self {
             disk,
             dir: dir.to_owned(),
@@ -186,7 +194,8 @@ impl SparePool {
     }
 
     fn next_path(&self) -> PathBuf {
-        self.dir.join(spare_name(self.next_number.fetch_add(1, Ordering::Relaxed)))
+        self.dir
+            .join(spare_name(self.next_number.fetch_add(1, Ordering::Relaxed)))
     }
 
     pub(crate) fn segment_path(&self, id: u64) -> PathBuf {
@@ -255,11 +264,17 @@ impl SparePool {
     /// Checks the free space first, so that the last bytes of a disk are not spent on an incomplete
     /// spare.
     fn check_free_space(&self, path: &Path, size: u64) -> Result<(), WalError> {
-        let Ok(space) = self.disk.space(&self.dir) else { return Ok(()) };
+        let Ok(space) = self.disk.space(&self.dir) else {
+            return Ok(());
+        };
         if space.free >= size {
             return Ok(());
         }
-        Err(WalError::io("fill with zeros", path, disk::no_space_error(size, space.free)))
+        Err(WalError::io(
+            "fill with zeros",
+            path,
+            disk::no_space_error(size, space.free),
+        ))
     }
 
     /// Returns the file for the next segment: a spare, or a new file if no spare is ready or the
@@ -312,7 +327,10 @@ impl SparePool {
     /// the file can be written again, so that its old name is durably gone.
     pub(crate) fn recycle_or_remove(&self, segment: &Segment) -> Result<(), WalError> {
         let path = self.segment_path(segment.id);
-        let length = segment.file.len().map_err(|e| WalError::io("stat", &path, e))?;
+        let length = segment
+            .file
+            .len()
+            .map_err(|e| WalError::io("stat", &path, e))?;
         let wanted = length == self.size
             && lock(&self.ready).len() < self.spares_max.load(Ordering::Relaxed);
         let kept = wanted.then(|| self.next_path());
@@ -321,7 +339,9 @@ impl SparePool {
             None => self.disk.remove(&path),
         };
         result.map_err(|e| WalError::io("retire", &path, e))?;
-        self.disk.sync_dir(&self.dir).map_err(|e| WalError::io("sync", &self.dir, e))?;
+        self.disk
+            .sync_dir(&self.dir)
+            .map_err(|e| WalError::io("sync", &self.dir, e))?;
         if let Some(spare) = kept {
             lock(&self.ready).push_back(spare);
             self.changed.notify_all();
@@ -341,10 +361,16 @@ impl SparePool {
         let (block, crc) = header.encode();
         let open = self.disk.open(from, OpenMode::Write);
         let file = open.map_err(|e| WalError::io("open", from, e))?;
-        file.write_all_at(&block, 0).map_err(|e| WalError::io("write", from, e))?;
-        file.sync_data().map_err(|e| WalError::io("sync", from, e))?;
-        self.disk.rename(from, &to).map_err(|e| WalError::io("rename", from, e))?;
-        self.disk.sync_dir(&self.dir).map_err(|e| WalError::io("sync", &self.dir, e))?;
+        file.write_all_at(&block, 0)
+            .map_err(|e| WalError::io("write", from, e))?;
+        file.sync_data()
+            .map_err(|e| WalError::io("sync", from, e))?;
+        self.disk
+            .rename(from, &to)
+            .map_err(|e| WalError::io("rename", from, e))?;
+        self.disk
+            .sync_dir(&self.dir)
+            .map_err(|e| WalError::io("sync", &self.dir, e))?;
         Ok((file, crc))
     }
 }
@@ -360,31 +386,44 @@ pub(crate) struct Segment {
 
 impl Segment {
     pub(crate) fn new(id: u64, file: Arc<dyn DiskFile>, size_bytes: u64) -> Self {
-        Self { id, file, size_bytes, first: Index::default(), offsets: Vec::new() }
+        Self {
+            id,
+            file,
+            size_bytes,
+            first: Index::default(),
+            offsets: Vec::new(),
+        }
     }
 
     /// First and last index in this segment.
     pub(crate) fn index_range(&self) -> Option<(Index, Index)> {
         let more = u64::try_from(self.offsets.len()).ok()?.checked_sub(1)?;
-        Some((self.first, Index::new(self.first.get().saturating_add(more))))
+        Some((
+            self.first,
+            Index::new(self.first.get().saturating_add(more)),
+        ))
     }
 
     /// Offsets of the entries from index `from` on.
     pub(crate) fn offsets_from(&self, from: Index) -> &[u32] {
         let skip = from.get().checked_sub(self.first.get());
         let skip = skip.and_then(|skip| usize::try_from(skip).ok());
-        skip.and_then(|skip| self.offsets.get(skip..)).unwrap_or_default()
+        skip.and_then(|skip| self.offsets.get(skip..))
+            .unwrap_or_default()
     }
 
     fn truncate_from(&mut self, from: Index) {
         let keep = from.get().saturating_sub(self.first.get());
-        self.offsets.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
+        self.offsets
+            .truncate(usize::try_from(keep).unwrap_or(usize::MAX));
     }
 
     fn push(&mut self, index: Index, offset: u32) {
         // If the new entry does not follow the others, those were purged, or truncated below the
         // purge frontier. They are never read again.
-        let follows = self.index_range().is_some_and(|(_, last)| last.next() == index);
+        let follows = self
+            .index_range()
+            .is_some_and(|(_, last)| last.next() == index);
         if !follows {
             self.offsets.clear();
             self.first = index;
@@ -423,10 +462,14 @@ impl OffsetIndex {
                 }
             }
             OffsetChange::TruncateFrom(from) => {
-                self.segments.iter_mut().for_each(|segment| segment.truncate_from(from));
+                self.segments
+                    .iter_mut()
+                    .for_each(|segment| segment.truncate_from(from));
             }
             OffsetChange::Clear => {
-                self.segments.iter_mut().for_each(|segment| segment.offsets.clear());
+                self.segments
+                    .iter_mut()
+                    .for_each(|segment| segment.offsets.clear());
             }
         }
     }
@@ -434,7 +477,9 @@ impl OffsetIndex {
     /// The segment that contains the entry.
     pub(crate) fn find(&self, index: Index) -> Option<&Segment> {
         let has = |segment: &&Segment| {
-            segment.index_range().is_some_and(|(first, last)| first <= index && index <= last)
+            segment
+                .index_range()
+                .is_some_and(|(first, last)| first <= index && index <= last)
         };
         self.segments.iter().rev().find(has)
     }
@@ -444,7 +489,12 @@ impl OffsetIndex {
         let newest = self.find(index)?;
         let mut start = Some(u64::from(*newest.offsets_from(index).first()?));
         let mut left_bytes = distance_bytes;
-        for segment in self.segments.iter().rev().skip_while(|it| it.id != newest.id) {
+        for segment in self
+            .segments
+            .iter()
+            .rev()
+            .skip_while(|it| it.id != newest.id)
+        {
             let end = start.take().unwrap_or(segment.size_bytes);
             let is_before = |at: &u32| u64::from(*at).saturating_add(left_bytes) <= end;
             if let Some(last) = segment.offsets.partition_point(is_before).checked_sub(1) {
@@ -513,11 +563,24 @@ mod tests {
 
     #[test]
     fn only_names_that_we_write_are_ours() {
-        assert_eq!(FileName::parse(&segment_name(7)), Some(FileName::Segment(7)));
+        assert_eq!(
+            FileName::parse(&segment_name(7)),
+            Some(FileName::Segment(7))
+        );
         assert_eq!(FileName::parse("spare.3"), Some(FileName::Spare(3)));
         assert_eq!(FileName::parse("spare.3.tmp"), Some(FileName::Temporary));
-        assert_eq!(FileName::parse("00000000000000000001.wal.tmp"), Some(FileName::Temporary));
-        for other in ["1.wal", "spare.03", "spare.x", "notes", "+0000000000000000001.wal", ".tmp"] {
+        assert_eq!(
+            FileName::parse("00000000000000000001.wal.tmp"),
+            Some(FileName::Temporary)
+        );
+        for other in [
+            "1.wal",
+            "spare.03",
+            "spare.x",
+            "notes",
+            "+0000000000000000001.wal",
+            ".tmp",
+        ] {
             assert_eq!(FileName::parse(other), None, "{other}");
         }
     }

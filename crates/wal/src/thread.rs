@@ -35,7 +35,11 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         let idle_after = Duration::from_millis(50);
-        Self { queue_requests: 16_384, batch_bytes: 4 << 20, idle_after }
+        Self {
+            queue_requests: 16_384,
+            batch_bytes: 4 << 20,
+            idle_after,
+        }
     }
 }
 
@@ -54,11 +58,17 @@ pub struct LogThread {
 pub fn spawn(opened: OpenedLog, limits: Limits) -> io::Result<(Handle, LogThread)> {
     let OpenedLog { writer, log, .. } = opened;
     let (sender, receiver) = channel();
-    let send_state =
-        Mutex::new(SendState { sender: Some(sender), hints: CommitHintBuffer::default() });
+    let send_state = Mutex::new(SendState {
+        sender: Some(sender),
+        hints: CommitHintBuffer::default(),
+    });
     let waiting = AtomicUsize::new(0);
     let capacity = limits.queue_requests;
-    let queue = Arc::new(ThreadQueue { send_state, waiting, capacity });
+    let queue = Arc::new(ThreadQueue {
+        send_state,
+        waiting,
+        capacity,
+    });
     let handle = log.handle(queue.clone());
     let (wake, woken) = sync_channel(1);
     let spares = writer.spare_pool();
@@ -72,7 +82,12 @@ pub fn spawn(opened: OpenedLog, limits: Limits) -> io::Result<(Handle, LogThread
         let queue = queue.clone();
         move || run_writer(writer, &receiver, &queue, &wake, limits)
     })?;
-    let threads = LogThread { queue, writer: Some(writer), spare: Some(spare), spares: spare_pool };
+    let threads = LogThread {
+        queue,
+        writer: Some(writer),
+        spare: Some(spare),
+        spares: spare_pool,
+    };
     Ok((handle, threads))
 }
 
@@ -164,7 +179,10 @@ impl ThreadQueue {
         if let (Some(sender), Some(hint)) = last {
             self.waiting.fetch_add(1, Ordering::Relaxed);
             // If this hint is lost, a restart only takes a little longer.
-            let _sent = sender.send(Queued { hint: None, request: hint });
+            let _sent = sender.send(Queued {
+                hint: None,
+                request: hint,
+            });
         }
     }
 }
@@ -172,21 +190,32 @@ impl ThreadQueue {
 impl Queue for ThreadQueue {
     fn submit(&self, request: Request) -> Result<(), SubmitError> {
         let mut send_state = lock(&self.send_state);
-        let SendState { sender: Some(sender), hints } = &mut *send_state else {
+        let SendState {
+            sender: Some(sender),
+            hints,
+        } = &mut *send_state
+        else {
             return Err(SubmitError::Closed(request));
         };
-        let Some(request) = hints.defer(request) else { return Ok(()) };
+        let Some(request) = hints.defer(request) else {
+            return Ok(());
+        };
         // Checked with the lock held, so that two callers cannot take the last slot.
         if self.waiting.load(Ordering::Relaxed) >= self.capacity {
             return Err(SubmitError::Full(request));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        sender.send(Queued { hint: hints.take(), request }).map_err(|SendError(lost)| {
-            if let Some(hint) = lost.hint {
-                hints.put_back(hint);
-            }
-            SubmitError::Closed(lost.request)
-        })
+        sender
+            .send(Queued {
+                hint: hints.take(),
+                request,
+            })
+            .map_err(|SendError(lost)| {
+                if let Some(hint) = lost.hint {
+                    hints.put_back(hint);
+                }
+                SubmitError::Closed(lost.request)
+            })
     }
 }
 
@@ -285,14 +314,27 @@ mod tests {
 
     fn queue(capacity: usize) -> (ThreadQueue, Receiver<Queued>) {
         let (sender, requests) = channel();
-        let send_state =
-            Mutex::new(SendState { sender: Some(sender), hints: CommitHintBuffer::default() });
-        (ThreadQueue { send_state, waiting: AtomicUsize::new(0), capacity }, requests)
+        let send_state = Mutex::new(SendState {
+            sender: Some(sender),
+            hints: CommitHintBuffer::default(),
+        });
+        (
+            ThreadQueue {
+                send_state,
+                waiting: AtomicUsize::new(0),
+                capacity,
+            },
+            requests,
+        )
     }
 
     fn submit(queue: &ThreadQueue, work: Operation) -> Result<(), SubmitError> {
         let completion = Completion::new(Box::new(|_| ()));
-        queue.submit(Request { operation: work, stamp: ViewStamp::default(), completion })
+        queue.submit(Request {
+            operation: work,
+            stamp: ViewStamp::default(),
+            completion,
+        })
     }
 
     #[test]
@@ -319,23 +361,52 @@ mod tests {
         let (queue, requests) = queue(1);
         let submit_next = || submit(&queue, Operation::TruncateFrom(Index::new(0)));
         submit_next().unwrap();
-        submit(&queue, Operation::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
+        submit(
+            &queue,
+            Operation::Save(Slot::Committed, Bytes::from_static(b"7")),
+        )
+        .unwrap();
         assert!(matches!(submit_next(), Err(SubmitError::Full(_))));
         assert!(requests.try_recv().unwrap().hint.is_none());
         queue.release(1);
         submit_next().unwrap();
         let mut batch = Vec::new();
-        collect_batch(requests.try_recv().unwrap(), &requests, &mut batch, Limits::default());
-        assert_eq!(batch.iter().map(Request::is_commit_hint).collect::<Vec<_>>(), [true, false]);
+        collect_batch(
+            requests.try_recv().unwrap(),
+            &requests,
+            &mut batch,
+            Limits::default(),
+        );
+        assert_eq!(
+            batch
+                .iter()
+                .map(Request::is_commit_hint)
+                .collect::<Vec<_>>(),
+            [true, false]
+        );
     }
 
     #[test]
     fn a_hint_does_not_overtake_the_entry_that_comes_when_the_writer_has_stopped_waiting() {
         let (queue, _requests) = queue(9);
         let payloads = vec![Bytes::from_static(b"entry")];
-        submit(&queue, Operation::Append { first: Index::new(7), payloads }).unwrap();
-        submit(&queue, Operation::Save(Slot::Committed, Bytes::from_static(b"7"))).unwrap();
-        assert!(queue.take_idle_hint().is_none(), "the entry is not written yet");
+        submit(
+            &queue,
+            Operation::Append {
+                first: Index::new(7),
+                payloads,
+            },
+        )
+        .unwrap();
+        submit(
+            &queue,
+            Operation::Save(Slot::Committed, Bytes::from_static(b"7")),
+        )
+        .unwrap();
+        assert!(
+            queue.take_idle_hint().is_none(),
+            "the entry is not written yet"
+        );
         queue.release(1);
         assert!(queue.take_idle_hint().is_some());
     }

@@ -43,7 +43,9 @@ pub struct Bounds {
 impl Bounds {
     /// The index of the first entry, or of the next entry if the log is empty.
     pub fn start(&self) -> Index {
-        self.first.or(self.purged.map(Index::next)).unwrap_or_default()
+        self.first
+            .or(self.purged.map(Index::next))
+            .unwrap_or_default()
     }
 }
 
@@ -133,14 +135,27 @@ impl Inner {
 enum ReadPlan {
     Empty,
     Cached(Vec<Bytes>),
-    OnDisk { segment: u64, file: Arc<dyn DiskFile>, first: Index, offsets: Vec<u32> },
+    OnDisk {
+        segment: u64,
+        file: Arc<dyn DiskFile>,
+        first: Index,
+        offsets: Vec<u32>,
+    },
 }
 
 impl View {
     pub(crate) fn new(content: LogState, map: OffsetIndex, cache_bytes: u64) -> Self {
         let synced = content.last_or_purged();
-        let inner = Inner { content, synced, map, ..Inner::default() };
-        Self { inner: Mutex::new(inner), cache_bytes }
+        let inner = Inner {
+            content,
+            synced,
+            map,
+            ..Inner::default()
+        };
+        Self {
+            inner: Mutex::new(inner),
+            cache_bytes,
+        }
     }
 
     /// Called by the writer: `changes` are the positions of durable entries, `stamp` is that of the
@@ -178,9 +193,12 @@ impl View {
         max_bytes: u64,
     ) -> Result<Vec<Bytes>, WalError> {
         match self.plan_read(from, Index::new(u64::MAX), max_bytes)?.0 {
-            ReadPlan::OnDisk { segment, file, first, offsets } => {
-                read_stored(&*file, segment, first, &offsets)
-            }
+            ReadPlan::OnDisk {
+                segment,
+                file,
+                first,
+                offsets,
+            } => read_stored(&*file, segment, first, &offsets),
             ReadPlan::Empty | ReadPlan::Cached(_) => Ok(Vec::new()),
         }
     }
@@ -195,7 +213,10 @@ impl View {
         if let Some(upto) = inner.content.purged_upto().filter(|upto| from <= *upto) {
             return Err(WalError::Purged { upto });
         }
-        let within = inner.content.range.filter(|(first, last)| *first <= from && from <= *last);
+        let within = inner
+            .content
+            .range
+            .filter(|(first, last)| *first <= from && from <= *last);
         let Some((_, last)) = within.filter(|_| from < to) else {
             return Ok((ReadPlan::Empty, inner.generation));
         };
@@ -222,15 +243,33 @@ impl View {
         let offsets = segment.offsets_from(from);
         let start = u64::from(offsets.first().copied().unwrap_or_default());
         let near = |at: &&u32| u64::from(**at).saturating_sub(start) < max_bytes.max(1);
-        let offsets: Vec<u32> = offsets.iter().take(count).take_while(near).copied().collect();
+        let offsets: Vec<u32> = offsets
+            .iter()
+            .take(count)
+            .take_while(near)
+            .copied()
+            .collect();
         let id = segment.id;
         let file = segment.file.clone();
-        Ok((ReadPlan::OnDisk { segment: id, file, first: from, offsets }, inner.generation))
+        Ok((
+            ReadPlan::OnDisk {
+                segment: id,
+                file,
+                first: from,
+                offsets,
+            },
+            inner.generation,
+        ))
     }
 }
 
 fn corrupt(segment: u64, offset: u64, index: Index, corruption: Corruption) -> WalError {
-    WalError::Corrupt { segment, offset, index: Some(index), corruption }
+    WalError::Corrupt {
+        segment,
+        offset,
+        index: Some(index),
+        corruption,
+    }
 }
 
 /// Reads consecutive entries of one segment with one read and verifies each.
@@ -255,7 +294,9 @@ fn read_stored(
     if length > remaining {
         return Err(bad(*end, first));
     }
-    let wanted = u64::from(*end).saturating_add(length).saturating_sub(start_offset);
+    let wanted = u64::from(*end)
+        .saturating_add(length)
+        .saturating_sub(start_offset);
     let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
     let run = Bytes::from(read_exact_at(file, start_offset, wanted).map_err(failed)?);
     let mut found = Vec::with_capacity(offsets.len());
@@ -278,7 +319,11 @@ pub struct Log(pub(crate) Arc<View>, pub(crate) Arc<SparePool>);
 impl Log {
     /// Returns a handle that sends its requests to the writer through `queue`.
     pub fn handle(&self, queue: Arc<dyn Queue>) -> Handle {
-        Handle { view: self.0.clone(), spares: self.1.clone(), queue }
+        Handle {
+            view: self.0.clone(),
+            spares: self.1.clone(),
+            queue,
+        }
     }
 }
 
@@ -311,7 +356,10 @@ impl Handle {
     /// # Errors
     /// The queue is full, or the log is closed or has failed. `done` receives the same error.
     pub fn truncate_after(&self, after: Option<Index>, done: Callback) -> Result<(), WalError> {
-        self.submit(&Operation::TruncateFrom(after.map_or(Index::default(), Index::next)), done)
+        self.submit(
+            &Operation::TruncateFrom(after.map_or(Index::default(), Index::next)),
+            done,
+        )
     }
 
     /// Saves bytes in a slot, in order with the other requests.
@@ -331,16 +379,22 @@ impl Handle {
     pub fn repeat_vote(&self) -> Result<(), WalError> {
         // Under one lock, so that it cannot follow a newer vote.
         let mut inner = lock(&self.view.inner);
-        let Some(vote) = inner.content.vote.clone() else { return Ok(()) };
+        let Some(vote) = inner.content.vote.clone() else {
+            return Ok(());
+        };
         let ignore = Completion::new(Box::new(drop));
-        self.try_submit(&mut inner, &Operation::Save(Slot::Vote, vote), ignore).map_err(|it| it.1)
+        self.try_submit(&mut inner, &Operation::Save(Slot::Vote, vote), ignore)
+            .map_err(|it| it.1)
     }
 
     /// Whether [`super::open`] has skipped damaged entries. Then purge the log up to
     /// [`super::Options::covered`] before anything else.
     pub fn has_unreadable_entries(&self) -> bool {
         let inner = lock(&self.view.inner);
-        inner.map.first_missing(inner.content.range).is_some_and(|it| it < inner.cache_start())
+        inner
+            .map
+            .first_missing(inner.content.range)
+            .is_some_and(|it| it < inner.cache_start())
     }
 
     /// Removes the entries up to `upto`. If `upto` is after the last entry, the log becomes empty
@@ -362,7 +416,11 @@ impl Handle {
     /// The purge frontier and its note.
     pub fn purge_frontier(&self) -> Option<(Index, Bytes)> {
         let inner = lock(&self.view.inner);
-        inner.content.purged.as_ref().map(|frontier| (frontier.upto, frontier.note.clone()))
+        inner
+            .content
+            .purged
+            .as_ref()
+            .map(|frontier| (frontier.upto, frontier.note.clone()))
     }
 
     /// Where the log begins and ends.
@@ -379,7 +437,9 @@ impl Handle {
     /// The last entry that begins at least `distance_bytes` before the entry `index` in the files.
     /// `None` if there is none, or if `index` is not on disk.
     pub fn entry_before(&self, index: Index, distance_bytes: u64) -> Option<Index> {
-        lock(&self.view.inner).map.entry_before(index, distance_bytes)
+        lock(&self.view.inner)
+            .map
+            .entry_before(index, distance_bytes)
     }
 
     /// The last durable index: that of an entry, or the purge frontier if no entry follows it.
@@ -456,7 +516,12 @@ impl Handle {
         match plan {
             ReadPlan::Empty => Ok(Vec::new()),
             ReadPlan::Cached(payloads) => Ok(payloads),
-            ReadPlan::OnDisk { segment, file, first, offsets } => {
+            ReadPlan::OnDisk {
+                segment,
+                file,
+                first,
+                offsets,
+            } => {
                 let read = read_stored(&*file, segment, first, &offsets);
                 // A purge may have reused the file during the read. Then a failed read does not
                 // mean corruption.
@@ -497,9 +562,18 @@ impl Handle {
             Operation::Purge { .. } => after.last_or_purged() != inner.content.last_or_purged(),
             Operation::Append { .. } | Operation::Save(..) => false,
         };
-        let generation = inner.generation.saturating_add(u64::from(advances_generation));
-        let stamp = ViewStamp { generation, last: after.last_or_purged() };
-        let request = Request { operation: work.clone(), stamp, completion };
+        let generation = inner
+            .generation
+            .saturating_add(u64::from(advances_generation));
+        let stamp = ViewStamp {
+            generation,
+            last: after.last_or_purged(),
+        };
+        let request = Request {
+            operation: work.clone(),
+            stamp,
+            completion,
+        };
         match self.queue.submit(request) {
             Ok(()) => {
                 inner.apply(work);
@@ -516,12 +590,19 @@ impl Handle {
         }
         let too_large = |bytes: usize, limit: u64| {
             let bytes = bytes as u64;
-            if bytes > limit { Err(WalError::TooLarge { bytes, limit }) } else { Ok(()) }
+            if bytes > limit {
+                Err(WalError::TooLarge { bytes, limit })
+            } else {
+                Ok(())
+            }
         };
         match work {
             Operation::Append { first, payloads } => {
                 if let Some(expected) = inner.content.next_index().filter(|at| at != first) {
-                    return Err(WalError::Gap { expected, found: *first });
+                    return Err(WalError::Gap {
+                        expected,
+                        found: *first,
+                    });
                 }
                 let longest = payloads.iter().map(Bytes::len).max().unwrap_or_default();
                 too_large(longest, ENTRY_MAX_BYTES)

@@ -33,8 +33,9 @@ const STATE_BYTES: usize = record_bytes(SLOT_MAX_BYTES) * 3;
 
 /// Size of a file that can hold this entry and everything else that its first batch may contain.
 fn file_bytes(payload: usize) -> u64 {
-    let batch =
-        BATCH_HEADER_BYTES.saturating_add(STATE_BYTES).saturating_add(record_bytes(payload));
+    let batch = BATCH_HEADER_BYTES
+        .saturating_add(STATE_BYTES)
+        .saturating_add(record_bytes(payload));
     HEADER_BYTES
         .saturating_add(batch.next_multiple_of(8) as u64)
         .saturating_add(TAIL_BYTES)
@@ -62,7 +63,10 @@ impl ActiveSegment {
     pub(crate) fn new(file: Arc<dyn DiskFile>, header: &SegmentHeader, header_crc: u32) -> Self {
         Self {
             file,
-            segment_ref: SegmentRef { salt: header.salt, segment: header.segment },
+            segment_ref: SegmentRef {
+                salt: header.salt,
+                segment: header.segment,
+            },
             size: header.size,
             end: HEADER_BYTES,
             chain: header_crc,
@@ -90,7 +94,9 @@ impl ActiveSegment {
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.size.saturating_sub(self.end).saturating_sub(TAIL_BYTES)
+        self.size
+            .saturating_sub(self.end)
+            .saturating_sub(TAIL_BYTES)
     }
 }
 
@@ -175,7 +181,10 @@ impl Writer {
         if let Some(first) = &self.failed {
             return Err(WalError::poisoned(first));
         }
-        let closed = self.write_marker().and_then(|()| self.sync_all()).map(|_| ());
+        let closed = self
+            .write_marker()
+            .and_then(|()| self.sync_all())
+            .map(|_| ());
         if let Err(error) = &closed {
             self.fail(error);
         } else {
@@ -206,7 +215,9 @@ impl Writer {
                 for payload in payloads {
                     let offset = self.push_record(RecordKind::Entry, index, payload)?;
                     self.content.append(index);
-                    self.pending.changes.push(OffsetChange::Entry(index, offset));
+                    self.pending
+                        .changes
+                        .push(OffsetChange::Entry(index, offset));
                     self.pending.entries = self.pending.entries.saturating_add(1);
                     index = index.next();
                 }
@@ -225,7 +236,11 @@ impl Writer {
                 self.content.save_slot(*slot, bytes.clone());
             }
             Operation::Purge { upto, note } => {
-                if self.content.purged_upto().is_some_and(|known| known >= *upto) {
+                if self
+                    .content
+                    .purged_upto()
+                    .is_some_and(|known| known >= *upto)
+                {
                     return Ok(());
                 }
                 self.push_record(RecordKind::Purge, *upto, note)?;
@@ -266,7 +281,8 @@ impl Writer {
         let is_first = self.pending.builder.is_empty() && self.active.is_empty();
         let state = if is_first { STATE_BYTES } else { 0 };
         let bytes = self.pending.builder.len().saturating_add(state);
-        self.active.has_space(bytes.saturating_add(record_bytes(payload)), TAIL_BYTES)
+        self.active
+            .has_space(bytes.saturating_add(record_bytes(payload)), TAIL_BYTES)
     }
 
     /// The first batch of each segment repeats everything that is not an entry, so that older
@@ -285,15 +301,26 @@ impl Writer {
     }
 
     fn io(&self, operation: &'static str, error: std::io::Error) -> WalError {
-        WalError::io(operation, &self.spares.segment_path(self.active.segment_ref.segment), error)
+        WalError::io(
+            operation,
+            &self.spares.segment_path(self.active.segment_ref.segment),
+            error,
+        )
     }
 
     /// Writes the current batch after the previous one. Returns its length.
     fn write_batch(&mut self) -> Result<u64, WalError> {
         let active = &mut self.active;
         let synced_offset = u32::try_from(active.synced_to).unwrap_or(u32::MAX);
-        let link = BatchLink { previous: active.chain, synced_offset, synced: self.synced };
-        let (bytes, checksum) = self.pending.builder.finish(active.segment_ref, active.end, link);
+        let link = BatchLink {
+            previous: active.chain,
+            synced_offset,
+            synced: self.synced,
+        };
+        let (bytes, checksum) = self
+            .pending
+            .builder
+            .finish(active.segment_ref, active.end, link);
         let length = bytes.len() as u64;
         // Zeros after the batch mark the end of the log, even if the file is reused and has old
         // bytes there.
@@ -315,7 +342,10 @@ impl Writer {
         if self.active.synced_to == self.active.end {
             return Ok(false);
         }
-        self.active.file.sync_data().map_err(|error| self.io("sync", error))?;
+        self.active
+            .file
+            .sync_data()
+            .map_err(|error| self.io("sync", error))?;
         self.active.synced_to = self.active.end;
         self.synced = self.content.last_or_purged();
         Ok(true)
@@ -347,8 +377,12 @@ impl Writer {
             });
             self.pending.entries = 0;
         }
-        self.view.publish_durable(&mut self.pending.changes, self.pending.stamp.take());
-        self.pending.completions.drain(..).for_each(|completion| completion.finish(Ok(())));
+        self.view
+            .publish_durable(&mut self.pending.changes, self.pending.stamp.take());
+        self.pending
+            .completions
+            .drain(..)
+            .for_each(|completion| completion.finish(Ok(())));
         Ok(())
     }
 
@@ -360,7 +394,9 @@ impl Writer {
             // This segment is too small for its first entry and stays without entries. It may
             // become the oldest file later, so it must repeat the state.
             self.repeat_state();
-            self.pending.builder.push(RecordKind::Marker, Index::default(), b"");
+            self.pending
+                .builder
+                .push(RecordKind::Marker, Index::default(), b"");
             self.write_batch()?;
         }
         self.sync_all()?;
@@ -379,7 +415,9 @@ impl Writer {
         };
         let spare = self.spares.take(header.size, &*self.observer)?;
         let (file, crc) = self.spares.install(&spare, &header)?;
-        self.pending.builder.push(RecordKind::Seal, Index::default(), b"");
+        self.pending
+            .builder
+            .push(RecordKind::Seal, Index::default(), b"");
         self.write_batch()?;
         self.sync_all()?;
         self.active = ActiveSegment::new(file.clone(), &header, crc);
@@ -396,7 +434,9 @@ impl Writer {
         if blank || self.active.ends_with_marker || !has_space {
             return Ok(());
         }
-        self.pending.builder.push(RecordKind::Marker, Index::default(), b"");
+        self.pending
+            .builder
+            .push(RecordKind::Marker, Index::default(), b"");
         self.write_batch()?;
         self.active.ends_with_marker = true;
         Ok(())
@@ -404,7 +444,11 @@ impl Writer {
 
     /// Removes the segments whose entries are all before the durable purge frontier (W9).
     fn retire_purged_segments(&mut self) -> Result<(), WalError> {
-        let Some(upto) = self.content.purged_upto().filter(|_| self.active.retire_due) else {
+        let Some(upto) = self
+            .content
+            .purged_upto()
+            .filter(|_| self.active.retire_due)
+        else {
             return Ok(());
         };
         // Until the first batch of the current segment is durable, the state is only in the older

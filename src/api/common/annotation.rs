@@ -14,19 +14,34 @@ pub(crate) struct OptionalToken(pub PrincipalName);
 
 /// The annotation of a request.
 pub(crate) fn annotation(head: &Parts) -> Result<Annotation, ApiError> {
-    Ok(Annotation { message: message(head)?, ..author_only(head) })
+    Ok(Annotation {
+        message: message(head)?,
+        ..author_only(head)
+    })
 }
 
 /// The annotation of a write that a node makes for this client.
 pub(crate) fn author_only(head: &Parts) -> Annotation {
-    let author = head.extensions.get().map(|OptionalToken(name)| name.clone());
-    Annotation { author, message: None }
+    let author = head
+        .extensions
+        .get()
+        .map(|OptionalToken(name)| name.clone());
+    Annotation {
+        author,
+        message: None,
+    }
 }
 
 /// An empty header is no message.
 fn message(head: &Parts) -> Result<Option<Message>, ApiError> {
-    let mut all = head.headers.get_all(MESSAGE).iter().filter(|value| !value.is_empty());
-    let Some(value) = all.next() else { return Ok(None) };
+    let mut all = head
+        .headers
+        .get_all(MESSAGE)
+        .iter()
+        .filter(|value| !value.is_empty());
+    let Some(value) = all.next() else {
+        return Ok(None);
+    };
     if all.next().is_some() {
         return Err(bad_parameter(MESSAGE.as_str(), "given more than once"));
     }

@@ -34,7 +34,10 @@ pub struct App {
 impl App {
     /// Wraps the parts that `node` has built.
     pub fn new(parts: AppParts) -> Self {
-        Self { parts: Arc::new(parts), caches: Arc::default() }
+        Self {
+            parts: Arc::new(parts),
+            caches: Arc::default(),
+        }
     }
 }
 
@@ -92,7 +95,12 @@ impl NodeInfo {
     pub fn new(name: NodeName) -> Self {
         let name_header = HeaderValue::from_str(name.as_str());
         let name_header = name_header.unwrap_or(HeaderValue::from_static("?"));
-        Self { name, name_header, pid: std::process::id(), started: Instant::now() }
+        Self {
+            name,
+            name_header,
+            pid: std::process::id(),
+            started: Instant::now(),
+        }
     }
 
     /// Milliseconds since the start.

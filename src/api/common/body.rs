@@ -75,12 +75,18 @@ pub(crate) async fn read(
 
 /// The memory to charge for a body of this length.
 pub(crate) const fn charged_bytes(length: usize) -> usize {
-    if length > SMALL_BODY_BYTES { length.saturating_mul(COPIES) } else { 0 }
+    if length > SMALL_BODY_BYTES {
+        length.saturating_mul(COPIES)
+    } else {
+        0
+    }
 }
 
 /// The value of `Content-Length`; 0 if there is none.
 pub(crate) fn content_length(headers: &HeaderMap) -> u64 {
-    let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok());
+    let length = headers
+        .get(header::CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok());
     length.and_then(|length| length.parse().ok()).unwrap_or(0)
 }
 
@@ -164,7 +170,11 @@ mod tests {
     async fn chunks_are_freed_while_reading() {
         let byte: Arc<[u8]> = Arc::new([7]);
         let chunks = stream::iter(0..100_000).map(move |_| {
-            assert_eq!(Arc::strong_count(&byte), 1, "an earlier chunk is still allocated");
+            assert_eq!(
+                Arc::strong_count(&byte),
+                1,
+                "an earlier chunk is still allocated"
+            );
             Ok::<_, std::io::Error>(Bytes::from_owner(byte.clone()))
         });
         let deadline = Instant::now() + 10 * BODY_TIMEOUT;

@@ -107,15 +107,28 @@ impl ApiError {
 
     /// The form of this error inside a successful response.
     pub(crate) fn into_inline(self) -> InlineError {
-        let Inner { code, outcome, detail, more, .. } = *self.0;
-        InlineError { error: code.as_str().to_owned(), outcome, detail, more }
+        let Inner {
+            code,
+            outcome,
+            detail,
+            more,
+            ..
+        } = *self.0;
+        InlineError {
+            error: code.as_str().to_owned(),
+            outcome,
+            detail,
+            more,
+        }
     }
 
     /// If the outcome is unknown, adds the path at which to query it.
     #[must_use]
     pub(crate) fn with_status_link(mut self, id: Option<&WriteId>) -> Self {
         let is_unknown = self.write_outcome() == Some(WriteOutcome::Unknown);
-        let Some(id) = id.filter(|_| is_unknown) else { return self };
+        let Some(id) = id.filter(|_| is_unknown) else {
+            return self;
+        };
         let path = format!("{WRITES_PREFIX}{id}");
         let advice = format!(
             "Send the same request again with the same Idempotency-Key: it is applied only once. \
@@ -148,14 +161,22 @@ impl ApiError {
         error.0.outcome = problem.outcome;
         error.0.retry_after = problem.retry_after_ms.map(Duration::from_millis);
         Some(error.with_extensions(|it| {
-            *it = Extensions { node: None, leader: None, trace_id: None, ..*problem.more }
+            *it = Extensions {
+                node: None,
+                leader: None,
+                trace_id: None,
+                ..*problem.more
+            }
         }))
     }
 
     /// The response headers, without the content type.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = self.0.headers.clone();
-        headers.insert(super::headers::ERROR_CODE, HeaderValue::from_static(self.0.code.as_str()));
+        headers.insert(
+            super::headers::ERROR_CODE,
+            HeaderValue::from_static(self.0.code.as_str()),
+        );
         if let Some(after) = self.0.retry_after {
             // The header has whole seconds; `retry_after_ms` is exact.
             headers.insert(header::RETRY_AFTER, after.as_secs().max(1).into());
@@ -199,9 +220,13 @@ impl From<StoreError> for ApiError {
         match &error {
             StoreError::PreconditionFailed { actual } => {
                 let actual = actual.map(bitacora_types::Index::get);
-                api.with_extensions(|it| it.actual = Some(actual)).with_outcome(error.outcome())
+                api.with_extensions(|it| it.actual = Some(actual))
+                    .with_outcome(error.outcome())
             }
-            StoreError::Compacted { first, first_unix_ms } => api.with_extensions(|it| {
+            StoreError::Compacted {
+                first,
+                first_unix_ms,
+            } => api.with_extensions(|it| {
                 it.first_index = Some(first.get());
                 it.first_time_ms = *first_unix_ms;
             }),
@@ -210,9 +235,12 @@ impl From<StoreError> for ApiError {
             }
             StoreError::AcksMissing { receipt } => {
                 let receipt = Receipt::from(&**receipt);
-                api.with_extensions(|it| it.receipt = Some(receipt)).with_outcome(error.outcome())
+                api.with_extensions(|it| it.receipt = Some(receipt))
+                    .with_outcome(error.outcome())
             }
-            StoreError::DiskFull { shortage: low_space } => {
+            StoreError::DiskFull {
+                shortage: low_space,
+            } => {
                 let low_space: Vec<_> = low_space.0.iter().map(disk_shortage).collect();
                 api.with_extensions(|it| it.low_space = Some(low_space))
                     .with_outcome(error.outcome())
@@ -311,9 +339,13 @@ impl<T: Into<ApiError>> From<T> for SendError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let media = [(header::CONTENT_TYPE, "application/problem+json")];
-        let mut response =
-            (http_status(self.code()), self.headers(), media, self.to_problem_json())
-                .into_response();
+        let mut response = (
+            http_status(self.code()),
+            self.headers(),
+            media,
+            self.to_problem_json(),
+        )
+            .into_response();
         // `routes` adds the names of the node and the leader, or converts it for etcd's clients.
         response.extensions_mut().insert(self);
         response
@@ -333,14 +365,28 @@ mod tests {
 
     #[test]
     fn retry_is_advised_only_with_idempotency_key() {
-        let unknown = || ApiError::from(StoreError::OutcomeUnknown { reason: "x".to_owned() });
-        assert!(unknown().detail().contains("The write may still be applied later"));
+        let unknown = || {
+            ApiError::from(StoreError::OutcomeUnknown {
+                reason: "x".to_owned(),
+            })
+        };
+        assert!(
+            unknown()
+                .detail()
+                .contains("The write may still be applied later")
+        );
         // A key that only the second request has does not protect from the first one.
-        assert!(unknown().detail().contains("Only a write that already had an Idempotency-Key"));
+        assert!(
+            unknown()
+                .detail()
+                .contains("Only a write that already had an Idempotency-Key")
+        );
         let id: WriteId = "payment-71".parse().unwrap();
         let error = unknown().with_status_link(Some(&id));
         assert!(
-            error.detail().contains("it is applied only once. Or query GET /v1/writes/payment-71")
+            error
+                .detail()
+                .contains("it is applied only once. Or query GET /v1/writes/payment-71")
         );
         assert!(!error.detail().contains("later"), "{}", error.detail());
     }

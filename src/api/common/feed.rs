@@ -179,8 +179,13 @@ pub(crate) fn hold_items<T: 'static>(
 
 /// The most memory that values from disk take at a time.
 fn loaded_bytes<'a>(changes: impl Iterator<Item = &'a KeyChange>) -> usize {
-    let values = changes.flat_map(KeyChange::entries).filter(|it| it.reference().is_some());
-    values.map(IndexEntry::stored_len).sum::<usize>().min(LOADED_MAX_BYTES)
+    let values = changes
+        .flat_map(KeyChange::entries)
+        .filter(|it| it.reference().is_some());
+    values
+        .map(IndexEntry::stored_len)
+        .sum::<usize>()
+        .min(LOADED_MAX_BYTES)
 }
 
 fn hold<T: 'static>(permit: Permit) -> impl FnOnce(Output<T>) -> Output<T> {
@@ -226,13 +231,18 @@ impl<F: Feed> FeedStream<F> {
         if period_ms > 0 && self.feed.is_paced() {
             // Streams begin at different times. So their periods do not end all at once.
             let over_ms = whole_ms(self.started.elapsed()) % period_ms;
-            self.stop.sleep(Duration::from_millis(period_ms - over_ms)).await;
+            self.stop
+                .sleep(Duration::from_millis(period_ms - over_ms))
+                .await;
         }
         loop {
             // Clients also get responses while there are always changes to read.
             poll_immediate(pin!(self.feed.wait_for_request())).await;
-            if let Err(error) =
-                self.app.store.check_not_fenced().and(self.access.revalidate(&self.app))
+            if let Err(error) = self
+                .app
+                .store
+                .check_not_fenced()
+                .and(self.access.revalidate(&self.app))
             {
                 return Some((self.error_frames(error), None));
             }
@@ -280,12 +290,17 @@ impl<F: Feed> FeedStream<F> {
         if self.has_pending() {
             return Ok(self.due_bookmark(None));
         }
-        let effective_age =
-            if self.feed.has_grace_period() { age.min(now - self.started) } else { age };
+        let effective_age = if self.feed.has_grace_period() {
+            age.min(now - self.started)
+        } else {
+            age
+        };
         if effective_age > self.max_staleness {
             return Err(StoreError::Stale { age });
         }
-        self.next_check.as_mut().reset(now + STALENESS_CHECK_INTERVAL);
+        self.next_check
+            .as_mut()
+            .reset(now + STALENESS_CHECK_INTERVAL);
         Ok(self.due_bookmark(Some(age)))
     }
 
@@ -294,7 +309,10 @@ impl<F: Feed> FeedStream<F> {
     }
 
     fn due_bookmark(&mut self, age: Option<Duration>) -> Option<Bytes> {
-        if self.last_bookmark.is_some_and(|last| last.elapsed() < BOOKMARK_INTERVAL) {
+        if self
+            .last_bookmark
+            .is_some_and(|last| last.elapsed() < BOOKMARK_INTERVAL)
+        {
             return None;
         }
         let text = self.feed.bookmark(&self.subscriber, age);
@@ -341,18 +359,29 @@ impl<F: Feed> FeedStream<F> {
         let is_match = |it: &&CachedChunk| it.from == from && (it.is_full || it.next == end);
         let name = self.feed.cache_key(id);
         if let Some(cached) = name.and_then(|it| lock(cache).get(it).filter(is_match).cloned()) {
-            let chunk =
-                if cached.id == id { cached.bytes } else { self.feed.with_id(cached.bytes, id) };
+            let chunk = if cached.id == id {
+                cached.bytes
+            } else {
+                self.feed.with_id(cached.bytes, id)
+            };
             return Ok((single_chunk(chunk), Some(cached.next)));
         }
         let is_cacheable = name.is_some();
         let (mut chunks, next) = self.feed.read(id, from).await?;
         let first = chunks.try_next().await?;
-        let is_small = first.as_ref().is_some_and(|it| it.len() <= CACHED_CHUNK_MAX_BYTES);
+        let is_small = first
+            .as_ref()
+            .is_some_and(|it| it.len() <= CACHED_CHUNK_MAX_BYTES);
         // A chunk without progress would match for ever.
-        let name =
-            self.feed.cache_key(id).filter(|_| is_cacheable && is_small && next > Some(from));
-        let second = if name.is_some() { chunks.try_next().await? } else { None };
+        let name = self
+            .feed
+            .cache_key(id)
+            .filter(|_| is_cacheable && is_small && next > Some(from));
+        let second = if name.is_some() {
+            chunks.try_next().await?
+        } else {
+            None
+        };
         let second = second.map(|it| self.budget.hold(it));
         if let (Some(name), Some(next), Some(first), None) = (name, next, &first, &second) {
             let mut newest = lock(cache);
@@ -361,9 +390,23 @@ impl<F: Feed> FeedStream<F> {
             }
             let is_full = next < end;
             let bytes = first.clone();
-            newest.insert(name.to_owned(), CachedChunk { id, from, next, is_full, bytes });
+            newest.insert(
+                name.to_owned(),
+                CachedChunk {
+                    id,
+                    from,
+                    next,
+                    is_full,
+                    bytes,
+                },
+            );
         }
-        Ok((ready_chunks(first.into_iter().chain(second)).chain(chunks).boxed(), next))
+        Ok((
+            ready_chunks(first.into_iter().chain(second))
+                .chain(chunks)
+                .boxed(),
+            next,
+        ))
     }
 }
 

@@ -13,14 +13,23 @@ pub(crate) const BASE64_CURSOR: &str = "base64:";
 /// Only a key.
 pub(crate) fn key_item(key: &[u8]) -> Item {
     let (key, key_base64) = text_or_base64(key);
-    Item { key: key.unwrap_or_default(), key_base64, ..Item::default() }
+    Item {
+        key: key.unwrap_or_default(),
+        key_base64,
+        ..Item::default()
+    }
 }
 
 pub(crate) fn with_value(item: Item, stored: Option<&Value>) -> Item {
     let Some(stored) = stored else { return item };
     let (value, value_base64) = text_or_base64(stored.as_bytes());
     let content_type = Some(stored.content_type().to_owned()).filter(|it| !it.is_empty());
-    Item { value, value_base64, content_type, ..item }
+    Item {
+        value,
+        value_base64,
+        content_type,
+        ..item
+    }
 }
 
 /// A key with its metadata and its value.
@@ -30,7 +39,12 @@ pub(crate) fn item(key: &Key, entry: &KeyEntry) -> Item {
 
 /// A key with its metadata.
 pub(crate) fn metadata_item(key: &Key, metadata: KeyMetadata) -> Item {
-    let KeyMetadata { create_index, modify_index, version, lease } = metadata;
+    let KeyMetadata {
+        create_index,
+        modify_index,
+        version,
+        lease,
+    } = metadata;
     Item {
         create_index: Some(create_index.get()),
         modify_index: Some(modify_index.get()),
@@ -84,6 +98,8 @@ pub(crate) fn token_json(name: &str, rights: &Rights, expires_unix_ms: Option<u6
 fn prefix_json(prefix: &Prefix) -> TokenPrefix {
     match std::str::from_utf8(prefix) {
         Ok(text) => TokenPrefix::Text(text.to_owned()),
-        Err(_) => TokenPrefix::Bytes { base64: BASE64.encode(prefix) },
+        Err(_) => TokenPrefix::Bytes {
+            base64: BASE64.encode(prefix),
+        },
     }
 }

@@ -40,12 +40,21 @@ const LOST_CHANGE_ADVICE: &str =
     "Look at GET /v1/cluster or GET /v1/tokens to see whether the change was made";
 
 /// Headers of a client's request that the leader needs.
-const FORWARDED_REQUEST_HEADERS: [HeaderName; 4] =
-    [header::ACCEPT, header::AUTHORIZATION, header::CONTENT_TYPE, MESSAGE];
+const FORWARDED_REQUEST_HEADERS: [HeaderName; 4] = [
+    header::ACCEPT,
+    header::AUTHORIZATION,
+    header::CONTENT_TYPE,
+    MESSAGE,
+];
 
 /// Headers of the leader's response that the client needs, besides those of bitacora.
-const FORWARDED_RESPONSE_HEADERS: [HeaderName; 5] =
-    [GRPC_STATUS, GRPC_MESSAGE, GRPC_DETAILS, header::CONTENT_TYPE, header::RETRY_AFTER];
+const FORWARDED_RESPONSE_HEADERS: [HeaderName; 5] = [
+    GRPC_STATUS,
+    GRPC_MESSAGE,
+    GRPC_DETAILS,
+    header::CONTENT_TYPE,
+    header::RETRY_AFTER,
+];
 
 /// A request that may have to go to the leader.
 pub(crate) struct Request<'a> {
@@ -66,7 +75,12 @@ pub(crate) struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub(crate) fn new(head: &'a Parts, body: Bytes, deadline: Instant, may_forward: bool) -> Self {
-        let Parts { method, uri, headers, .. } = head;
+        let Parts {
+            method,
+            uri,
+            headers,
+            ..
+        } = head;
         let trace = trace_context(head);
         let is_idempotent = false;
         let is_lock_wait = false;
@@ -158,7 +172,11 @@ pub(crate) async fn get_from_leader(
         return None;
     }
     let request = Request::new(head, Bytes::new(), deadline, may_forward);
-    let request = Request { method: &Method::GET, trace: None, ..request };
+    let request = Request {
+        method: &Method::GET,
+        trace: None,
+        ..request
+    };
     match forward_unless_leader(app, &request).await {
         Ok(Served::Forwarded(response)) if response.status().is_success() => Some(response),
         Ok(_) | Err(_) => None,
@@ -176,8 +194,15 @@ pub(crate) async fn send_to_member(
 ) -> Result<HttpResponse, PeerError> {
     let addressee = HeaderValue::from_str(&addressee(app, member.node));
     let headers = addressee.into_iter().map(|it| (ADDRESSEE, it)).collect();
-    let request = HttpRequest { method, path_and_query: path.to_owned(), headers, body };
-    app.proxy.send_bypassing_faults(&member.url, request, timeout).await
+    let request = HttpRequest {
+        method,
+        path_and_query: path.to_owned(),
+        headers,
+        body,
+    };
+    app.proxy
+        .send_bypassing_faults(&member.url, request, timeout)
+        .await
 }
 
 fn addressee(app: &App, node: RaftId) -> String {
@@ -187,7 +212,9 @@ fn addressee(app: &App, node: RaftId) -> String {
 /// Refuses a request that was forwarded to another node or another cluster. Otherwise the client
 /// could get the data of another cluster.
 pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
-    let Some(intended) = headers.get(ADDRESSEE) else { return Ok(()) };
+    let Some(intended) = headers.get(ADDRESSEE) else {
+        return Ok(());
+    };
     let me = addressee(app, app.store.identity().node);
     if intended.as_bytes() == me.as_bytes() {
         return Ok(());
@@ -203,12 +230,17 @@ pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiE
 pub(super) fn leader_timeout(deadline: Instant) -> Duration {
     let remaining = deadline.saturating_duration_since(Instant::now());
     let [min, max] = RESPONSE_MARGIN;
-    remaining.saturating_sub((remaining / 10).clamp(min, max)).max(Duration::from_millis(1))
+    remaining
+        .saturating_sub((remaining / 10).clamp(min, max))
+        .max(Duration::from_millis(1))
 }
 
 /// The trace context for the leader. If this node does not record the request, that of the client.
 pub(super) fn traceparent(client: Option<TraceContext>) -> Option<String> {
-    Span::current().context().or(client).map(TraceContext::header)
+    Span::current()
+        .context()
+        .or(client)
+        .map(TraceContext::header)
 }
 
 /// Sends a request to the leader on behalf of the tenant of `budget`. The leader admits it as one
@@ -223,15 +255,33 @@ pub(super) async fn send_as_tenant(
     deadline: Instant,
 ) -> Result<HttpResponse, SendError> {
     let _connection = (budget.acquire_socket()?, budget.acquire(CONNECTION_BYTES)?);
-    let texts =
-        [(ADDRESSEE, addressee(app, leader.node)), (FORWARDED_FOR, budget.tenant().to_string())];
-    let texts = texts.into_iter().filter_map(|(name, text)| Some((name, text.try_into().ok()?)));
-    request.headers.extend(texts.collect::<Vec<(_, HeaderValue)>>());
-    request.headers.insert(FORWARDED_BY, app.node_info.name_header.clone());
-    request.headers.insert(FORWARDED_CLASS, HeaderValue::from_static(budget.class().as_str()));
+    let texts = [
+        (ADDRESSEE, addressee(app, leader.node)),
+        (FORWARDED_FOR, budget.tenant().to_string()),
+    ];
+    let texts = texts
+        .into_iter()
+        .filter_map(|(name, text)| Some((name, text.try_into().ok()?)));
+    request
+        .headers
+        .extend(texts.collect::<Vec<(_, HeaderValue)>>());
+    request
+        .headers
+        .insert(FORWARDED_BY, app.node_info.name_header.clone());
+    request.headers.insert(
+        FORWARDED_CLASS,
+        HeaderValue::from_static(budget.class().as_str()),
+    );
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let response = app.proxy.send(&leader.url, request, timeout).await.map_err(SendError::Peer)?;
-    let code = response.headers.get(ERROR_CODE).and_then(|code| code.to_str().ok());
+    let response = app
+        .proxy
+        .send(&leader.url, request, timeout)
+        .await
+        .map_err(SendError::Peer)?;
+    let code = response
+        .headers
+        .get(ERROR_CODE)
+        .and_then(|code| code.to_str().ok());
     match code.and_then(ErrorCode::from_name) {
         Some(code) if route::is_not_leader(code) => {
             let error = ApiError::from_problem_json(&response.body);
@@ -239,7 +289,11 @@ pub(super) async fn send_as_tenant(
         }
         Some(ErrorCode::RouteNotFound | ErrorCode::MethodNotAllowed) => {
             let old = vec![leader.name.clone()];
-            Err(StoreError::NotUpgraded { old, unknown: Vec::new() }.into())
+            Err(StoreError::NotUpgraded {
+                old,
+                unknown: Vec::new(),
+            }
+            .into())
         }
         _ => Ok(response),
     }
@@ -279,7 +333,9 @@ async fn send(
     Span::current().set_attribute("http.response.status_code", u64::from(response.status));
     // The leader's outcome does not cover earlier attempts.
     let has_outcome = request.is_lock_wait && !is_definitive_status(response.status);
-    let error = has_outcome.then(|| ApiError::from_problem_json(&response.body)).flatten();
+    let error = has_outcome
+        .then(|| ApiError::from_problem_json(&response.body))
+        .flatten();
     error.map_or_else(|| Ok(relay_response(response)), |error| Err(error.into()))
 }
 
@@ -299,7 +355,9 @@ fn with_timeout(uri: &Uri, remaining: Duration) -> String {
 /// The path with the name of its lock percent-encoded. HTTP clients resolve `.` and `..` between
 /// slashes, which would change the name.
 fn encode_key_in_path(path: &str) -> Cow<'_, str> {
-    let Some(key) = path.strip_prefix(LOCKS_PREFIX) else { return path.into() };
+    let Some(key) = path.strip_prefix(LOCKS_PREFIX) else {
+        return path.into();
+    };
     let key: Vec<u8> = percent_decode_str(key).collect();
     format!("{LOCKS_PREFIX}{}", percent_encode(&key, NON_ALPHANUMERIC)).into()
 }
@@ -325,8 +383,11 @@ mod tests {
 
     #[test]
     fn forwarded_key_is_not_path_normalized() {
-        for (key, sent) in [("a/../b", "a%2F%2E%2E%2Fb"), ("x%5Cz", "x%5Cz"), ("%2e%2E", "%2E%2E")]
-        {
+        for (key, sent) in [
+            ("a/../b", "a%2F%2E%2E%2Fb"),
+            ("x%5Cz", "x%5Cz"),
+            ("%2e%2E", "%2E%2E"),
+        ] {
             assert_eq!(
                 encode_key_in_path(&format!("/v1/locks/{key}")),
                 format!("/v1/locks/{sent}")
@@ -339,8 +400,14 @@ mod tests {
     fn forwarded_request_carries_remaining_timeout() {
         let rewrite = |uri: &str| with_timeout(&uri.parse().unwrap(), Duration::from_millis(150));
         assert_eq!(rewrite("/write"), "/write?timeout=150ms");
-        assert_eq!(rewrite("/write?timeout=2s&acks=all"), "/write?acks=all&timeout=150ms");
+        assert_eq!(
+            rewrite("/write?timeout=2s&acks=all"),
+            "/write?acks=all&timeout=150ms"
+        );
         assert_eq!(rewrite("/write?%74imeout=2s"), "/write?timeout=150ms");
-        assert_eq!(with_timeout(&"/w".parse().unwrap(), Duration::ZERO), "/w?timeout=1ms");
+        assert_eq!(
+            with_timeout(&"/w".parse().unwrap(), Duration::ZERO),
+            "/w?timeout=1ms"
+        );
     }
 }

@@ -9,8 +9,14 @@ pub(crate) fn ref_to(name: &str) -> Json {
 
 /// An object that may have other fields too.
 pub(crate) fn object(fields: Json) -> Json {
-    let Json::Object(fields) = fields else { return fields };
-    let required = fields.keys().filter(|name| !name.ends_with('?')).cloned().collect::<Vec<_>>();
+    let Json::Object(fields) = fields else {
+        return fields;
+    };
+    let required = fields
+        .keys()
+        .filter(|name| !name.ends_with('?'))
+        .cloned()
+        .collect::<Vec<_>>();
     let bare = |(name, schema): (String, Json)| (name.trim_end_matches('?').to_owned(), schema);
     let fields: Map<_, _> = fields.into_iter().map(bare).collect();
     json!({"type": "object", "required": required, "properties": fields})
@@ -37,7 +43,9 @@ pub(crate) fn one_of(groups: &[&[&str]]) -> Json {
 }
 
 pub(crate) fn array_of(items: Json) -> Json {
-    [("type", json!("array")), ("items", items)].into_iter().collect()
+    [("type", json!("array")), ("items", items)]
+        .into_iter()
+        .collect()
 }
 
 pub(crate) fn string_enum(values: &[&str]) -> Json {

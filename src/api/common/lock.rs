@@ -33,7 +33,12 @@ pub(crate) fn acquire_waiter_permit(budget: &Budget, bytes: usize) -> Result<Per
 /// The deadline of one attempt to remove a waiter.
 pub(crate) fn cleanup_deadline(app: &App) -> Instant {
     let is_stopping = app.tasks.stop_token().is_requested();
-    Instant::now() + if is_stopping { SHUTDOWN_GRACE } else { app.config.limits.request_timeout }
+    Instant::now()
+        + if is_stopping {
+            SHUTDOWN_GRACE
+        } else {
+            app.config.limits.request_timeout
+        }
 }
 
 /// The client for which a node removes a waiter. It is the author of these commands, which need none
@@ -46,8 +51,14 @@ pub(crate) struct CleanupAuthor {
 
 impl CleanupAuthor {
     pub(crate) fn new(access: &Access, head: &Parts) -> Self {
-        let principal = access.principal().map(|it| Principal { token: TokenId::ADMIN, ..it });
-        Self { principal, annotation: author_only(head) }
+        let principal = access.principal().map(|it| Principal {
+            token: TokenId::ADMIN,
+            ..it
+        });
+        Self {
+            principal,
+            annotation: author_only(head),
+        }
     }
 }
 
@@ -56,7 +67,10 @@ pub(crate) async fn propose_cleanup(
     app: &App,
     budget: &Budget,
     command: &Command,
-    CleanupAuthor { principal, annotation }: CleanupAuthor,
+    CleanupAuthor {
+        principal,
+        annotation,
+    }: CleanupAuthor,
     deadline: Instant,
 ) -> Result<Receipt, ApiError> {
     let budget = budget.with_class(Class::Critical);
@@ -69,8 +83,10 @@ pub(crate) async fn propose_cleanup(
         trace: None,
         deadline,
     };
-    let routing =
-        Routing { retry: Retry::Idempotent, ..Routing::new(deadline, &options.budget, 0) };
+    let routing = Routing {
+        retry: Retry::Idempotent,
+        ..Routing::new(deadline, &options.budget, 0)
+    };
     write::propose(app, command, &options, &routing).await
 }
 

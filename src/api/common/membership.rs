@@ -48,9 +48,14 @@ pub(crate) async fn change(
             Err(error) => return Err(error),
         }
         let done = if mode.is_dry_run {
-            cluster.plan_change(change, deadline).await.map(|plan| (plan, None))
+            cluster
+                .plan_change(change, deadline)
+                .await
+                .map(|plan| (plan, None))
         } else {
-            let changed = cluster.change_membership(change, mode.is_forced, deadline).await;
+            let changed = cluster
+                .change_membership(change, mode.is_forced, deadline)
+                .await;
             changed.map(|changed| (changed.plan, Some(changed.index)))
         };
         let is_in_time = Instant::now() + RETRY_DELAY < deadline;
@@ -75,7 +80,12 @@ pub(crate) async fn transfer_leadership(
 ) -> Result<NodeName, ApiError> {
     let from = &app.node_info.name;
     match app.store.transfer_leadership(target, deadline).await {
-        Ok(next) => Ok(app.store.status().member(next).map_or(from, |it| &it.name).clone()),
+        Ok(next) => Ok(app
+            .store
+            .status()
+            .member(next)
+            .map_or(from, |it| &it.name)
+            .clone()),
         // Leadership has already moved to another node.
         Err(TransferError::NotLeader) => Err(StoreError::NoLeader.into()),
         Err(why @ TransferError::Timeout) => {
@@ -87,7 +97,10 @@ pub(crate) async fn transfer_leadership(
             | TransferError::NoEligibleVoter
             | TransferError::InProgress
             | TransferError::Reelected),
-        ) => Err(ApiError::new(ErrorCode::ChangeRefused, format!("{why}; {from} still leads"))),
+        ) => Err(ApiError::new(
+            ErrorCode::ChangeRefused,
+            format!("{why}; {from} still leads"),
+        )),
     }
 }
 
@@ -108,7 +121,11 @@ impl From<ChangeError> for ApiError {
             }
             ChangeError::Refused(plan) => {
                 let may_be_forced = plan.is_allowed(true);
-                let hint = if may_be_forced { "; to do it anyway, add force=true" } else { "" };
+                let hint = if may_be_forced {
+                    "; to do it anyway, add force=true"
+                } else {
+                    ""
+                };
                 Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}"))
                     .with_extensions(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
             }

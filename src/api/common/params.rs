@@ -53,7 +53,12 @@ impl Param {
         kind: ParamKind,
         description: &'static str,
     ) -> Self {
-        Self { name, kind, description, is_required: false }
+        Self {
+            name,
+            kind,
+            description,
+            is_required: false,
+        }
     }
 }
 
@@ -63,7 +68,11 @@ pub(crate) const TIMEOUT: Param = timeout("5s");
 /// `timeout=` with another default.
 pub(crate) const fn timeout(default: &'static str) -> Param {
     let description = "Maximum time until the response.";
-    Param::new("timeout", ParamKind::Text("Timeout", Some(default)), description)
+    Param::new(
+        "timeout",
+        ParamKind::Text("Timeout", Some(default)),
+        description,
+    )
 }
 
 /// The parameters of a query. Each method below takes one out.
@@ -79,10 +88,17 @@ impl Params {
     /// Splits a query. Most names may appear only once.
     pub(crate) fn parse(uri: &Uri) -> Result<Self, ApiError> {
         let mut params: Vec<(String, Vec<u8>)> = Vec::new();
-        let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        let pairs = uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter(|pair| !pair.is_empty());
         for pair in pairs {
             if params.len() >= PARAMS_MAX {
-                return Err(bad_parameter("query", "has more parameters than any route takes"));
+                return Err(bad_parameter(
+                    "query",
+                    "has more parameters than any route takes",
+                ));
             }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
@@ -111,17 +127,23 @@ impl Params {
 
     /// The length of a parameter in bytes, or 0. Does not take it.
     pub(crate) fn len_of(&self, name: &str) -> usize {
-        self.0.iter().find(|(other, _)| other == name).map_or(0, |(_, value)| value.len())
+        self.0
+            .iter()
+            .find(|(other, _)| other == name)
+            .map_or(0, |(_, value)| value.len())
     }
 
     /// A parameter as text.
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, ApiError> {
         let text = self.bytes(name).map(String::from_utf8);
-        text.transpose().map_err(|_| bad_parameter(name, "must be UTF-8"))
+        text.transpose()
+            .map_err(|_| bad_parameter(name, "must be UTF-8"))
     }
 
     pub(crate) fn timeout(&mut self, default: Duration) -> Result<Duration, ApiError> {
-        let Some(text) = self.text("timeout")? else { return Ok(default) };
+        let Some(text) = self.text("timeout")? else {
+            return Ok(default);
+        };
         let timeout = parse_duration(&text).map_err(|error| bad_parameter("timeout", error))?;
         if timeout < Duration::from_millis(1) || timeout > TIMEOUT_MAX {
             return Err(bad_parameter(
@@ -135,10 +157,19 @@ impl Params {
     /// Refuses parameters that the route does not take.
     pub(crate) fn refuse_unknown(&self, known: &[Param]) -> Result<(), ApiError> {
         let is_unknown = |(name, _): &&(String, _)| known.iter().all(|it| it.name != name);
-        let Some((name, _)) = self.0.iter().find(is_unknown) else { return Ok(()) };
+        let Some((name, _)) = self.0.iter().find(is_unknown) else {
+            return Ok(());
+        };
         let names: Vec<_> = known.iter().map(|param| param.name).collect();
-        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        Err(bad_parameter(name, format!("unknown parameter; this route takes {names}")))
+        let names = if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        };
+        Err(bad_parameter(
+            name,
+            format!("unknown parameter; this route takes {names}"),
+        ))
     }
 }
 
@@ -151,9 +182,14 @@ pub(crate) fn path_suffix<'a>(uri: &'a Uri, prefix: &str) -> Cow<'a, str> {
 /// `Idempotency-Key`, with or without quotes.
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<WriteId>, ApiError> {
     let mut all = headers.get_all(IDEMPOTENCY_KEY_HEADER).iter();
-    let Some(id) = all.next() else { return Ok(None) };
+    let Some(id) = all.next() else {
+        return Ok(None);
+    };
     if all.next().is_some() {
-        return Err(bad_parameter(IDEMPOTENCY_KEY_HEADER.as_str(), "given more than once"));
+        return Err(bad_parameter(
+            IDEMPOTENCY_KEY_HEADER.as_str(),
+            "given more than once",
+        ));
     }
     let id = String::from_utf8_lossy(id.as_bytes());
     let quoted = id.strip_prefix('"').and_then(|id| id.strip_suffix('"'));

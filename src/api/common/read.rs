@@ -75,7 +75,10 @@ pub(crate) fn record_read(
     let consistency = metric_label(consistency);
     app.metrics.api.reads.increment(consistency, result);
     let exemplar = app.traces.exemplar(trace);
-    app.metrics.api.read_duration.observe_with_exemplar(consistency, started.elapsed(), exemplar);
+    app.metrics
+        .api
+        .read_duration
+        .observe_with_exemplar(consistency, started.elapsed(), exemplar);
 }
 
 pub(crate) fn metric_label(consistency: Consistency) -> ReadConsistency {

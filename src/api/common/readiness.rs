@@ -18,10 +18,16 @@ pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {
         let detail = "this node is shutting down; send requests to another node";
         return Err(ApiError::new(ErrorCode::ShuttingDown, detail));
     }
-    let is_unauthenticated =
-        matches!(Access::from_extensions(app, &head.extensions), Access::Anonymous);
+    let is_unauthenticated = matches!(
+        Access::from_extensions(app, &head.extensions),
+        Access::Anonymous
+    );
     let not_ready = |reason: String| {
-        let reason = if is_unauthenticated { REDACTED_REASON.to_owned() } else { reason };
+        let reason = if is_unauthenticated {
+            REDACTED_REASON.to_owned()
+        } else {
+            reason
+        };
         ApiError::new(ErrorCode::NotReady, reason).with_retry_after(Duration::from_secs(1))
     };
     app.store.readiness().map_err(not_ready)

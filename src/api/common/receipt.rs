@@ -34,8 +34,14 @@ impl From<&Receipt> for api::Receipt {
 pub(crate) fn effect(outcome: &Outcome) -> Effect {
     let none = Effect::default();
     match outcome {
-        Outcome::Put { previous } => Effect { created: Some(previous.is_none()), ..none },
-        Outcome::Deleted { previous } => Effect { deleted: Some(previous.is_some()), ..none },
+        Outcome::Put { previous } => Effect {
+            created: Some(previous.is_none()),
+            ..none
+        },
+        Outcome::Deleted { previous } => Effect {
+            deleted: Some(previous.is_some()),
+            ..none
+        },
         Outcome::Txn(done) => Effect {
             succeeded: Some(done.succeeded),
             results: Some(results(&done.results)),
@@ -56,8 +62,17 @@ pub(crate) fn ack(name: &NodeName, is_leader: bool, is_durable: bool) -> Ack {
 }
 
 impl From<&VoterAck> for Ack {
-    fn from(VoterAck { name, is_leader, latency }: &VoterAck) -> Self {
-        Self { ms: latency.map(rounded_ms), ..ack(name, *is_leader, latency.is_some()) }
+    fn from(
+        VoterAck {
+            name,
+            is_leader,
+            latency,
+        }: &VoterAck,
+    ) -> Self {
+        Self {
+            ms: latency.map(rounded_ms),
+            ..ack(name, *is_leader, latency.is_some())
+        }
     }
 }
 
@@ -75,19 +90,29 @@ fn result(result: &TxnOpResult) -> OperationResult {
     match result {
         TxnOpResult::Put { created } => OperationResult::Put { created: *created },
         TxnOpResult::Added { value } => OperationResult::Add { value: *value },
-        TxnOpResult::Deleted { count } => OperationResult::Delete { deleted: Some(*count) },
+        TxnOpResult::Deleted { count } => OperationResult::Delete {
+            deleted: Some(*count),
+        },
         TxnOpResult::Got(found) => OperationResult::Get {
-            item: found.as_ref().map(|(key, entry)| Box::new(item(key, entry))),
+            item: found
+                .as_ref()
+                .map(|(key, entry)| Box::new(item(key, entry))),
         },
         TxnOpResult::Listed { items, next } => OperationResult::List {
             items: items.iter().map(|(key, entry)| item(key, entry)).collect(),
             next_cursor: next.as_ref().map(fields::page_cursor),
         },
-        TxnOpResult::Granted { lease } => OperationResult::Grant { lease: lease.to_string() },
+        TxnOpResult::Granted { lease } => OperationResult::Grant {
+            lease: lease.to_string(),
+        },
         TxnOpResult::Revoked { keys } => OperationResult::Delete { deleted: *keys },
-        TxnOpResult::Txn(TxnResult { succeeded, results: inner }) => {
-            OperationResult::Txn { succeeded: *succeeded, results: results(inner) }
-        }
+        TxnOpResult::Txn(TxnResult {
+            succeeded,
+            results: inner,
+        }) => OperationResult::Txn {
+            succeeded: *succeeded,
+            results: results(inner),
+        },
         TxnOpResult::Compacted => OperationResult::Compact { compacted: true },
         // Only etcd's API scans.
         TxnOpResult::Evicted | TxnOpResult::Scanned(_) => {

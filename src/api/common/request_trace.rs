@@ -39,9 +39,13 @@ fn incoming(headers: &HeaderMap) -> Option<TraceContext> {
 
 /// Unknown methods share one name, as the conventions of OpenTelemetry demand.
 fn method_label(method: &Method) -> &'static str {
-    const KNOWN: [&str; 9] =
-        ["GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE"];
-    KNOWN.into_iter().find(|name| *name == method.as_str()).unwrap_or("_OTHER")
+    const KNOWN: [&str; 9] = [
+        "GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE",
+    ];
+    KNOWN
+        .into_iter()
+        .find(|name| *name == method.as_str())
+        .unwrap_or("_OTHER")
 }
 
 impl RequestTrace {
@@ -69,13 +73,20 @@ impl RequestTrace {
         // message between nodes is recorded after its envelope is decoded.
         let is_message = endpoint.route == Rpc::Append.path();
         let is_decided_locally = traces.is_enabled() && !is_message;
-        let propagated = incoming
-            .map(|it| TraceContext { is_sampled: it.is_sampled && !is_decided_locally, ..it });
+        let propagated = incoming.map(|it| TraceContext {
+            is_sampled: it.is_sampled && !is_decided_locally,
+            ..it
+        });
         let context = recorded.context().or(propagated);
         if let Some(context) = context {
             request.extensions_mut().insert(context);
         }
-        Self { span, recorded, context, is_finished: false }
+        Self {
+            span,
+            recorded,
+            context,
+            is_finished: false,
+        }
     }
 
     /// Ends the span. Returns the id of the trace, if the request has one.
@@ -89,9 +100,14 @@ impl RequestTrace {
         self.is_finished = true;
         let trace = self.context.map(|context| context.trace);
         let status = response.status();
-        let code = if status.is_success() { None } else { response.headers().get(ERROR_CODE) };
+        let code = if status.is_success() {
+            None
+        } else {
+            response.headers().get(ERROR_CODE)
+        };
         let code = code.and_then(|code| code.to_str().ok());
-        self.recorded.set_attribute("http.response.status_code", u64::from(status.as_u16()));
+        self.recorded
+            .set_attribute("http.response.status_code", u64::from(status.as_u16()));
         if let Some(code) = code {
             self.recorded.set_attribute("error.type", code);
         }

@@ -68,7 +68,14 @@ impl<'a> Routing<'a> {
     /// For a client's write without an id.
     pub(crate) const fn new(deadline: Instant, budget: &'a Budget, bytes: usize) -> Self {
         let retry = Retry::Never(UNKNOWN_OUTCOME_ADVICE);
-        Self { deadline, budget, redirect: None, is_forwarded: false, retry, bytes: Some(bytes) }
+        Self {
+            deadline,
+            budget,
+            redirect: None,
+            is_forwarded: false,
+            retry,
+            bytes: Some(bytes),
+        }
     }
 
     const fn may_retry(&self) -> bool {
@@ -93,11 +100,19 @@ where
     L: Future<Output = Result<T, StoreError>>,
     R: Future<Output = Result<T, SendError>>,
 {
-    let mut attempts = Attempts { app, routing, backoff: RETRY_DELAY, may_be_applied: false };
+    let mut attempts = Attempts {
+        app,
+        routing,
+        backoff: RETRY_DELAY,
+        may_be_applied: false,
+    };
     let result = loop {
         if !matches!(app.store.try_route(), Some(Route::Local)) {
             // Boxed: keeps this future, which a leader does not need, out of every request.
-            if let Some(result) = Box::pin(attempts.send_unless_leader(&send)).await.transpose() {
+            if let Some(result) = Box::pin(attempts.send_unless_leader(&send))
+                .await
+                .transpose()
+            {
                 break result;
             }
         }
@@ -125,10 +140,15 @@ pub(crate) async fn require_leader(
 ) -> Result<(), ApiError> {
     loop {
         let leadership = app.store.leadership();
-        let Route::Forward(leader) = app.store.route(deadline).await? else { return Ok(()) };
+        let Route::Forward(leader) = app.store.route(deadline).await? else {
+            return Ok(());
+        };
         // A successor that is not elected yet would redirect the client back to this node.
         if app.store.status().leader == Some(leader.node)
-            || !app.store.wait_for_leader_change(&leadership, deadline).await
+            || !app
+                .store
+                .wait_for_leader_change(&leadership, deadline)
+                .await
         {
             return Err(redirect_error(app, &leader, uri));
         }
@@ -157,7 +177,9 @@ impl Attempts<'_> {
         let routing = self.routing;
         while let Route::Forward(leader) = app.store.route(routing.deadline).await? {
             if let Some(uri) = routing.redirect {
-                return require_leader(app, uri, routing.deadline).await.map(|()| None);
+                return require_leader(app, uri, routing.deadline)
+                    .await
+                    .map(|()| None);
             }
             if routing.is_forwarded {
                 // The sender has outdated information. Nothing happened, so it may route again.
@@ -172,7 +194,11 @@ impl Attempts<'_> {
                 Err(SendError::Api(error)) => !is_not_leader(error.code()),
                 Err(SendError::Peer(_)) => false,
             };
-            let result = if is_served { OkOrError::Ok } else { OkOrError::Error };
+            let result = if is_served {
+                OkOrError::Ok
+            } else {
+                OkOrError::Error
+            };
             app.metrics.api.forwarded.increment(result);
             match sent {
                 Ok(response) => return Ok(Some(response)),
@@ -205,7 +231,9 @@ impl Attempts<'_> {
         let now = Instant::now();
         // A write that is sent at the last moment would only end with an unknown outcome.
         let wait_until = now + routing.deadline.saturating_duration_since(now) / 2;
-        let cost = routing.bytes.map_or(0, |it| FORWARD_COST + it as u64 / BYTES_PER_COST_UNIT);
+        let cost = routing
+            .bytes
+            .map_or(0, |it| FORWARD_COST + it as u64 / BYTES_PER_COST_UNIT);
         // Both branches are cancel-safe: a dropped `acquire_work` takes no permit.
         let permit = tokio::select! {
             biased;
@@ -238,7 +266,10 @@ impl Attempts<'_> {
             return Err(StoreError::NoLeader);
         }
         let until = (Instant::now() + self.backoff).min(deadline - RETRY_DELAY);
-        self.app.store.wait_for_leader_change(leadership, until).await;
+        self.app
+            .store
+            .wait_for_leader_change(leadership, until)
+            .await;
         self.backoff = self.backoff.saturating_mul(2).min(RETRY_DELAY_MAX);
         Ok(())
     }
@@ -265,7 +296,10 @@ async fn unless_leader_changes<T>(
 
 fn redirect_error(app: &App, leader: &Member, uri: &Uri) -> ApiError {
     let leader = app.auth.client_url(&leader.client_url);
-    let location = format!("{leader}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
+    let location = format!(
+        "{leader}{}",
+        uri.path_and_query().map_or("/", |path| path.as_str())
+    );
     let detail = format!("this node does not lead; send the request to the leader at {leader}");
     ApiError::new(ErrorCode::NotLeader, detail).with_header(header::LOCATION, &location)
 }
@@ -281,7 +315,11 @@ fn lost_response_error(retry: Retry, leader: &Member, error: &PeerError) -> ApiE
         leader.url
     );
     let error = ApiError::new(ErrorCode::Timeout, detail);
-    if retry == Retry::Idempotent { error } else { error.with_outcome(WriteOutcome::Unknown) }
+    if retry == Retry::Idempotent {
+        error
+    } else {
+        error.with_outcome(WriteOutcome::Unknown)
+    }
 }
 
 #[cfg(test)]
@@ -294,8 +332,17 @@ mod tests {
             tokio::task::yield_now().await;
             "timed out"
         };
-        assert_eq!(unless_leader_changes(late, async { false }).await, Some("timed out"));
-        assert_eq!(unless_leader_changes(std::future::pending::<()>(), async { true }).await, None);
-        assert_eq!(unless_leader_changes(async { 7 }, async { true }).await, Some(7));
+        assert_eq!(
+            unless_leader_changes(late, async { false }).await,
+            Some("timed out")
+        );
+        assert_eq!(
+            unless_leader_changes(std::future::pending::<()>(), async { true }).await,
+            None
+        );
+        assert_eq!(
+            unless_leader_changes(async { 7 }, async { true }).await,
+            Some(7)
+        );
     }
 }

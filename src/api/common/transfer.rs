@@ -50,13 +50,21 @@ impl Transfer {
         access: &Access,
         budget: &Budget,
     ) -> Result<Self, ApiError> {
-        let permit = app.admission.acquire_bulk_transfer(Class::LongLived, Instant::now()).await;
+        let permit = app
+            .admission
+            .acquire_bulk_transfer(Class::LongLived, Instant::now())
+            .await;
         let permit = permit.map_err(|_| {
             let detail =
                 "this node is already sending two backups; ask another node, or try again later";
             ApiError::new(ErrorCode::Overloaded, detail).with_retry_after(Duration::from_secs(5))
         })?;
-        Ok(Self { app: app.clone(), access: access.clone(), permit, memory: budget.acquire(0)? })
+        Ok(Self {
+            app: app.clone(),
+            access: access.clone(),
+            permit,
+            memory: budget.acquire(0)?,
+        })
     }
 
     /// Runs `encode` on another thread, for a view of about `length` bytes that was just taken
@@ -68,12 +76,24 @@ impl Transfer {
         is_current: bool,
         encode: impl FnOnce(&mut ChunkSender<T>) -> Option<()> + Send + 'static,
     ) -> impl Stream<Item = io::Result<T>> + Send + 'static {
-        let Self { app, access, permit, memory } = self;
-        app.caches.audit.log_if_download("backup", &access, &KeyRange::all());
+        let Self {
+            app,
+            access,
+            permit,
+            memory,
+        } = self;
+        app.caches
+            .audit
+            .log_if_download("backup", &access, &KeyRange::all());
         let (sender, mut receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let retained = RetainedValues::new(&app.store, at);
         let deadline = Instant::now() + send_timeout(length);
-        let mut sender = ChunkSender { retained, memory, sender, deadline };
+        let mut sender = ChunkSender {
+            retained,
+            memory,
+            sender,
+            deadline,
+        };
         let metrics = app.metrics.clone();
         let taken_unix_ms = app.store.wall_unix_ms();
         let encoding = app.tasks.spawn_blocking("backup", move || {
@@ -86,9 +106,17 @@ impl Transfer {
         });
         let revoked = async move { access.wait_until_revoked(&app).await };
         let aborted = || Some(Err(io::Error::other("the backup was aborted")));
-        let end = encoding.map(move |done| if let Ok(Some(())) = done { None } else { aborted() });
+        let end = encoding.map(move |done| {
+            if let Ok(Some(())) = done {
+                None
+            } else {
+                aborted()
+            }
+        });
         let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx)).take_until(revoked);
-        chunks.map(Ok).chain(stream::once(end).filter_map(std::future::ready))
+        chunks
+            .map(Ok)
+            .chain(stream::once(end).filter_map(std::future::ready))
     }
 }
 
@@ -102,13 +130,18 @@ pub(crate) fn send_verified(
     let mut is_aborted = false;
     let verified = verify_chunks(chunks.take_while(|chunk| {
         let Ok(chunk) = chunk else { return true };
-        is_aborted = last.replace(chunk.clone()).is_some_and(|before| send(before).is_none());
+        is_aborted = last
+            .replace(chunk.clone())
+            .is_some_and(|before| send(before).is_none());
         !is_aborted
     }));
     match verified {
         Ok(summary) => {
             if summary.history.is_some_and(|history| history.is_damaged) {
-                tracing::warn!(event = "backup_history_damaged", "a backup lacks older records");
+                tracing::warn!(
+                    event = "backup_history_damaged",
+                    "a backup lacks older records"
+                );
             }
             send(last?)
         }

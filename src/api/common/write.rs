@@ -26,10 +26,22 @@ pub(crate) async fn submit(
     meter: &mut WriteMeter,
 ) -> Result<Receipt, ApiError> {
     meter.set_submitted();
-    let id = if let Command::Idempotent { id, .. } = command { Some(id) } else { None };
+    let id = if let Command::Idempotent { id, .. } = command {
+        Some(id)
+    } else {
+        None
+    };
     let routing = Routing::new(options.deadline, &options.budget, bytes);
-    let retry = if id.is_some() { Retry::IdempotentWrite } else { routing.retry };
-    let routing = Routing { redirect, retry, ..routing };
+    let retry = if id.is_some() {
+        Retry::IdempotentWrite
+    } else {
+        routing.retry
+    };
+    let routing = Routing {
+        redirect,
+        retry,
+        ..routing
+    };
     // Boxed: each caller would copy it again.
     let written = Box::pin(propose(app, command, options, &routing)).await;
     meter.set_result(&written);
@@ -50,23 +62,37 @@ pub(crate) async fn propose(
     }
     let _permit = charge_elements(&options.budget, command)?;
     let _pending = app.metrics.api.proposals_pending.increment_scoped();
-    let results = app.store.expected_result_bytes(options.principal.as_ref(), command);
-    let routing = Routing { bytes: routing.bytes.map(|it| it + results), ..*routing };
+    let results = app
+        .store
+        .expected_result_bytes(options.principal.as_ref(), command);
+    let routing = Routing {
+        bytes: routing.bytes.map(|it| it + results),
+        ..*routing
+    };
     let send = |leader| proposals::send(app, leader, command, options);
     route::run_on_leader(app, &routing, || app.store.write(command, options), send).await
 }
 
 /// Charges the conditions and operations of a transaction, which take more memory than their text.
 pub(crate) fn charge_elements(budget: &Budget, command: &Command) -> Result<Permit, Exhausted> {
-    let count =
-        if let Command::Txn(txn) = command.without_write_id() { txn.element_count() } else { 0 };
+    let count = if let Command::Txn(txn) = command.without_write_id() {
+        txn.element_count()
+    } else {
+        0
+    };
     budget.acquire(count.saturating_mul(ELEMENT_BYTES))
 }
 
 fn log_failure(app: &App, command: &Command, code: ErrorCode) {
-    let lacks_confirmations =
-        matches!(code, ErrorCode::Timeout | ErrorCode::NoLeader | ErrorCode::NoQuorum);
-    app.store.log_event(&Event::WriteFailed { command, code: code.as_str(), lacks_confirmations });
+    let lacks_confirmations = matches!(
+        code,
+        ErrorCode::Timeout | ErrorCode::NoLeader | ErrorCode::NoQuorum
+    );
+    app.store.log_event(&Event::WriteFailed {
+        command,
+        code: code.as_str(),
+        lacks_confirmations,
+    });
 }
 
 /// Counts and times a write when it is dropped. A write that was never submitted counts as invalid.
@@ -100,7 +126,11 @@ impl WriteMeter {
     }
 
     pub(crate) fn set_result<T>(&mut self, result: &Result<T, ApiError>) {
-        self.result = Some(result.as_ref().map_or_else(result_label, |_| WriteResult::Ok));
+        self.result = Some(
+            result
+                .as_ref()
+                .map_or_else(result_label, |_| WriteResult::Ok),
+        );
     }
 }
 
@@ -110,7 +140,9 @@ impl Drop for WriteMeter {
         let metrics = &self.app.metrics.api;
         let exemplar = self.app.traces.exemplar(self.trace);
         metrics.writes.increment(self.op, result);
-        metrics.write_duration.observe_with_exemplar(self.op, self.started.elapsed(), exemplar);
+        metrics
+            .write_duration
+            .observe_with_exemplar(self.op, self.started.elapsed(), exemplar);
     }
 }
 

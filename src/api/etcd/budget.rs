@@ -33,7 +33,13 @@ pub(super) struct ResponseBudget {
 
 impl ResponseBudget {
     pub(super) const fn new(budget: Budget) -> Self {
-        Self { budget, estimated_bytes: 0, permit: None, waiter: None, mark: None }
+        Self {
+            budget,
+            estimated_bytes: 0,
+            permit: None,
+            waiter: None,
+            mark: None,
+        }
     }
 
     /// The estimated size of the response so far.
@@ -79,8 +85,12 @@ impl ResponseBudget {
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
         let values = keys.values.clone().with_blocking(self.waiter.is_some());
-        let selection =
-            self.select_from(keys.iter().map(borrowed).map(Ok), &values, range, usize::MAX)?;
+        let selection = self.select_from(
+            keys.iter().map(borrowed).map(Ok),
+            &values,
+            range,
+            usize::MAX,
+        )?;
         self.copy(&selection, &values)
     }
 
@@ -155,7 +165,9 @@ impl ResponseBudget {
     /// The memory of old entries that only reads as old as this one keep. Fails if nobody waits for
     /// the read any more.
     fn pinned_bytes(&mut self) -> Result<usize, Status> {
-        let Some(waiter) = &self.waiter else { return Ok(0) };
+        let Some(waiter) = &self.waiter else {
+            return Ok(0);
+        };
         let store = waiter.upgrade().ok_or(TIMED_OUT)?;
         let pinned =
             store.with_state(|now| now.pinned_bytes(*self.mark.get_or_insert(now.pin_mark())));
@@ -198,5 +210,9 @@ pub(super) fn revision(view: &StateView) -> Index {
 /// Refuses a revision that does not exist yet, or is compacted.
 pub(super) fn check_revision(view: &StateView, at: Index) -> Result<Index, Status> {
     view.check_not_compacted(at)?;
-    if at > revision(view) { Err(FUTURE_REVISION.into()) } else { Ok(at) }
+    if at > revision(view) {
+        Err(FUTURE_REVISION.into())
+    } else {
+        Ok(at)
+    }
 }

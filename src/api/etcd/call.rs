@@ -102,17 +102,22 @@ impl Call {
         let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
         params.refuse_unknown(PARAMS)?;
         let (body, max_bytes) = match limit {
-            BodyLimit::Large => {
-                (body::read(body, head, app, deadline).await?, app.config.limits.body_max_bytes)
-            }
-            BodyLimit::Small => {
-                (body::read_up_to(body, head, SMALL_MAX_BYTES, deadline).await?, SMALL_MAX_BYTES)
-            }
+            BodyLimit::Large => (
+                body::read(body, head, app, deadline).await?,
+                app.config.limits.body_max_bytes,
+            ),
+            BodyLimit::Small => (
+                body::read_up_to(body, head, SMALL_MAX_BYTES, deadline).await?,
+                SMALL_MAX_BYTES,
+            ),
         };
         let length = body.len();
         let mut body = self.encoding.decompress(body, max_bytes)?;
         if body.len() != length {
-            body = self.budget.acquire(body::charged_bytes(body.len()))?.attach(body);
+            body = self
+                .budget
+                .acquire(body::charged_bytes(body.len()))?
+                .attach(body);
         }
         self.deadline = deadline;
         self.body = body;
@@ -130,7 +135,11 @@ impl Call {
         F: Future<Output = Result<Reply<R>, Status>>,
     {
         let deadline = Instant::now() + self.app.config.limits.request_timeout;
-        let call = Self { deadline, encoding: Encoding::Grpc, ..self.clone() };
+        let call = Self {
+            deadline,
+            encoding: Encoding::Grpc,
+            ..self.clone()
+        };
         let response = async { Box::pin(handler(call, request)).await?.into_message().await };
         response.await.map_err(|status| status.for_method(method))
     }
@@ -138,8 +147,15 @@ impl Call {
     /// Makes this a call of another method, in case it is forwarded.
     pub(super) fn with_request(&self, method: Method, request: &impl Message) -> Self {
         let mut head = Parts::clone(&self.head);
-        head.uri = [ETCD_PREFIX, method.spec().path].concat().parse().unwrap_or_default();
-        Self { body: self.encoding.encode(request), head: Arc::new(head), ..self.clone() }
+        head.uri = [ETCD_PREFIX, method.spec().path]
+            .concat()
+            .parse()
+            .unwrap_or_default();
+        Self {
+            body: self.encoding.encode(request),
+            head: Arc::new(head),
+            ..self.clone()
+        }
     }
 
     /// The id of the member that the client has called. For a forwarded call, that is the follower.
@@ -147,13 +163,19 @@ impl Call {
         let store = &self.app.store;
         let follower = self.head.headers.get(FORWARDED_BY).and_then(|name| {
             let members = store.status().members;
-            members.iter().find(|it| name == it.name.as_str()).map(|it| it.node)
+            members
+                .iter()
+                .find(|it| name == it.name.as_str())
+                .map(|it| it.node)
         });
         follower.unwrap_or(store.identity().node).get()
     }
 
     pub(super) fn header_at(&self, revision: Index) -> ResponseHeader {
-        ResponseHeader { member_id: self.member_id(), ..header(&self.app, revision) }
+        ResponseHeader {
+            member_id: self.member_id(),
+            ..header(&self.app, revision)
+        }
     }
 
     /// The header with this node's current revision.
@@ -163,7 +185,13 @@ impl Call {
 
     /// Waits until this node has all that was acknowledged before the call.
     pub(super) async fn read_barrier(&self) -> Result<(), StoreError> {
-        read::barrier(&self.app, &self.access, Consistency::Linearizable, self.deadline).await
+        read::barrier(
+            &self.app,
+            &self.access,
+            Consistency::Linearizable,
+            self.deadline,
+        )
+        .await
     }
 
     /// Calls `read` after a read barrier if this node leads. Otherwise forwards the call.
@@ -196,7 +224,12 @@ impl Call {
         op: WriteOp,
         command: &Command,
     ) -> Result<(Written, HeaderMap), Status> {
-        let Self { app, trace, deadline, .. } = self;
+        let Self {
+            app,
+            trace,
+            deadline,
+            ..
+        } = self;
         let mut meter = write::WriteMeter::start(app, op, *trace);
         let budget = self.budget.clone();
         let principal = self.access.principal();
@@ -209,8 +242,13 @@ impl Call {
             trace: *trace,
             deadline: *deadline,
         };
-        let Receipt { position, outcome, revision, previous_revision, .. } =
-            write::submit(app, (command, self.body.len()), &options, None, &mut meter).await?;
+        let Receipt {
+            position,
+            outcome,
+            revision,
+            previous_revision,
+            ..
+        } = write::submit(app, (command, self.body.len()), &options, None, &mut meter).await?;
         drop(meter);
         if app.store.next_index() <= position.index {
             // An etcd member applies a write before it responds, so clients expect it in the
@@ -227,7 +265,10 @@ impl Call {
         let mut index = HeaderValue::from(position.index.get());
         // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
         index.set_sensitive(true);
-        Ok((written, HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())])))
+        Ok((
+            written,
+            HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())]),
+        ))
     }
 
     /// Performs a write whose response has no keys, and formats its result.
@@ -237,14 +278,20 @@ impl Call {
         format: impl FnOnce(Written) -> Result<T, Status>,
     ) -> Result<Reply<T>, Status> {
         let (written, headers) = self.write(WriteOp::Write, command).await?;
-        Ok(Reply::Local { message: format(written)?, headers, budget: None })
+        Ok(Reply::Local {
+            message: format(written)?,
+            headers,
+            budget: None,
+        })
     }
 }
 
 /// Whether the client prefers an error to a node without a leader: Go's `WithRequireLeader`.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     let names = ["hasleader", "grpc-metadata-hasleader"];
-    names.into_iter().any(|name| headers.get(name).is_some_and(|value| value == "true"))
+    names
+        .into_iter()
+        .any(|name| headers.get(name).is_some_and(|value| value == "true"))
 }
 
 /// How long a stream of such a client survives without a leader. An election takes less.
@@ -256,14 +303,19 @@ pub(super) fn leaderless_max(app: &App) -> Duration {
 fn to_txn_result(outcome: Outcome) -> TxnResult {
     let result = match outcome {
         Outcome::Txn(done) => return done,
-        Outcome::Put { previous } => TxnOpResult::Put { created: previous.is_none() },
-        Outcome::Deleted { previous } => {
-            TxnOpResult::Deleted { count: u64::from(previous.is_some()) }
-        }
+        Outcome::Put { previous } => TxnOpResult::Put {
+            created: previous.is_none(),
+        },
+        Outcome::Deleted { previous } => TxnOpResult::Deleted {
+            count: u64::from(previous.is_some()),
+        },
         // The commands of etcd's methods have no other outcome, and no response needs one.
         _ => TxnOpResult::Evicted,
     };
-    TxnResult { succeeded: true, results: vec![result] }
+    TxnResult {
+        succeeded: true,
+        results: vec![result],
+    }
 }
 
 /// The header of a response to a client of this node. etcd begins with revision 1.

@@ -31,14 +31,20 @@ pub(super) async fn remove(
 ) -> Result<Reply<MemberListResponse>, Status> {
     call.read_barrier().await?;
     let status = call.app.store.status();
-    let name = status.member(RaftId::new(request.id)).ok_or(MEMBER_NOT_FOUND)?.name.clone();
+    let name = status
+        .member(RaftId::new(request.id))
+        .ok_or(MEMBER_NOT_FOUND)?
+        .name
+        .clone();
     let change = MembershipChange::Remove { name };
     let request = call.to_forward(false);
     let mode = ChangeMode::default();
-    Ok(match membership::change(&call.app, (&request, &call.access), &change, mode).await? {
-        Served::Local(_) => Reply::new(member_list(&call)),
-        Served::Forwarded(response) => Reply::Encoded(response),
-    })
+    Ok(
+        match membership::change(&call.app, (&request, &call.access), &change, mode).await? {
+            Served::Local(_) => Reply::new(member_list(&call)),
+            Served::Forwarded(response) => Reply::Encoded(response),
+        },
+    )
 }
 
 /// As in etcd, only the leader serves this call.
@@ -51,7 +57,10 @@ pub(super) async fn move_leader(
     if status.role != Role::Leader {
         return Err(NOT_LEADER.into());
     }
-    status.member(target).filter(|member| member.is_voter).ok_or(BAD_TRANSFEREE)?;
+    status
+        .member(target)
+        .filter(|member| member.is_voter)
+        .ok_or(BAD_TRANSFEREE)?;
     if target != call.app.store.identity().node {
         membership::transfer_leadership(&call.app, Some(target), call.deadline).await?;
     }
@@ -70,6 +79,9 @@ fn member_list(call: &Call) -> MemberListResponse {
     });
     let members = members.collect();
     // Only this response has no revision.
-    let header = Some(ResponseHeader { revision: 0, ..call.header() });
+    let header = Some(ResponseHeader {
+        revision: 0,
+        ..call.header()
+    });
     MemberListResponse { header, members }
 }

@@ -38,9 +38,22 @@ pub(super) async fn campaign(
 ) -> Result<Reply<CampaignResponse>, Status> {
     let app = call.app.clone();
     let name = request.name.clone();
-    let KeyValue { key, create_revision: rev, lease, .. } = acquire(call, request).await?;
+    let KeyValue {
+        key,
+        create_revision: rev,
+        lease,
+        ..
+    } = acquire(call, request).await?;
     let header = Some(header(&app, app.store.revision().0));
-    Ok(Reply::new(CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) }))
+    Ok(Reply::new(CampaignResponse {
+        header,
+        leader: Some(LeaderKey {
+            name,
+            key,
+            rev,
+            lease,
+        }),
+    }))
 }
 
 pub(super) async fn proclaim(
@@ -49,12 +62,18 @@ pub(super) async fn proclaim(
 ) -> Result<Reply<HeaderResponse>, Status> {
     let ProclaimRequest { leader, value } = request;
     let result = call
-        .invoke_handler(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.proclaim_txn(value))
+        .invoke_handler(
+            Method::Txn,
+            kv::txn,
+            leader.ok_or(NO_LEADER_KEY)?.proclaim_txn(value),
+        )
         .await?;
     if !result.succeeded {
         return Err(ELECTION_NOT_LEADER.into());
     }
-    Ok(Reply::new(HeaderResponse { header: result.header }))
+    Ok(Reply::new(HeaderResponse {
+        header: result.header,
+    }))
 }
 
 pub(super) async fn resign(
@@ -63,9 +82,15 @@ pub(super) async fn resign(
 ) -> Result<Reply<HeaderResponse>, Status> {
     let ProclaimRequest { leader, .. } = request;
     let result = call
-        .invoke_handler(Method::Txn, kv::txn, leader.ok_or(NO_LEADER_KEY)?.resign_txn())
+        .invoke_handler(
+            Method::Txn,
+            kv::txn,
+            leader.ok_or(NO_LEADER_KEY)?.resign_txn(),
+        )
         .await?;
-    Ok(Reply::new(HeaderResponse { header: result.header }))
+    Ok(Reply::new(HeaderResponse {
+        header: result.header,
+    }))
 }
 
 pub(super) async fn leader(
@@ -74,8 +99,18 @@ pub(super) async fn leader(
 ) -> Result<Reply<LeaderResponse>, Status> {
     let name = readable_name(&call, request)?;
     call.read_barrier().await?;
-    let first = call.app.store.lock_queue(&name)?.into_iter().next().ok_or(ELECTION_NO_LEADER)?;
-    let first = call.app.store.load(&call.budget, call.deadline, first).await?;
+    let first = call
+        .app
+        .store
+        .lock_queue(&name)?
+        .into_iter()
+        .next()
+        .ok_or(ELECTION_NO_LEADER)?;
+    let first = call
+        .app
+        .store
+        .load(&call.budget, call.deadline, first)
+        .await?;
     Ok(Reply::new(leader_response(call.header(), &first)))
 }
 
@@ -88,7 +123,10 @@ fn readable_name(call: &Call, request: LeaderRequest) -> Result<Vec<u8>, Status>
 }
 
 fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> LeaderResponse {
-    LeaderResponse { header: Some(header), kv: Some(to_key_value(key, entry)) }
+    LeaderResponse {
+        header: Some(header),
+        kv: Some(to_key_value(key, entry)),
+    }
 }
 
 /// A stream with the current leader, and with each later leader or value.
@@ -102,13 +140,26 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
     // Other streams may have taken the memory meanwhile.
     call.budget.admit()?;
 
-    let mut observer =
-        Observer { app: app.clone(), budget: call.budget.clone(), encoding, name, leader: None };
-    let subscriber = app.store.subscribe(lock_key_range(&observer.name), app.store.next_index());
+    let mut observer = Observer {
+        app: app.clone(),
+        budget: call.budget.clone(),
+        encoding,
+        name,
+        leader: None,
+    };
+    let subscriber = app
+        .store
+        .subscribe(lock_key_range(&observer.name), app.store.next_index());
     let leader = observer.new_leader()?;
     let first = observer.announce(Vec::from_iter(leader)).try_next().await?;
     let limits = (MAX_STALENESS_DEFAULT, call.access);
-    Ok(feed::stream_response(app, call.budget, observer, (first, subscriber), limits))
+    Ok(feed::stream_response(
+        app,
+        call.budget,
+        observer,
+        (first, subscriber),
+        limits,
+    ))
 }
 
 /// A client that observes an election.
@@ -136,7 +187,11 @@ impl Observer {
             let _permit = &permit;
             encoding.encode_stream_item(&leader_response(header, &leader))
         };
-        self.app.store.load_batches(&self.budget, leaders).map_ok(encode).boxed()
+        self.app
+            .store
+            .load_batches(&self.budget, leaders)
+            .map_ok(encode)
+            .boxed()
     }
 }
 
@@ -160,9 +215,13 @@ impl Feed for Observer {
                 Ok((page, _)) if page.changes.is_empty() && page.large.is_none() => {
                     return Ok((feed::no_chunks(), Some(page.next)));
                 }
-                Err(StoreError::Compacted { first, .. }) => {
-                    (ChangePage { next: first, ..ChangePage::default() }, None)
-                }
+                Err(StoreError::Compacted { first, .. }) => (
+                    ChangePage {
+                        next: first,
+                        ..ChangePage::default()
+                    },
+                    None,
+                ),
                 found => found?,
             };
         let mut leaders = Vec::new();
@@ -171,7 +230,10 @@ impl Feed for Observer {
             let updates_leader =
                 |(_, entry): &(Key, IndexEntry)| change.before.as_ref() == Some(entry);
             if let Some(entry) = change.after.clone()
-                && self.leader.as_ref().is_some_and(|it| it.0 == change.key && updates_leader(it))
+                && self
+                    .leader
+                    .as_ref()
+                    .is_some_and(|it| it.0 == change.key && updates_leader(it))
             {
                 leaders.push(self.leader.insert((change.key, entry)).clone());
             }

@@ -41,7 +41,11 @@ pub(crate) enum Encoding {
 impl Encoding {
     /// The encoding of a request or a response with these headers.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
-        if params::is_grpc(headers) { Self::Grpc } else { Self::Json }
+        if params::is_grpc(headers) {
+            Self::Grpc
+        } else {
+            Self::Json
+        }
     }
 
     /// Decompresses the frame of a request, if it is compressed. It may then have `max_bytes`.
@@ -50,14 +54,23 @@ impl Encoding {
             return Ok(body);
         };
         let mut message = Vec::new();
-        GzDecoder::new(compressed).take(max_bytes).read_to_end(&mut message).map_err(|error| {
-            let detail = format!("this node decompresses only gzip: {error}");
-            ApiError::new(ErrorCode::UnsupportedEncoding, detail)
-        })?;
+        GzDecoder::new(compressed)
+            .take(max_bytes)
+            .read_to_end(&mut message)
+            .map_err(|error| {
+                let detail = format!("this node decompresses only gzip: {error}");
+                ApiError::new(ErrorCode::UnsupportedEncoding, detail)
+            })?;
         let fits = (PREFIX_BYTES + message.len()) as u64 <= max_bytes;
-        let length = u32::try_from(message.len()).ok().filter(|_| fits).ok_or_else(|| {
-            ApiError::new(ErrorCode::BodyTooLarge, "the decompressed message is too large")
-        })?;
+        let length = u32::try_from(message.len())
+            .ok()
+            .filter(|_| fits)
+            .ok_or_else(|| {
+                ApiError::new(
+                    ErrorCode::BodyTooLarge,
+                    "the decompressed message is too large",
+                )
+            })?;
         Ok([&[0][..], &length.to_be_bytes(), &message].concat().into())
     }
 
@@ -129,7 +142,9 @@ fn from_json<T: Message>(body: &[u8]) -> Result<T, ApiError> {
     let mut json = serde_json::from_slice(body).map_err(invalid)?;
     remove_nulls(&mut json);
     serde_json::from_value(json).map_err(|error| {
-        invalid(format_args!("{error}; see docs/reference/etcd.md, and send bytes as base64"))
+        invalid(format_args!(
+            "{error}; see docs/reference/etcd.md, and send bytes as base64"
+        ))
     })
 }
 
@@ -155,7 +170,10 @@ fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
     let mut parts = 0;
     while let Some((outer, mut input)) = pending.pop() {
         while !input.is_empty() {
-            match (&outer, next_field(&mut input).ok_or_else(|| invalid("a field is malformed"))?) {
+            match (
+                &outer,
+                next_field(&mut input).ok_or_else(|| invalid("a field is malformed"))?,
+            ) {
                 (MessageKind::TxnRequest, (2 | 3, inner)) => {
                     pending.push((MessageKind::RequestOp, inner));
                 }
@@ -212,26 +230,55 @@ mod tests {
             let parsed: RangeRequest = from_json(form.to_string().as_bytes()).unwrap();
             assert_eq!(parsed, expected);
         }
-        assert_eq!(from_json::<RangeRequest>(b" ").unwrap(), RangeRequest::default());
-        assert_eq!(from_json::<RangeRequest>(b"{\"key\":null}").unwrap(), RangeRequest::default());
+        assert_eq!(
+            from_json::<RangeRequest>(b" ").unwrap(),
+            RangeRequest::default()
+        );
+        assert_eq!(
+            from_json::<RangeRequest>(b"{\"key\":null}").unwrap(),
+            RangeRequest::default()
+        );
         let many = format!("{{\"x\":[0{}]}}", ",0".repeat(FIELDS_MAX + 1));
-        for malformed in
-            [&many, r#"{"limit":"x"}"#, r#"{"limit":1.5}"#, r#"{"key":"%"}"#, "[]", "{"]
-        {
-            assert!(from_json::<RangeRequest>(malformed.as_bytes()).is_err(), "{malformed}");
+        for malformed in [
+            &many,
+            r#"{"limit":"x"}"#,
+            r#"{"limit":1.5}"#,
+            r#"{"key":"%"}"#,
+            "[]",
+            "{",
+        ] {
+            assert!(
+                from_json::<RangeRequest>(malformed.as_bytes()).is_err(),
+                "{malformed}"
+            );
         }
     }
 
     #[test]
     fn nested_txn_fields_are_limited_before_decoding() {
         let decode = |count| {
-            let inner =
-                TxnRequest { failure: vec![RequestOp::default(); count], ..Default::default() };
-            let success = vec![RequestOp { request: Some(Request::RequestTxn(inner)) }; 2];
-            let frame = Encoding::Grpc.encode(&TxnRequest { success, ..Default::default() });
+            let inner = TxnRequest {
+                failure: vec![RequestOp::default(); count],
+                ..Default::default()
+            };
+            let success = vec![
+                RequestOp {
+                    request: Some(Request::RequestTxn(inner))
+                };
+                2
+            ];
+            let frame = Encoding::Grpc.encode(&TxnRequest {
+                success,
+                ..Default::default()
+            });
             Encoding::Grpc.decode::<TxnRequest>(&frame).map(drop)
         };
         decode(FIELDS_MAX / 2 - 2).unwrap();
-        assert!(decode(FIELDS_MAX / 2 - 1).unwrap_err().detail().contains("too many parts"));
+        assert!(
+            decode(FIELDS_MAX / 2 - 1)
+                .unwrap_err()
+                .detail()
+                .contains("too many parts")
+        );
     }
 }

@@ -42,12 +42,17 @@ pub(crate) fn rewrite_request(request: &mut Request) -> bool {
     // The response to an unknown method names it.
     let call = Method::from_grpc_name(method).map_or(method, |known| known.spec().path);
     let headers = request.headers();
-    let timeout = headers.get("grpc-timeout").and_then(|timeout| timeout_ms(timeout.as_bytes()));
+    let timeout = headers
+        .get("grpc-timeout")
+        .and_then(|timeout| timeout_ms(timeout.as_bytes()));
     let timeout = timeout.map_or_else(String::new, |timeout_ms| format!("?timeout={timeout_ms}ms"));
     let uri = Uri::try_from([ETCD_PREFIX, call, &timeout].concat());
     let token = headers.get("token").cloned();
     if let Some(token) = token {
-        request.headers_mut().entry(header::AUTHORIZATION).or_insert(token);
+        request
+            .headers_mut()
+            .entry(header::AUTHORIZATION)
+            .or_insert(token);
     }
     *request.uri_mut() = uri.unwrap_or_default();
     true
@@ -73,7 +78,10 @@ fn timeout_ms(text: &[u8]) -> Option<u64> {
         b'n' => number / 1_000_000,
         _ => return None,
     };
-    Some(ms.clamp(1, u64::try_from(TIMEOUT_MAX.as_millis()).unwrap_or(u64::MAX)))
+    Some(ms.clamp(
+        1,
+        u64::try_from(TIMEOUT_MAX.as_millis()).unwrap_or(u64::MAX),
+    ))
 }
 
 /// Ends a successful response with trailers. An error has only headers, and the HTTP status 200.
@@ -84,13 +92,25 @@ pub(crate) fn finish_response(mut response: Response) -> Response {
         // A stream that ends without a status ends because this node stops. The client then
         // continues at another node.
         let is_unary = response.body().size_hint().exact().is_some();
-        let status = if is_unary { ok_trailers } else { || Status::from(STOPPED).to_trailers() };
-        return response.map(|body| Body::new(WithTrailers { body, status: Some(status) }));
+        let status = if is_unary {
+            ok_trailers
+        } else {
+            || Status::from(STOPPED).to_trailers()
+        };
+        return response.map(|body| {
+            Body::new(WithTrailers {
+                body,
+                status: Some(status),
+            })
+        });
     }
     let (mut head, _) = to_etcd_error(response, Encoding::Grpc).into_parts();
     head.status = StatusCode::OK;
-    head.headers.insert(header::CONTENT_TYPE, Encoding::Grpc.content_type());
-    head.headers.entry(GRPC_STATUS).or_insert_with(|| (Code::Unknown as i32).into());
+    head.headers
+        .insert(header::CONTENT_TYPE, Encoding::Grpc.content_type());
+    head.headers
+        .entry(GRPC_STATUS)
+        .or_insert_with(|| (Code::Unknown as i32).into());
     Response::from_parts(head, Body::empty())
 }
 
@@ -115,7 +135,11 @@ impl HttpBody for WithTrailers {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let is_status = matches!(&frame, Some(Ok(frame)) if frame.is_trailers());
-        let own = if is_status || frame.is_none() { self.status.take() } else { None };
+        let own = if is_status || frame.is_none() {
+            self.status.take()
+        } else {
+            None
+        };
         Poll::Ready(frame.or_else(|| own.map(|status| Ok(Frame::trailers(status())))))
     }
 }
@@ -130,7 +154,11 @@ pub(super) struct MessageStream {
 
 impl MessageStream {
     pub(super) fn new(body: Body, budget: &Budget) -> Result<Self, Exhausted> {
-        Ok(Self { body, buffer: BytesMut::new(), permit: budget.acquire(0)? })
+        Ok(Self {
+            body,
+            buffer: BytesMut::new(),
+            permit: budget.acquire(0)?,
+        })
     }
 
     /// The next message in its frame; `None` after the last one. Cancel-safe.
@@ -141,7 +169,8 @@ impl MessageStream {
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => {
-                    self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
+                    self.buffer
+                        .extend_from_slice(&frame.into_data().unwrap_or_default());
                     // The buffer keeps its capacity.
                     self.permit
                         .resize(charged_bytes(self.buffer.len()).max(self.permit.bytes()))?;

@@ -37,20 +37,41 @@ pub(super) async fn range(
     let find = move |view: &StateView, budget: &mut ResponseBudget, header| {
         let selection = budget.select(view, &request, LARGE_RANGE_BYTES)?;
         let (response, large) = if selection.estimated_bytes > LARGE_RANGE_BYTES {
-            (selection.head(), Some(Box::new(LargeRange::new(view, &request, selection, budget)?)))
+            (
+                selection.head(),
+                Some(Box::new(LargeRange::new(
+                    view, &request, selection, budget,
+                )?)),
+            )
         } else {
             (budget.copy(&selection, view.values())?, None)
         };
-        Ok((RangeResponse { header: Some(header), ..response }, large))
+        Ok((
+            RangeResponse {
+                header: Some(header),
+                ..response
+            },
+            large,
+        ))
     };
     Ok(match serve_read(&call, (&ranges, false), find).await? {
-        Reply::Local { message: (head, Some(large)), mut headers, budget: Some(budget) } => {
+        Reply::Local {
+            message: (head, Some(large)),
+            mut headers,
+            budget: Some(budget),
+        } => {
             headers.insert(CONTENT_TYPE, call.encoding.content_type());
             Reply::Encoded((headers, large.into_body(&head, &call, budget)).into_response())
         }
-        Reply::Local { message: (message, _), headers, budget } => {
-            Reply::Local { message, headers, budget }
-        }
+        Reply::Local {
+            message: (message, _),
+            headers,
+            budget,
+        } => Reply::Local {
+            message,
+            headers,
+            budget,
+        },
         Reply::Encoded(response) => Reply::Encoded(response),
     })
 }
@@ -64,10 +85,17 @@ async fn serve_read<T: Send + 'static>(
 ) -> Result<Reply<T>, Status> {
     let started = Instant::now();
     let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
-    let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
+    let consistency = if is_stale {
+        Consistency::Stale
+    } else {
+        Consistency::Linearizable
+    };
     let app = call.app.clone();
     let find = move |view: &StateView, mut budget| {
-        Ok((find(view, &mut budget, header(&app, view.revision()))?, budget))
+        Ok((
+            find(view, &mut budget, header(&app, view.revision()))?,
+            budget,
+        ))
     };
     let served = with_fresh_state(call, (ranges, is_heavy), consistency, find).await;
     let count = |result| read::record_read(&call.app, consistency, result, call.trace, started);
@@ -76,7 +104,11 @@ async fn serve_read<T: Send + 'static>(
     let mut headers = HeaderMap::new();
     read::set_freshness_headers(&mut headers, &found, consistency);
     let (message, budget) = found.value;
-    Ok(Reply::Local { message, headers, budget: Some(budget) })
+    Ok(Reply::Local {
+        message,
+        headers,
+        budget: Some(budget),
+    })
 }
 
 /// Calls `find` on a state that is fresh enough.
@@ -91,8 +123,16 @@ async fn with_fresh_state<T: Send + 'static>(
         call.read_barrier().await?;
     }
     let read = move |store: &Store, budget| {
-        let ReadOutput { value: view, index, staleness } = store.state_view(consistency);
-        find(&view, budget).map(|value| ReadOutput { value, index, staleness })
+        let ReadOutput {
+            value: view,
+            index,
+            staleness,
+        } = store.state_view(consistency);
+        find(&view, budget).map(|value| ReadOutput {
+            value,
+            index,
+            staleness,
+        })
     };
     let store = &call.app.store;
     let new_budget = || ResponseBudget::new(call.budget.clone());
@@ -103,7 +143,12 @@ async fn with_fresh_state<T: Send + 'static>(
         let mut budget = new_budget();
         let _waiter = budget.cancel_on_drop(store);
         let read = move |store: &Store| read(store, budget);
-        Box::pin(call.app.store.run_blocking(&call.budget, call.deadline, read)).await?
+        Box::pin(
+            call.app
+                .store
+                .run_blocking(&call.budget, call.deadline, read),
+        )
+        .await?
     };
     call.access.revalidate(&call.app)?;
     found
@@ -114,7 +159,10 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply<PutResp
     let ranges = Vec::from_iter(request.previous_range());
     let format = move |written: &Written, reader: &mut WriteReader| {
         let response = request.response(&mut written.result.results.iter(), reader)?;
-        Ok(PutResponse { header: Some(written.header), ..response })
+        Ok(PutResponse {
+            header: Some(written.header),
+            ..response
+        })
     };
     write_response::propose(&call, (WriteOp::Put, &command), ranges, format).await
 }
@@ -127,7 +175,10 @@ pub(super) async fn delete_range(
     let ranges = Vec::from_iter(request.previous_range());
     let format = move |written: &Written, reader: &mut WriteReader| {
         let response = request.response(&mut written.result.results.iter(), reader)?;
-        Ok(DeleteRangeResponse { header: Some(written.header), ..response })
+        Ok(DeleteRangeResponse {
+            header: Some(written.header),
+            ..response
+        })
     };
     write_response::propose(&call, (WriteOp::Delete, &command), ranges, format).await
 }
@@ -142,12 +193,18 @@ pub(super) async fn compact(
     if before > call.app.store.with_state(budget::revision) {
         return Err(FUTURE_REVISION.into());
     }
-    let format = |written: Written| Ok(HeaderResponse { header: Some(written.header) });
+    let format = |written: Written| {
+        Ok(HeaderResponse {
+            header: Some(written.header),
+        })
+    };
     let compact = Command::Txn(vec![TxnOp::Compact { before }].into());
-    call.propose(&compact, format).await.map_err(|error| match error.cause.code() {
-        ErrorCode::TxnFailed => COMPACTED.into(),
-        _ => error,
-    })
+    call.propose(&compact, format)
+        .await
+        .map_err(|error| match error.cause.code() {
+            ErrorCode::TxnFailed => COMPACTED.into(),
+            _ => error,
+        })
 }
 
 pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
@@ -164,20 +221,28 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
         let max = INLINE_KEYS_MAX as u64;
         let is_heavy = store.with_state(|state| state.apply_cost(&command, max)) == max;
         return serve_read(&call, (&ranges, is_heavy), move |view, budget, header| {
-            let result = view.dry_run_txn(&request.to_txn()?).map_err(|error| match error {
-                TxnAbort::Failed(error) => Status::from(StoreError::TxnFailed(error)),
-                TxnAbort::Unreadable(error) => error.into(),
-            })?;
+            let result = view
+                .dry_run_txn(&request.to_txn()?)
+                .map_err(|error| match error {
+                    TxnAbort::Failed(error) => Status::from(StoreError::TxnFailed(error)),
+                    TxnAbort::Unreadable(error) => error.into(),
+                })?;
             let reader = &mut ViewReader { view, budget };
             let response = request.response(&result, [header.revision; 2], reader)?;
-            Ok(TxnResponse { header: Some(header), ..response })
+            Ok(TxnResponse {
+                header: Some(header),
+                ..response
+            })
         })
         .await;
     }
     let format = move |written: &Written, reader: &mut WriteReader| {
         let revisions = [written.previous_revision, written.header.revision];
         let response = request.response(&written.result, revisions, reader)?;
-        Ok(TxnResponse { header: Some(written.header), ..response })
+        Ok(TxnResponse {
+            header: Some(written.header),
+            ..response
+        })
     };
     write_response::propose(&call, (WriteOp::Write, &command), ranges, format).await
 }

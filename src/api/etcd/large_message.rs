@@ -26,7 +26,10 @@ impl ListMessage for RangeResponse {
     const ENVELOPE: [&str; 2] = ["", ""];
 
     fn of(item: KeyValue) -> Self {
-        Self { kvs: vec![item], ..Self::default() }
+        Self {
+            kvs: vec![item],
+            ..Self::default()
+        }
     }
 }
 
@@ -36,7 +39,10 @@ impl ListMessage for WatchResponse {
     const ENVELOPE: [&str; 2] = ["{\"result\":", "}\n"];
 
     fn of(item: Event) -> Self {
-        Self { events: vec![item], ..Self::default() }
+        Self {
+            events: vec![item],
+            ..Self::default()
+        }
     }
 }
 

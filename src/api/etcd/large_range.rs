@@ -60,13 +60,18 @@ impl Rest {
 
     fn next_page(mut self, store: &Store) -> Result<(Page, Self), ReadError> {
         let view = store.state_view(Consistency::Linearizable).value;
-        let found =
-            view.range_at(self.at, &self.keys)?.filter_ok(|it| self.request.matches_filters(&it.1));
+        let found = view
+            .range_at(self.at, &self.keys)?
+            .filter_ok(|it| self.request.matches_filters(&it.1));
         let found = found.map_ok(|(key, entry)| (key.into_owned(), entry.into_owned()));
         let page: Page = found.take(self.count.min(PAGE_KEYS)).try_collect()?;
         self.count -= page.len();
         self.continue_after(&page);
-        if page.is_empty() { Err(ReadError::Removed) } else { Ok((page, self)) }
+        if page.is_empty() {
+            Err(ReadError::Removed)
+        } else {
+            Ok((page, self))
+        }
     }
 }
 
@@ -78,21 +83,39 @@ impl LargeRange {
         selection: Selection,
         budget: &mut ResponseBudget,
     ) -> Result<Self, Status> {
-        let Selection { items: first, rest_count: count, rest_len, .. } = selection;
-        let encoded_len =
-            rest_len + first.iter().map(|(key, it)| request.item_len(key, it)).sum::<usize>();
+        let Selection {
+            items: first,
+            rest_count: count,
+            rest_len,
+            ..
+        } = selection;
+        let encoded_len = rest_len
+            + first
+                .iter()
+                .map(|(key, it)| request.item_len(key, it))
+                .sum::<usize>();
         if (encoded_len + HEAD_MAX_BYTES) as u64 > MESSAGE_MAX_BYTES {
             let detail =
                 "the response would exceed gRPC's limit of 2 GiB; read in pages with a limit";
             return Err(ApiError::new(ErrorCode::BadParameter, detail).into());
         }
-        let held =
-            first.iter().map(|(key, it)| ENTRY_BYTES + key.as_bytes().len() + it.memory_len());
+        let held = first
+            .iter()
+            .map(|(key, it)| ENTRY_BYTES + key.as_bytes().len() + it.memory_len());
         budget.add(LARGE_RANGE_BYTES.max(held.sum()))?;
         let at = request.revision_index().unwrap_or(view.revision());
-        let mut rest = Rest { request: request.clone(), keys: request.key_range()?, at, count };
+        let mut rest = Rest {
+            request: request.clone(),
+            keys: request.key_range()?,
+            at,
+            count,
+        };
         rest.continue_after(&first);
-        Ok(Self { first, rest, encoded_len })
+        Ok(Self {
+            first,
+            rest,
+            encoded_len,
+        })
     }
 
     fn into_batches(
@@ -108,24 +131,36 @@ impl LargeRange {
                     return Ok::<_, StoreError>(None);
                 }
                 let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-                let (page, rest) =
-                    store.run_blocking(&budget, deadline, |it| rest.next_page(it)).await??;
+                let (page, rest) = store
+                    .run_blocking(&budget, deadline, |it| rest.next_page(it))
+                    .await??;
                 Ok(Some((page, (rest, store, budget))))
             },
         );
         let load = move |page: Page| {
             if keys_only {
                 let convert = |batch: Page| {
-                    Ok(batch.iter().map(|(key, it)| without_value(key, it.metadata())).collect())
+                    Ok(batch
+                        .iter()
+                        .map(|(key, it)| without_value(key, it.metadata()))
+                        .collect())
                 };
                 return stream::iter(into_batches(page).map(convert)).boxed();
             }
             let batches = store.load_batches(&budget, into_batches(page));
             batches
-                .map_ok(|batch| batch.iter().map(|(key, it)| to_key_value(key, it)).collect())
+                .map_ok(|batch| {
+                    batch
+                        .iter()
+                        .map(|(key, it)| to_key_value(key, it))
+                        .collect()
+                })
                 .boxed()
         };
-        stream::iter([Ok(self.first)]).chain(rest).map_ok(load).try_flatten()
+        stream::iter([Ok(self.first)])
+            .chain(rest)
+            .map_ok(load)
+            .try_flatten()
     }
 
     /// The body of `head` with these keys. If a read fails, gRPC gets its status, and JSON is cut off.
@@ -134,18 +169,21 @@ impl LargeRange {
         let encoded_len = self.encoded_len;
         let batches = self.into_batches(call.app.store.clone(), call.budget.clone());
         let chunks = large_message::chunks(encoding, head, batches, encoded_len).boxed();
-        Body::new(StreamBody::new(stream::unfold(Some((chunks, held)), move |open| async move {
-            let (mut chunks, held) = open?;
-            let last = match (chunks.try_next().await, encoding) {
-                (Ok(Some(chunk)), _) => {
-                    return Some((Ok(Frame::data(chunk)), Some((chunks, held))));
-                }
-                (Ok(None), Encoding::Json) => return None,
-                (Ok(None), Encoding::Grpc) => Ok(Frame::trailers(ok_trailers())),
-                (Err(error), Encoding::Json) => Err(error),
-                (Err(error), Encoding::Grpc) => Ok(Status::from(error).into_frame(encoding)),
-            };
-            Some((last, None))
-        })))
+        Body::new(StreamBody::new(stream::unfold(
+            Some((chunks, held)),
+            move |open| async move {
+                let (mut chunks, held) = open?;
+                let last = match (chunks.try_next().await, encoding) {
+                    (Ok(Some(chunk)), _) => {
+                        return Some((Ok(Frame::data(chunk)), Some((chunks, held))));
+                    }
+                    (Ok(None), Encoding::Json) => return None,
+                    (Ok(None), Encoding::Grpc) => Ok(Frame::trailers(ok_trailers())),
+                    (Err(error), Encoding::Json) => Err(error),
+                    (Err(error), Encoding::Grpc) => Ok(Status::from(error).into_frame(encoding)),
+                };
+                Some((last, None))
+            },
+        )))
     }
 }

@@ -58,26 +58,37 @@ pub(super) async fn grant(
         let Some(TxnOpResult::Granted { lease }) = result.results.first() else {
             return Err(LEASE_NOT_FOUND.into());
         };
-        Ok(LeaseGrantResponse { header: Some(header), id: lease_number(*lease), ttl })
+        Ok(LeaseGrantResponse {
+            header: Some(header),
+            id: lease_number(*lease),
+            ttl,
+        })
     };
     let grant = Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into());
-    call.propose(&grant, format).await.map_err(|error| match error.cause.code() {
-        ErrorCode::TxnFailed => LEASE_EXISTS.into(),
-        _ => error,
-    })
+    call.propose(&grant, format)
+        .await
+        .map_err(|error| match error.cause.code() {
+            ErrorCode::TxnFailed => LEASE_EXISTS.into(),
+            _ => error,
+        })
 }
 
 pub(super) async fn revoke(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
-    let revoke =
-        TxnOp::Revoke { lease: to_lease_id(request.id).ok_or(LEASE_NOT_FOUND)?, granted: None };
+    let revoke = TxnOp::Revoke {
+        lease: to_lease_id(request.id).ok_or(LEASE_NOT_FOUND)?,
+        granted: None,
+    };
     let format = |Written { result, header, .. }| match result.results.first() {
         Some(TxnOpResult::Revoked { keys: None }) => Err(LEASE_NOT_FOUND.into()),
-        _ => Ok(HeaderResponse { header: Some(header) }),
+        _ => Ok(HeaderResponse {
+            header: Some(header),
+        }),
     };
-    call.propose(&Command::Txn(vec![revoke].into()), format).await
+    call.propose(&Command::Txn(vec![revoke].into()), format)
+        .await
 }
 
 pub(super) async fn keep_alive(
@@ -95,8 +106,14 @@ pub(super) async fn keep_alive(
 
 /// Returns the TTL; 0 if there is no such lease. A client then gives it up.
 fn renew(call: &Call, id: i64) -> Result<i64, StoreError> {
-    let Some(lease) = to_lease_id(id) else { return Ok(0) };
-    match call.app.store.keep_alive(call.access.principal().as_ref(), lease) {
+    let Some(lease) = to_lease_id(id) else {
+        return Ok(0);
+    };
+    match call
+        .app
+        .store
+        .keep_alive(call.access.principal().as_ref(), lease)
+    {
         Err(StoreError::NoSuchLease(_)) => Ok(0),
         renewed => renewed.map(|report| seconds(report.ttl)),
     }
@@ -116,12 +133,18 @@ pub(super) async fn keep_alive_batch(
         Err(StoreError::PermissionDenied(_)) => Ok(0),
         renewed => renewed,
     };
-    Ok(match call.read_on_leader(|| request.ids.iter().map(renew_own).collect()).await? {
-        Served::Forwarded(response) => Reply::Encoded(response),
-        Served::Local(ttls) => {
-            Reply::new(KeepAliveBatchResponse { header: Some(call.header()), ttls })
-        }
-    })
+    Ok(
+        match call
+            .read_on_leader(|| request.ids.iter().map(renew_own).collect())
+            .await?
+        {
+            Served::Forwarded(response) => Reply::Encoded(response),
+            Served::Local(ttls) => Reply::new(KeepAliveBatchResponse {
+                header: Some(call.header()),
+                ttls,
+            }),
+        },
+    )
 }
 
 /// Over gRPC, a client keeps all its leases alive in one stream.
@@ -132,7 +155,11 @@ pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, 
     // A stream holds its memory for long, so it leaves the reserve to unlock and revoke.
     call.budget.with_class(Class::Regular).check_share()?;
     let requests = MessageStream::new(body, &call.budget)?;
-    let stream = KeepAliveStream { call, requests, leaderless_max };
+    let stream = KeepAliveStream {
+        call,
+        requests,
+        leaderless_max,
+    };
     let frames = stream::unfold(Some(stream), async |stream| {
         let mut stream = stream?;
         Some(match stream.next_responses().await {
@@ -142,7 +169,9 @@ pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, 
         })
     });
     let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
-    response.headers_mut().insert(CONTENT_TYPE, Encoding::Grpc.content_type());
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, Encoding::Grpc.content_type());
     Ok(response)
 }
 
@@ -156,7 +185,11 @@ struct KeepAliveStream {
 impl KeepAliveStream {
     /// Serves the next requests. `None` after the last one.
     async fn next_responses(&mut self) -> Result<Option<Bytes>, Status> {
-        let Self { call, requests, leaderless_max } = self;
+        let Self {
+            call,
+            requests,
+            leaderless_max,
+        } = self;
         let stop = call.app.tasks.stop_token();
         let max = leaderless_max.unwrap_or_default();
         // All branches are cancel-safe: the stream ends.
@@ -189,10 +222,18 @@ async fn serve_arrived(call: &Call, requests: &mut MessageStream) -> Result<Opti
     }
     let batch = KeepAliveBatchRequest { ids: ids.clone() };
     let call = call.with_request(Method::LeaseKeepAliveBatch, &batch);
-    let KeepAliveBatchResponse { header, ttls } =
-        call.invoke_handler(Method::LeaseKeepAliveBatch, keep_alive_batch, batch).await?;
+    let KeepAliveBatchResponse { header, ttls } = call
+        .invoke_handler(Method::LeaseKeepAliveBatch, keep_alive_batch, batch)
+        .await?;
     let encode = |(id, ttl)| Encoding::Grpc.encode(&LeaseGrantResponse { header, id, ttl });
-    Ok(Some(ids.into_iter().zip(ttls).map(encode).collect::<Vec<_>>().concat().into()))
+    Ok(Some(
+        ids.into_iter()
+            .zip(ttls)
+            .map(encode)
+            .collect::<Vec<_>>()
+            .concat()
+            .into(),
+    ))
 }
 
 fn seconds(time: Duration) -> i64 {
@@ -207,7 +248,10 @@ pub(super) async fn time_to_live(
     let find = |app: &App| match to_lease_id(request.id) {
         Some(id) => {
             let found = app.store.leases(Some(id), 1, keys)?.into_iter().next();
-            found.filter(|it| it.id == id).map(|it| call.access.authorize_lease(it)).transpose()
+            found
+                .filter(|it| it.id == id)
+                .map(|it| call.access.authorize_lease(it))
+                .transpose()
         }
         None => Ok(None),
     };
@@ -222,14 +266,28 @@ pub(super) async fn time_to_live(
         ttl: -1,
         ..LeaseTimeToLiveResponse::default()
     };
-    let Some(LeaseReport { ttl, remaining: left, keys, .. }) = found else {
+    let Some(LeaseReport {
+        ttl,
+        remaining: left,
+        keys,
+        ..
+    }) = found
+    else {
         return Ok(Reply::new(missing));
     };
-    let key_bytes = keys.iter().map(|key| size_of_val(key) + key.as_bytes().len()).sum();
+    let key_bytes = keys
+        .iter()
+        .map(|key| size_of_val(key) + key.as_bytes().len())
+        .sum();
     let _permit = call.budget.acquire(body::charged_bytes(key_bytes))?;
     let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
     let (ttl, granted_ttl) = (seconds(left), seconds(ttl));
-    Ok(Reply::new(LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..missing }))
+    Ok(Reply::new(LeaseTimeToLiveResponse {
+        ttl,
+        granted_ttl,
+        keys,
+        ..missing
+    }))
 }
 
 pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesResponse>, Status> {
@@ -241,13 +299,24 @@ pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesRespon
         let mut from = None;
         loop {
             let page = store.leases(from, LIST_PAGE_LEN, 0)?;
-            all.extend(page.iter().map(|one| LeaseStatus { id: lease_number(one.id) }));
-            from = page.last().and_then(|last| LeaseId::new(last.id.get().wrapping_add(1)));
+            all.extend(page.iter().map(|one| LeaseStatus {
+                id: lease_number(one.id),
+            }));
+            from = page
+                .last()
+                .and_then(|last| LeaseId::new(last.id.get().wrapping_add(1)));
             if page.len() < LIST_PAGE_LEN || from.is_none() {
                 return Ok::<_, StoreError>(all);
             }
         }
     };
-    let leases = call.app.store.run_blocking(&call.budget, call.deadline, find).await??;
-    Ok(Reply::new(LeaseLeasesResponse { header: Some(call.header()), leases }))
+    let leases = call
+        .app
+        .store
+        .run_blocking(&call.budget, call.deadline, find)
+        .await??;
+    Ok(Reply::new(LeaseLeasesResponse {
+        header: Some(call.header()),
+        leases,
+    }))
 }

@@ -51,25 +51,42 @@ pub(super) async fn lock(
     request: CampaignRequest,
 ) -> Result<Reply<LockResponse>, Status> {
     let app = call.app.clone();
-    let KeyValue { key, .. } =
-        acquire(call, CampaignRequest { value: Vec::new(), ..request }).await?;
-    Ok(Reply::new(LockResponse { header: Some(header(&app, app.store.revision().0)), key }))
+    let KeyValue { key, .. } = acquire(
+        call,
+        CampaignRequest {
+            value: Vec::new(),
+            ..request
+        },
+    )
+    .await?;
+    Ok(Reply::new(LockResponse {
+        header: Some(header(&app, app.store.revision().0)),
+        key,
+    }))
 }
 
 pub(super) async fn unlock(
     call: Call,
     request: UnlockRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
-    let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-    let deleted = call.invoke_handler(Method::DeleteRange, kv::delete_range, delete).await?;
-    Ok(Reply::new(HeaderResponse { header: deleted.header }))
+    let delete = DeleteRangeRequest {
+        key: request.key,
+        ..DeleteRangeRequest::default()
+    };
+    let deleted = call
+        .invoke_handler(Method::DeleteRange, kv::delete_range, delete)
+        .await?;
+    Ok(Reply::new(HeaderResponse {
+        header: deleted.header,
+    }))
 }
 
 /// Waits until the client is the first in the queue, and returns its key.
 pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<KeyValue, Status> {
     // The wait reveals the other clients in the queue.
     for right in [Right::Write, Right::Read] {
-        call.access.check_keys(right, &lock_key_range(&request.name))?;
+        call.access
+            .check_keys(right, &lock_key_range(&request.name))?;
     }
     // The client may wait for long, and its value may be large.
     call.body = bytes::Bytes::new();
@@ -79,11 +96,15 @@ pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<
     // A separate task continues when the client has disconnected.
     let waiter = async move {
         let _permit = permit;
-        call.budget.schedule(pin!(enqueue_and_wait(&call, request, sender))).await;
+        call.budget
+            .schedule(pin!(enqueue_and_wait(&call, request, sender)))
+            .await;
         Ok::<(), Infallible>(())
     };
     tasks.spawn("lock-waiter", OnError::Log, waiter.in_current_span());
-    result.await.unwrap_or_else(|_| Err(Status::from(STOPPED).with_outcome(WriteOutcome::Unknown)))
+    result
+        .await
+        .unwrap_or_else(|_| Err(Status::from(STOPPED).with_outcome(WriteOutcome::Unknown)))
 }
 
 async fn enqueue_and_wait(
@@ -115,7 +136,9 @@ async fn enqueue_and_wait(
     let dequeue = || Box::pin(waiter.dequeue(receipt.as_ref()));
     let outcome = dequeue().await.ok();
     if let Some((error, result)) = failure {
-        drop(result.send(Err(error.with_outcome(outcome.unwrap_or(WriteOutcome::Unknown)))));
+        drop(result.send(Err(
+            error.with_outcome(outcome.unwrap_or(WriteOutcome::Unknown)),
+        )));
     }
     if outcome.is_none() {
         retry_cleanup(&call.app, dequeue).await;
@@ -136,18 +159,39 @@ impl<'a> Waiter<'a> {
     /// Also returns the command that sets the key.
     async fn new(call: &'a Call, mut request: CampaignRequest) -> Result<(Self, Command), Status> {
         if request.lease == 0 {
-            let grant = LeaseGrantRequest { ttl: DEFAULT_TTL_S, id: 0 };
-            request.lease = call.invoke_handler(Method::LeaseGrant, leases::grant, grant).await?.id;
+            let grant = LeaseGrantRequest {
+                ttl: DEFAULT_TTL_S,
+                id: 0,
+            };
+            request.lease = call
+                .invoke_handler(Method::LeaseGrant, leases::grant, grant)
+                .await?
+                .id;
         }
         let write_id = format!("lock-{}", call.app.store.new_lease_id());
         let write_id: WriteId = write_id.parse().map_err(ApiError::from)?;
         let (key, put) = request.enqueue_command().map_err(ApiError::from)?;
         let put = put.with_write_id(Some(write_id.clone()));
-        Ok((Self { call, name: request.name, key, write_id }, put))
+        Ok((
+            Self {
+                call,
+                name: request.name,
+                key,
+                write_id,
+            },
+            put,
+        ))
     }
 
     async fn enqueue(&self, put: Command) -> Result<Receipt, ApiError> {
-        let Call { app, budget, access, head, trace, .. } = self.call;
+        let Call {
+            app,
+            budget,
+            access,
+            head,
+            trace,
+            ..
+        } = self.call;
         let principal = access.principal();
         let deadline = Instant::now() + app.config.limits.request_timeout;
         let options = WriteOptions {
@@ -159,8 +203,10 @@ impl<'a> Waiter<'a> {
             trace: *trace,
             deadline,
         };
-        let routing =
-            Routing { retry: Retry::IdempotentWrite, ..Routing::new(deadline, budget, 0) };
+        let routing = Routing {
+            retry: Retry::IdempotentWrite,
+            ..Routing::new(deadline, budget, 0)
+        };
         let mut meter = write::WriteMeter::start(app, WriteOp::Write, *trace);
         meter.set_submitted();
         let written = Box::pin(write::propose(app, &put, &options, &routing)).await;
@@ -190,10 +236,22 @@ impl<'a> Waiter<'a> {
     async fn wait_until_first(&self, set_at: Index) -> Result<KeyValue, Status> {
         let store = &self.call.app.store;
         let is_applied = |applied: &Option<Index>| *applied >= Some(set_at);
-        store.watch_applied().wait_for(is_applied).await.map(drop).map_err(|_| STOPPED)?;
-        let entry = self.entry().filter(|entry| entry.metadata().create_index <= set_at);
+        store
+            .watch_applied()
+            .wait_for(is_applied)
+            .await
+            .map(drop)
+            .map_err(|_| STOPPED)?;
+        let entry = self
+            .entry()
+            .filter(|entry| entry.metadata().create_index <= set_at);
         let (created, own_key) = entry
-            .map(|it| (it.metadata().create_index, range::without_value(&self.key, it.metadata())))
+            .map(|it| {
+                (
+                    it.metadata().create_index,
+                    range::without_value(&self.key, it.metadata()),
+                )
+            })
             .ok_or(SESSION_EXPIRED)?;
         let is_first = store.wait_until_first_in_queue(&self.name, created).await?;
         // Other waiters must not keep the client from taking its turn.
@@ -205,26 +263,51 @@ impl<'a> Waiter<'a> {
                 .invoke_handler(Method::Txn, kv::txn, own_key.still_queued_txn())
                 .await?
                 .succeeded;
-        if is_first { Ok(own_key) } else { Err(SESSION_EXPIRED.into()) }
+        if is_first {
+            Ok(own_key)
+        } else {
+            Err(SESSION_EXPIRED.into())
+        }
     }
 
     fn entry(&self) -> Option<IndexEntry> {
-        self.call.app.store.with_state(|state| state.get(&self.key).cloned())
+        self.call
+            .app
+            .store
+            .with_state(|state| state.get(&self.key).cloned())
     }
 
     /// Takes the key out of the queue. `put` is `None` if its outcome is unknown. Returns the
     /// outcome of the call: unknown if the key stays for an earlier call.
     async fn dequeue(&self, put: Option<&Receipt>) -> Result<WriteOutcome, ApiError> {
-        let Call { app, budget, access, head, .. } = self.call;
+        let Call {
+            app,
+            budget,
+            access,
+            head,
+            ..
+        } = self.call;
         let deadline = cleanup_deadline(app);
-        let Receipt { position, outcome, .. } = if let Some(put) = put {
+        let Receipt {
+            position, outcome, ..
+        } = if let Some(put) = put {
             put.clone()
         } else {
-            let cancel = Command::Cancel { id: self.write_id.clone() };
-            propose_cleanup(app, budget, &cancel, CleanupAuthor::new(access, head), deadline)
-                .await?
+            let cancel = Command::Cancel {
+                id: self.write_id.clone(),
+            };
+            propose_cleanup(
+                app,
+                budget,
+                &cancel,
+                CleanupAuthor::new(access, head),
+                deadline,
+            )
+            .await?
         };
-        let Outcome::Put { previous } = outcome else { return Ok(WriteOutcome::NotApplied) };
+        let Outcome::Put { previous } = outcome else {
+            return Ok(WriteOutcome::NotApplied);
+        };
         let set_at = position.index;
         let mut seen = position.index;
         loop {
@@ -232,7 +315,10 @@ impl<'a> Waiter<'a> {
             let mut ahead = None;
             if previous.is_some() {
                 app.store.wait_until_applied(seen, deadline).await?;
-                if self.entry().is_none_or(|entry| entry.metadata().modify_index != set_at) {
+                if self
+                    .entry()
+                    .is_none_or(|entry| entry.metadata().modify_index != set_at)
+                {
                     return Ok(WriteOutcome::NotApplied);
                 }
                 let queue = app.store.lock_queue(&self.name)?;
@@ -242,10 +328,16 @@ impl<'a> Waiter<'a> {
                 ahead = queue.into_iter().next();
             }
             let leave = dequeue_command(&self.key, set_at, ahead.as_ref());
-            seen = propose_cleanup(app, budget, &leave, CleanupAuthor::new(access, head), deadline)
-                .await?
-                .position
-                .index;
+            seen = propose_cleanup(
+                app,
+                budget,
+                &leave,
+                CleanupAuthor::new(access, head),
+                deadline,
+            )
+            .await?
+            .position
+            .index;
             // Otherwise the client that was ahead may have left meanwhile.
             if ahead.is_none() {
                 return Ok(WriteOutcome::NotApplied);

@@ -57,7 +57,9 @@ pub(crate) struct EtcdHealth<'a> {
 pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>, Status> {
     let store = &call.app.store;
     let status = store.status();
-    let leader = store.current_leader(&status).map_or(0, |leader| leader.node.get());
+    let leader = store
+        .current_leader(&status)
+        .map_or(0, |leader| leader.node.get());
     let me = store.identity().node;
     let usage = store.storage_usage();
     let size = to_i64(store.state_bytes() + usage.value_table_bytes + usage.history_table_bytes);
@@ -69,7 +71,11 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>
         raft_index: status.committed.map_or(0, Index::get),
         raft_term: status.term.get(),
         raft_applied_index: status.applied.map_or(0, Index::get),
-        errors: if leader == 0 { vec![NO_LEADER.to_string()] } else { Vec::new() },
+        errors: if leader == 0 {
+            vec![NO_LEADER.to_string()]
+        } else {
+            Vec::new()
+        },
         db_size_in_use: size,
         is_learner: status.member(me).is_some_and(|member| !member.is_voter),
     }))
@@ -89,11 +95,16 @@ pub(super) async fn alarm(
         return Err(ApiError::new(ErrorCode::RouteNotFound, detail).into());
     }
     let is_wanted = action == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
-    let alarm =
-        AlarmMember { member_id: store.identity().node.get(), alarm: AlarmType::Nospace.into() };
+    let alarm = AlarmMember {
+        member_id: store.identity().node.get(),
+        alarm: AlarmType::Nospace.into(),
+    };
     let alarms = Some(alarm).filter(|_| is_wanted && is_full(store));
     let header = Some(call.header());
-    Ok(Reply::new(AlarmResponse { header, alarms: alarms.into_iter().collect() }))
+    Ok(Reply::new(AlarmResponse {
+        header,
+        alarms: alarms.into_iter().collect(),
+    }))
 }
 
 fn is_full(store: &Store) -> bool {
@@ -110,8 +121,14 @@ pub(super) async fn check_health(
     }
     let is_ready =
         !call.app.tasks.stop_token().is_requested() && call.app.store.readiness().is_ok();
-    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-    Ok(Reply::new(HealthCheckResponse { status: status.into() }))
+    let status = if is_ready {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
+    };
+    Ok(Reply::new(HealthCheckResponse {
+        status: status.into(),
+    }))
 }
 
 /// Does nothing: garbage is collected automatically.
@@ -131,12 +148,16 @@ pub(super) async fn hash_kv(
         let revision = budget::revision(&view);
         let at = range::revision_index(request.revision).unwrap_or(revision);
         let at = budget::check_revision(&view, at)?;
-        let sum =
-            view.range_at(at, &all)?.fold_ok(0, |sum, (_, it)| it.digest().wrapping_add(sum))?;
+        let sum = view
+            .range_at(at, &all)?
+            .fold_ok(0, |sum, (_, it)| it.digest().wrapping_add(sum))?;
         Ok::<_, Status>((sum, revision, at))
     };
-    let (hash, revision, at) =
-        call.app.store.run_blocking(&call.budget, call.deadline, hash).await??;
+    let (hash, revision, at) = call
+        .app
+        .store
+        .run_blocking(&call.budget, call.deadline, hash)
+        .await??;
     call.access.revalidate(&call.app)?;
     let compacted = call.app.store.compacted_index();
     Ok(Reply::new(HashKvResponse {
@@ -151,26 +172,54 @@ pub(super) async fn hash_kv(
 pub(super) async fn auth_status(call: Call, _: Empty) -> Result<Reply<AuthStatusResponse>, Status> {
     let header = Some(call.header());
     let enabled = call.app.auth.requires_auth();
-    Ok(Reply::new(AuthStatusResponse { header, enabled, auth_revision: 1 }))
+    Ok(Reply::new(AuthStatusResponse {
+        header,
+        enabled,
+        auth_revision: 1,
+    }))
 }
 
 /// `GET /version`.
 pub(crate) async fn version() -> Response {
-    axum::Json(EtcdVersion { etcdserver: VERSION, etcdcluster: CLUSTER_VERSION }).into_response()
+    axum::Json(EtcdVersion {
+        etcdserver: VERSION,
+        etcdcluster: CLUSTER_VERSION,
+    })
+    .into_response()
 }
 
 /// `GET /health`. With `serializable=true`, the node needs no leader. With `exclude=NOSPACE`, it
 /// may be full. Like etcd, this ignores other parameters.
 pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
-    let has = |pair: &str| head.uri.query().unwrap_or_default().split('&').any(|it| it == pair);
-    let ready = if has("serializable=true") { Ok(()) } else { readiness::check(&app, &head) };
+    let has = |pair: &str| {
+        head.uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .any(|it| it == pair)
+    };
+    let ready = if has("serializable=true") {
+        Ok(())
+    } else {
+        readiness::check(&app, &head)
+    };
     let has_alarm = is_full(&app.store) && !has("exclude=NOSPACE");
-    let reason =
-        ready.as_ref().err().map(ApiError::detail).or(has_alarm.then_some("ALARM NOSPACE"));
+    let reason = ready
+        .as_ref()
+        .err()
+        .map(ApiError::detail)
+        .or(has_alarm.then_some("ALARM NOSPACE"));
     match reason {
-        None => axum::Json(EtcdHealth { health: "true", reason: "" }).into_response(),
+        None => axum::Json(EtcdHealth {
+            health: "true",
+            reason: "",
+        })
+        .into_response(),
         Some(reason) => {
-            let unhealthy = axum::Json(EtcdHealth { health: "false", reason });
+            let unhealthy = axum::Json(EtcdHealth {
+                health: "false",
+                reason,
+            });
             (StatusCode::SERVICE_UNAVAILABLE, unhealthy).into_response()
         }
     }
@@ -196,7 +245,10 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
         Err(error) => return Err(error.into()),
     }
     let header = Some(header(&app, app.store.revision().0));
-    Reply::new(AuthenticateResponse { header, token: password })
-        .into_response(&app, Method::Authenticate, encoding)
-        .await
+    Reply::new(AuthenticateResponse {
+        header,
+        token: password,
+    })
+    .into_response(&app, Method::Authenticate, encoding)
+    .await
 }

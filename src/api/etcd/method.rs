@@ -141,13 +141,22 @@ const ALTERNATIVES: [(&str, &str); 2] = [
 
 impl Method {
     pub(super) fn from_grpc_name(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|method| method.spec().grpc_name == name)
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|method| method.spec().grpc_name == name)
     }
 
     pub(super) fn from_path(path: &str) -> Result<Self, ApiError> {
         // etcd serves some lease methods at both paths.
-        let path = path.strip_prefix("kv/").filter(|it| it.starts_with("lease/")).unwrap_or(path);
-        let method = Self::ALL.iter().copied().find(|method| method.spec().path == path);
+        let path = path
+            .strip_prefix("kv/")
+            .filter(|it| it.starts_with("lease/"))
+            .unwrap_or(path);
+        let method = Self::ALL
+            .iter()
+            .copied()
+            .find(|method| method.spec().path == path);
         method.ok_or_else(|| unsupported(path))
     }
 }
@@ -156,5 +165,8 @@ fn unsupported(name: &str) -> ApiError {
     let lower = name.to_ascii_lowercase();
     let alternative = ALTERNATIVES.iter().find(|(word, _)| lower.contains(word));
     let advice = alternative.map_or("EtcdCall in GET /openapi.json lists all calls", |it| it.1);
-    ApiError::new(ErrorCode::RouteNotFound, format!("there is no call {name:?}; {advice}"))
+    ApiError::new(
+        ErrorCode::RouteNotFound,
+        format!("there is no call {name:?}; {advice}"),
+    )
 }

@@ -62,7 +62,10 @@ pub(super) fn rewrite_beta_path(request: &mut Request) {
 
 /// The permission that the method at this path requires, and its priority.
 pub(super) fn method_rules(uri: &Uri) -> Option<(Permission, Class)> {
-    find_method(uri).ok().map(Method::spec).map(|spec| (spec.permission, spec.class))
+    find_method(uri)
+        .ok()
+        .map(Method::spec)
+        .map(|spec| (spec.permission, spec.class))
 }
 
 fn find_method(uri: &Uri) -> Result<Method, ApiError> {
@@ -76,7 +79,11 @@ pub(super) fn handle(request: Request, app: App) -> BoxFuture<'static, Response>
         Err(error) => return refuse(app, request, error.into()).boxed(),
     };
     let is_leaderless = call::requires_leader(request.headers()) && !app.store.has_leader();
-    let rpc = Incoming { app, method, request };
+    let rpc = Incoming {
+        app,
+        method,
+        request,
+    };
     if is_leaderless {
         return rpc.serve_raw(|_, _| ready(Err(StoreError::NoLeader.into())));
     }
@@ -144,7 +151,11 @@ impl Incoming {
     where
         F: Future<Output = Result<Reply<R>, Status>> + Send + 'static,
     {
-        let Self { app, method, request } = self;
+        let Self {
+            app,
+            method,
+            request,
+        } = self;
         let (head, body) = request.into_parts();
         let mut call = Call::new(app.clone(), head);
         let encoding = call.encoding;
@@ -163,7 +174,11 @@ impl Incoming {
     where
         F: Future<Output = Result<Response, Status>> + Send + 'static,
     {
-        let Self { app, method, request } = self;
+        let Self {
+            app,
+            method,
+            request,
+        } = self;
         let encoding = Encoding::from_headers(request.headers());
         Box::pin(async move {
             let result = handler(app, request).await;

@@ -27,7 +27,11 @@ pub(super) enum Reply<T> {
 
 impl<T: Message> Reply<T> {
     pub(super) fn new(message: T) -> Self {
-        Self::Local { message, headers: HeaderMap::new(), budget: None }
+        Self::Local {
+            message,
+            headers: HeaderMap::new(),
+            budget: None,
+        }
     }
 
     /// The message, for another handler. Decodes it only if it comes from the leader.
@@ -50,7 +54,11 @@ impl<T: Message> Reply<T> {
         encoding: Encoding,
     ) -> Result<Response, Status> {
         let (message, mut headers, budget) = match self {
-            Self::Local { message, headers, budget } => (message, headers, budget),
+            Self::Local {
+                message,
+                headers,
+                budget,
+            } => (message, headers, budget),
             Self::Encoded(response) => return Ok(response),
         };
         let encode = move || match method.spec().kind {
@@ -63,8 +71,14 @@ impl<T: Message> Reply<T> {
                 let deadline = Instant::now() + app.config.limits.request_timeout;
                 let _permit = Box::pin(budget.acquire_scan(deadline)).await;
                 // The budget ends with the message. Then the server charges the body.
-                let body = app.tasks.spawn_blocking("etcd-encode", move || (encode(), budget));
-                body.await.map_err(|error| StoreError::Internal { reason: error.to_string() })?.0
+                let body = app
+                    .tasks
+                    .spawn_blocking("etcd-encode", move || (encode(), budget));
+                body.await
+                    .map_err(|error| StoreError::Internal {
+                        reason: error.to_string(),
+                    })?
+                    .0
             }
             _ => encode(),
         };

@@ -28,8 +28,9 @@ impl InlineLimit {
     ) -> bool {
         found.all(|(_, entry)| {
             let length = entry.value_len();
-            self.0 =
-                self.0.and_then(|(keys, bytes)| keys.checked_sub(1).zip(bytes.checked_sub(length)));
+            self.0 = self
+                .0
+                .and_then(|(keys, bytes)| keys.checked_sub(1).zip(bytes.checked_sub(length)));
             self.0.is_some()
         })
     }
@@ -37,19 +38,24 @@ impl InlineLimit {
 
 pub(super) fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool {
     let mut limit = InlineLimit::times(1);
-    ranges.iter().all(|range| match (range.key_range(), range.revision_index()) {
-        (Ok(range), None) => limit.admits(view.range(&range)),
-        // A longer range may have many keys that did not exist then.
-        (Ok(range), Some(_)) => range.single_key().is_some() && ranges.len() == 1,
-        _ => false,
-    })
+    ranges
+        .iter()
+        .all(|range| match (range.key_range(), range.revision_index()) {
+            (Ok(range), None) => limit.admits(view.range(&range)),
+            // A longer range may have many keys that did not exist then.
+            (Ok(range), Some(_)) => range.single_key().is_some() && ranges.len() == 1,
+            _ => false,
+        })
 }
 
 pub(super) fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
     for range in ranges {
         let keys = RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
         if !range.keys_only && !range.count_only {
-            call.app.caches.audit.log_if_download("range", &call.access, &keys);
+            call.app
+                .caches
+                .audit
+                .log_if_download("range", &call.access, &keys);
         }
     }
     Ok(())

@@ -14,8 +14,10 @@ pub(in crate::api) fn schemas(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(StatusJson<'_>, EtcdVersion, EtcdHealth<'_>)>();
     let any = |description: &str| json!({"type": "object", "description": description});
     // This one is an endpoint of its own.
-    let calls =
-        Method::ALL.iter().filter(|it| **it != Method::Authenticate).map(|it| it.spec().path);
+    let calls = Method::ALL
+        .iter()
+        .filter(|it| **it != Method::Authenticate)
+        .map(|it| it.spec().path);
     json!({
         "EtcdCall": string_enum(&calls.collect::<Vec<_>>()),
         "EtcdRequest": {

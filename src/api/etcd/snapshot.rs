@@ -31,8 +31,13 @@ const BLOB_MAX_BYTES: usize = 256 << 10;
 pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotResponse>, Status> {
     let Call { app, encoding, .. } = call.clone();
     let transfer = Transfer::admit(&app, &call.access, &call.budget).await?;
-    let deadline = call.deadline.min(Instant::now() + 2 * app.store.leader_lease());
-    let barrier = app.store.read_barrier(Consistency::Linearizable, deadline).await;
+    let deadline = call
+        .deadline
+        .min(Instant::now() + 2 * app.store.leader_lease());
+    let barrier = app
+        .store
+        .read_barrier(Consistency::Linearizable, deadline)
+        .await;
     let is_current = barrier.is_ok();
     if let Err(error) = barrier {
         let is_leaderless = match error {
@@ -50,20 +55,33 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     // This fails on a node that has not received the data of its cluster yet.
     let length = app.store.backup(Content::Keys)?.header.estimated_bytes();
     let view = app.store.state_view(Consistency::Stale).value;
-    let extent = (view.applied().map(|at| at.index).unwrap_or_default(), length);
+    let extent = (
+        view.applied().map(|at| at.index).unwrap_or_default(),
+        length,
+    );
     let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-    let export = app.store.run_blocking(&call.budget, deadline, |_| Export::new(view)).await?;
+    let export = app
+        .store
+        .run_blocking(&call.budget, deadline, |_| Export::new(view))
+        .await?;
     let memory = call.budget.acquire(export.memory_bytes())?;
     let header = Some(call.header_at(export.revision()));
     let frames = transfer.start(extent, is_current, move |sender| {
         let _memory = memory;
 
         let written = export.write(|remaining_bytes| {
-            let responses = Responses { sender: &mut *sender, encoding, header, remaining_bytes };
+            let responses = Responses {
+                sender: &mut *sender,
+                encoding,
+                header,
+                remaining_bytes,
+            };
             BufWriter::with_capacity(BLOB_MAX_BYTES, responses)
         });
-        if let Some(error) =
-            written.as_ref().err().filter(|it| it.kind() != io::ErrorKind::BrokenPipe)
+        if let Some(error) = written
+            .as_ref()
+            .err()
+            .filter(|it| it.kind() != io::ErrorKind::BrokenPipe)
         {
             tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");
         }
@@ -74,7 +92,9 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
         }
     });
     let body = Body::new(StreamBody::new(frames));
-    Ok(Reply::Encoded(([(CONTENT_TYPE, encoding.content_type())], body).into_response()))
+    Ok(Reply::Encoded(
+        ([(CONTENT_TYPE, encoding.content_type())], body).into_response(),
+    ))
 }
 
 fn lacks_data(store: &Store) -> bool {
@@ -100,9 +120,16 @@ impl Write for Responses<'_> {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(length as u64);
         let header = self.header.take();
         let remaining_bytes = self.remaining_bytes;
-        let response = SnapshotResponse { header, remaining_bytes, blob };
-        let sent = self.sender.send(Frame::data(self.encoding.encode_stream_item(&response)));
-        sent.map(|()| length).ok_or_else(|| io::ErrorKind::BrokenPipe.into())
+        let response = SnapshotResponse {
+            header,
+            remaining_bytes,
+            blob,
+        };
+        let sent = self
+            .sender
+            .send(Frame::data(self.encoding.encode_stream_item(&response)));
+        sent.map(|()| length)
+            .ok_or_else(|| io::ErrorKind::BrokenPipe.into())
     }
 
     fn flush(&mut self) -> io::Result<()> {

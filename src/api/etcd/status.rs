@@ -63,7 +63,13 @@ impl Status {
             (_, Code::Unauthenticated) => StatusCode::UNAUTHORIZED,
             _ => StatusCode::BAD_REQUEST,
         };
-        Self { code, message, http_code, cause, is_cache_miss: false }
+        Self {
+            code,
+            message,
+            http_code,
+            cause,
+            is_cache_miss: false,
+        }
     }
 
     /// Applies the rules for the errors of this kind of method.
@@ -74,18 +80,32 @@ impl Status {
             (ResultKind::Recipe | ResultKind::Write, code) => code,
             (ResultKind::Read | ResultKind::Stream, _) => return self,
         };
-        Self { code, cause: self.cause.with_default_outcome(), ..self }
+        Self {
+            code,
+            cause: self.cause.with_default_outcome(),
+            ..self
+        }
     }
 
     pub(super) fn with_outcome(self, outcome: WriteOutcome) -> Self {
-        Self { cause: self.cause.with_outcome(outcome), ..self }
+        Self {
+            cause: self.cause.with_outcome(outcome),
+            ..self
+        }
     }
 
     /// Marks an error that occurs after the write was applied. Clients do not retry this code,
     /// which gRPC also uses for a response that is too large.
     pub(super) fn after_write(self) -> Self {
-        let message = format!("the write was applied, but has no response: {}", self.message);
-        Self::new(Code::ResourceExhausted, message, self.cause.with_outcome(WriteOutcome::Applied))
+        let message = format!(
+            "the write was applied, but has no response: {}",
+            self.message
+        );
+        Self::new(
+            Code::ResourceExhausted,
+            message,
+            self.cause.with_outcome(WriteOutcome::Applied),
+        )
     }
 
     /// The response of a method that fails before its first message.
@@ -93,17 +113,33 @@ impl Status {
         let mut response = match encoding {
             Encoding::Grpc => self.to_trailers().into_response(),
             Encoding::Json => {
-                let ErrorInfo { reason, domain, metadata } = self.info();
-                let details =
-                    vec![EtcdErrorDetail { type_url: ERROR_INFO, domain, reason, metadata }];
+                let ErrorInfo {
+                    reason,
+                    domain,
+                    metadata,
+                } = self.info();
+                let details = vec![EtcdErrorDetail {
+                    type_url: ERROR_INFO,
+                    domain,
+                    reason,
+                    metadata,
+                }];
                 let code = self.code as i32;
                 let message = &self.message;
-                Json(StatusJson { error: message, code, message, details }).into_response()
+                Json(StatusJson {
+                    error: message,
+                    code,
+                    message,
+                    details,
+                })
+                .into_response()
             }
         };
         *response.status_mut() = self.http_code;
         response.headers_mut().extend(self.cause.headers());
-        response.headers_mut().insert(header::CONTENT_TYPE, encoding.content_type());
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, encoding.content_type());
         response.extensions_mut().insert(EncodedError(self.cause));
         response
     }
@@ -122,12 +158,26 @@ impl Status {
 
     pub(super) fn to_trailers(&self) -> HeaderMap {
         let is_unknown_method = self.cause.code() == ErrorCode::RouteNotFound;
-        let code = i32::from(if is_unknown_method { Code::Unimplemented } else { self.code });
-        let details = vec![rpc::Any { type_url: ERROR_INFO.to_owned(), value: Some(self.info()) }];
-        let status = rpc::Status { code, message: self.message.clone(), details };
+        let code = i32::from(if is_unknown_method {
+            Code::Unimplemented
+        } else {
+            self.code
+        });
+        let details = vec![rpc::Any {
+            type_url: ERROR_INFO.to_owned(),
+            value: Some(self.info()),
+        }];
+        let status = rpc::Status {
+            code,
+            message: self.message.clone(),
+            details,
+        };
         let trailers = [
             (GRPC_STATUS, code.to_string()),
-            (GRPC_MESSAGE, utf8_percent_encode(&self.message, ESCAPED).to_string()),
+            (
+                GRPC_MESSAGE,
+                utf8_percent_encode(&self.message, ESCAPED).to_string(),
+            ),
             (GRPC_DETAILS, STANDARD_NO_PAD.encode(status.encode_to_vec())),
         ];
         let header = |(name, text)| Some((name, HeaderValue::try_from(text).ok()?));
@@ -139,7 +189,9 @@ impl Status {
         let decode = || {
             let bytes = STANDARD_NO_PAD.decode(trailers.get(GRPC_DETAILS)?).ok()?;
             let mut status = rpc::Status::decode(&*bytes).ok()?;
-            let ErrorInfo { reason, metadata, .. } = status.details.pop()?.value?;
+            let ErrorInfo {
+                reason, metadata, ..
+            } = status.details.pop()?.value?;
             let code = ErrorCode::from_name(&reason)?;
             let mut cause = ApiError::new(code, metadata.get("detail")?);
             if let Some(outcome) = metadata.get("outcome") {
@@ -152,12 +204,17 @@ impl Status {
     }
 
     fn info(&self) -> ErrorInfo {
-        let outcome = self.cause.write_outcome().map(|outcome| ("outcome", outcome.as_str()));
+        let outcome = self
+            .cause
+            .write_outcome()
+            .map(|outcome| ("outcome", outcome.as_str()));
         let metadata = outcome.into_iter().chain([("detail", self.cause.detail())]);
         ErrorInfo {
             reason: self.cause.code().as_str().to_owned(),
             domain: "bitacora".to_owned(),
-            metadata: metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+            metadata: metadata
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect(),
         }
     }
 }
@@ -185,11 +242,15 @@ pub(crate) struct EtcdErrorDetail {
 
 /// Converts an error that the server has returned before it reached a handler of etcd's API.
 pub(crate) fn to_etcd_error(mut response: Response, encoding: Encoding) -> Response {
-    let Some(error) = response.extensions_mut().remove::<ApiError>() else { return response };
+    let Some(error) = response.extensions_mut().remove::<ApiError>() else {
+        return response;
+    };
     let mut converted = Status::from(error).into_response(encoding);
     response.headers_mut().remove(header::CONTENT_TYPE);
     response.headers_mut().remove(header::CONTENT_LENGTH);
-    converted.headers_mut().extend(response.into_parts().0.headers);
+    converted
+        .headers_mut()
+        .extend(response.into_parts().0.headers);
     converted
 }
 
@@ -240,7 +301,10 @@ impl From<StoreError> for Status {
 
 impl From<ReadError> for Status {
     fn from(error: ReadError) -> Self {
-        Self { is_cache_miss: error == ReadError::NotCached, ..StoreError::from(error).into() }
+        Self {
+            is_cache_miss: error == ReadError::NotCached,
+            ..StoreError::from(error).into()
+        }
     }
 }
 
@@ -252,7 +316,11 @@ impl From<Exhausted> for Status {
 
 impl From<EtcdError> for Status {
     fn from(EtcdError { code, message }: EtcdError) -> Self {
-        Self::new(code, message.to_owned(), ApiError::new(ErrorCode::BadRequest, message))
+        Self::new(
+            code,
+            message.to_owned(),
+            ApiError::new(ErrorCode::BadRequest, message),
+        )
     }
 }
 
@@ -274,8 +342,10 @@ mod tests {
 
     #[test]
     fn a_status_from_the_leader_keeps_its_code_and_its_outcome() {
-        let sent =
-            Status::from(StoreError::OutcomeUnknown { reason: "100 %\n".to_owned() }).to_trailers();
+        let sent = Status::from(StoreError::OutcomeUnknown {
+            reason: "100 %\n".to_owned(),
+        })
+        .to_trailers();
         let received = Status::from_trailers(&sent).for_method(Method::Txn);
         assert_eq!(received.to_trailers(), sent);
         assert_eq!(received.cause.write_outcome(), Some(WriteOutcome::Unknown));

@@ -51,7 +51,10 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
         let (head, body) = request.into_parts();
         let access = Access::from_extensions(&app, &head.extensions);
         let messages = Some(MessageStream::new(body, &budget)?);
-        (WatchStream::new(app.clone(), (access, budget.clone()), encoding, messages), None)
+        (
+            WatchStream::new(app.clone(), (access, budget.clone()), encoding, messages),
+            None,
+        )
     } else {
         let (call, WatchRequest { request }) =
             Call::read_request(app.clone(), Method::Watch.spec().body, request).await?;
@@ -65,10 +68,19 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
     };
     watches.needs_leader = needs_leader;
 
-    let max_staleness =
-        if needs_leader { call::leaderless_max(&app) } else { MAX_STALENESS_DEFAULT };
+    let max_staleness = if needs_leader {
+        call::leaderless_max(&app)
+    } else {
+        MAX_STALENESS_DEFAULT
+    };
     let limits = (max_staleness, watches.access.clone());
-    Ok(feed::stream_response(&app, budget, watches, (first, subscriber), limits))
+    Ok(feed::stream_response(
+        &app,
+        budget,
+        watches,
+        (first, subscriber),
+        limits,
+    ))
 }
 
 /// The watches of a stream.
@@ -127,17 +139,28 @@ impl WatchStream {
 
     fn response(&self, watch_id: i64, revision: Index) -> WatchResponse {
         let header = Some(header(&self.app, revision));
-        WatchResponse { header, watch_id, ..WatchResponse::default() }
+        WatchResponse {
+            header,
+            watch_id,
+            ..WatchResponse::default()
+        }
     }
 
     fn canceled(&self, watch_id: i64, reason: String) -> WatchResponse {
         let response = self.response(watch_id, self.app.store.revision().0);
-        WatchResponse { canceled: true, cancel_reason: reason, ..response }
+        WatchResponse {
+            canceled: true,
+            cancel_reason: reason,
+            ..response
+        }
     }
 
     /// The response to a watch that does not begin.
     fn refused(&self, reason: String) -> WatchResponse {
-        WatchResponse { created: true, ..self.canceled(NO_WATCH, reason) }
+        WatchResponse {
+            created: true,
+            ..self.canceled(NO_WATCH, reason)
+        }
     }
 
     /// Handles a message.
@@ -150,7 +173,10 @@ impl WatchStream {
             Some(CreateRequest(request)) => self.create(request, subscriber).map(Some),
             Some(CancelRequest(WatchCancelRequest { watch_id })) => {
                 subscriber.unsubscribe(watch_id);
-                Ok(self.watches.remove(&watch_id).map(|_| self.canceled(watch_id, String::new())))
+                Ok(self
+                    .watches
+                    .remove(&watch_id)
+                    .map(|_| self.canceled(watch_id, String::new())))
             }
             Some(ProgressRequest(_)) => {
                 self.wants_progress = true;
@@ -166,19 +192,30 @@ impl WatchStream {
         subscriber: &mut Subscriber,
     ) -> Result<WatchResponse, Status> {
         // Without a key, a range begins at the first one.
-        let key = if request.key.is_empty() { &[0][..] } else { &request.key };
-        let keys =
-            range::key_range(key, &request.range_end)?.validated().map_err(ApiError::from)?;
-        let keys = RequestedKeys(keys).authorize_read(&self.access).inspect_err(|error| {
-            let audit = &self.app.caches.audit;
-            audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
-        })?;
+        let key = if request.key.is_empty() {
+            &[0][..]
+        } else {
+            &request.key
+        };
+        let keys = range::key_range(key, &request.range_end)?
+            .validated()
+            .map_err(ApiError::from)?;
+        let keys = RequestedKeys(keys)
+            .authorize_read(&self.access)
+            .inspect_err(|error| {
+                let audit = &self.app.caches.audit;
+                audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
+            })?;
         let (revision, now) = self.app.store.revision();
         let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
         if request.start_revision < 0 {
             return refuse(COMPACTED);
         }
-        if request.filters.iter().any(|filter| Filter::try_from(*filter).is_err()) {
+        if request
+            .filters
+            .iter()
+            .any(|filter| Filter::try_from(*filter).is_err())
+        {
             return refuse(UNKNOWN_OPTION);
         }
         if keys.end.as_ref().is_some_and(|end| *end <= keys.start) {
@@ -193,11 +230,18 @@ impl WatchStream {
         }
         // The watch, its topic and the tree of idle subscriptions each have the bounds.
         let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
-        let WatchCreateRequest { watch_id: id, start_revision, progress_notify, .. } = request;
+        let WatchCreateRequest {
+            watch_id: id,
+            start_revision,
+            progress_notify,
+            ..
+        } = request;
         let from = range::revision_index(start_revision).unwrap_or(now);
         let format = EventFormat::new(&request, self.encoding);
         let cache_key = format.cache_key(&keys);
-        let permit = self.budget.acquire(WATCH_BYTES + 3 * bounds + cache_key.capacity())?;
+        let permit = self
+            .budget
+            .acquire(WATCH_BYTES + 3 * bounds + cache_key.capacity())?;
         subscriber.subscribe(id, keys.clone(), from);
         let wants_bookmarks = progress_notify;
         let is_behind = from < now;
@@ -211,18 +255,26 @@ impl WatchStream {
             _permit: permit,
         };
         self.watches.insert(id, watch);
-        Ok(WatchResponse { created: true, ..self.response(id, revision) })
+        Ok(WatchResponse {
+            created: true,
+            ..self.response(id, revision)
+        })
     }
 
     /// The next responses of a watch, and the index to continue at.
     async fn read_events(&mut self, id: i64, from: Index) -> Result<(Chunks, Index), StoreError> {
         let store = &self.app.store;
-        let Some(watch) = self.watches.get_mut(&id) else { return Ok((feed::no_chunks(), from)) };
+        let Some(watch) = self.watches.get_mut(&id) else {
+            return Ok((feed::no_chunks(), from));
+        };
         // A compaction stops only watches that begin before it.
         let compacted = store.compacted_index().filter(|_| watch.is_behind);
         if let Some(first) = compacted.filter(|first| from < *first) {
             let first = first.max(store.with_state(StateView::history_start));
-            return Err(StoreError::Compacted { first, first_unix_ms: None });
+            return Err(StoreError::Compacted {
+                first,
+                first_unix_ms: None,
+            });
         }
         let (page, _permit) = store.read_changes(&self.budget, from, &watch.keys).await?;
         let (revision, now) = store.revision();
@@ -246,7 +298,10 @@ impl WatchStream {
     /// has no revision. The client gets a new revision when it reads the keys again.
     fn cancel_compacted(&mut self, id: i64, first: Index) -> Bytes {
         self.watches.remove(&id);
-        let header = Some(ResponseHeader { revision: 0, ..header(&self.app, first) });
+        let header = Some(ResponseHeader {
+            revision: 0,
+            ..header(&self.app, first)
+        });
         self.encoding.encode_stream_item(&WatchResponse {
             header,
             watch_id: id,
@@ -259,14 +314,21 @@ impl WatchStream {
 
     /// The revision up to which all watches have sent their changes, if none has more.
     fn sent_revision(&self, subscriber: &Subscriber) -> Option<Index> {
-        Some(self.app.store.revision_at(subscriber.caught_up_to()?.previous().unwrap_or_default()))
+        Some(
+            self.app
+                .store
+                .revision_at(subscriber.caught_up_to()?.previous().unwrap_or_default()),
+        )
     }
 
     /// The progress notification that the client has requested.
     fn progress(&mut self, subscriber: &Subscriber) -> Option<WatchResponse> {
         let revision = self.sent_revision(subscriber)?;
         self.wants_progress = false;
-        let have_started = self.watches.values().all(|watch| watch.has_started(revision));
+        let have_started = self
+            .watches
+            .values()
+            .all(|watch| watch.has_started(revision));
         (have_started && !self.watches.is_empty()).then(|| self.response(NO_WATCH, revision))
     }
 }
@@ -283,7 +345,10 @@ impl Feed for WatchStream {
     }
 
     fn cache_key(&self, id: SubscriptionId) -> Option<&str> {
-        self.watches.get(&id).filter(|watch| !watch.is_behind).map(|watch| watch.cache_key.as_str())
+        self.watches
+            .get(&id)
+            .filter(|watch| !watch.is_behind)
+            .map(|watch| watch.cache_key.as_str())
     }
 
     fn with_id(&self, chunk: Bytes, id: SubscriptionId) -> Bytes {
@@ -357,8 +422,10 @@ impl Feed for WatchStream {
         let revision = age.and_then(|_| self.sent_revision(subscriber))?;
         let watches = self.watches.iter();
         let watches = watches.filter(|(_, it)| it.wants_bookmarks && it.has_started(revision));
-        let lines =
-            watches.map(|(id, _)| self.encoding.encode_stream_item(&self.response(*id, revision)));
+        let lines = watches.map(|(id, _)| {
+            self.encoding
+                .encode_stream_item(&self.response(*id, revision))
+        });
         Some(lines.collect::<Vec<_>>().concat().into()).filter(|lines: &Bytes| !lines.is_empty())
     }
 
@@ -366,8 +433,11 @@ impl Feed for WatchStream {
     /// only to clients that have asked for it.
     fn error_frame(&self, error: StoreError) -> Frame<Bytes> {
         let is_stale = matches!(error, StoreError::Stale { .. });
-        let status: Status =
-            if is_stale && self.needs_leader { NO_LEADER.into() } else { error.into() };
+        let status: Status = if is_stale && self.needs_leader {
+            NO_LEADER.into()
+        } else {
+            error.into()
+        };
         status.into_frame(self.encoding)
     }
 }

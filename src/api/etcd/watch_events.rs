@@ -32,7 +32,10 @@ const JSON_EVENT_BYTES: usize = 128;
 
 /// The options of a watch that shape its responses.
 #[derive(Debug, Clone, Copy)]
-#[expect(clippy::struct_excessive_bools, reason = "all combinations are possible")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "all combinations are possible"
+)]
 pub(super) struct EventFormat {
     encoding: Encoding,
     watch_id: i64,
@@ -57,8 +60,13 @@ impl EventFormat {
 
     /// Watches with the same key have the same responses, except for [`with_watch_id`].
     pub(super) fn cache_key(self, keys: &KeyRange) -> String {
-        let flags =
-            [self.has_puts, self.has_deletes, self.has_previous, self.has_fragments].map(u8::from);
+        let flags = [
+            self.has_puts,
+            self.has_deletes,
+            self.has_previous,
+            self.has_fragments,
+        ]
+        .map(u8::from);
         let id = (self.encoding == Encoding::Json).then_some(self.watch_id);
         let start = keys.start.escape_ascii();
         let end = keys.end.as_deref().unwrap_or_default().escape_ascii();
@@ -123,7 +131,12 @@ impl Events {
             return Ok(feed::no_chunks());
         }
         let is_small = events_len <= FRAGMENT_BYTES;
-        let record = LargeRecord { index, keys, damaged, events_len };
+        let record = LargeRecord {
+            index,
+            keys,
+            damaged,
+            events_len,
+        };
         if self.format.has_fragments && !is_small {
             let fragments = self.readable_pieces(record).map_ok(move |changes| {
                 count -= changes.len();
@@ -143,7 +156,11 @@ impl Events {
         let json_len = record.events_len / 3 * 4 + count * JSON_EVENT_BYTES;
         let _permit = self.budget.overdraw(json_len);
         // Streams that waited for their pieces while they hold this memory could all wait for ever.
-        let mut chunks = Self { budget: Budget::default(), ..self }.in_one_response(record);
+        let mut chunks = Self {
+            budget: Budget::default(),
+            ..self
+        }
+        .in_one_response(record);
         let mut json = Vec::with_capacity(json_len);
         while let Some(chunk) = chunks.try_next().await? {
             json.extend_from_slice(&chunk);
@@ -158,16 +175,30 @@ impl Events {
         let events_len = record.events_len;
         let batches = self.readable_pieces(record).map_ok(move |changes| {
             let hold = feed::hold_changes(&self.budget, &changes);
-            hold(self.app.store.load_batches(&self.budget, into_batches(changes)).boxed())
+            hold(
+                self.app
+                    .store
+                    .load_batches(&self.budget, into_batches(changes))
+                    .boxed(),
+            )
         });
-        let batches = batches.try_flatten().map_ok(|batch| batch.iter().map(event).collect());
+        let batches = batches
+            .try_flatten()
+            .map_ok(|batch| batch.iter().map(event).collect());
         large_message::chunks(encoding, &head, batches, events_len).boxed()
     }
 
     fn readable_pieces(&self, record: LargeRecord) -> Output<Vec<KeyChange>> {
-        let LargeRecord { index, keys, damaged, .. } = record;
+        let LargeRecord {
+            index,
+            keys,
+            damaged,
+            ..
+        } = record;
         let pieces = self.pieces(index, keys).map_ok(move |mut changes| {
-            let unreadable = changes.iter_mut().filter(|change| damaged.contains(&change.key));
+            let unreadable = changes
+                .iter_mut()
+                .filter(|change| damaged.contains(&change.key));
             unreadable.for_each(|change| change.before = None);
             changes
         });
@@ -178,15 +209,35 @@ impl Events {
         let is_wanted = move |item: &HistoryItem| item.is_within(&keys);
         let events = self.clone();
         let select = move |items: Vec<HistoryItem>| {
-            events.select(items.into_iter().filter_map(HistoryItem::into_change).collect())
+            events.select(
+                items
+                    .into_iter()
+                    .filter_map(HistoryItem::into_change)
+                    .collect(),
+            )
         };
-        self.app.store.record_pieces(&self.budget, index, is_wanted).map_ok(select).boxed()
+        self.app
+            .store
+            .record_pieces(&self.budget, index, is_wanted)
+            .map_ok(select)
+            .boxed()
     }
 
     /// What the options of the watch leave of these changes.
     fn select(&self, mut changes: Vec<KeyChange>) -> Vec<KeyChange> {
-        let EventFormat { has_puts, has_deletes, has_previous, .. } = self.format;
-        changes.retain(|change| if change.after.is_some() { has_puts } else { has_deletes });
+        let EventFormat {
+            has_puts,
+            has_deletes,
+            has_previous,
+            ..
+        } = self.format;
+        changes.retain(|change| {
+            if change.after.is_some() {
+                has_puts
+            } else {
+                has_deletes
+            }
+        });
         for change in &mut changes {
             if !has_previous || Some(change.index) <= self.compacted {
                 change.before = None;
@@ -197,8 +248,13 @@ impl Events {
 
     /// `prev_kv` is optional. After an error, clients would resume at the same event for ever.
     async fn is_previous_damaged(&self, change: &KeyChange) -> bool {
-        let Some(before) = &change.before else { return false };
-        self.app.store.is_damaged(&self.budget, &change.key, before).await
+        let Some(before) = &change.before else {
+            return false;
+        };
+        self.app
+            .store
+            .is_damaged(&self.budget, &change.key, before)
+            .await
     }
 
     fn head(&self, revision: Index, is_fragment: bool) -> WatchResponse {
@@ -221,8 +277,9 @@ impl Events {
             let mut count = 1;
             let belongs = |it: &KeyChange| self.batch_revision.is_some() || it.index == revision;
             let fits = |bytes| !self.format.has_fragments || bytes <= FRAGMENT_BYTES;
-            while let Some(change) =
-                rest.get(count).filter(|it| belongs(it) && fits(bytes + event_len(it)))
+            while let Some(change) = rest
+                .get(count)
+                .filter(|it| belongs(it) && fits(bytes + event_len(it)))
             {
                 bytes += event_len(change);
                 count += 1;
@@ -231,7 +288,11 @@ impl Events {
             let head = self.head(revision, rest.front().map_or(is_continued, belongs));
             Some(self.encode(head, part, bytes))
         };
-        hold(stream::iter(std::iter::from_fn(next_response)).flatten().boxed())
+        hold(
+            stream::iter(std::iter::from_fn(next_response))
+                .flatten()
+                .boxed(),
+        )
     }
 
     /// `events_len` is the length of these changes in protobuf.
@@ -242,7 +303,10 @@ impl Events {
         // In one chunk: some clients of the JSON gateway take each chunk for a response.
         if events_len <= FRAGMENT_BYTES || changes.len() == 1 {
             let encode = move |events| {
-                encoding.encode_stream_item(&WatchResponse { events, ..head.clone() })
+                encoding.encode_stream_item(&WatchResponse {
+                    events,
+                    ..head.clone()
+                })
             };
             return app
                 .store
@@ -251,25 +315,47 @@ impl Events {
                 .map_ok(encode)
                 .boxed();
         }
-        let batches = app.store.load_batches(budget, into_batches(changes)).map_ok(to_events);
+        let batches = app
+            .store
+            .load_batches(budget, into_batches(changes))
+            .map_ok(to_events);
         large_message::chunks(encoding, &head, batches, events_len).boxed()
     }
 }
 
 /// A deleted key has only the revision.
 fn deleted_at(modify_index: Index) -> KeyMetadata {
-    KeyMetadata { modify_index, ..KeyMetadata::default() }
+    KeyMetadata {
+        modify_index,
+        ..KeyMetadata::default()
+    }
 }
 
 /// The length of the field with [`event`] in protobuf.
-fn event_len(KeyChange { index, key, before, after, .. }: &KeyChange) -> usize {
+fn event_len(
+    KeyChange {
+        index,
+        key,
+        before,
+        after,
+        ..
+    }: &KeyChange,
+) -> usize {
     let length = |entry: &IndexEntry| key_value_len(key, entry.metadata(), entry.value_len());
     // The type takes two bytes, unless it is a put.
     let deletion = || 2 + key_value_len(key, deleted_at(*index), 0);
     field_len(after.as_ref().map_or_else(deletion, length) + before.as_ref().map_or(0, length))
 }
 
-fn event(KeyChange { index, key, before, after, .. }: &KeyChange<KeyEntry>) -> Event {
+fn event(
+    KeyChange {
+        index,
+        key,
+        before,
+        after,
+        ..
+    }: &KeyChange<KeyEntry>,
+) -> Event {
     let (kind, kv) = match after {
         Some(entry) => (EventType::Put, to_key_value(key, entry)),
         None => (EventType::Delete, without_value(key, deleted_at(*index))),
@@ -287,7 +373,9 @@ pub(super) fn with_watch_id(frame: &[u8], watch_id: i64) -> Bytes {
     prost::encoding::int64::encode(2, &watch_id, &mut field);
     let message = frame.get(PREFIX_BYTES..).unwrap_or_default();
     let length = u32::try_from(message.len() + field.len()).unwrap_or(u32::MAX);
-    [&[0], &length.to_be_bytes()[..], message, &field].concat().into()
+    [&[0], &length.to_be_bytes()[..], message, &field]
+        .concat()
+        .into()
 }
 
 #[cfg(test)]
@@ -303,7 +391,10 @@ mod tests {
         };
         for (first, second) in [(0, 300), (7, 0), (1, -5)] {
             let frame = with_watch_id(&Encoding::Grpc.encode_stream_item(&response(first)), second);
-            assert_eq!(Encoding::Grpc.decode::<WatchResponse>(&frame).unwrap(), response(second));
+            assert_eq!(
+                Encoding::Grpc.decode::<WatchResponse>(&frame).unwrap(),
+                response(second)
+            );
         }
     }
 }

@@ -47,7 +47,10 @@ impl RangeReader for WriteReader {
         }
         // Those before it are in a branch that was not taken.
         let mut rest = std::iter::from_fn(|| self.historical.pop_front());
-        Ok(rest.find(|(request, _)| request == range).unwrap_or_default().1)
+        Ok(rest
+            .find(|(request, _)| request == range)
+            .unwrap_or_default()
+            .1)
     }
 }
 
@@ -65,14 +68,24 @@ pub(super) async fn propose<T: Send + 'static>(
     format: impl Fn(&Written, &mut WriteReader) -> Result<T, Status> + Send + 'static,
 ) -> Result<Reply<T>, Status> {
     let budget = ResponseBudget::new(call.budget.clone());
-    let mut reader = WriteReader { budget, historical: VecDeque::new() };
+    let mut reader = WriteReader {
+        budget,
+        historical: VecDeque::new(),
+    };
     let mut reservation = None;
-    let puts = if ranges.is_empty() { Vec::new() } else { put_sizes(command) };
+    let puts = if ranges.is_empty() {
+        Vec::new()
+    } else {
+        put_sizes(command)
+    };
     let put_bytes = puts.iter().map(|(_, bytes)| bytes).sum::<usize>();
     let is_small = ranges.is_empty()
         || (put_bytes.saturating_mul(ranges.len()) <= INLINE_MAX_BYTES
             && ranges.iter().all(|range| range.revision_index().is_none())
-            && call.app.store.with_state(|state| can_read_inline(state, &ranges)));
+            && call
+                .app
+                .store
+                .with_state(|state| can_read_inline(state, &ranges)));
     if !is_small {
         check_rights(call, &ranges)?;
         call.read_barrier().await?;
@@ -84,40 +97,62 @@ pub(super) async fn propose<T: Send + 'static>(
     let scan = reservation.map(|reservation| reservation.scan);
     // A second attempt would not find the ranges at old revisions.
     let is_short = is_inline(&written.result) && reader.historical.is_empty();
-    let message =
-        if let Some(message) = is_short.then(|| format(&written, &mut reader)).filter(is_final) {
-            message.map(|message| (message, reader))
-        } else {
-            if is_short {
-                reader.budget = ResponseBudget::new(call.budget.clone());
-            }
-            let _waiter = reader.budget.cancel_on_drop(&call.app.store);
-            let read = move |_: &Store| Ok((format(&written, &mut reader)?, reader));
-            Box::pin(read_afterwards(call, scan, is_short, read)).await
-        };
+    let message = if let Some(message) = is_short
+        .then(|| format(&written, &mut reader))
+        .filter(is_final)
+    {
+        message.map(|message| (message, reader))
+    } else {
+        if is_short {
+            reader.budget = ResponseBudget::new(call.budget.clone());
+        }
+        let _waiter = reader.budget.cancel_on_drop(&call.app.store);
+        let read = move |_: &Store| Ok((format(&written, &mut reader)?, reader));
+        Box::pin(read_afterwards(call, scan, is_short, read)).await
+    };
     let (message, reader) = message.map_err(Status::after_write)?;
-    Ok(Reply::Local { message, headers, budget: Some(reader.budget) })
+    Ok(Reply::Local {
+        message,
+        headers,
+        budget: Some(reader.budget),
+    })
 }
 
 /// The keys that a command may set, each with the bytes of its key and its value. The ranges of
 /// the same command may return them.
 fn put_sizes(command: &Command) -> Vec<(Key, usize)> {
     fn of_txn(txn: &Txn) -> Vec<(Key, usize)> {
-        let sizes = txn.then.iter().chain(&txn.otherwise).flat_map(|op| match op {
-            TxnOp::Put { key, value, .. } | TxnOp::Update { key, value: Some(value), .. } => {
-                vec![(key.clone(), key.as_bytes().len() + value.as_bytes().len())]
-            }
-            TxnOp::Txn(nested) | TxnOp::Branch(nested) => of_txn(nested),
-            _ => Vec::new(),
-        });
+        let sizes = txn
+            .then
+            .iter()
+            .chain(&txn.otherwise)
+            .flat_map(|op| match op {
+                TxnOp::Put { key, value, .. }
+                | TxnOp::Update {
+                    key,
+                    value: Some(value),
+                    ..
+                } => {
+                    vec![(key.clone(), key.as_bytes().len() + value.as_bytes().len())]
+                }
+                TxnOp::Txn(nested) | TxnOp::Branch(nested) => of_txn(nested),
+                _ => Vec::new(),
+            });
         sizes.collect()
     }
-    if let Command::Txn(txn) = command { of_txn(txn) } else { Vec::new() }
+    if let Command::Txn(txn) = command {
+        of_txn(txn)
+    } else {
+        Vec::new()
+    }
 }
 
 fn is_inline(result: &TxnResult) -> bool {
     let mut limit = InlineLimit::times(GROWTH_FACTOR_MAX);
-    result.snapshots().into_iter().all(|keys| limit.admits(keys.iter()))
+    result
+        .snapshots()
+        .into_iter()
+        .all(|keys| limit.admits(keys.iter()))
 }
 
 /// Reads the ranges at old revisions, and reserves memory for the others.
@@ -129,7 +164,10 @@ async fn prepare(
     let scan = Arc::new(call.budget.acquire_scan(call.deadline).await?);
     let store = &call.app.store;
     let mut memory = ResponseBudget::new(call.budget.clone());
-    let _waiters = (reader.budget.cancel_on_drop(store), memory.cancel_on_drop(store));
+    let _waiters = (
+        reader.budget.cancel_on_drop(store),
+        memory.cancel_on_drop(store),
+    );
     let read = move |store: &Store| {
         let view = store.state_view(Consistency::Linearizable).value;
         for range in ranges {
@@ -138,15 +176,28 @@ async fn prepare(
                 reader.historical.push_back((range, found));
             } else {
                 let keys = range.key_range()?;
-                let own = puts.iter().filter(|(key, _)| keys.contains(key)).map(|(_, bytes)| bytes);
+                let own = puts
+                    .iter()
+                    .filter(|(key, _)| keys.contains(key))
+                    .map(|(_, bytes)| bytes);
                 memory.reserve_for(&view, &range, own.sum())?;
             }
         }
         reader.budget.return_to_runtime();
         Ok::<_, Status>((reader, memory))
     };
-    let (reader, memory) = call.app.store.run_with_permit(&scan, call.deadline, read).await??;
-    Ok((reader, Reservation { scan, _memory: memory }))
+    let (reader, memory) = call
+        .app
+        .store
+        .run_with_permit(&scan, call.deadline, read)
+        .await??;
+    Ok((
+        reader,
+        Reservation {
+            scan,
+            _memory: memory,
+        },
+    ))
 }
 
 /// Does not wait behind long reads: the snapshots would keep old entries in memory meanwhile.
@@ -158,10 +209,16 @@ async fn read_afterwards<T: Send + 'static>(
 ) -> Result<T, Status> {
     let scan = match scan {
         Some(scan) => scan,
-        None if is_short => {
-            Arc::new(call.budget.with_class(Class::Critical).acquire_scan(call.deadline).await?)
-        }
+        None if is_short => Arc::new(
+            call.budget
+                .with_class(Class::Critical)
+                .acquire_scan(call.deadline)
+                .await?,
+        ),
         None => Arc::new(call.budget.acquire_scan(Instant::now()).await?),
     };
-    call.app.store.run_with_permit(&scan, call.deadline, read).await?
+    call.app
+        .store
+        .run_with_permit(&scan, call.deadline, read)
+        .await?
 }

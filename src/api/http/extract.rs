@@ -51,7 +51,11 @@ impl Context {
     /// `timeout` applies unless the request has `timeout=`.
     pub(crate) fn new(app: &App, head: Parts, timeout: Duration) -> Result<Self, ApiError> {
         let mut params = Params::parse(&head.uri)?;
-        params.refuse_unknown(head.extensions.get().map_or(&[], |KnownParams(known)| known))?;
+        params.refuse_unknown(
+            head.extensions
+                .get()
+                .map_or(&[], |KnownParams(known)| known),
+        )?;
         Ok(Self {
             app: app.clone(),
             access: Access::from_extensions(app, &head.extensions),
@@ -86,9 +90,14 @@ impl Context {
         read: impl Fn(&Store) -> Result<T, StoreError>,
     ) -> Result<Served<Json<T>>, ApiError> {
         // A keep-alive may come twice.
-        let request = forward::Request { is_idempotent: true, ..self.to_forward(Bytes::new()) };
-        read::read_or_forward(&self.app, &request, &self.access, || read(&self.app.store).map(Json))
-            .await
+        let request = forward::Request {
+            is_idempotent: true,
+            ..self.to_forward(Bytes::new())
+        };
+        read::read_or_forward(&self.app, &request, &self.access, || {
+            read(&self.app.store).map(Json)
+        })
+        .await
     }
 }
 
@@ -96,7 +105,11 @@ impl FromRequest<App> for Context {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
-        Self::new(app, request.into_parts().0, app.config.limits.request_timeout)
+        Self::new(
+            app,
+            request.into_parts().0,
+            app.config.limits.request_timeout,
+        )
     }
 }
 
@@ -147,7 +160,12 @@ impl FromRequest<App> for WriteRequest {
             meter.set_result(&read);
         }
         let WithBody(mut context, body) = read?;
-        Ok(Self { options: context.write_options()?, context, body, meter })
+        Ok(Self {
+            options: context.write_options()?,
+            context,
+            body,
+            meter,
+        })
     }
 }
 
@@ -160,7 +178,14 @@ impl WriteRequest {
     /// Serves a transaction that can only read. It gets no entry, and so no record.
     pub(crate) async fn read(&mut self, txn: Txn) -> Result<Written, ApiError> {
         self.skip_metrics();
-        let Context { app, head, access, budget, deadline, .. } = &self.context;
+        let Context {
+            app,
+            head,
+            access,
+            budget,
+            deadline,
+            ..
+        } = &self.context;
         params::refuse_precondition(&head.headers)?;
         budget.check_process_memory()?;
         let command = Command::Txn(txn.clone());
@@ -170,7 +195,11 @@ impl WriteRequest {
         app.store.check_rights(principal, &command)?;
         let _results = budget.acquire(app.store.expected_result_bytes(principal, &command))?;
         let receipt = app.store.read_txn(txn, &self.options).await?;
-        Ok(Written { receipt, is_minimal: params::prefers_minimal(&head.headers), lease: None })
+        Ok(Written {
+            receipt,
+            is_minimal: params::prefers_minimal(&head.headers),
+            lease: None,
+        })
     }
 
     /// For a request that turns out to be no write.
@@ -184,14 +213,29 @@ impl WriteRequest {
         command: Command,
         bytes: usize,
     ) -> Result<Written, ApiError> {
-        let Self { context: Context { app, head, may_forward, .. }, options, meter, .. } = self;
+        let Self {
+            context:
+                Context {
+                    app,
+                    head,
+                    may_forward,
+                    ..
+                },
+            options,
+            meter,
+            ..
+        } = self;
         if !matches!(command, Command::Put { .. } | Command::Delete { .. }) {
             params::refuse_precondition(&head.headers)?;
         }
         let command = command.with_write_id(params::idempotency_key(&head.headers)?);
         let redirect = (!*may_forward).then_some(&head.uri);
         let receipt = write::submit(app, (&command, bytes), options, redirect, meter).await?;
-        Ok(Written { receipt, is_minimal: params::prefers_minimal(&head.headers), lease: None })
+        Ok(Written {
+            receipt,
+            is_minimal: params::prefers_minimal(&head.headers),
+            lease: None,
+        })
     }
 
     /// Like [`Self::submit`], but the write must also reach the disk of this follower.
@@ -205,7 +249,11 @@ impl WriteRequest {
         let written = self.submit(command).await?;
         let Context { app, deadline, .. } = &self.context;
         // So that a stale read here shows it. The write has succeeded also if this is late.
-        drop(app.store.wait_until_applied(written.receipt.position.index, *deadline).await);
+        drop(
+            app.store
+                .wait_until_applied(written.receipt.position.index, *deadline)
+                .await,
+        );
         Ok(written)
     }
 }
@@ -243,7 +291,10 @@ impl<T: FromStr<Err = ValidationError>> FromRequestParts<App> for PathParam<T> {
 
     async fn from_request_parts(head: &mut Parts, app: &App) -> Result<Self, ApiError> {
         let text = Path::<String>::from_request_parts(head, app).await;
-        Ok(Self(text.map_err(|error| params::bad_parameter("path", error))?.parse()?))
+        Ok(Self(
+            text.map_err(|error| params::bad_parameter("path", error))?
+                .parse()?,
+        ))
     }
 }
 
@@ -276,5 +327,9 @@ pub(crate) fn parse_optional_json<T: DeserializeOwned + Default>(
     body: &Bytes,
     shape: &str,
 ) -> Result<T, ApiError> {
-    if body.is_empty() { Ok(T::default()) } else { parse_json_object(body, shape) }
+    if body.is_empty() {
+        Ok(T::default())
+    } else {
+        parse_json_object(body, shape)
+    }
 }

@@ -51,13 +51,18 @@ impl FromRequestParts<App> for Leader {
         // confirmations".
         let status = app.store.status();
         if status.role != Role::Leader && status.leader.is_some() {
-            app.store.log_event(&Event::NotLeader(status.leader().map(Into::into)));
+            app.store
+                .log_event(&Event::NotLeader(status.leader().map(Into::into)));
             // With `ES_LIDER` the body is exactly the legacy program's, and the terminal names the
             // leader.
-            let leader =
-                status.leader().filter(|_| app.config.telemetry.language == LogLanguage::English);
+            let leader = status
+                .leader()
+                .filter(|_| app.config.telemetry.language == LogLanguage::English);
             let lider = leader.map(|it| app.auth.client_url(&it.client_url));
-            let body = Json(LegacyError { error: NOT_LEADER_MESSAGE, lider });
+            let body = Json(LegacyError {
+                error: NOT_LEADER_MESSAGE,
+                lider,
+            });
             return Err((StatusCode::FORBIDDEN, body));
         }
         Ok(Self)
@@ -73,8 +78,12 @@ pub(crate) async fn write(
         write.options.acks = Some(Acks::Followers(followers.into()));
     }
     write.context.may_forward = false;
-    write.submit(Command::put_all(parse_body(&write.body)?)).await?;
-    Ok(Json(LegacySuccess { success: "Datos escritos y replicados exitosamente." }))
+    write
+        .submit(Command::put_all(parse_body(&write.body)?))
+        .await?;
+    Ok(Json(LegacySuccess {
+        success: "Datos escritos y replicados exitosamente.",
+    }))
 }
 
 /// `POST /replicar`: `POST /replicate` with the legacy program's responses.
@@ -82,8 +91,12 @@ pub(crate) async fn replicate(
     follower: Follower,
     mut write: WriteRequest,
 ) -> Result<Json<LegacySuccess>, ApiError> {
-    write.replicate(follower, Command::put_all(parse_body(&write.body)?)).await?;
-    Ok(Json(LegacySuccess { success: "Datos replicados exitosamente." }))
+    write
+        .replicate(follower, Command::put_all(parse_body(&write.body)?))
+        .await?;
+    Ok(Json(LegacySuccess {
+        success: "Datos replicados exitosamente.",
+    }))
 }
 
 /// The legacy program accepts any JSON.
@@ -99,7 +112,9 @@ fn parse_body(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
 
 /// Replaces a problem document by a short Spanish error. The headers keep its code.
 pub(crate) fn to_legacy_error(mut response: Response) -> Response {
-    let Some(cause) = response.extensions_mut().remove::<ApiError>() else { return response };
+    let Some(cause) = response.extensions_mut().remove::<ApiError>() else {
+        return response;
+    };
     let error = message(cause.code());
     let status = match error {
         NO_QUORUM_MESSAGE => StatusCode::INTERNAL_SERVER_ERROR,

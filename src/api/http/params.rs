@@ -46,14 +46,26 @@ pub(crate) const CONSISTENCY: Param = Param::new(
      the contacted node.",
 );
 /// `key=`, `prefix=`, `start=` and `end=`: see [`Params::key_range`].
-pub(crate) const KEY: Param =
-    Param::new("key", ParamKind::Text("Key", None), "Only this key, instead of a range.");
-pub(crate) const PREFIX: Param =
-    Param::new("prefix", ParamKind::Text("Text", None), "Only keys that begin with this.");
-pub(crate) const START: Param =
-    Param::new("start", ParamKind::Text("Text", None), "Only this key and those after it.");
-pub(crate) const END: Param =
-    Param::new("end", ParamKind::Text("Text", None), "Only keys before this one.");
+pub(crate) const KEY: Param = Param::new(
+    "key",
+    ParamKind::Text("Key", None),
+    "Only this key, instead of a range.",
+);
+pub(crate) const PREFIX: Param = Param::new(
+    "prefix",
+    ParamKind::Text("Text", None),
+    "Only keys that begin with this.",
+);
+pub(crate) const START: Param = Param::new(
+    "start",
+    ParamKind::Text("Text", None),
+    "Only this key and those after it.",
+);
+pub(crate) const END: Param = Param::new(
+    "end",
+    ParamKind::Text("Text", None),
+    "Only keys before this one.",
+);
 /// Parameters of `PUT /v1/kv/{key}`.
 pub(crate) const PUT: &[Param] = &[
     Param::new(
@@ -130,7 +142,9 @@ impl Params {
         let mut bytes = |name| self.bytes(name).unwrap_or_default();
         let prefix = bytes("prefix");
         let start = bytes("start");
-        Ok(RequestedKeys(KeyRange::prefix(prefix).intersect(start, self.bytes("end"))))
+        Ok(RequestedKeys(
+            KeyRange::prefix(prefix).intersect(start, self.bytes("end")),
+        ))
     }
 
     /// A parameter that is `true` or `false`. A name without a value means `true`.
@@ -139,9 +153,10 @@ impl Params {
             None => Ok(default),
             Some("true" | "") => Ok(true),
             Some("false") => Ok(false),
-            Some(other) => {
-                Err(bad_parameter(name, format!("must be true or false, found {other:?}")))
-            }
+            Some(other) => Err(bad_parameter(
+                name,
+                format!("must be true or false, found {other:?}"),
+            )),
         }
     }
 
@@ -152,10 +167,17 @@ impl Params {
         min: u64,
         max: u64,
     ) -> Result<Option<u64>, ApiError> {
-        let Some(text) = self.text(name)? else { return Ok(None) };
-        let number = text.parse::<u64>().ok().filter(|number| (min..=max).contains(number));
+        let Some(text) = self.text(name)? else {
+            return Ok(None);
+        };
+        let number = text
+            .parse::<u64>()
+            .ok()
+            .filter(|number| (min..=max).contains(number));
         let expected = || format!("must be a whole number from {min} to {max}, found {text:?}");
-        number.map(Some).ok_or_else(|| bad_parameter(name, expected()))
+        number
+            .map(Some)
+            .ok_or_else(|| bad_parameter(name, expected()))
     }
 
     /// `limit=`: the maximum length of a page.
@@ -172,7 +194,10 @@ impl Params {
     }
 
     pub(crate) fn lease_or_ttl(&mut self) -> Result<Expiry, ApiError> {
-        match (self.text("lease")?, self.duration("ttl")?.map(check_ttl).transpose()?) {
+        match (
+            self.text("lease")?,
+            self.duration("ttl")?.map(check_ttl).transpose()?,
+        ) {
             (None, None) => Ok(Expiry::Never),
             (Some(lease), None) => Ok(Expiry::WithLease(lease.parse()?)),
             (None, Some(ttl_ms)) => Ok(Expiry::After { ttl_ms }),
@@ -184,9 +209,15 @@ impl Params {
         match self.text("acks")?.as_deref() {
             None | Some("quorum") => Ok(None),
             Some("all") => Ok(Some(Acks::All)),
-            Some(number) => number.parse().map(|count| Some(Acks::Exactly(count))).map_err(|_| {
-                bad_parameter("acks", format!("must be quorum, all or a number, found {number:?}"))
-            }),
+            Some(number) => number
+                .parse()
+                .map(|count| Some(Acks::Exactly(count)))
+                .map_err(|_| {
+                    bad_parameter(
+                        "acks",
+                        format!("must be quorum, all or a number, found {number:?}"),
+                    )
+                }),
         }
     }
 
@@ -205,7 +236,10 @@ impl Params {
 /// Checks the duration of a lease. Returns it in milliseconds.
 pub(crate) fn check_ttl(ttl: Duration) -> Result<u64, ApiError> {
     if ttl < TTL_MIN || ttl > TTL_MAX {
-        return Err(bad_parameter("ttl", format!("must be from {TTL_MIN:?} to 365 days")));
+        return Err(bad_parameter(
+            "ttl",
+            format!("must be from {TTL_MIN:?} to 365 days"),
+        ));
     }
     Ok(whole_ms(ttl))
 }
@@ -248,7 +282,9 @@ pub(crate) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
         if all.next().is_some() {
             return Err(bad_parameter(name.as_str(), "given more than once"));
         }
-        value.transpose().map_err(|_| bad_parameter(name.as_str(), "must be text"))
+        value
+            .transpose()
+            .map_err(|_| bad_parameter(name.as_str(), "must be text"))
     };
     match (text(header::IF_MATCH)?, text(header::IF_NONE_MATCH)?) {
         (None, None) => Ok(Precondition::None),
@@ -258,19 +294,25 @@ pub(crate) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
             let detail = "must be * or the index of the key's last change, like 42 or \"42\"";
             bad_parameter("if-match", format!("{detail}, found {tag}"))
         }),
-        (Some(_), Some(_)) => {
-            Err(bad_parameter("if-match", "use if-match or if-none-match, not both"))
-        }
+        (Some(_), Some(_)) => Err(bad_parameter(
+            "if-match",
+            "use if-match or if-none-match, not both",
+        )),
     }
 }
 
 /// Whether `If-None-Match` names this version of a key, so that the client need not get it again.
 pub(crate) fn matches_if_none_match(headers: &HeaderMap, index: Index) -> bool {
-    let all = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
-    all.flat_map(|tags| tags.split(',')).map(str::trim).any(|tag| {
-        let tag = tag.strip_prefix("W/").unwrap_or(tag);
-        tag == "*" || tag.trim_matches('"') == index.to_string()
-    })
+    let all = headers
+        .get_all(header::IF_NONE_MATCH)
+        .iter()
+        .filter_map(|tags| tags.to_str().ok());
+    all.flat_map(|tags| tags.split(','))
+        .map(str::trim)
+        .any(|tag| {
+            let tag = tag.strip_prefix("W/").unwrap_or(tag);
+            tag == "*" || tag.trim_matches('"') == index.to_string()
+        })
 }
 
 /// The version of a key that `If-None-Match` names, if it is only one.
@@ -297,13 +339,20 @@ fn parse_if_match(text: &str) -> Option<Precondition> {
 
 /// `Prefer: return=minimal`.
 pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
-    let all = headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
-    all.flat_map(|value| value.split(',')).any(|w| w.trim().eq_ignore_ascii_case("return=minimal"))
+    let all = headers
+        .get_all("prefer")
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    all.flat_map(|value| value.split(','))
+        .any(|w| w.trim().eq_ignore_ascii_case("return=minimal"))
 }
 
 /// Whether `Accept` names a media type.
 pub(crate) fn accepts(headers: &HeaderMap, media: &str) -> bool {
-    let all = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let all = headers
+        .get_all(header::ACCEPT)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
     let name = |range: &str| range.split(';').next().map(str::trim) == Some(media);
     all.flat_map(|value| value.split(',')).any(name)
 }
@@ -320,8 +369,14 @@ mod tests {
     fn duplicate_and_unknown_parameters_are_refused() {
         let mut parsed = params("acks=2&timeout=250ms&typo=1");
         assert_eq!(parsed.acks().unwrap(), Some(Acks::Exactly(2)));
-        assert_eq!(parsed.timeout(TIMEOUT_MAX).unwrap(), Duration::from_millis(250));
-        assert_eq!(parsed.refuse_unknown(WRITE).unwrap_err().code(), ErrorCode::BadParameter);
+        assert_eq!(
+            parsed.timeout(TIMEOUT_MAX).unwrap(),
+            Duration::from_millis(250)
+        );
+        assert_eq!(
+            parsed.refuse_unknown(WRITE).unwrap_err().code(),
+            ErrorCode::BadParameter
+        );
         assert!(Params::parse(&"/write?acks=1&acks=2".parse().unwrap()).is_err());
     }
 
@@ -343,7 +398,13 @@ mod tests {
     fn a_key_is_decoded_from_the_path_and_may_hold_slashes() {
         let uri = "/v1/kv/a/b%20c%2Fd".parse().unwrap();
         assert_eq!(path_key(&uri).unwrap().0.to_string_lossy(), "a/b c/d");
-        assert_eq!(path_key(&"/v1/kv/%ff".parse().unwrap()).unwrap().0.as_bytes(), b"\xff");
+        assert_eq!(
+            path_key(&"/v1/kv/%ff".parse().unwrap())
+                .unwrap()
+                .0
+                .as_bytes(),
+            b"\xff"
+        );
         assert!(path_key(&"/v1/kv/".parse().unwrap()).is_err());
     }
 
@@ -356,9 +417,17 @@ mod tests {
         };
         assert_eq!(parse("if-none-match", "*").unwrap(), Precondition::Absent);
         assert_eq!(parse("if-match", "*").unwrap(), Precondition::Present);
-        assert_eq!(parse("if-match", "\"42\"").unwrap(), Precondition::ModifiedAt(Index::new(42)));
-        assert_eq!(parse("if-match", "42").unwrap(), Precondition::ModifiedAt(Index::new(42)));
-        for invalid in ["", "\"", "\"\"", "\"*\"", "\"42", "+42", "\"+42\"", "W/\"42\"", "1, 2"] {
+        assert_eq!(
+            parse("if-match", "\"42\"").unwrap(),
+            Precondition::ModifiedAt(Index::new(42))
+        );
+        assert_eq!(
+            parse("if-match", "42").unwrap(),
+            Precondition::ModifiedAt(Index::new(42))
+        );
+        for invalid in [
+            "", "\"", "\"\"", "\"*\"", "\"42", "+42", "\"+42\"", "W/\"42\"", "1, 2",
+        ] {
             assert!(parse("if-match", invalid).is_err(), "{invalid}");
         }
         assert!(parse("if-none-match", "\"42\"").is_err());

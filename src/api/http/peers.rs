@@ -41,7 +41,12 @@ impl App {
     /// What a member of a cluster needs to receive messages.
     pub(crate) fn peer_context(&self) -> PeerContext<'_> {
         let admission = Some(&self.admission);
-        PeerContext { inbox: &self.inbox, metrics: &self.metrics, auth: &self.auth, admission }
+        PeerContext {
+            inbox: &self.inbox,
+            metrics: &self.metrics,
+            auth: &self.auth,
+            admission,
+        }
     }
 }
 
@@ -61,17 +66,27 @@ pub(crate) async fn handle_message(
         Instant::now() + STALL_TIMEOUT
     };
     let permit = match peer_context.admission {
-        Some(admission) if body::content_length(headers) > LARGE_MESSAGE_BYTES => {
-            Some(admission.acquire_bulk_transfer(Class::Critical, deadline(0)).await?)
-        }
+        Some(admission) if body::content_length(headers) > LARGE_MESSAGE_BYTES => Some(
+            admission
+                .acquire_bulk_transfer(Class::Critical, deadline(0))
+                .await?,
+        ),
         _ => None,
     };
-    let max_bytes = if permit.is_some() { MESSAGE_MAX_BYTES } else { LARGE_MESSAGE_BYTES };
+    let max_bytes = if permit.is_some() {
+        MESSAGE_MAX_BYTES
+    } else {
+        LARGE_MESSAGE_BYTES
+    };
     let envelope = body::read_chunks(incoming, &parts, max_bytes, deadline).await?;
     drop(permit);
     let body = peer_context
         .inbox
-        .receive(Message { rpc, body: envelope, trace: trace_context(&parts) })
+        .receive(Message {
+            rpc,
+            body: envelope,
+            trace: trace_context(&parts),
+        })
         .await;
     body.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
 }
@@ -128,25 +143,48 @@ mod tests {
         const PARTS: usize = 40;
         let inbox = Inbox::new(None, Arc::new(LengthHandler));
         let metrics = Metrics::new();
-        let capacity = bitacora_admission::Capacity { memory_bytes: 0, sockets: 0 };
+        let capacity = bitacora_admission::Capacity {
+            memory_bytes: 0,
+            sockets: 0,
+        };
         let memory = bitacora_admission::ProcessMemory::new(0, || None);
-        let admission =
-            Admission::new(capacity, memory, Arc::default(), bitacora_tasks::Tasks::new());
+        let admission = Admission::new(
+            capacity,
+            memory,
+            Arc::default(),
+            bitacora_tasks::Tasks::new(),
+        );
         let inbox = &inbox;
         let metrics = &metrics;
         let part = |at| async move {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            (at < PARTS).then(|| (Ok::<_, std::io::Error>(Bytes::from(vec![0; 1 << 20])), at + 1))
+            (at < PARTS).then(|| {
+                (
+                    Ok::<_, std::io::Error>(Bytes::from(vec![0; 1 << 20])),
+                    at + 1,
+                )
+            })
         };
         let request = || {
             let request = Request::post("/").header(header::CONTENT_LENGTH, PARTS << 20);
-            request.body(Body::from_stream(stream::unfold(0, part))).unwrap()
+            request
+                .body(Body::from_stream(stream::unfold(0, part)))
+                .unwrap()
         };
         let auth = AuthPolicy::disabled();
-        let peer_context = |admission| PeerContext { inbox, metrics, auth: &auth, admission };
+        let peer_context = |admission| PeerContext {
+            inbox,
+            metrics,
+            auth: &auth,
+            admission,
+        };
         let response =
             handle_message(peer_context(Some(&admission)), Rpc::Control, request()).await;
         assert_eq!(response.unwrap(), (PARTS << 20).to_string());
-        assert!(handle_message(peer_context(None), Rpc::Control, request()).await.is_err());
+        assert!(
+            handle_message(peer_context(None), Rpc::Control, request())
+                .await
+                .is_err()
+        );
     }
 }

@@ -39,17 +39,26 @@ pub(crate) async fn receive(State(app): State<App>, request: Request) -> Result<
     let is_complete = |writes: &Vec<Write>| {
         !writes.is_empty() && writes.iter().all(|write| !write.proposal.is_empty())
     };
-    let writes = messages::decode(body.clone()).filter(is_complete).ok_or_else(malformed)?;
+    let writes = messages::decode(body.clone())
+        .filter(is_complete)
+        .ok_or_else(malformed)?;
     let _permit = budget.acquire(writes.len() * WRITE_BYTES)?;
     let results = writes.into_iter().map(|write| {
         let trace = write.traceparent.as_deref().and_then(TraceContext::parse);
         // The node that the client contacted has decided whether the write is recorded.
         let is_recorded = app.traces.is_enabled() && trace.is_some_and(|it| it.is_sampled);
-        let span =
-            if is_recorded { request_span("POST /propose", trace) } else { tracing::Span::none() };
+        let span = if is_recorded {
+            request_span("POST /propose", trace)
+        } else {
+            tracing::Span::none()
+        };
         propose(&app, write, trace, (&budget, deadline)).instrument(span)
     });
-    let results: Vec<WriteResult> = join_all(results).await.into_iter().map(Into::into).collect();
+    let results: Vec<WriteResult> = join_all(results)
+        .await
+        .into_iter()
+        .map(Into::into)
+        .collect();
     Ok(messages::encode(&results))
 }
 
@@ -59,8 +68,12 @@ async fn propose(
     trace: Option<TraceContext>,
     (budget, deadline): (&Budget, Instant),
 ) -> Result<Receipt, ApiError> {
-    let Proposal { command, principal, annotation, .. } =
-        decode_proposal(&write.proposal).map_err(|_| malformed())?;
+    let Proposal {
+        command,
+        principal,
+        annotation,
+        ..
+    } = decode_proposal(&write.proposal).map_err(|_| malformed())?;
     // Only a leader makes these.
     if matches!(command, Command::Upgrade { .. } | Command::Token(_)) {
         return Err(malformed());
@@ -76,7 +89,10 @@ async fn propose(
         trace,
         deadline,
     };
-    let routing = Routing { is_forwarded: true, ..Routing::new(deadline, budget, 0) };
+    let routing = Routing {
+        is_forwarded: true,
+        ..Routing::new(deadline, budget, 0)
+    };
     write::propose(app, &command, &options, &routing).await
 }
 

@@ -22,7 +22,9 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 pub(crate) fn ok_response(body: impl Into<Body>, content_type: HeaderValue) -> Response {
     let mut response = Response::new(body.into());
     response.headers_mut().reserve(HEADERS_CAPACITY);
-    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
     response
 }
 
@@ -51,12 +53,23 @@ pub(crate) struct Written {
 
 impl IntoResponse for Written {
     fn into_response(self) -> Response {
-        let Self { receipt, is_minimal, lease } = &self;
+        let Self {
+            receipt,
+            is_minimal,
+            lease,
+        } = &self;
         let mut response = if *is_minimal {
-            (StatusCode::NO_CONTENT, [("preference-applied", "return=minimal")]).into_response()
+            (
+                StatusCode::NO_CONTENT,
+                [("preference-applied", "return=minimal")],
+            )
+                .into_response()
         } else {
             let lease = lease.map(|lease| lease.to_string());
-            json_response(to_json(&bitacora_api::Receipt { lease, ..receipt.into() }))
+            json_response(to_json(&bitacora_api::Receipt {
+                lease,
+                ..receipt.into()
+            }))
         };
         let headers = response.headers_mut();
         headers.insert(INDEX, receipt.position.index.get().into());

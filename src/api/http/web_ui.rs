@@ -19,13 +19,20 @@ pub(crate) fn member_origins(app: &App) -> Vec<NodeUrl> {
     if app.auth.requires_auth() {
         return Vec::new();
     }
-    app.store.status().members.iter().map(|member| member.client_url.clone()).collect()
+    app.store
+        .status()
+        .members
+        .iter()
+        .map(|member| member.client_url.clone())
+        .collect()
 }
 
 /// The web UI, if the client is a browser. The page may also connect to `origins`.
 pub(crate) fn serve_if_browser(headers: &HeaderMap, origins: &[NodeUrl]) -> Option<Response> {
-    let sources: Vec<_> =
-        ["'self'"].into_iter().chain(origins.iter().map(NodeUrl::as_str)).collect();
+    let sources: Vec<_> = ["'self'"]
+        .into_iter()
+        .chain(origins.iter().map(NodeUrl::as_str))
+        .collect();
     let policy = format!("{}; connect-src {}", CSP.trim_ascii(), sources.join(" "));
     let response_headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),

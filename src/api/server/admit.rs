@@ -27,8 +27,13 @@ use crate::store::{ErrorCode, WriteOutcome};
 const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
 /// Admitted whatever the memory of the process. An operator needs a backup before deleting keys.
 /// For the others, `common/write.rs` decides when the body shows whether they only delete.
-const MEMORY_EXEMPT_PATHS: [&str; 5] =
-    ["/v1/backup", "/v3/maintenance/snapshot", "/v1/txn", "/v3/kv/txn", PROPOSE_PATH];
+const MEMORY_EXEMPT_PATHS: [&str; 5] = [
+    "/v1/backup",
+    "/v3/maintenance/snapshot",
+    "/v1/txn",
+    "/v3/kv/txn",
+    PROPOSE_PATH,
+];
 
 /// The connection of a request. In a simulation there is none.
 #[derive(Clone)]
@@ -56,24 +61,48 @@ pub(super) fn attach_budget(
     let tenant = tenant(&access, request);
     let budget = match request.extensions().get() {
         Some(Client { account, .. }) => account.budget(tenant, class),
-        None => app.admission.open_account(tenant.clone()).budget(tenant, class),
+        None => app
+            .admission
+            .open_account(tenant.clone())
+            .budget(tenant, class),
     };
     let is_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
     request.extensions_mut().insert(budget.clone());
-    Admitted { access, budget, method: request.method().clone(), route, is_exempt }
+    Admitted {
+        access,
+        budget,
+        method: request.method().clone(),
+        route,
+        is_exempt,
+    }
 }
 
 /// Runs a handler, or returns its refusal, within the share of the request's tenant.
 pub(super) async fn run(
     app: &App,
-    Admitted { access, budget, method, route, is_exempt }: Admitted,
+    Admitted {
+        access,
+        budget,
+        method,
+        route,
+        is_exempt,
+    }: Admitted,
     handling: Result<BoxFuture<'_, Response>, ApiError>,
 ) -> Response {
     let is_safe = method.is_safe();
-    let admit = if is_exempt { Budget::check_share } else { Budget::admit };
+    let admit = if is_exempt {
+        Budget::check_share
+    } else {
+        Budget::admit
+    };
     // A write may have been proposed.
     let interrupted = |error: ApiError| {
-        if is_safe { error } else { error.with_outcome(WriteOutcome::Unknown) }.into_response()
+        if is_safe {
+            error
+        } else {
+            error.with_outcome(WriteOutcome::Unknown)
+        }
+        .into_response()
     };
     let respond = pin!(async {
         // In its turn, so that each request of a burst sees what those before it have taken.
@@ -89,12 +118,21 @@ pub(super) async fn run(
             (Ok(handling), _) => handling.await,
         };
         if let Some(error) = audit::response_error(&response) {
-            app.caches.audit.log_if_denied(&method, route, &access, error);
+            app.caches
+                .audit
+                .log_if_denied(&method, route, &access, error);
         }
         charge_response(&budget, response).unwrap_or_else(|error| {
             // Clients take a 503 for a write that was not applied.
-            let code = if is_safe { ErrorCode::Overloaded } else { ErrorCode::Timeout };
-            interrupted(ApiError::new(code, format!("the response was dropped: {error}")))
+            let code = if is_safe {
+                ErrorCode::Overloaded
+            } else {
+                ErrorCode::Timeout
+            };
+            interrupted(ApiError::new(
+                code,
+                format!("the response was dropped: {error}"),
+            ))
         })
     });
     budget.schedule(respond).await
@@ -102,7 +140,9 @@ pub(super) async fn run(
 
 /// The priority that the writes in a request of another node had there.
 pub(super) fn forwarded_class(request: &Request) -> Class {
-    forwarded_header(request, &FORWARDED_CLASS).and_then(Class::from_name).unwrap_or(Class::Regular)
+    forwarded_header(request, &FORWARDED_CLASS)
+        .and_then(Class::from_name)
+        .unwrap_or(Class::Regular)
 }
 
 /// The error for a request that has not reached its handler.
@@ -128,7 +168,10 @@ pub(super) fn forwarded_tenant(request: &Request) -> Option<Tenant> {
 
 fn tenant(access: &Access, request: &Request) -> Tenant {
     let forwarded = || forwarded_tenant(request);
-    let address = request.extensions().get().map(|client: &Client| client.address);
+    let address = request
+        .extensions()
+        .get()
+        .map(|client: &Client| client.address);
     match access {
         Access::Anonymous => Tenant::Anonymous,
         Access::Admin(_) => Tenant::Token(TokenName::admin().into()),
@@ -152,7 +195,14 @@ fn charge_response(budget: &Budget, mut response: Response) -> Result<Response, 
     // A stream does its work while it is sent.
     let scheduled = budget.scheduled().filter(|_| reserved.is_none());
     let budget = budget.clone();
-    Ok(response.map(|body| Body::new(ChargedBody { body, budget, scheduled, reserved })))
+    Ok(response.map(|body| {
+        Body::new(ChargedBody {
+            body,
+            budget,
+            scheduled,
+            reserved,
+        })
+    }))
 }
 
 /// A body whose chunks are charged until the connection has written them.
@@ -172,7 +222,12 @@ impl HttpBody for ChargedBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Self { body, budget, scheduled, reserved } = self.get_mut();
+        let Self {
+            body,
+            budget,
+            scheduled,
+            reserved,
+        } = self.get_mut();
         let frame = ready!(match scheduled {
             Some(scheduled) => scheduled.poll(cx, |cx| Pin::new(body).poll_frame(cx)),
             None => Pin::new(body).poll_frame(cx),

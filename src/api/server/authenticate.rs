@@ -61,11 +61,16 @@ pub(super) async fn authenticate(
         access => access,
     };
     let principal = |access: &Access| access.principal().map(|it| it.name);
-    let refusal = access.as_ref().map_err(Clone::clone).and_then(|it| it.check(permission));
+    let refusal = access
+        .as_ref()
+        .map_err(Clone::clone)
+        .and_then(|it| it.check(permission));
     if let Err(refused) = refusal {
         let name = access.as_ref().ok().and_then(principal);
         let name = name.as_ref().map(PrincipalName::as_str);
-        app.caches.audit.log_refusal(request.method(), route, name, refused.detail());
+        app.caches
+            .audit
+            .log_refusal(request.method(), route, name, refused.detail());
         return Err(refused.with_outcome(WriteOutcome::NotApplied));
     }
     let access = access?;
@@ -91,7 +96,9 @@ pub(super) fn has_optional_token(app: &App, request: &Request) -> bool {
 
 /// Stores the [`OptionalToken`] of a request in its extensions.
 pub(super) async fn identify_author(app: &App, request: &mut Request) {
-    let Ok(Some(text)) = parse_authorization(request.headers()) else { return };
+    let Ok(Some(text)) = parse_authorization(request.headers()) else {
+        return;
+    };
     if let Some(name) = find_optional_token(app, &text).await {
         request.extensions_mut().insert(OptionalToken(name));
     }
@@ -102,7 +109,10 @@ pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiErr
     if AuthPolicy::is_private_connection(request.extensions()) {
         return Ok(());
     }
-    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
     let detail = format!(
         "this node speaks TLS: use https://{}, and the certificate that `bitacora secret ca` \
          prints, as in curl --cacert ca.pem. If the request had a token, others may have seen it: \

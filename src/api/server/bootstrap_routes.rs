@@ -50,7 +50,12 @@ pub fn router(state: BootstrapState) -> Router {
         let inbox = &state.inbox;
         let metrics = &*state.metrics;
         let auth = &state.auth;
-        let context = PeerContext { inbox, metrics, auth, admission: None };
+        let context = PeerContext {
+            inbox,
+            metrics,
+            auth,
+            admission: None,
+        };
         peers::handle_message(context, Rpc::Control, request).await
     };
     Router::new()
@@ -62,7 +67,10 @@ pub fn router(state: BootstrapState) -> Router {
         .route(Rpc::Control.path(), post(bootstrap))
         .method_not_allowed_fallback(not_ready)
         .fallback(not_ready)
-        .layer(middleware::from_fn_with_state(state.auth.clone(), origin::origin_middleware))
+        .layer(middleware::from_fn_with_state(
+            state.auth.clone(),
+            origin::origin_middleware,
+        ))
         .with_state(state)
 }
 
@@ -76,7 +84,10 @@ async fn root(State(state): State<BootstrapState>, request: Request) -> Response
 /// Kubernetes replaces the next pod only when this one is ready. So `bootstrap=true` lets a rollout
 /// repair the other initial members, without which this node would never be ready.
 async fn readyz(State(state): State<BootstrapState>, request: Request) -> Response {
-    let is_wanted = request.uri().query().is_some_and(|it| it == "bootstrap=true");
+    let is_wanted = request
+        .uri()
+        .query()
+        .is_some_and(|it| it == "bootstrap=true");
     if is_wanted && (state.waits_for_absent_members)() {
         return "waiting for initial members that do not run\n".into_response();
     }

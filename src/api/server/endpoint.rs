@@ -64,7 +64,12 @@ pub(super) const fn get(
     handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("GET", MethodFilter::GET), (path, permission), handler, summary)
+    Endpoint::new(
+        ("GET", MethodFilter::GET),
+        (path, permission),
+        handler,
+        summary,
+    )
 }
 
 pub(super) const fn put(
@@ -73,7 +78,12 @@ pub(super) const fn put(
     handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("PUT", MethodFilter::PUT), (path, permission), handler, summary)
+    Endpoint::new(
+        ("PUT", MethodFilter::PUT),
+        (path, permission),
+        handler,
+        summary,
+    )
 }
 
 pub(super) const fn post(
@@ -82,7 +92,12 @@ pub(super) const fn post(
     handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("POST", MethodFilter::POST), (path, permission), handler, summary)
+    Endpoint::new(
+        ("POST", MethodFilter::POST),
+        (path, permission),
+        handler,
+        summary,
+    )
 }
 
 pub(super) const fn delete(
@@ -91,8 +106,13 @@ pub(super) const fn delete(
     handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(("DELETE", MethodFilter::DELETE), (path, permission), handler, summary)
-        .class(Class::Critical)
+    Endpoint::new(
+        ("DELETE", MethodFilter::DELETE),
+        (path, permission),
+        handler,
+        summary,
+    )
+    .class(Class::Critical)
 }
 
 /// The columns of the table.
@@ -103,8 +123,12 @@ impl Endpoint {
         handler: Handler,
         summary: Str,
     ) -> Self {
-        let observed =
-            EndpointInfo { method: name, route: path, is_traced: false, is_internal: false };
+        let observed = EndpointInfo {
+            method: name,
+            route: path,
+            is_traced: false,
+            is_internal: false,
+        };
         Self {
             method,
             path,
@@ -172,7 +196,11 @@ impl Endpoint {
 
     /// The request has a body.
     pub(super) const fn required_body(self, body: &'static [RequestBodySpec]) -> Self {
-        Self { body, is_body_required: true, ..self }
+        Self {
+            body,
+            is_body_required: true,
+            ..self
+        }
     }
 
     /// The request may have a body.
@@ -185,7 +213,10 @@ impl Endpoint {
     }
 
     pub(super) const fn response_headers(self, response_headers: &'static [Str]) -> Self {
-        Self { response_headers, ..self }
+        Self {
+            response_headers,
+            ..self
+        }
     }
 
     pub(super) const fn errors(self, errors: &'static [&'static [ErrorCode]]) -> Self {
@@ -194,6 +225,12 @@ impl Endpoint {
 
     /// Lets a trace begin at the endpoint.
     pub(super) const fn traced(self) -> Self {
-        Self { observed: EndpointInfo { is_traced: true, ..self.observed }, ..self }
+        Self {
+            observed: EndpointInfo {
+                is_traced: true,
+                ..self.observed
+            },
+            ..self
+        }
     }
 }

@@ -67,8 +67,14 @@ const WRITE_ERRORS: &[ErrorCode] = &[
     WriteCancelled,
 ];
 /// Errors of all changes of members, besides those of [`LEADER_ERRORS`].
-const MEMBERSHIP_ERRORS: &[ErrorCode] =
-    &[BadRequest, BodyTimeout, BodyTooLarge, ChangeInProgress, ChangeRefused, MemberNotFound];
+const MEMBERSHIP_ERRORS: &[ErrorCode] = &[
+    BadRequest,
+    BodyTimeout,
+    BodyTooLarge,
+    ChangeInProgress,
+    ChangeRefused,
+    MemberNotFound,
+];
 /// Errors of all fault injection requests.
 const FAULT_ERRORS: &[ErrorCode] = &[
     BadParameter,
@@ -104,34 +110,74 @@ const ETCD_RESPONSES: &[ResponseSpec] = &[
 ];
 
 /// Response headers of reads.
-const READ_HEADERS: &[&str] =
-    &["Bitacora-Index", "Bitacora-Consistency", "Bitacora-Staleness-Ms", "ETag"];
+const READ_HEADERS: &[&str] = &[
+    "Bitacora-Index",
+    "Bitacora-Consistency",
+    "Bitacora-Staleness-Ms",
+    "ETag",
+];
 
 /// Every endpoint for clients.
 pub(super) const ENDPOINTS: &[Endpoint] = &[
-    get("/", Public, handler!(root), "This node's role and links; for a browser, the web UI")
-        .responses(&[(200, JSON, "Root"), (200, "text/html", "Text")])
-        .response_headers(&["Vary"]),
-    get("/openapi.json", Public, handler!(serve_openapi), "This document")
-        .responses(&[(200, JSON, "Document")]),
+    get(
+        "/",
+        Public,
+        handler!(root),
+        "This node's role and links; for a browser, the web UI",
+    )
+    .responses(&[(200, JSON, "Root"), (200, "text/html", "Text")])
+    .response_headers(&["Vary"]),
+    get(
+        "/openapi.json",
+        Public,
+        handler!(serve_openapi),
+        "This document",
+    )
+    .responses(&[(200, JSON, "Document")]),
     // Keys.
-    get("/v1/kv/{key}", AnyKey, handler!(get::get), "The value of a key")
-        .query(get::GET_PARAMS)
-        .headers(get::CONDITIONAL_HEADERS)
-        .responses(&[(200, ANY, "Stored"), (304, "", "")])
-        .response_headers(READ_HEADERS)
-        .errors(&[LEADER_ERRORS, KEY_ERRORS, &[Compacted, KeyNotFound]])
-        .traced(),
-    put("/v1/kv/{key}", WriteAnyKey, handler!(put::put), "Sets a key")
-        .with_write_defaults()
-        .query(params::PUT)
-        .headers(KEY_WRITE_HEADERS)
-        .optional_body(&[(BYTES, "Bytes")])
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[PreconditionFailed]]),
-    delete("/v1/kv/{key}", WriteAnyKey, handler!(put::delete), "Deletes a key, if it exists")
-        .with_write_defaults()
-        .headers(KEY_WRITE_HEADERS)
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[PreconditionFailed]]),
+    get(
+        "/v1/kv/{key}",
+        AnyKey,
+        handler!(get::get),
+        "The value of a key",
+    )
+    .query(get::GET_PARAMS)
+    .headers(get::CONDITIONAL_HEADERS)
+    .responses(&[(200, ANY, "Stored"), (304, "", "")])
+    .response_headers(READ_HEADERS)
+    .errors(&[LEADER_ERRORS, KEY_ERRORS, &[Compacted, KeyNotFound]])
+    .traced(),
+    put(
+        "/v1/kv/{key}",
+        WriteAnyKey,
+        handler!(put::put),
+        "Sets a key",
+    )
+    .with_write_defaults()
+    .query(params::PUT)
+    .headers(KEY_WRITE_HEADERS)
+    .optional_body(&[(BYTES, "Bytes")])
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        KEY_ERRORS,
+        TXN_ERRORS,
+        &[PreconditionFailed],
+    ]),
+    delete(
+        "/v1/kv/{key}",
+        WriteAnyKey,
+        handler!(put::delete),
+        "Deletes a key, if it exists",
+    )
+    .with_write_defaults()
+    .headers(KEY_WRITE_HEADERS)
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        KEY_ERRORS,
+        &[PreconditionFailed],
+    ]),
     post(
         "/v1/kv/{key}",
         WriteAnyKey,
@@ -156,16 +202,33 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         ])
         .errors(&[LEADER_ERRORS, KEY_ERRORS, &[Compacted]])
         .traced(),
-    get("/v1/watch", AnyKey, handler!(watch::watch), "The changes of keys, as they happen")
-        .class(LongLived)
-        .query(watch::WATCH_PARAMS)
-        .headers(framing::RESUME_HEADERS)
-        .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
-        .response_headers(&["Bitacora-Staleness-Ms", "Cache-Control", "X-Accel-Buffering"])
-        .errors(&[
-            KEY_ERRORS,
-            &[BadParameter, Compacted, DataDamaged, NotReady, ShuttingDown, Timeout, Internal],
-        ]),
+    get(
+        "/v1/watch",
+        AnyKey,
+        handler!(watch::watch),
+        "The changes of keys, as they happen",
+    )
+    .class(LongLived)
+    .query(watch::WATCH_PARAMS)
+    .headers(framing::RESUME_HEADERS)
+    .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
+    .response_headers(&[
+        "Bitacora-Staleness-Ms",
+        "Cache-Control",
+        "X-Accel-Buffering",
+    ])
+    .errors(&[
+        KEY_ERRORS,
+        &[
+            BadParameter,
+            Compacted,
+            DataDamaged,
+            NotReady,
+            ShuttingDown,
+            Timeout,
+            Internal,
+        ],
+    ]),
     get(
         "/v1/history/{key}",
         AnyKey,
@@ -176,10 +239,15 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .responses(&[(200, JSON, "History")])
     .errors(&[LEADER_ERRORS, KEY_ERRORS])
     .traced(),
-    get("/v1/writes/{id}", AnyKey, handler!(write_status::get_status), "The outcome of a write")
-        .query(write_status::STATUS_PARAMS)
-        .responses(&[(200, JSON, "WriteStatus")])
-        .errors(&[LEADER_ERRORS, &[WriteNotFound]]),
+    get(
+        "/v1/writes/{id}",
+        AnyKey,
+        handler!(write_status::get_status),
+        "The outcome of a write",
+    )
+    .query(write_status::STATUS_PARAMS)
+    .responses(&[(200, JSON, "WriteStatus")])
+    .errors(&[LEADER_ERRORS, &[WriteNotFound]]),
     post(
         "/v1/writes/{id}/cancel",
         WriteAnyKey,
@@ -198,71 +266,145 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .with_write_defaults()
     .required_body(&[(JSON, "Pairs")])
-    .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, JSON_ERRORS, &[ValueTooLarge]]),
-    post("/replicate", WriteAnyKey, handler!(put::replicate), "Writes through a follower's disk")
-        .with_write_defaults()
-        .required_body(&[(JSON, "Pairs")])
-        .errors(&[
-            LEADER_ERRORS,
-            WRITE_ERRORS,
-            KEY_ERRORS,
-            JSON_ERRORS,
-            &[NotFollower, ValueTooLarge],
-        ]),
-    post("/v1/txn", AnyKey, handler!(txn::txn), "Checks conditions, and runs `then` or `else`")
-        .with_write_defaults()
-        .required_body(&[(JSON, "Txn")])
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, TXN_ERRORS, &[BadJson]]),
-    get("/v1/log", AnyKey, handler!(log::log), "Who changed what, when, and what it was before")
-        .class(LongLived)
-        .query(log::LOG_PARAMS)
-        .headers(framing::RESUME_HEADERS)
-        .responses(&[(200, NDJSON, "LogLine"), (200, EVENT_STREAM, "LogLine")])
-        .response_headers(&[
-            "Bitacora-Staleness-Ms",
-            "Bitacora-Index",
-            "Bitacora-Next-Index",
-            "Bitacora-Has-More",
-            "Cache-Control",
-            "X-Accel-Buffering",
-        ])
-        .errors(&[
-            KEY_ERRORS,
-            &[BadParameter, Compacted, DataDamaged, NotReady, ShuttingDown, Timeout, Internal],
-        ])
-        .traced(),
-    delete("/v1/log", Admin, handler!(discard::discard), "Discards the older records for ever")
-        .with_write_defaults()
-        .query(discard::DISCARD_PARAMS)
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[RecordNotFound]]),
-    post("/v1/log/{index}/undo", WriteAnyKey, handler!(undo::undo), "Reverts one write")
-        .with_write_defaults()
-        .query(undo::UNDO_PARAMS)
-        .responses(&[(200, JSON, "ReceiptOrUndoPlan"), (204, "", "")])
-        .errors(&[
-            LEADER_ERRORS,
-            WRITE_ERRORS,
-            &[Compacted, LeaseNotFound, RecordNotFound, TxnFailed, UndoRefused],
-        ]),
-    get("/v1/backup", ReadAllKeys, handler!(backup::backup), "The state of this node, as a file")
-        .class(LongLived)
-        .query(backup::BACKUP_PARAMS)
-        .responses(&[(200, BYTES, "Bytes")])
-        .response_headers(&[
-            "Bitacora-Index",
-            "Bitacora-Current",
-            "Bitacora-History",
-            "Cache-Control",
-            "Content-Disposition",
-        ])
-        .errors(&[&[BadParameter, NoLeader, NoQuorum, NotReady, ShuttingDown, Timeout, Internal]]),
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        KEY_ERRORS,
+        JSON_ERRORS,
+        &[ValueTooLarge],
+    ]),
+    post(
+        "/replicate",
+        WriteAnyKey,
+        handler!(put::replicate),
+        "Writes through a follower's disk",
+    )
+    .with_write_defaults()
+    .required_body(&[(JSON, "Pairs")])
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        KEY_ERRORS,
+        JSON_ERRORS,
+        &[NotFollower, ValueTooLarge],
+    ]),
+    post(
+        "/v1/txn",
+        AnyKey,
+        handler!(txn::txn),
+        "Checks conditions, and runs `then` or `else`",
+    )
+    .with_write_defaults()
+    .required_body(&[(JSON, "Txn")])
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        KEY_ERRORS,
+        TXN_ERRORS,
+        &[BadJson],
+    ]),
+    get(
+        "/v1/log",
+        AnyKey,
+        handler!(log::log),
+        "Who changed what, when, and what it was before",
+    )
+    .class(LongLived)
+    .query(log::LOG_PARAMS)
+    .headers(framing::RESUME_HEADERS)
+    .responses(&[(200, NDJSON, "LogLine"), (200, EVENT_STREAM, "LogLine")])
+    .response_headers(&[
+        "Bitacora-Staleness-Ms",
+        "Bitacora-Index",
+        "Bitacora-Next-Index",
+        "Bitacora-Has-More",
+        "Cache-Control",
+        "X-Accel-Buffering",
+    ])
+    .errors(&[
+        KEY_ERRORS,
+        &[
+            BadParameter,
+            Compacted,
+            DataDamaged,
+            NotReady,
+            ShuttingDown,
+            Timeout,
+            Internal,
+        ],
+    ])
+    .traced(),
+    delete(
+        "/v1/log",
+        Admin,
+        handler!(discard::discard),
+        "Discards the older records for ever",
+    )
+    .with_write_defaults()
+    .query(discard::DISCARD_PARAMS)
+    .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[RecordNotFound]]),
+    post(
+        "/v1/log/{index}/undo",
+        WriteAnyKey,
+        handler!(undo::undo),
+        "Reverts one write",
+    )
+    .with_write_defaults()
+    .query(undo::UNDO_PARAMS)
+    .responses(&[(200, JSON, "ReceiptOrUndoPlan"), (204, "", "")])
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        &[
+            Compacted,
+            LeaseNotFound,
+            RecordNotFound,
+            TxnFailed,
+            UndoRefused,
+        ],
+    ]),
+    get(
+        "/v1/backup",
+        ReadAllKeys,
+        handler!(backup::backup),
+        "The state of this node, as a file",
+    )
+    .class(LongLived)
+    .query(backup::BACKUP_PARAMS)
+    .responses(&[(200, BYTES, "Bytes")])
+    .response_headers(&[
+        "Bitacora-Index",
+        "Bitacora-Current",
+        "Bitacora-History",
+        "Cache-Control",
+        "Content-Disposition",
+    ])
+    .errors(&[&[
+        BadParameter,
+        NoLeader,
+        NoQuorum,
+        NotReady,
+        ShuttingDown,
+        Timeout,
+        Internal,
+    ]]),
     // Leases.
-    post("/v1/leases", WriteAnyKey, handler!(leases::grant), "Grants a lease")
-        .with_write_defaults()
-        .headers(&[IDEMPOTENCY_KEY, MESSAGE])
-        .required_body(&[(JSON, "NewLease")])
-        .responses(RECEIPT)
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[LeaseNotFound, TxnFailed]]),
+    post(
+        "/v1/leases",
+        WriteAnyKey,
+        handler!(leases::grant),
+        "Grants a lease",
+    )
+    .with_write_defaults()
+    .headers(&[IDEMPOTENCY_KEY, MESSAGE])
+    .required_body(&[(JSON, "NewLease")])
+    .responses(RECEIPT)
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        JSON_ERRORS,
+        &[LeaseNotFound, TxnFailed],
+    ]),
     get(
         "/v1/leases",
         ReadAllKeys,
@@ -272,10 +414,15 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(leases::LIST_PARAMS)
     .responses(&[(200, JSON, "Leases")])
     .errors(&[LEADER_ERRORS]),
-    get("/v1/leases/{lease}", AnyKey, handler!(leases::get), "A lease with its keys")
-        .query(params::LEADER_READ)
-        .responses(&[(200, JSON, "Lease")])
-        .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
+    get(
+        "/v1/leases/{lease}",
+        AnyKey,
+        handler!(leases::get),
+        "A lease with its keys",
+    )
+    .query(params::LEADER_READ)
+    .responses(&[(200, JSON, "Lease")])
+    .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     delete(
         "/v1/leases/{lease}",
         WriteAnyKey,
@@ -323,10 +470,15 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .responses(&[(200, JSON, "LockQueue")])
     .errors(&[LEADER_ERRORS, KEY_ERRORS, &[TxnFailed]]),
     // The cluster.
-    get("/v1/cluster", Metrics, handler!(cluster::cluster), "The members, as the leader sees them")
-        .query(cluster::CLUSTER_PARAMS)
-        .responses(&[(200, JSON, "Cluster")])
-        .errors(&[&[BadParameter, NotReady]]),
+    get(
+        "/v1/cluster",
+        Metrics,
+        handler!(cluster::cluster),
+        "The members, as the leader sees them",
+    )
+    .query(cluster::CLUSTER_PARAMS)
+    .responses(&[(200, JSON, "Cluster")])
+    .errors(&[&[BadParameter, NotReady]]),
     get(
         "/v1/cluster/doctor",
         Metrics,
@@ -336,8 +488,13 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(doctor::DOCTOR_PARAMS)
     .responses(&[(200, JSON, "Diagnosis")])
     .errors(&[&[BadParameter, NotReady]]),
-    get("/v1/node", Metrics, handler!(doctor::node_report), "The report of this node about itself")
-        .responses(&[(200, JSON, "Report")]),
+    get(
+        "/v1/node",
+        Metrics,
+        handler!(doctor::node_report),
+        "The report of this node about itself",
+    )
+    .responses(&[(200, JSON, "Report")]),
     get(
         activity::NODE_ACTIVITY_PATH,
         Metrics,
@@ -352,10 +509,15 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The recent activity of all members",
     )
     .responses(&[(200, JSON, "Activities")]),
-    delete("/v1/cluster/members/{name}", Admin, handler!(members::remove), "Removes a member")
-        .query(members::CHANGE_PARAMS)
-        .responses(PLAN)
-        .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS]),
+    delete(
+        "/v1/cluster/members/{name}",
+        Admin,
+        handler!(members::remove),
+        "Removes a member",
+    )
+    .query(members::CHANGE_PARAMS)
+    .responses(PLAN)
+    .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS]),
     post(
         "/v1/cluster/members/{name}/promote",
         Admin,
@@ -397,20 +559,45 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         .query(params::LEADER_READ)
         .responses(&[(200, JSON, "Tokens")])
         .errors(&[LEADER_ERRORS]),
-    post("/v1/tokens", Admin, handler!(tokens::create), "Creates a token, and shows it once")
-        .query(WRITE)
-        .required_body(&[(JSON, "NewToken")])
-        .responses(&[(200, JSON, "CreatedToken")])
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenExists]]),
-    delete("/v1/tokens/{name}", Admin, handler!(tokens::revoke), "Revokes a token immediately")
-        .query(params::LEADER_READ)
-        .responses(&[(200, JSON, "RevokedToken")])
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[TokenNotFound]]),
-    post("/v1/tokens/{name}/renew", Admin, handler!(tokens::renew), "Extends the life of a token")
-        .query(params::LEADER_READ)
-        .optional_body(&[(JSON, "Renewal")])
-        .responses(&[(200, JSON, "RenewedToken")])
-        .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenNotFound]]),
+    post(
+        "/v1/tokens",
+        Admin,
+        handler!(tokens::create),
+        "Creates a token, and shows it once",
+    )
+    .query(WRITE)
+    .required_body(&[(JSON, "NewToken")])
+    .responses(&[(200, JSON, "CreatedToken")])
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        JSON_ERRORS,
+        &[ChangeRefused, TokenExists],
+    ]),
+    delete(
+        "/v1/tokens/{name}",
+        Admin,
+        handler!(tokens::revoke),
+        "Revokes a token immediately",
+    )
+    .query(params::LEADER_READ)
+    .responses(&[(200, JSON, "RevokedToken")])
+    .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[TokenNotFound]]),
+    post(
+        "/v1/tokens/{name}/renew",
+        Admin,
+        handler!(tokens::renew),
+        "Extends the life of a token",
+    )
+    .query(params::LEADER_READ)
+    .optional_body(&[(JSON, "Renewal")])
+    .responses(&[(200, JSON, "RenewedToken")])
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        JSON_ERRORS,
+        &[ChangeRefused, TokenNotFound],
+    ]),
     post(
         "/v1/tokens/{name}/rotate",
         Admin,
@@ -420,59 +607,134 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .query(params::LEADER_READ)
     .optional_body(&[(JSON, "Rotation")])
     .responses(&[(200, JSON, "CreatedToken")])
-    .errors(&[LEADER_ERRORS, WRITE_ERRORS, JSON_ERRORS, &[ChangeRefused, TokenNotFound]]),
+    .errors(&[
+        LEADER_ERRORS,
+        WRITE_ERRORS,
+        JSON_ERRORS,
+        &[ChangeRefused, TokenNotFound],
+    ]),
     // Fault injection.
-    get("/v1/faults", Admin, handler!(faults::list), "The active faults")
-        .query(faults::FAULT_PARAMS)
-        .responses(&[(200, JSON, "FaultList")])
-        .errors(&[FAULT_ERRORS]),
-    post("/v1/faults", Admin, handler!(faults::inject), "Injects a fault")
-        .query(faults::FAULT_PARAMS)
-        .required_body(&[(JSON, "NewFault")])
-        .responses(&[(200, JSON, "FaultList")])
-        .errors(&[FAULT_ERRORS, JSON_ERRORS, &[BadFault]]),
-    delete("/v1/faults", Admin, handler!(faults::heal), "Heals all faults")
-        .query(faults::FAULT_PARAMS)
-        .responses(&[(200, JSON, "FaultList")])
-        .errors(&[FAULT_ERRORS]),
+    get(
+        "/v1/faults",
+        Admin,
+        handler!(faults::list),
+        "The active faults",
+    )
+    .query(faults::FAULT_PARAMS)
+    .responses(&[(200, JSON, "FaultList")])
+    .errors(&[FAULT_ERRORS]),
+    post(
+        "/v1/faults",
+        Admin,
+        handler!(faults::inject),
+        "Injects a fault",
+    )
+    .query(faults::FAULT_PARAMS)
+    .required_body(&[(JSON, "NewFault")])
+    .responses(&[(200, JSON, "FaultList")])
+    .errors(&[FAULT_ERRORS, JSON_ERRORS, &[BadFault]]),
+    delete(
+        "/v1/faults",
+        Admin,
+        handler!(faults::heal),
+        "Heals all faults",
+    )
+    .query(faults::FAULT_PARAMS)
+    .responses(&[(200, JSON, "FaultList")])
+    .errors(&[FAULT_ERRORS]),
     // Health.
-    get("/heartbeat", Metrics, handler!(cluster::heartbeat), "The status of this node")
-        .responses(&[(200, JSON, "Heartbeat")])
-        .errors(&[]),
-    get("/livez", Public, handler!(health::livez), "Whether the process serves requests")
-        .responses(&[(200, TEXT, "Text")])
-        .errors(&[]),
-    get("/readyz", Public, handler!(health::readyz), "Whether this node can serve clients")
-        .responses(&[(200, TEXT, "Text")])
-        .errors(&[&[NotReady, ShuttingDown]]),
-    get("/metrics", Metrics, handler!(health::metrics), "Metrics for Prometheus")
-        .responses(&[(200, TEXT, "Text"), (200, "application/openmetrics-text", "Text")])
-        .errors(&[]),
+    get(
+        "/heartbeat",
+        Metrics,
+        handler!(cluster::heartbeat),
+        "The status of this node",
+    )
+    .responses(&[(200, JSON, "Heartbeat")])
+    .errors(&[]),
+    get(
+        "/livez",
+        Public,
+        handler!(health::livez),
+        "Whether the process serves requests",
+    )
+    .responses(&[(200, TEXT, "Text")])
+    .errors(&[]),
+    get(
+        "/readyz",
+        Public,
+        handler!(health::readyz),
+        "Whether this node can serve clients",
+    )
+    .responses(&[(200, TEXT, "Text")])
+    .errors(&[&[NotReady, ShuttingDown]]),
+    get(
+        "/metrics",
+        Metrics,
+        handler!(health::metrics),
+        "Metrics for Prometheus",
+    )
+    .responses(&[
+        (200, TEXT, "Text"),
+        (200, "application/openmetrics-text", "Text"),
+    ])
+    .errors(&[]),
     // For clients of etcd.
-    post("/v3/auth/authenticate", Public, etcd::handle, "Checks a token")
-        .optional_body(&[(JSON, "EtcdRequest")])
-        .responses(ETCD_RESPONSES),
-    post("/v3/{call}", Authenticated, etcd::handle, "etcd's API as JSON: docs/reference/etcd.md")
-        .query(etcd::PARAMS)
-        .optional_body(&[(JSON, "EtcdRequest")])
-        .responses(ETCD_RESPONSES)
-        .response_headers(READ_HEADERS)
-        .traced(),
-    get("/version", Public, handler!(etcd::version), "The release of etcd with this API")
-        .responses(&[(200, JSON, "EtcdVersion")]),
-    get("/health", Public, handler!(etcd::health), "`GET /readyz` with etcd's responses")
-        .responses(&[(200, JSON, "EtcdHealth"), (503, JSON, "EtcdHealth")]),
+    post(
+        "/v3/auth/authenticate",
+        Public,
+        etcd::handle,
+        "Checks a token",
+    )
+    .optional_body(&[(JSON, "EtcdRequest")])
+    .responses(ETCD_RESPONSES),
+    post(
+        "/v3/{call}",
+        Authenticated,
+        etcd::handle,
+        "etcd's API as JSON: docs/reference/etcd.md",
+    )
+    .query(etcd::PARAMS)
+    .optional_body(&[(JSON, "EtcdRequest")])
+    .responses(ETCD_RESPONSES)
+    .response_headers(READ_HEADERS)
+    .traced(),
+    get(
+        "/version",
+        Public,
+        handler!(etcd::version),
+        "The release of etcd with this API",
+    )
+    .responses(&[(200, JSON, "EtcdVersion")]),
+    get(
+        "/health",
+        Public,
+        handler!(etcd::health),
+        "`GET /readyz` with etcd's responses",
+    )
+    .responses(&[(200, JSON, "EtcdHealth"), (503, JSON, "EtcdHealth")]),
     // For clients of the original program.
-    post("/escribir", WriteAnyKey, handler!(legacy::write), "`POST /write` in Spanish")
-        .with_legacy_defaults(),
-    post("/replicar", WriteAnyKey, handler!(legacy::replicate), "`POST /replicate` in Spanish")
-        .with_legacy_defaults(),
+    post(
+        "/escribir",
+        WriteAnyKey,
+        handler!(legacy::write),
+        "`POST /write` in Spanish",
+    )
+    .with_legacy_defaults(),
+    post(
+        "/replicar",
+        WriteAnyKey,
+        handler!(legacy::replicate),
+        "`POST /replicate` in Spanish",
+    )
+    .with_legacy_defaults(),
 ];
 
 async fn root(State(app): State<App>, head: Parts) -> Response {
     web_ui::serve_if_browser(&head.headers, &web_ui::member_origins(&app)).unwrap_or_else(|| {
-        let is_unauthenticated =
-            matches!(Access::from_extensions(&app, &head.extensions), Access::Anonymous);
+        let is_unauthenticated = matches!(
+            Access::from_extensions(&app, &head.extensions),
+            Access::Anonymous
+        );
         let root = cluster::root((!is_unauthenticated).then_some(&app));
         ([(header::VARY, "accept")], root).into_response()
     })
@@ -482,7 +744,11 @@ async fn serve_openapi(State(app): State<App>) -> Response {
     static WITH_AUTH: LazyLock<String> = LazyLock::new(|| openapi_document().to_string());
     static WITHOUT_AUTH: LazyLock<String> =
         LazyLock::new(|| openapi::document(ENDPOINTS, true).to_string());
-    let text = if app.auth.requires_auth() { &WITH_AUTH } else { &WITHOUT_AUTH };
+    let text = if app.auth.requires_auth() {
+        &WITH_AUTH
+    } else {
+        &WITHOUT_AUTH
+    };
     ([(header::CONTENT_TYPE, JSON)], text.as_str()).into_response()
 }
 
@@ -493,9 +759,17 @@ pub fn openapi_document() -> Json {
 
 /// All endpoints for metrics and traces, with those for messages between nodes.
 pub fn observed_endpoints() -> impl Iterator<Item = EndpointInfo> {
-    let message =
-        |route| EndpointInfo { method: "POST", route, is_traced: false, is_internal: true };
-    let messages = Rpc::ALL.into_iter().map(Rpc::path).chain([PROPOSE_PATH]).map(message);
+    let message = |route| EndpointInfo {
+        method: "POST",
+        route,
+        is_traced: false,
+        is_internal: true,
+    };
+    let messages = Rpc::ALL
+        .into_iter()
+        .map(Rpc::path)
+        .chain([PROPOSE_PATH])
+        .map(message);
     let mark = |it: &Endpoint| EndpointInfo {
         is_internal: ["/metrics", "/livez", "/readyz", "/health"].contains(&it.path),
         ..it.observed

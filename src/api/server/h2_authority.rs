@@ -75,7 +75,12 @@ pub(super) struct AuthorityRewriter {
 
 impl AuthorityRewriter {
     pub(super) fn new(input: Arc<UnreadInput>) -> Self {
-        Self { bytes: BytesMut::new(), checked: PREFACE_BYTES, frames: 0, input }
+        Self {
+            bytes: BytesMut::new(),
+            checked: PREFACE_BYTES,
+            frames: 0,
+            input,
+        }
     }
 
     /// The task of the connection runs again, after other tasks.
@@ -89,12 +94,20 @@ impl AuthorityRewriter {
         while self.frames < FRAMES_PER_POLL
             && let Some(length) = self.bytes.get_mut(self.checked..).and_then(rewrite_frame)
         {
-            let kind = self.bytes.get(self.checked.saturating_add(KIND_OFFSET)).copied();
+            let kind = self
+                .bytes
+                .get(self.checked.saturating_add(KIND_OFFSET))
+                .copied();
             if kind == Some(DATA) {
-                self.input.receive(length.saturating_sub(FRAME_HEADER_BYTES));
+                self.input
+                    .receive(length.saturating_sub(FRAME_HEADER_BYTES));
             }
             self.checked = self.checked.saturating_add(length);
-            self.frames += if kind == Some(HEADERS) { FRAMES_PER_REQUEST } else { 1 };
+            self.frames += if kind == Some(HEADERS) {
+                FRAMES_PER_REQUEST
+            } else {
+                1
+            };
         }
         self.checked > before
     }
@@ -141,7 +154,11 @@ pub(crate) fn rewrite_frame(bytes: &mut [u8]) -> Option<usize> {
 
 /// Replaces an invalid `:authority` in the payload of a frame. `None` if nothing was replaced.
 fn replace_authority(flags: &mut u8, payload: &mut [u8]) -> Option<()> {
-    let offset = if *flags & PRIORITY == 0 { 0 } else { PRIORITY_BYTES };
+    let offset = if *flags & PRIORITY == 0 {
+        0
+    } else {
+        PRIORITY_BYTES
+    };
     match (HpackReader { payload, offset }).authority()? {
         AuthorityField::Empty { offset } => {
             // A request may lack the field. The free byte becomes the length of an empty padding.
@@ -192,7 +209,10 @@ fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut bits = 0_usize;
     let mut position = 0_usize;
-    for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1)) {
+    for bit in bytes
+        .iter()
+        .flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1))
+    {
         let characters = HUFFMAN_SYMBOLS_BY_LENGTH.get(bits)?;
         position = position << 1 | usize::from(bit);
         if let Some(later) = position.checked_sub(characters.len()) {
@@ -248,7 +268,10 @@ impl HpackReader<'_> {
         let head = self.offset;
         let length = self.number(0x7f)?;
         let bytes = self.offset
-            ..self.offset.checked_add(length).filter(|end| *end <= self.payload.len())?;
+            ..self
+                .offset
+                .checked_add(length)
+                .filter(|end| *end <= self.payload.len())?;
         self.offset = bytes.end;
         Some(StringLiteral { head, bytes })
     }
@@ -302,7 +325,10 @@ mod tests {
     #[test]
     fn huffman_code_is_decoded() {
         assert_eq!(decode_huffman(EXAMPLE).unwrap(), b"www.example.com");
-        assert_eq!(decode_huffman(b"\xff\xdd\xcb\x81\xff\xe5\xc0\xff").unwrap(), b"[::1]:1");
+        assert_eq!(
+            decode_huffman(b"\xff\xdd\xcb\x81\xff\xe5\xc0\xff").unwrap(),
+            b"[::1]:1"
+        );
         assert_eq!(decode_huffman(b"\xff\xff"), None);
     }
 
@@ -326,15 +352,24 @@ mod tests {
         let long = |fill| [&b"\x01\x7f\x49."[..], &[fill; 199]].concat();
         let changes: [(&[u8], &[u8]); 4] = [
             (b"\x41\x82\xff\xaf", b"\x41\x02.x"),
-            (b"\x40\x0a:authority\x07a:1,b:2", b"\x40\x0a:authority\x07.xxxxxx"),
+            (
+                b"\x40\x0a:authority\x07a:1,b:2",
+                b"\x40\x0a:authority\x07.xxxxxx",
+            ),
             (b"\x3f\xe1\x1f\x11\x01/", b"\x3f\xe1\x1f\x11\x01."),
             (&long(b'/'), &long(b'x')),
         ];
         for (sent, read) in changes {
-            assert_eq!(checked(frame(HEADERS, 0, &[sent, GET])), frame(HEADERS, 0, &[read, GET]));
+            assert_eq!(
+                checked(frame(HEADERS, 0, &[sent, GET])),
+                frame(HEADERS, 0, &[read, GET])
+            );
         }
         let empty = checked(frame(HEADERS, PRIORITY, &[b"12345\x81", GET]));
-        assert_eq!(empty, frame(HEADERS, PRIORITY | PADDED, &[b"\x0012345", GET]));
+        assert_eq!(
+            empty,
+            frame(HEADERS, PRIORITY | PADDED, &[b"\x0012345", GET])
+        );
     }
 
     #[test]
@@ -349,10 +384,15 @@ mod tests {
         while buffer.remaining() > 0 {
             let before = buffer.remaining();
             while buffer.remaining() > 0
-                && rewriter.poll_read(&mut rest, &mut cx, &mut buffer).is_ready()
+                && rewriter
+                    .poll_read(&mut rest, &mut cx, &mut buffer)
+                    .is_ready()
             {}
             let frames = (before - buffer.remaining()) / short.len();
-            assert!((1..3 * FRAMES_PER_POLL).contains(&frames), "{frames} frames in one turn");
+            assert!(
+                (1..3 * FRAMES_PER_POLL).contains(&frames),
+                "{frames} frames in one turn"
+            );
             rewriter.reset_frame_budget();
         }
         assert_eq!(buffer.filled(), sent);
@@ -374,14 +414,21 @@ mod tests {
             for mut chunk in sent.chunks(arrive) {
                 loop {
                     let mut buffer = ReadBuf::new(&mut space);
-                    assert!(rewriter.poll_read(&mut chunk, &mut cx, &mut buffer).is_ready());
+                    assert!(
+                        rewriter
+                            .poll_read(&mut chunk, &mut cx, &mut buffer)
+                            .is_ready()
+                    );
                     if buffer.filled().is_empty() {
                         break;
                     }
                     read.extend_from_slice(buffer.filled());
                 }
             }
-            assert_eq!(read, expected, "{arrive} bytes arrive at a time, {capacity} are read");
+            assert_eq!(
+                read, expected,
+                "{arrive} bytes arrive at a time, {capacity} are read"
+            );
         }
     }
 }

@@ -78,7 +78,9 @@ impl Server {
             scheduled = None;
             // h2 keeps the memory of its queues.
             let peak = input.buffered_bytes(state.in_flight.load(Ordering::Relaxed));
-            buffers.resize(peak.max(buffers.bytes())).map_err(io::Error::other)?;
+            buffers
+                .resize(peak.max(buffers.bytes()))
+                .map_err(io::Error::other)?;
             served
         })
         .await
@@ -98,20 +100,22 @@ impl Server {
             };
             self.serve_http2_request(state, request.map(|body| Body::new(body.map_frame(count))))
         });
-        let connection =
-            http2::Builder::new(LocalExecutor(self.tasks.clone(), state.client.account.clone()))
-                .timer(TokioTimer::new())
-                .auto_date_header(false)
-                .keep_alive_interval(PING_INTERVAL)
-                .keep_alive_timeout(STALL_TIMEOUT)
-                // Memory limits them. A call that waited for a stream could be the unlock that all
-                // others wait for.
-                .max_concurrent_streams(None)
-                .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-                .initial_stream_window_size(STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
-                .serve_connection(TokioIo::new(socket), service);
+        let connection = http2::Builder::new(LocalExecutor(
+            self.tasks.clone(),
+            state.client.account.clone(),
+        ))
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(STALL_TIMEOUT)
+        // Memory limits them. A call that waited for a stream could be the unlock that all
+        // others wait for.
+        .max_concurrent_streams(None)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
+        .serve_connection(TokioIo::new(socket), service);
         let mut connection = pin!(connection);
         // Both branches are cancel-safe: the connection is polled again.
         tokio::select! {
@@ -145,7 +149,10 @@ impl Server {
     ) -> impl Future<Output = Result<Response<ChunkedBody>, h2::Error>> + use<> {
         // Only the first request must come in time.
         state.progress.set_multiplexed();
-        let host = request.uri().authority().map(|host| HeaderValue::from_str(host.as_str()));
+        let host = request
+            .uri()
+            .authority()
+            .map(|host| HeaderValue::from_str(host.as_str()));
         if let Some(Ok(host)) = host {
             request.headers_mut().entry(header::HOST).or_insert(host);
         }
@@ -154,11 +161,18 @@ impl Server {
         let permit = self.charge_request(state, &request);
         let pending = permit.map(|permit| self.respond(state, request, Ok(permit)));
         async move {
-            let response = pending.map_err(|_| h2::Reason::REFUSED_STREAM)?.await.map(Body::new);
+            let response = pending
+                .map_err(|_| h2::Reason::REFUSED_STREAM)?
+                .await
+                .map(Body::new);
             if let Some(unread) = unread.filter(|_| !response.status().is_success()) {
                 unread.discard().await;
             }
-            let response = if is_grpc { grpc::finish_response(response) } else { response };
+            let response = if is_grpc {
+                grpc::finish_response(response)
+            } else {
+                response
+            };
             Ok(response.map(ChunkedBody::new))
         }
     }
@@ -180,8 +194,14 @@ struct ChunkedBody {
 
 impl ChunkedBody {
     fn new(body: Body) -> Self {
-        SEND_PROGRESS.set(SendProgress { chunks: 0, is_blocked: true });
-        Self { body, rest: Bytes::new() }
+        SEND_PROGRESS.set(SendProgress {
+            chunks: 0,
+            is_blocked: true,
+        });
+        Self {
+            body,
+            rest: Bytes::new(),
+        }
     }
 }
 
@@ -194,7 +214,10 @@ impl HttpBody for ChunkedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let chunks = SEND_PROGRESS.get().chunks;
-        SEND_PROGRESS.set(SendProgress { chunks, is_blocked: false });
+        SEND_PROGRESS.set(SendProgress {
+            chunks,
+            is_blocked: false,
+        });
         while self.rest.is_empty() {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -204,7 +227,10 @@ impl HttpBody for ChunkedBody {
                 end => return Poll::Ready(end),
             }
         }
-        SEND_PROGRESS.set(SendProgress { chunks: chunks.wrapping_add(1), is_blocked: true });
+        SEND_PROGRESS.set(SendProgress {
+            chunks: chunks.wrapping_add(1),
+            is_blocked: true,
+        });
         let length = self.rest.len().min(CHUNK_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))
     }
@@ -214,7 +240,11 @@ impl HttpBody for ChunkedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.rest.is_empty() { self.body.size_hint() } else { SizeHint::default() }
+        if self.rest.is_empty() {
+            self.body.size_hint()
+        } else {
+            SizeHint::default()
+        }
     }
 }
 
@@ -240,7 +270,12 @@ async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bo
             return Poll::Pending;
         }
         while checks < CHECKS_PER_TIMEOUT {
-            ready!(timer.get_or_insert_with(|| Box::pin(sleep(pause))).as_mut().poll(cx));
+            ready!(
+                timer
+                    .get_or_insert_with(|| Box::pin(sleep(pause)))
+                    .as_mut()
+                    .poll(cx)
+            );
             timer = None;
             checks = checks.saturating_add(1);
         }
@@ -265,7 +300,8 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
             }
             Ok::<_, Infallible>(())
         };
-        self.0.spawn_on(&Worker::current(), "http-stream", OnError::Log, task);
+        self.0
+            .spawn_on(&Worker::current(), "http-stream", OnError::Log, task);
     }
 }
 
@@ -292,7 +328,9 @@ mod tests {
         let long = || Body::from(vec![0; 2 * CHUNK_BYTES]);
         let events = stream::iter([Ok::<_, Infallible>("news")]).chain(stream::pending());
         let ends = async |response| {
-            timeout(10 * STALL_TIMEOUT, send_with_timeout(pin!(response))).await.is_ok()
+            timeout(10 * STALL_TIMEOUT, send_with_timeout(pin!(response)))
+                .await
+                .is_ok()
         };
         assert!(ends(read(long(), false)).await);
         assert!(!ends(read(Body::from_stream(events), true)).await);

@@ -162,7 +162,12 @@ impl Server {
     pub fn with_threads_and_auth(self, threads: Threads, auth: &AuthPolicy) -> Self {
         let keyring = auth.keyring().cloned();
         let requires_auth = auth.requires_auth();
-        Self { threads, keyring, requires_auth, ..self }
+        Self {
+            threads,
+            keyring,
+            requires_auth,
+            ..self
+        }
     }
 
     /// Changes whenever a connection with messages of another node ends.
@@ -223,10 +228,18 @@ impl Server {
 
     /// Closes the connection if there is no socket for it.
     fn admit(&self, id: u64, stream: TcpStream) {
-        let Ok(address) = stream.peer_addr().map(|address| address.ip()) else { return };
-        let tenant = if self.requires_auth { Tenant::Anonymous } else { address.into() };
+        let Ok(address) = stream.peer_addr().map(|address| address.ip()) else {
+            return;
+        };
+        let tenant = if self.requires_auth {
+            Tenant::Anonymous
+        } else {
+            address.into()
+        };
         let account = self.admission.open_account(tenant);
-        let Ok(permits) = account.admit_connection(CONNECTION_BYTES) else { return };
+        let Ok(permits) = account.admit_connection(CONNECTION_BYTES) else {
+            return;
+        };
         let connection = Arc::new(Connection {
             in_flight: AtomicU32::new(0),
             idle_since_ms: AtomicU64::new(self.now_ms()),
@@ -240,9 +253,21 @@ impl Server {
             certificate: OnceLock::new(),
         });
         lock(&self.open).insert(id, connection.clone());
-        let held = (permits, self.metrics.api.http_connections.increment_scoped());
-        let open = ConnectionGuard { id, connection, server: self.clone(), _held: held };
-        self.tasks.spawn("http-connection", OnError::Log, log_connection_error(open.run(stream)));
+        let held = (
+            permits,
+            self.metrics.api.http_connections.increment_scoped(),
+        );
+        let open = ConnectionGuard {
+            id,
+            connection,
+            server: self.clone(),
+            _held: held,
+        };
+        self.tasks.spawn(
+            "http-connection",
+            OnError::Log,
+            log_connection_error(open.run(stream)),
+        );
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -252,8 +277,9 @@ impl Server {
     /// How the sender of a request has connected, and whether it may be another node.
     fn trust(&self, state: &Connection) -> (Option<ConnectionTrust>, bool) {
         let keyring = self.keyring.as_ref();
-        let trust =
-            keyring.zip(state.trust.get()).map(|(keyring, trust)| trust.revalidate(keyring));
+        let trust = keyring
+            .zip(state.trust.get())
+            .map(|(keyring, trust)| trust.revalidate(keyring));
         let may_be_node = keyring.is_none_or(Keyring::allows_plaintext)
             || matches!(trust, Some(ConnectionTrust::Node(_)));
         (trust, may_be_node)
@@ -265,7 +291,10 @@ impl Server {
         state: &Connection,
         request: &Request<Body>,
     ) -> Result<Permit, Exhausted> {
-        let target = request.uri().path_and_query().map_or(0, |it| it.as_str().len());
+        let target = request
+            .uri()
+            .path_and_query()
+            .map_or(0, |it| it.as_str().len());
         let headers = request.headers().iter();
         let headers = headers.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
         // A handler copies the parameters, and a forwarded request the headers.
@@ -320,7 +349,9 @@ impl Server {
                 state.is_peer.store(true, Ordering::Relaxed);
                 state.client.account.identify(&Tenant::Node);
             }
-            state.progress.set_slow_reader(response.extensions().get::<SlowReader>().is_some());
+            state
+                .progress
+                .set_slow_reader(response.extensions().get::<SlowReader>().is_some());
             if state.is_client() && draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(header::CONNECTION, CLOSE);
             }
@@ -403,8 +434,9 @@ impl Server {
             let is_peer = it.is_peer.load(Ordering::Relaxed);
             is_peer && it.is_idle() && it.idle_for(now_ms) > PEER_IDLE_TIMEOUT
         };
-        for it in
-            lock(&self.open).values().filter(|it| it.progress.is_head_overdue() || is_abandoned(it))
+        for it in lock(&self.open)
+            .values()
+            .filter(|it| it.progress.is_head_overdue() || is_abandoned(it))
         {
             it.is_overdue.store(true, Ordering::Relaxed);
             it.close.notify_one();
@@ -417,10 +449,18 @@ impl Server {
         // Then there is time to end the connections that are left, before all tasks are aborted.
         let deadline = Instant::now() + self.limits.drain_timeout * 9 / 10;
         self.draining.store(true, Ordering::Relaxed);
-        let clients: Vec<u64> =
-            lock(&self.open).iter().filter(|(_, it)| it.is_client()).map(|(id, _)| *id).collect();
+        let clients: Vec<u64> = lock(&self.open)
+            .iter()
+            .filter(|(_, it)| it.is_client())
+            .map(|(id, _)| *id)
+            .collect();
         self.close_matching(Connection::is_client);
-        let left = || clients.iter().filter(|id| lock(&self.open).contains_key(id)).count();
+        let left = || {
+            clients
+                .iter()
+                .filter(|id| lock(&self.open).contains_key(id))
+                .count()
+        };
         while left() > 0 && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -436,7 +476,10 @@ impl Server {
 
     /// Ends connections; a busy one ends after its response.
     fn close_matching(&self, which: impl Fn(&Connection) -> bool) {
-        lock(&self.open).values().filter(|it| which(it)).for_each(|it| it.close.notify_one());
+        lock(&self.open)
+            .values()
+            .filter(|it| which(it))
+            .for_each(|it| it.close.notify_one());
     }
 }
 

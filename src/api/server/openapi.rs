@@ -26,36 +26,121 @@ const API_DESCRIPTION: &str = "A replicated key-value store and log. \
 const RESPONSE_HEADERS: &[(&str, &str, &str)] = &[
     ("Bitacora-Node", "Name", "The node that served the request."),
     ("Bitacora-Leader", "Name", "The leader, if known."),
-    ("Bitacora-Term", "Unsigned", "The term of the written entry, else of the node."),
+    (
+        "Bitacora-Term",
+        "Unsigned",
+        "The term of the written entry, else of the node.",
+    ),
     ("Trace-Id", "Text", "The trace of the request."),
-    ("Bitacora-Index", "Unsigned", "The index of the write, or of the state that was read."),
-    ("Bitacora-Consistency", "Consistency", "The consistency of the read."),
-    ("Bitacora-Staleness-Ms", "Unsigned", "The age of the state, without network delay."),
-    ("Bitacora-Next-Index", "Unsigned", "The `from` of the next page."),
-    ("Bitacora-Has-More", "Boolean", "Whether the next page may have records."),
-    ("Bitacora-Next-Cursor", "Text", "The `cursor` of the next page, percent-encoded."),
-    ("Bitacora-Current", "Boolean", "Whether the node was in contact with a majority."),
-    ("Bitacora-History", "Boolean", "Whether the backup has the history, which needs `admin`."),
+    (
+        "Bitacora-Index",
+        "Unsigned",
+        "The index of the write, or of the state that was read.",
+    ),
+    (
+        "Bitacora-Consistency",
+        "Consistency",
+        "The consistency of the read.",
+    ),
+    (
+        "Bitacora-Staleness-Ms",
+        "Unsigned",
+        "The age of the state, without network delay.",
+    ),
+    (
+        "Bitacora-Next-Index",
+        "Unsigned",
+        "The `from` of the next page.",
+    ),
+    (
+        "Bitacora-Has-More",
+        "Boolean",
+        "Whether the next page may have records.",
+    ),
+    (
+        "Bitacora-Next-Cursor",
+        "Text",
+        "The `cursor` of the next page, percent-encoded.",
+    ),
+    (
+        "Bitacora-Current",
+        "Boolean",
+        "Whether the node was in contact with a majority.",
+    ),
+    (
+        "Bitacora-History",
+        "Boolean",
+        "Whether the backup has the history, which needs `admin`.",
+    ),
     ("Bitacora-Error-Code", "Text", "The `code` of the error."),
-    ("ETag", "Text", "The index of the key's last change, in quotes. Of a list: of any key."),
-    ("Retry-After", "Unsigned", "Seconds to wait before the next try."),
+    (
+        "ETag",
+        "Text",
+        "The index of the key's last change, in quotes. Of a list: of any key.",
+    ),
+    (
+        "Retry-After",
+        "Unsigned",
+        "Seconds to wait before the next try.",
+    ),
     ("Location", "Text", "The same request at the leader."),
-    ("Vary", "Text", "`accept`: the format of the response depends on this header."),
-    ("Preference-Applied", "Text", "`return=minimal`, if the request asked for it."),
+    (
+        "Vary",
+        "Text",
+        "`accept`: the format of the response depends on this header.",
+    ),
+    (
+        "Preference-Applied",
+        "Text",
+        "`return=minimal`, if the request asked for it.",
+    ),
     ("Cache-Control", "Text", "`no-store`."),
-    ("X-Accel-Buffering", "Text", "`no`: nginx must not buffer lines."),
+    (
+        "X-Accel-Buffering",
+        "Text",
+        "`no`: nginx must not buffer lines.",
+    ),
     ("Content-Disposition", "Text", "A name for the file."),
 ];
-const ALWAYS_SENT: &[&str] = &["Bitacora-Node", "Bitacora-Leader", "Bitacora-Term", "Trace-Id"];
+const ALWAYS_SENT: &[&str] = &[
+    "Bitacora-Node",
+    "Bitacora-Leader",
+    "Bitacora-Term",
+    "Trace-Id",
+];
 
 /// The path parameters. A key may contain slashes, so it is always the last part of a path.
 pub(super) const PATH_PARAMS: &[Param] = &[
-    Param::new("index", ParamKind::Number(0, u64::MAX, None), "The index of a record."),
-    Param::new("key", ParamKind::Text("Key", None), "A key, percent-encoded."),
-    Param::new("lease", ParamKind::Text("LeaseId", None), "The id of a lease."),
-    Param::new("id", ParamKind::Text("WriteId", None), "The `Idempotency-Key` of a write."),
-    Param::new("name", ParamKind::Text("Name", None), "The name of a member."),
-    Param::new("call", ParamKind::Text("EtcdCall", None), "A call of etcd's API."),
+    Param::new(
+        "index",
+        ParamKind::Number(0, u64::MAX, None),
+        "The index of a record.",
+    ),
+    Param::new(
+        "key",
+        ParamKind::Text("Key", None),
+        "A key, percent-encoded.",
+    ),
+    Param::new(
+        "lease",
+        ParamKind::Text("LeaseId", None),
+        "The id of a lease.",
+    ),
+    Param::new(
+        "id",
+        ParamKind::Text("WriteId", None),
+        "The `Idempotency-Key` of a write.",
+    ),
+    Param::new(
+        "name",
+        ParamKind::Text("Name", None),
+        "The name of a member.",
+    ),
+    Param::new(
+        "call",
+        ParamKind::Text("EtcdCall", None),
+        "A call of etcd's API.",
+    ),
 ];
 
 /// The whole document. The flag is set if the node requires no token.
@@ -71,7 +156,10 @@ pub(super) fn document(endpoints: &[Endpoint], is_auth_optional: bool) -> Json {
         }
     }
     let header = |(name, schema, description): &(&str, &str, &str)| {
-        ((*name).to_owned(), json!({"description": description, "schema": ref_to(schema)}))
+        (
+            (*name).to_owned(),
+            json!({"description": description, "schema": ref_to(schema)}),
+        )
     };
     json!({
         "openapi": "3.1.0",
@@ -95,10 +183,17 @@ pub(super) fn document(endpoints: &[Endpoint], is_auth_optional: bool) -> Json {
 
 fn operation(endpoint: &Endpoint, is_auth_optional: bool) -> Json {
     let is_in_path = |param: &&Param| endpoint.path.contains(&format!("{{{}}}", param.name));
-    let in_path = PATH_PARAMS.iter().filter(is_in_path).map(|param| parameter(param, "path"));
+    let in_path = PATH_PARAMS
+        .iter()
+        .filter(is_in_path)
+        .map(|param| parameter(param, "path"));
     let query = endpoint.query.iter().map(|param| parameter(param, "query"));
     let trace = endpoint.observed.is_traced.then_some(&TRACEPARENT);
-    let headers = endpoint.headers.iter().chain(trace).map(|param| parameter(param, "header"));
+    let headers = endpoint
+        .headers
+        .iter()
+        .chain(trace)
+        .map(|param| parameter(param, "header"));
     let security = match endpoint.permission {
         Permission::Public => json!([]),
         _ if is_auth_optional => json!([{"token": []}, {}]),
@@ -121,11 +216,15 @@ fn operation(endpoint: &Endpoint, is_auth_optional: bool) -> Json {
 fn parameter(param: &Param, location: &str) -> Json {
     let (mut schema, default) = match param.kind {
         ParamKind::Flag(default) => (json!({"type": "boolean"}), json!(default)),
-        ParamKind::Number(min, max, default) => {
-            (json!({"type": "integer", "minimum": min, "maximum": max}), json!(default))
-        }
+        ParamKind::Number(min, max, default) => (
+            json!({"type": "integer", "minimum": min, "maximum": max}),
+            json!(default),
+        ),
         ParamKind::Text(schema, default) => (ref_to(schema), json!(default)),
-        ParamKind::List(schema) => (json!({"type": "array", "items": ref_to(schema)}), Json::Null),
+        ParamKind::List(schema) => (
+            json!({"type": "array", "items": ref_to(schema)}),
+            Json::Null,
+        ),
     };
     if let (Json::Object(schema), false) = (&mut schema, default.is_null()) {
         schema.insert("default".to_owned(), default);
@@ -166,10 +265,16 @@ fn responses(endpoint: &Endpoint) -> Json {
         }
     }
     let has_problem_documents = !legacy::PATHS.contains(&endpoint.path);
-    for (status, codes) in errors(endpoint).into_iter().filter(|_| has_problem_documents) {
+    for (status, codes) in errors(endpoint)
+        .into_iter()
+        .filter(|_| has_problem_documents)
+    {
         let (description, contents) = all.entry(status).or_default();
-        description
-            .extend(codes.iter().map(|code| format!("`{}`: {}", code.as_str(), code.title())));
+        description.extend(
+            codes
+                .iter()
+                .map(|code| format!("`{}`: {}", code.as_str(), code.title())),
+        );
         let codes: Vec<_> = codes.iter().map(|code| code.as_str()).collect();
         let (media, _) = PROBLEM;
         let schema =
@@ -192,7 +297,11 @@ fn responses(endpoint: &Endpoint) -> Json {
 /// The codes of all errors by status, with those that every endpoint has.
 fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
     // No connection is left for clients.
-    let mut codes = vec![ErrorCode::Overloaded, ErrorCode::TlsRequired, ErrorCode::UnknownHost];
+    let mut codes = vec![
+        ErrorCode::Overloaded,
+        ErrorCode::TlsRequired,
+        ErrorCode::UnknownHost,
+    ];
     if endpoint.permission != Permission::Public {
         codes.extend([ErrorCode::Unauthenticated, ErrorCode::PermissionDenied]);
     }
@@ -209,16 +318,30 @@ fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
 
 fn headers(endpoint: &Endpoint, status: u16) -> Json {
     // A read that finds no key says which state it has read.
-    let specific =
-        if matches!(status, 200..300 | 304 | 404) { endpoint.response_headers } else { &[] };
+    let specific = if matches!(status, 200..300 | 304 | 404) {
+        endpoint.response_headers
+    } else {
+        &[]
+    };
     let with_errors = match status {
         200..300 | 304 => [].as_slice(),
         307 => &["Bitacora-Error-Code", "Location"],
         _ => &["Bitacora-Error-Code", "Retry-After"],
     };
-    let header =
-        |name: &&str| ((*name).to_owned(), json!({"$ref": format!("#/components/headers/{name}")}));
-    Json::Object(ALWAYS_SENT.iter().chain(specific).chain(with_errors).map(header).collect())
+    let header = |name: &&str| {
+        (
+            (*name).to_owned(),
+            json!({"$ref": format!("#/components/headers/{name}")}),
+        )
+    };
+    Json::Object(
+        ALWAYS_SENT
+            .iter()
+            .chain(specific)
+            .chain(with_errors)
+            .map(header)
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -256,16 +379,29 @@ mod tests {
     #[test]
     fn every_parameter_in_a_path_is_described() {
         for endpoint in ENDPOINTS {
-            let described = operation(endpoint, false)["parameters"].as_array().unwrap().clone();
-            let in_path = described.iter().filter(|parameter| parameter["in"] == "path").count();
-            assert_eq!(in_path, endpoint.path.matches('{').count(), "{}", endpoint.path);
+            let described = operation(endpoint, false)["parameters"]
+                .as_array()
+                .unwrap()
+                .clone();
+            let in_path = described
+                .iter()
+                .filter(|parameter| parameter["in"] == "path")
+                .count();
+            assert_eq!(
+                in_path,
+                endpoint.path.matches('{').count(),
+                "{}",
+                endpoint.path
+            );
         }
     }
 
     #[test]
     fn a_method_and_a_path_have_one_row() {
-        let rows: BTreeSet<_> =
-            ENDPOINTS.iter().map(|one| (one.observed.method, one.path)).collect();
+        let rows: BTreeSet<_> = ENDPOINTS
+            .iter()
+            .map(|one| (one.observed.method, one.path))
+            .collect();
         assert_eq!(rows.len(), ENDPOINTS.len());
     }
 }

@@ -30,13 +30,27 @@ struct MemberOrigin;
 pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<CorsLayer> {
     let origin = request.headers().get(header::ORIGIN)?.clone();
     // Another scheme is another origin, although it names the same node.
-    let url: NodeUrl = origin.to_str().ok().filter(|it| it.starts_with("http://"))?.parse().ok()?;
+    let url: NodeUrl = origin
+        .to_str()
+        .ok()
+        .filter(|it| it.starts_with("http://"))?
+        .parse()
+        .ok()?;
     // People type both names of this machine.
     let normalize = |url: &NodeUrl| url.authority().replacen("localhost:", "127.0.0.1:", 1);
-    web_ui::member_origins(app).iter().find(|member| normalize(member) == normalize(&url))?;
+    web_ui::member_origins(app)
+        .iter()
+        .find(|member| normalize(member) == normalize(&url))?;
     request.extensions_mut().insert(MemberOrigin);
-    let layer = CorsLayer::new().allow_origin([origin]).max_age(PREFLIGHT_MAX_AGE);
-    Some(layer.allow_methods(Any).allow_headers(Any).expose_headers(Any))
+    let layer = CorsLayer::new()
+        .allow_origin([origin])
+        .max_age(PREFLIGHT_MAX_AGE);
+    Some(
+        layer
+            .allow_methods(Any)
+            .allow_headers(Any)
+            .expose_headers(Any),
+    )
 }
 
 /// The error for a request of such a page. `is_member` knows the host names of the members: other
@@ -90,10 +104,14 @@ fn is_read_or_same_origin(method: &Method, headers: &HeaderMap) -> bool {
         return true;
     }
     let mut hosts = headers.get_all(header::HOST).iter();
-    let (Some(host), None) = (hosts.next(), hosts.next()) else { return false };
+    let (Some(host), None) = (hosts.next(), hosts.next()) else {
+        return false;
+    };
     headers.get_all(header::ORIGIN).iter().all(|origin| {
         let text = origin.to_str().unwrap_or_default();
-        let authority = text.split_once("://").map_or("", |(_, authority)| authority);
+        let authority = text
+            .split_once("://")
+            .map_or("", |(_, authority)| authority);
         authority.as_bytes().eq_ignore_ascii_case(host.as_bytes())
     })
 }
@@ -120,7 +138,11 @@ mod tests {
         let add = |request: axum::http::request::Builder, (name, value): &(&str, &str)| {
             request.header(*name, *value)
         };
-        let request = headers.iter().fold(request, add).body(Body::empty()).unwrap();
+        let request = headers
+            .iter()
+            .fold(request, add)
+            .body(Body::empty())
+            .unwrap();
         origin_error(&request, &AuthPolicy::disabled(), |_| false).is_some()
     }
 
@@ -130,16 +152,29 @@ mod tests {
         let from = |origin| [host, ("origin", origin)];
         for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
             assert!(!is_refused(method, &[host]), "{method} of curl");
-            assert!(!is_refused(method, &from("http://localhost:5000")), "{method} of our page");
-            assert!(!is_refused(method, &from("https://LOCALHOST:5000")), "{method} behind TLS");
-            for origin in
-                ["http://evil.example", "http://localhost", "http://localhost:5001", "null", ""]
-            {
+            assert!(
+                !is_refused(method, &from("http://localhost:5000")),
+                "{method} of our page"
+            );
+            assert!(
+                !is_refused(method, &from("https://LOCALHOST:5000")),
+                "{method} behind TLS"
+            );
+            for origin in [
+                "http://evil.example",
+                "http://localhost",
+                "http://localhost:5001",
+                "null",
+                "",
+            ] {
                 assert!(is_refused(method, &from(origin)), "{method} of {origin:?}");
             }
         }
         for method in ["GET", "HEAD"] {
-            assert!(!is_refused(method, &from("http://evil.example")), "{method}: reads only");
+            assert!(
+                !is_refused(method, &from("http://evil.example")),
+                "{method}: reads only"
+            );
         }
     }
 

@@ -67,7 +67,10 @@ impl From<Router> for Routes {
 impl Routes {
     /// All routes of a member.
     pub fn new(app: App) -> Self {
-        Self { app: Some(app.clone()), router: router(app) }
+        Self {
+            app: Some(app.clone()),
+            router: router(app),
+        }
     }
 
     /// Whether the node has started as a member of a cluster.
@@ -80,8 +83,16 @@ impl Routes {
         etcd::rewrite_beta_path(&mut request);
         let router = self.router.clone();
         let unreachable = |never: Infallible| match never {};
-        match self.app.as_ref().and_then(|app| origin::allow_member_origin(app, &mut request)) {
-            Some(cors) => Box::pin(cors.layer(router).oneshot(request).unwrap_or_else(unreachable)),
+        match self
+            .app
+            .as_ref()
+            .and_then(|app| origin::allow_member_origin(app, &mut request))
+        {
+            Some(cors) => Box::pin(
+                cors.layer(router)
+                    .oneshot(request)
+                    .unwrap_or_else(unreachable),
+            ),
             None => Box::pin(router.oneshot(request).unwrap_or_else(unreachable)),
         }
     }
@@ -104,7 +115,16 @@ where
 
 fn router(app: App) -> Router {
     let mut router = Router::new();
-    for Endpoint { method, path, permission, class, handler, query, .. } in ENDPOINTS {
+    for Endpoint {
+        method,
+        path,
+        permission,
+        class,
+        handler,
+        query,
+        ..
+    } in ENDPOINTS
+    {
         let handler = move |mut request: Request, app| {
             if request.uri().query().is_some() {
                 request.extensions_mut().insert(KnownParams(query));
@@ -130,7 +150,14 @@ fn router(app: App) -> Router {
     let unknown = (Authenticated, Some(Class::Regular));
     let propose = |State(app), request: Request| {
         let rules = (Public, Some(admit::forwarded_class(&request)));
-        serve(app, PROPOSE_PATH, rules, handler!(proposals::receive), request).boxed()
+        serve(
+            app,
+            PROPOSE_PATH,
+            rules,
+            handler!(proposals::receive),
+            request,
+        )
+        .boxed()
     };
     router
         .route(PROPOSE_PATH, post(propose))
@@ -149,7 +176,9 @@ async fn receive_peer_message(app: App, rpc: Rpc, request: Request) -> Response 
 /// The response to a request for which there is no memory at all.
 pub(super) fn overloaded_response(request: &Request, exhausted: Exhausted) -> Response {
     let mut response = admit::refusal_error(exhausted).into_response();
-    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
+        .headers_mut()
+        .insert(header::CONNECTION, HeaderValue::from_static("close"));
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
     if is_etcd {
         etcd::to_etcd_error(response, etcd::Encoding::from_headers(request.headers()))
@@ -167,7 +196,10 @@ pub(super) fn is_peer_message(request: &Request) -> bool {
 }
 
 async fn route_not_found(uri: Uri) -> ApiError {
-    let detail = format!("there is no route {}; GET /openapi.json lists all routes", uri.path());
+    let detail = format!(
+        "there is no route {}; GET /openapi.json lists all routes",
+        uri.path()
+    );
     ApiError::new(ErrorCode::RouteNotFound, detail)
 }
 
@@ -192,7 +224,11 @@ async fn serve(
     let app = &app;
     let run_handler = move |request| handler(request, app.clone());
     let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
-    let etcd_rules = if is_etcd { etcd::method_rules(request.uri()) } else { None };
+    let etcd_rules = if is_etcd {
+        etcd::method_rules(request.uri())
+    } else {
+        None
+    };
     let (permission, class) = etcd_rules.map_or((permission, class), |it| (it.0, Some(it.1)));
     let is_legacy = legacy::PATHS.contains(&request.uri().path());
     let method = request.method().clone();
@@ -214,8 +250,10 @@ async fn serve(
     let response = {
         let respond = pin!(async {
             let refused = check_request(app, route, permission, &mut request).await;
-            is_unauthenticated =
-                matches!(Access::from_extensions(app, request.extensions()), Access::Anonymous);
+            is_unauthenticated = matches!(
+                Access::from_extensions(app, request.extensions()),
+                Access::Anonymous
+            );
             // Messages of other nodes wait for nothing.
             let is_message = class.is_none()
                 && refused.is_none()
@@ -235,9 +273,17 @@ async fn serve(
             }
             let admitted =
                 admit::attach_budget(app, route, class.unwrap_or(Class::Regular), &mut request);
-            admit::run(app, admitted, refused.map_or_else(|| Ok(handle(request)), Err)).await
+            admit::run(
+                app,
+                admitted,
+                refused.map_or_else(|| Ok(handle(request)), Err),
+            )
+            .await
         });
-        AssertUnwindSafe(respond).catch_unwind().instrument(traced.span.clone()).await
+        AssertUnwindSafe(respond)
+            .catch_unwind()
+            .instrument(traced.span.clone())
+            .await
     };
     let mut response = response.unwrap_or_else(|_| panic_error().into_response());
     if !method.is_safe() {
@@ -269,14 +315,18 @@ async fn check_request(
 ) -> Option<ApiError> {
     let is_member = |host: &str| {
         let members = app.store.status().members;
-        members.iter().any(|it| it.url.host() == host || it.client_url.host() == host)
+        members
+            .iter()
+            .any(|it| it.url.host() == host || it.client_url.host() == host)
     };
     let refused = match origin::origin_error(request, &app.auth, is_member)
         .or_else(|| body::content_encoding_error(request))
     {
         // Boxed: only a node with a cluster secret needs this future.
         None if app.auth.keyring().is_some() => {
-            Box::pin(authenticate(app, route, permission, request)).await.err()
+            Box::pin(authenticate(app, route, permission, request))
+                .await
+                .err()
         }
         refused => refused,
     };
@@ -316,7 +366,9 @@ fn omits_node_headers(route: &str, response: &Response) -> bool {
 fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) {
     let is_success = response.status().is_success();
     let headers = response.headers_mut();
-    let Entry::Vacant(node) = headers.entry(NODE) else { return };
+    let Entry::Vacant(node) = headers.entry(NODE) else {
+        return;
+    };
     node.insert(app.node_info.name_header.clone());
     let status = app.store.status();
     // An error `no_leader` must not name the last known leader, which could not be reached.
@@ -331,7 +383,9 @@ fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) 
     } else if let Some(Ok(leader)) = leader.map(|name| HeaderValue::from_str(name.as_str())) {
         headers.insert(LEADER, leader);
     }
-    headers.entry(TERM).or_insert_with(|| status.term.get().into());
+    headers
+        .entry(TERM)
+        .or_insert_with(|| status.term.get().into());
     amend_error(response, |error| {
         error.with_extensions(|it| {
             it.node = Some(app.node_info.name.to_string());
@@ -343,7 +397,9 @@ fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) 
 
 /// Changes the problem document of a response, if it has one.
 fn amend_error(response: &mut Response, change: impl FnOnce(ApiError) -> ApiError) {
-    let Some(error) = response.extensions_mut().remove().map(change) else { return };
+    let Some(error) = response.extensions_mut().remove().map(change) else {
+        return;
+    };
     let budget = request_budget(response.extensions());
     *response.body_mut() = budget.hold(error.to_problem_json().into()).into();
     response.extensions_mut().insert(error);

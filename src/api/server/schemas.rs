@@ -42,12 +42,16 @@ const OPERAND: &[&[&str]] = &[
 /// All schemas by name.
 pub(super) fn all() -> Map<String, Json> {
     let settings = SchemaSettings::draft2020_12().for_serialize();
-    let mut generator =
-        settings.with(|it| it.definitions_path = "/components/schemas".into()).into_generator();
+    let mut generator = settings
+        .with(|it| it.definitions_path = "/components/schemas".into())
+        .into_generator();
     let responses = responses(&mut generator);
     let etcd = etcd::schemas(&mut generator);
     let written = [scalars(), keys(), txns(), responses, etcd];
-    let written = written.into_iter().filter_map(|part| part.as_object().cloned()).flatten();
+    let written = written
+        .into_iter()
+        .filter_map(|part| part.as_object().cloned())
+        .flatten();
     written.chain(generator.take_definitions(true)).collect()
 }
 
@@ -58,7 +62,12 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(api::NewFault, api::Replacement, api::TransferRequest)>();
     generator.subschema_for::<(api::Problem, legacy::LegacySuccess, legacy::LegacyError)>();
     generator.subschema_for::<(api::Page, api::History, api::Leases, api::LockQueue)>();
-    generator.subschema_for::<(cluster::Root, api::Heartbeat, api::Activities, api::WriteStatus)>();
+    generator.subschema_for::<(
+        cluster::Root,
+        api::Heartbeat,
+        api::Activities,
+        api::WriteStatus,
+    )>();
     generator.subschema_for::<(api::Tokens, api::CreatedToken, api::RevokedToken)>();
     generator.subschema_for::<(api::Diagnosis, api::FaultList, api::RenewedToken)>();
     let error = generator.subschema_for::<api::InlineError>();
@@ -149,7 +158,10 @@ fn update(key: Json) -> Json {
     // All of the value, or nothing of it.
     let given = ["value", "value_base64", "content_type"].map(|name| json!({"required": [name]}));
     let whole_value = json!({"anyOf": [one_of(VALUE), {"not": {"anyOf": given}}]});
-    with_keywords(strict_object(with_keywords(key, fields)), json!({"allOf": [whole_value]}))
+    with_keywords(
+        strict_object(with_keywords(key, fields)),
+        json!({"allOf": [whole_value]}),
+    )
 }
 
 fn txns() -> Json {
@@ -160,11 +172,17 @@ fn txns() -> Json {
     });
     let keys = with_keywords(key.clone(), bounds);
     let key_op = |op: &str, more: Json| {
-        let fields = with_keywords(json!({"op": {"const": op}}), with_keywords(key.clone(), more));
+        let fields = with_keywords(
+            json!({"op": {"const": op}}),
+            with_keywords(key.clone(), more),
+        );
         with_keywords(strict_object(fields), one_of(KEY))
     };
     let range_op = |op: &str, more: Json| {
-        let fields = with_keywords(json!({"op": {"const": op}}), with_keywords(keys.clone(), more));
+        let fields = with_keywords(
+            json!({"op": {"const": op}}),
+            with_keywords(keys.clone(), more),
+        );
         with_keywords(strict_object(fields), range())
     };
     let put = json!({

@@ -54,14 +54,23 @@ impl Threads {
             0 => default_count(process::cores(), config.limits.memory_max_bytes),
             count => count,
         };
-        let handshakes = has_tls.then(|| Worker::start("handshakes".to_owned())).transpose()?;
+        let handshakes = has_tls
+            .then(|| Worker::start("handshakes".to_owned()))
+            .transpose()?;
         if count == 0 {
-            return Ok(Self { handshakes, ..Self::default() });
+            return Ok(Self {
+                handshakes,
+                ..Self::default()
+            });
         }
         let start = |number| Worker::start(format!("http-{number}"));
         let clients = (1..=count).map(start).collect::<io::Result<_>>()?;
         let peers = Some(Worker::start("peers".to_owned())?);
-        Ok(Self { clients, peers, handshakes })
+        Ok(Self {
+            clients,
+            peers,
+            handshakes,
+        })
     }
 
     /// The threads that serve clients.
@@ -130,15 +139,29 @@ mod tests {
     #[test]
     fn a_small_container_on_a_large_machine_has_few_threads() {
         let cases = [(2, 8192), (16, 64), (16, 256), (16, 1024), (16, 8192)];
-        assert_eq!(cases.map(|(cores, mib)| default_count(cores, mib << 20)), [0, 1, 1, 4, 14]);
+        assert_eq!(
+            cases.map(|(cores, mib)| default_count(cores, mib << 20)),
+            [0, 1, 1, 4, 14]
+        );
     }
 
     #[test]
     fn only_rpc_prefixes_count_as_peer_messages() {
-        for head in ["", "PO", "POST /app", "POST /append HTTP/1.1", "POST /vote HTTP/1.1\r\n"] {
+        for head in [
+            "",
+            "PO",
+            "POST /app",
+            "POST /append HTTP/1.1",
+            "POST /vote HTTP/1.1\r\n",
+        ] {
             assert!(may_be_peer_message(head.as_bytes()), "{head}");
         }
-        for head in ["PUT /v1/kv/a", "GET /heartbeat HTTP/1.1", "POST /v1/txn", "POST /write"] {
+        for head in [
+            "PUT /v1/kv/a",
+            "GET /heartbeat HTTP/1.1",
+            "POST /v1/txn",
+            "POST /write",
+        ] {
             assert!(!may_be_peer_message(head.as_bytes()), "{head}");
         }
     }

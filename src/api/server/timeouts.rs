@@ -156,7 +156,13 @@ impl TimeoutStream {
         progress: Arc<ConnectionProgress>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        Self { inner, timer: None, close_deadline: None, progress, metrics }
+        Self {
+            inner,
+            timer: None,
+            close_deadline: None,
+            progress,
+            metrics,
+        }
     }
 
     /// Records the result of a write that began with `first`. Fails if the client has read nothing
@@ -169,7 +175,11 @@ impl TimeoutStream {
     ) -> Poll<io::Result<usize>> {
         if written.is_pending() {
             let is_slow_reader = self.progress.is_slow_reader.load(Ordering::Relaxed);
-            let timeout = if is_slow_reader { SLOW_READER_TIMEOUT } else { WRITE_TIMEOUT };
+            let timeout = if is_slow_reader {
+                SLOW_READER_TIMEOUT
+            } else {
+                WRITE_TIMEOUT
+            };
             let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
             if timer.as_mut().poll(cx).is_ready() {
                 written = Poll::Ready(match socket::send_nonblocking(&self.inner, first) {
@@ -181,7 +191,9 @@ impl TimeoutStream {
                 });
             }
         }
-        self.progress.unsent.store(written.is_pending(), Ordering::Relaxed);
+        self.progress
+            .unsent
+            .store(written.is_pending(), Ordering::Relaxed);
         if let Poll::Ready(Ok(bytes)) = &written {
             self.metrics.api.http_sent.add(*bytes as u64);
         }
@@ -291,7 +303,11 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.progress().announce_close.swap(false, Ordering::Relaxed) {
+        if self
+            .progress()
+            .announce_close
+            .swap(false, Ordering::Relaxed)
+        {
             // Nothing else is in the socket's buffer, so this fits.
             let _ = self.as_mut().poll_write(cx, IDLE_CLOSE_RESPONSE.as_bytes());
         }
@@ -353,8 +369,9 @@ impl AsyncWrite for TimeoutStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.inner).poll_shutdown(cx))?;
         self.progress.set_head(CLOSING);
-        let close_deadline =
-            *self.close_deadline.get_or_insert_with(|| Instant::now() + DISCARD_TIMEOUT);
+        let close_deadline = *self
+            .close_deadline
+            .get_or_insert_with(|| Instant::now() + DISCARD_TIMEOUT);
         let wait = |pause| Box::pin(sleep_until(close_deadline.min(Instant::now() + pause)));
         let mut space = [0; DISCARD_BUFFER_BYTES];
         let mut rest = ReadBuf::new(&mut space);
@@ -367,7 +384,9 @@ impl AsyncWrite for TimeoutStream {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let timer = self.timer.get_or_insert_with(|| wait(DISCARD_FIRST_BYTE_TIMEOUT));
+        let timer = self
+            .timer
+            .get_or_insert_with(|| wait(DISCARD_FIRST_BYTE_TIMEOUT));
         timer.as_mut().poll(cx).map(Ok)
     }
 }
@@ -395,15 +414,27 @@ mod tests {
     fn head_timeout_runs_only_while_a_head_is_expected() {
         let progress = ConnectionProgress::default();
         let is_slow_after = || (0_u8..100).find(|_| progress.is_head_overdue());
-        assert_eq!(is_slow_after(), Some(CHECKS_PER_TIMEOUT), "a new connection sends nothing");
+        assert_eq!(
+            is_slow_after(),
+            Some(CHECKS_PER_TIMEOUT),
+            "a new connection sends nothing"
+        );
         progress.on_request_head();
         assert_eq!(is_slow_after(), None, "a response has no head timeout");
         progress.on_response_done();
-        assert_eq!(is_slow_after(), None, "a client need not send another request");
+        assert_eq!(
+            is_slow_after(),
+            None,
+            "a client need not send another request"
+        );
         progress.on_bytes_received();
         assert!(!progress.is_head_overdue());
         progress.on_bytes_received();
-        assert_eq!(is_slow_after(), Some(CHECKS_PER_TIMEOUT - 1), "more bytes buy no more time");
+        assert_eq!(
+            is_slow_after(),
+            Some(CHECKS_PER_TIMEOUT - 1),
+            "more bytes buy no more time"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -426,14 +457,22 @@ mod tests {
     #[test]
     fn idle_close_response_is_well_formed() {
         let (head, body) = IDLE_CLOSE_RESPONSE.split_once("\r\n\r\n").unwrap();
-        assert!(head.contains(&format!("content-length: {}", body.len())), "{}", body.len());
+        assert!(
+            head.contains(&format!("content-length: {}", body.len())),
+            "{}",
+            body.len()
+        );
         let problem: serde_json::Value = serde_json::from_str(body).unwrap();
         assert_eq!(problem["outcome"], "not_applied");
     }
 
     #[test]
     fn only_short_responses_are_coalesced() {
-        let slices = [io::IoSlice::new(b"head"), io::IoSlice::new(b""), io::IoSlice::new(b"body")];
+        let slices = [
+            io::IoSlice::new(b"head"),
+            io::IoSlice::new(b""),
+            io::IoSlice::new(b"body"),
+        ];
         assert_eq!(coalesce(&slices, &mut [0; 8]), Some(b"headbody".as_slice()));
         assert_eq!(coalesce(&slices, &mut [0; 7]), None);
     }

@@ -21,7 +21,10 @@ pub(super) struct UnreadBody(oneshot::Receiver<Body>);
 
 pub(super) fn intercept(body: &mut Body) -> UnreadBody {
     let (sender, receiver) = oneshot::channel();
-    *body = Body::new(LentBody { body: std::mem::take(body), owner: Some(sender) });
+    *body = Body::new(LentBody {
+        body: std::mem::take(body),
+        owner: Some(sender),
+    });
     UnreadBody(receiver)
 }
 

@@ -23,25 +23,33 @@ pub(super) struct UnreadInput(AtomicUsize);
 impl UnreadInput {
     /// A `DATA` frame has arrived.
     pub(super) fn receive(&self, payload_bytes: usize) {
-        self.0.fetch_add(frame_bytes(payload_bytes), Ordering::Relaxed);
+        self.0
+            .fetch_add(frame_bytes(payload_bytes), Ordering::Relaxed);
     }
 
     /// A request has read a `DATA` frame.
     pub(super) fn consume(&self, payload_bytes: usize) {
         let less = |bytes: usize| Some(bytes.saturating_sub(frame_bytes(payload_bytes)));
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _ = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
     /// The memory of this many open streams and their unread frames. Nobody reads the frames of a
     /// request that has ended, so the windows correct the count.
     pub(super) fn buffered_bytes(&self, streams: u32) -> usize {
         let streams = streams as usize;
-        let max =
-            streams.saturating_mul(STREAM_MAX_BYTES).min(2 * CONNECTION_WINDOW_BYTES as usize);
+        let max = streams
+            .saturating_mul(STREAM_MAX_BYTES)
+            .min(2 * CONNECTION_WINDOW_BYTES as usize);
         self.0.fetch_min(max, Ordering::Relaxed).min(max) + streams * STREAM_BYTES
     }
 }
 
 const fn frame_bytes(payload_bytes: usize) -> usize {
-    if payload_bytes == 0 { 0 } else { payload_bytes + FRAME_BYTES }
+    if payload_bytes == 0 {
+        0
+    } else {
+        payload_bytes + FRAME_BYTES
+    }
 }

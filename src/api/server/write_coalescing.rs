@@ -51,7 +51,11 @@ impl CoalescingWriter {
     pub(super) fn new(socket: Socket, input: Arc<UnreadInput>) -> Self {
         let rewriter = AuthorityRewriter::new(input);
         let unsent = BytesMut::new();
-        Self(Arc::new(Mutex::new(WriteBuffer { socket, rewriter, unsent })))
+        Self(Arc::new(Mutex::new(WriteBuffer {
+            socket,
+            rewriter,
+            unsent,
+        })))
     }
 
     /// Runs the future that uses the connection, and sends its writes whenever it pauses.
@@ -83,7 +87,9 @@ impl AsyncRead for CoalescingWriter {
         if connection.unsent.len() >= BUFFER_MAX_BYTES {
             ready!(connection.poll_send(cx))?;
         }
-        let WriteBuffer { socket, rewriter, .. } = &mut *connection;
+        let WriteBuffer {
+            socket, rewriter, ..
+        } = &mut *connection;
         rewriter.poll_read(socket, cx, buffer)
     }
 }

@@ -85,7 +85,13 @@ impl Row {
     fn cells(&self) -> Vec<String> {
         vec![
             output::or_dash(self.generation),
-            output::escape(&self.cluster_id.chars().take(CLUSTER_DIGITS).collect::<String>()),
+            output::escape(
+                &self
+                    .cluster_id
+                    .chars()
+                    .take(CLUSTER_DIGITS)
+                    .collect::<String>(),
+            ),
             self.first_index.to_string(),
             format_utc(self.first_unix_ms),
             self.last_index.to_string(),
@@ -108,7 +114,16 @@ pub(super) fn list(
         }
         return Ok(Exit::Ok);
     }
-    let columns = ["GENERATION", "CLUSTER", "FROM", "AT", "TO", "SAVED", "SIZE", "NOTE"];
+    let columns = [
+        "GENERATION",
+        "CLUSTER",
+        "FROM",
+        "AT",
+        "TO",
+        "SAVED",
+        "SIZE",
+        "NOTE",
+    ];
     let cells: Vec<_> = rows.iter().map(Row::cells).collect();
     output::print_line(&output::format_table(&columns, &cells));
     if let Some(newest) = rows.last().filter(|row| row.generation.is_some()) {
@@ -127,7 +142,12 @@ fn read_rows(location: &Location, stop: &StopToken) -> Result<Vec<Row>, Error> {
     let folder = Folder::open(location, &Os::system(), stop)?;
     let catalog = folder.catalog()?;
     let mut rows = Vec::new();
-    for object in catalog.others.objects.iter().filter(|object| !object.is_incomplete()) {
+    for object in catalog
+        .others
+        .objects
+        .iter()
+        .filter(|object| !object.is_incomplete())
+    {
         match Row::of_file(&folder, object) {
             Ok(row) => rows.push(row),
             Err(error) => output::print_stderr(&format!("skipping {error}")),
@@ -135,10 +155,15 @@ fn read_rows(location: &Location, stop: &StopToken) -> Result<Vec<Row>, Error> {
     }
     rows.sort_by_key(|row| row.first_unix_ms);
     for generation in &catalog.generations {
-        rows.push(Row::of_generation(generation, &folder.summarize(generation)?));
+        rows.push(Row::of_generation(
+            generation,
+            &folder.summarize(generation)?,
+        ));
     }
     if rows.is_empty() {
-        return Err(Error::Empty { name: location.to_string() });
+        return Err(Error::Empty {
+            name: location.to_string(),
+        });
     }
     Ok(rows)
 }

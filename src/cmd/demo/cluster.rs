@@ -38,7 +38,13 @@ impl DemoCluster {
     pub(super) fn start(plan: ClusterPlan, pace: Duration) -> Result<Self, CliError> {
         let started = Instant::now();
         let supervisor = Supervisor::start(&plan, true)?;
-        Ok(Self { plan, supervisor, pace, started, timings: Vec::new() })
+        Ok(Self {
+            plan,
+            supervisor,
+            pace,
+            started,
+            timings: Vec::new(),
+        })
     }
 
     pub(super) fn node(&self, name: &str) -> Result<&PlannedNode, CliError> {
@@ -97,7 +103,10 @@ impl DemoCluster {
             }
             if Instant::now() > deadline {
                 let seconds = STEP_TIMEOUT.as_secs();
-                let found = format!("the nodes after {seconds} s: {}", describe_nodes(&heartbeats));
+                let found = format!(
+                    "the nodes after {seconds} s: {}",
+                    describe_nodes(&heartbeats)
+                );
                 return Err(expectation_failed(expected, &found));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -105,14 +114,23 @@ impl DemoCluster {
     }
 
     async fn heartbeats(&self) -> Vec<(&str, Option<Heartbeat>)> {
-        let results =
-            self.supervisor.fetch_heartbeats().await.into_iter().map(|reading| match reading {
+        let results = self
+            .supervisor
+            .fetch_heartbeats()
+            .await
+            .into_iter()
+            .map(|reading| match reading {
                 ProbeResult::Responded(heartbeat) => Some(*heartbeat),
                 ProbeResult::TimedOut | ProbeResult::ConnectionRefused | ProbeResult::Exited => {
                     None
                 }
             });
-        self.plan.nodes.iter().map(|node| node.name.as_str()).zip(results).collect()
+        self.plan
+            .nodes
+            .iter()
+            .map(|node| node.name.as_str())
+            .zip(results)
+            .collect()
     }
 
     /// Sends a request to a node, and prints the curl command and the response. Returns the
@@ -168,7 +186,9 @@ fn print_response(response: &str) {
 
 /// The error if the cluster does not do what the demo expects.
 pub(super) fn expectation_failed(expected: &str, found: &str) -> CliError {
-    CliError::Other(format!("the demo failed: expected {expected}; found: {found}"))
+    CliError::Other(format!(
+        "the demo failed: expected {expected}; found: {found}"
+    ))
 }
 
 fn describe_nodes(heartbeats: &Heartbeats<'_>) -> String {
@@ -176,7 +196,10 @@ fn describe_nodes(heartbeats: &Heartbeats<'_>) -> String {
         None => format!("{name} no response"),
         Some(beat) => {
             let applied = output::or_dash(beat.applied_index);
-            format!("{name} {} in term {}, applied {applied}", beat.role, beat.term)
+            format!(
+                "{name} {} in term {}, applied {applied}",
+                beat.role, beat.term
+            )
         }
     };
     heartbeats.iter().map(one).collect::<Vec<_>>().join("; ")
@@ -185,5 +208,9 @@ fn describe_nodes(heartbeats: &Heartbeats<'_>) -> String {
 /// Formats a duration.
 pub(super) fn format_duration(elapsed: Duration) -> String {
     let millis = elapsed.as_millis();
-    if millis < 10_000 { format!("{millis} ms") } else { format!("{:.1} s", elapsed.as_secs_f64()) }
+    if millis < 10_000 {
+        format!("{millis} ms")
+    } else {
+        format!("{:.1} s", elapsed.as_secs_f64())
+    }
 }

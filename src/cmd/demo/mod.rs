@@ -62,8 +62,10 @@ pub async fn demo(args: DemoArgs) -> Result<Exit, CliError> {
 }
 
 async fn run_scenario(dir: &Path, args: &DemoArgs, stop: impl Future) -> Result<(), CliError> {
-    let requested =
-        TopologyOptions { nodes: Some(NODES), base_port: Some(find_free_ports(args.base_port)?) };
+    let requested = TopologyOptions {
+        nodes: Some(NODES),
+        base_port: Some(find_free_ports(args.base_port)?),
+    };
     let plan = ClusterPlan::load_or_create(dir, requested, vec!["--enable-faults".to_owned()])?;
     let mut cluster = DemoCluster::start(plan, args.pace)?;
     // Cancel-safe: everything that the scenario started ends with the nodes.
@@ -87,14 +89,20 @@ impl WorkDir {
     fn choose(requested: Option<PathBuf>) -> Result<Self, CliError> {
         let Some(dir) = requested else {
             let name = format!("bitacora-demo-{}", std::process::id());
-            return Ok(Self { dir: std::env::temp_dir().join(name), is_temporary: true });
+            return Ok(Self {
+                dir: std::env::temp_dir().join(name),
+                is_temporary: true,
+            });
         };
         if std::fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_some()) {
             let dir = dir.display();
             let why = format!("{dir} is not empty: the demo needs an empty or a new directory");
             return Err(CliError::Usage(why));
         }
-        Ok(Self { dir, is_temporary: false })
+        Ok(Self {
+            dir,
+            is_temporary: false,
+        })
     }
 
     fn clean_up(&self) -> Result<(), CliError> {
@@ -128,7 +136,10 @@ fn find_free_ports(requested: Option<u16>) -> Result<u16, CliError> {
         return Some(base).filter(are_free).ok_or_else(taken);
     }
     let no_free_ports = || CliError::Other(format!("no {NODES} ports in a row are free"));
-    (FIRST_PORT..u16::MAX - NODES).step_by(PORT_STRIDE).find(are_free).ok_or_else(no_free_ports)
+    (FIRST_PORT..u16::MAX - NODES)
+        .step_by(PORT_STRIDE)
+        .find(are_free)
+        .ok_or_else(no_free_ports)
 }
 
 #[cfg(test)]
@@ -140,16 +151,31 @@ mod tests {
         let chosen = find_free_ports(None).unwrap();
         let _holder = TcpListener::bind((Ipv4Addr::LOCALHOST, chosen + 1)).unwrap();
         assert_ne!(find_free_ports(None).unwrap(), chosen);
-        assert!(find_free_ports(Some(chosen)).unwrap_err().to_string().contains("are free"));
+        assert!(
+            find_free_ports(Some(chosen))
+                .unwrap_err()
+                .to_string()
+                .contains("are free")
+        );
     }
 
     #[test]
     fn non_empty_directory_is_refused_and_temporary_one_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(!WorkDir::choose(Some(dir.path().to_owned())).unwrap().is_temporary);
+        assert!(
+            !WorkDir::choose(Some(dir.path().to_owned()))
+                .unwrap()
+                .is_temporary
+        );
         std::fs::write(dir.path().join("file"), b"mine").unwrap();
-        assert!(matches!(WorkDir::choose(Some(dir.path().to_owned())), Err(CliError::Usage(_))));
-        let work_dir = WorkDir { dir: dir.path().join("ours"), is_temporary: true };
+        assert!(matches!(
+            WorkDir::choose(Some(dir.path().to_owned())),
+            Err(CliError::Usage(_))
+        ));
+        let work_dir = WorkDir {
+            dir: dir.path().join("ours"),
+            is_temporary: true,
+        };
         std::fs::create_dir_all(&work_dir.dir).unwrap();
         work_dir.clean_up().unwrap();
         assert!(!work_dir.dir.exists());

@@ -37,18 +37,28 @@ async fn start(cluster: &mut DemoCluster) -> Result<Heartbeat, CliError> {
     let dir = cluster.plan.dir.display();
     let nodes = &cluster.plan.nodes;
     let port = nodes.first().map_or(0, |node| node.listen.port());
-    let urls = nodes.iter().map(|node| node.url.as_str()).collect::<Vec<_>>().join("  ");
+    let urls = nodes
+        .iter()
+        .map(|node| node.url.as_str())
+        .collect::<Vec<_>>()
+        .join("  ");
     print_heading("Three nodes start");
-    print_command(&format!("bitacora up --data-dir {dir} --base-port {port} -- --enable-faults"));
-    let (lead, elapsed) =
-        cluster.wait_until("a leader of all three", cluster.started, agreed_leader).await?;
+    print_command(&format!(
+        "bitacora up --data-dir {dir} --base-port {port} -- --enable-faults"
+    ));
+    let (lead, elapsed) = cluster
+        .wait_until("a leader of all three", cluster.started, agreed_leader)
+        .await?;
     let name = &lead.node;
     let term = lead.term;
     let after = format_duration(elapsed);
     cluster.print_timestamped(&format!(
         "{name} leads in term {term}, {after} after the start: {urls}"
     ));
-    cluster.record_timing("from the start until all three nodes follow a leader", elapsed);
+    cluster.record_timing(
+        "from the start until all three nodes follow a leader",
+        elapsed,
+    );
     Ok(lead)
 }
 
@@ -88,9 +98,13 @@ async fn partition_leader(cluster: &mut DemoCluster) -> Result<(Heartbeat, Heart
     let (new, elapsed) = wait_for_new_leader(cluster, &old, Instant::now()).await?;
     let name = &new.node;
     let term = new.term;
-    cluster
-        .print_timestamped(&format!("the other nodes elected {name}, which leads in term {term}"));
-    cluster.print_timestamped(&format!("this took {} from the cut", format_duration(elapsed)));
+    cluster.print_timestamped(&format!(
+        "the other nodes elected {name}, which leads in term {term}"
+    ));
+    cluster.print_timestamped(&format!(
+        "this took {} from the cut",
+        format_duration(elapsed)
+    ));
     cluster.record_timing("from the cut until another node leads", elapsed);
     Ok((old, new))
 }
@@ -101,8 +115,12 @@ async fn show_old_leader_refuses(
 ) -> Result<(), CliError> {
     cluster.start_step("The old leader refuses to serve").await;
     let name = &old.node;
-    cluster.print_timestamped(&format!("{name} cannot reach a majority. A write to this node:"));
-    let request = Request::new(Method::PUT, KEY).timeout(ISOLATED_REQUEST_TIMEOUT).body("Starbuck");
+    cluster.print_timestamped(&format!(
+        "{name} cannot reach a majority. A write to this node:"
+    ));
+    let request = Request::new(Method::PUT, KEY)
+        .timeout(ISOLATED_REQUEST_TIMEOUT)
+        .body("Starbuck");
     let problem = cluster.expect_refusal(name, &request).await?;
     if problem.outcome != Some(Outcome::NotApplied) {
         return Err(expectation_failed(
@@ -114,11 +132,18 @@ async fn show_old_leader_refuses(
     cluster.print_timestamped("a linearizable read from this node:");
     let request = Request::new(Method::GET, KEY).timeout(ISOLATED_REQUEST_TIMEOUT);
     let problem = cluster.expect_refusal(name, &request).await?;
-    cluster.print_timestamped(&format!("refused ({}): its data may be stale", problem.code));
+    cluster.print_timestamped(&format!(
+        "refused ({}): its data may be stale",
+        problem.code
+    ));
     cluster.print_timestamped("a read that accepts stale data:");
     let request = Request::new(Method::GET, KEY).query("consistency", Some("stale"));
     let (response, _) = cluster.send_and_print(name, &request).await?;
-    expect_equal("the value as it was before the cut", "Ahab", &response.text())?;
+    expect_equal(
+        "the value as it was before the cut",
+        "Ahab",
+        &response.text(),
+    )?;
     cluster.print_timestamped("served: clients get stale data only if they request it");
     Ok(())
 }
@@ -134,7 +159,10 @@ async fn write_to_majority(
     let within = format_duration(elapsed);
     let old = &old.node;
     if durable_nodes.contains(old) {
-        return Err(expectation_failed("the write on disk on the other two nodes", &durable_nodes));
+        return Err(expectation_failed(
+            "the write on disk on the other two nodes",
+            &durable_nodes,
+        ));
     }
     cluster.print_timestamped(&format!(
         "written in {within}: {durable_nodes} have it on disk, without {old}"
@@ -149,11 +177,16 @@ async fn heal_partition(
 ) -> Result<(), CliError> {
     cluster.start_step("The old leader is reconnected").await;
     let name = &old.node;
-    print_command(&format!("bitacora fault heal {name} --url {}", cluster.node(name)?.url));
+    print_command(&format!(
+        "bitacora fault heal {name} --url {}",
+        cluster.node(name)?.url
+    ));
     cluster.send_and_print(name, &fault::heal_request()).await?;
     let expected = "three nodes with the same data, one of them the leader";
     let condition = |heartbeats: &Heartbeats<'_>| leader_if_converged(heartbeats, index);
-    let (lead, elapsed) = cluster.wait_until(expected, Instant::now(), condition).await?;
+    let (lead, elapsed) = cluster
+        .wait_until(expected, Instant::now(), condition)
+        .await?;
     if lead.term <= old.term {
         return Err(expectation_failed("a newer term", &lead.term.to_string()));
     }
@@ -162,7 +195,10 @@ async fn heal_partition(
         format_duration(elapsed),
         lead.node
     ));
-    cluster.record_timing("from the reconnection until all nodes have the same data", elapsed);
+    cluster.record_timing(
+        "from the reconnection until all nodes have the same data",
+        elapsed,
+    );
     read(cluster, name, "Ishmael").await?;
     cluster.print_timestamped(
         "the refused write never happened, and the write of the majority is there",
@@ -176,13 +212,17 @@ async fn kill_leader(cluster: &mut DemoCluster) -> Result<(), CliError> {
     let name = &killed.node;
     let pid = killed.pid;
     print_command(&format!("kill -9 {pid}    # this request does the same:"));
-    cluster.send_and_print(name, &fault::inject_request(json!({"kind": "crash"}))).await?;
+    cluster
+        .send_and_print(name, &fault::inject_request(json!({"kind": "crash"})))
+        .await?;
     let since = Instant::now();
     let (next, elapsed) = wait_for_new_leader(cluster, &killed, since).await?;
     let new = &next.node;
     let term = next.term;
     let after = format_duration(elapsed);
-    cluster.print_timestamped(&format!("{new} leads in term {term}, {after} after the request"));
+    cluster.print_timestamped(&format!(
+        "{new} leads in term {term}, {after} after the request"
+    ));
     cluster.record_timing(
         "from the request until another node leads; the leader died 100 ms after it",
         elapsed,
@@ -212,14 +252,19 @@ async fn kill_leader(cluster: &mut DemoCluster) -> Result<(), CliError> {
 }
 
 async fn compare_replicas(cluster: &mut DemoCluster) -> Result<(), CliError> {
-    cluster.start_step("All three nodes have the same value").await;
+    cluster
+        .start_step("All three nodes have the same value")
+        .await;
     let request = Request::new(Method::GET, KEY).query("consistency", Some("stale"));
     for node in &cluster.plan.nodes {
         let (response, _) = cluster.send_and_print(&node.name, &request).await?;
         expect_equal("the last acknowledged value", "Queequeg", &response.text())?;
     }
     cluster.print_timestamped("done: every acknowledged write is there, and no refused write is");
-    output::print_line(&format!("\nMeasured on this machine:\n{}", cluster.format_timings()));
+    output::print_line(&format!(
+        "\nMeasured on this machine:\n{}",
+        cluster.format_timings()
+    ));
     output::print_message(
         "\n`bitacora up -- --enable-faults` starts a cluster that keeps running. Then \
          `bitacora fault disconnect leader` cuts off its leader for 10 s",
@@ -232,15 +277,22 @@ async fn put(
     name: &str,
     value: &str,
 ) -> Result<(Receipt, Duration), CliError> {
-    let request =
-        Request::new(Method::PUT, KEY).with_kind(RequestKind::Read).body(value.to_owned());
+    let request = Request::new(Method::PUT, KEY)
+        .with_kind(RequestKind::Read)
+        .body(value.to_owned());
     let (response, elapsed) = cluster.send_and_print(name, &request).await?;
     Ok((response.json()?, elapsed))
 }
 
 async fn read(cluster: &DemoCluster, name: &str, expected: &str) -> Result<(), CliError> {
-    let (response, _) = cluster.send_and_print(name, &Request::new(Method::GET, KEY)).await?;
-    expect_equal("the last value that was written", expected, &response.text())
+    let (response, _) = cluster
+        .send_and_print(name, &Request::new(Method::GET, KEY))
+        .await?;
+    expect_equal(
+        "the last value that was written",
+        expected,
+        &response.text(),
+    )
 }
 
 fn expect_equal(what: &str, expected: &str, found: &str) -> Result<(), CliError> {
@@ -253,7 +305,12 @@ fn expect_equal(what: &str, expected: &str, found: &str) -> Result<(), CliError>
 
 /// The names of two nodes that are not the leader.
 fn followers(cluster: &DemoCluster, lead: &str) -> Result<(String, String), CliError> {
-    let mut names = cluster.plan.nodes.iter().map(|node| &node.name).filter(|name| *name != lead);
+    let mut names = cluster
+        .plan
+        .nodes
+        .iter()
+        .map(|node| &node.name)
+        .filter(|name| *name != lead);
     match (names.next(), names.next()) {
         (Some(one), Some(other)) => Ok((one.clone(), other.clone())),
         _ => Err(CliError::Other("the demo needs three nodes".to_owned())),
@@ -274,7 +331,10 @@ fn durable_nodes(receipt: &Receipt) -> Result<String, CliError> {
 /// Waits until all three nodes follow one leader, and returns it.
 async fn wait_for_leader(cluster: &mut DemoCluster) -> Result<Heartbeat, CliError> {
     let expected = "three nodes that follow one leader";
-    Ok(cluster.wait_until(expected, Instant::now(), agreed_leader).await?.0)
+    Ok(cluster
+        .wait_until(expected, Instant::now(), agreed_leader)
+        .await?
+        .0)
 }
 
 /// Waits until another node leads. Returns it, and the time since `since`.
@@ -284,20 +344,28 @@ async fn wait_for_new_leader(
     since: Instant,
 ) -> Result<(Heartbeat, Duration), CliError> {
     let condition = |heartbeats: &Heartbeats<'_>| leader(heartbeats, old.term);
-    cluster.wait_until("another leader in a newer term", since, condition).await
+    cluster
+        .wait_until("another leader in a newer term", since, condition)
+        .await
 }
 
 fn agreed_leader(heartbeats: &Heartbeats<'_>) -> Option<Heartbeat> {
     let lead = leader(heartbeats, 0)?;
     let follows = |beat: &Heartbeat| beat.leader.as_ref() == Some(&lead.node);
-    let all = heartbeats.iter().all(|(_, beat)| beat.as_ref().is_some_and(follows));
+    let all = heartbeats
+        .iter()
+        .all(|(_, beat)| beat.as_ref().is_some_and(follows));
     all.then_some(lead)
 }
 
 /// The node that reports to lead, in a term after `after`.
 fn leader(heartbeats: &Heartbeats<'_>, after: u64) -> Option<Heartbeat> {
     let leads = |beat: &&Heartbeat| beat.role == "leader" && beat.term > after;
-    heartbeats.iter().filter_map(|(_, beat)| beat.as_ref()).find(leads).cloned()
+    heartbeats
+        .iter()
+        .filter_map(|(_, beat)| beat.as_ref())
+        .find(leads)
+        .cloned()
 }
 
 /// The leader, once all nodes have applied the same entries, including `index`.
@@ -341,7 +409,11 @@ mod tests {
         let all = |third: Option<Heartbeat>| {
             let lead = Some(beat("a", "leader", 3, 9));
             leader_if_converged(
-                &[("a", lead), ("b", Some(beat("b", "follower", 3, 9))), ("c", third)],
+                &[
+                    ("a", lead),
+                    ("b", Some(beat("b", "follower", 3, 9))),
+                    ("c", third),
+                ],
                 9,
             )
         };

@@ -52,7 +52,9 @@ pub struct UpArgs {
 /// Runs a cluster until Ctrl-C or SIGTERM.
 pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let mut stop = stop_signal().await;
-    let restart_args = std::env::args_os().skip(1).map(|word| shell_quote(&word.to_string_lossy()));
+    let restart_args = std::env::args_os()
+        .skip(1)
+        .map(|word| shell_quote(&word.to_string_lossy()));
     let restart_args = restart_args.collect::<Vec<_>>().join(" ");
     let plan = ClusterPlan::load_or_create(&args.data_dir, args.shape, args.serve)?
         .with_first_node_as_leader();
@@ -87,7 +89,9 @@ pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
 
 fn warn_ignored_variables() {
     let names = legacy_env::VARIABLES.map(|(name, _)| name).into_iter();
-    let set: Vec<_> = names.filter(|name| std::env::var_os(name).is_some()).collect();
+    let set: Vec<_> = names
+        .filter(|name| std::env::var_os(name).is_some())
+        .collect();
     if !set.is_empty() {
         let set = set.join(", ");
         output::print_stderr(&format!(
@@ -125,7 +129,11 @@ impl LocalCluster {
     fn startup_message(&self) -> String {
         let count = self.plan.nodes.len();
         let dir = self.plan.dir.display();
-        let verb = if self.plan.resumes { "resuming" } else { "starting" };
+        let verb = if self.plan.resumes {
+            "resuming"
+        } else {
+            "starting"
+        };
         let nodes = if count == 1 { "node" } else { "nodes" };
         format!(
             "{verb} {count} {nodes} in {dir}; commands to try follow in a moment (times are UTC)"
@@ -224,19 +232,29 @@ mod tests {
     use super::*;
 
     fn plan(dir: &tempfile::TempDir, nodes: u16) -> ClusterPlan {
-        let options = TopologyOptions { nodes: Some(nodes), base_port: Some(6000) };
+        let options = TopologyOptions {
+            nodes: Some(nodes),
+            base_port: Some(6000),
+        };
         ClusterPlan::load_or_create(dir.path(), options, Vec::new()).unwrap()
     }
 
     #[test]
     fn the_hints_have_this_clusters_urls_and_the_leaders_process() {
         let dir = tempfile::tempdir().unwrap();
-        let leader = Heartbeat { node: "node2".into(), pid: 4711, ..Heartbeat::default() };
+        let leader = Heartbeat {
+            node: "node2".into(),
+            pid: 4711,
+            ..Heartbeat::default()
+        };
         let text = hints(&plan(&dir, 3), Some(&leader));
         assert!(text.contains("curl -X POST http://127.0.0.1:6000/write -d '{\"greeting\""));
         assert!(text.contains("curl http://127.0.0.1:6002/v1/kv/greeting"));
         let all = "127.0.0.1:6000,127.0.0.1:6001,127.0.0.1:6002";
-        assert!(text.contains(&format!("bitacora status --url {all}\n")), "{text}");
+        assert!(
+            text.contains(&format!("bitacora status --url {all}\n")),
+            "{text}"
+        );
         assert!(text.contains("kill -9 4711\n      node2 leads"));
     }
 

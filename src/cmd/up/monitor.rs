@@ -98,7 +98,10 @@ impl NodeView {
     }
 
     fn next_waiting_state(&self, what: Option<&String>) -> Option<(String, u32)> {
-        let before = self.waiting.as_ref().filter(|(before, _)| Some(before) == what);
+        let before = self
+            .waiting
+            .as_ref()
+            .filter(|(before, _)| Some(before) == what);
         let rounds = before.map_or(0, |(_, rounds)| *rounds);
         what.map(|what| (what.clone(), rounds.saturating_add(1)))
     }
@@ -158,7 +161,9 @@ impl ClusterView {
                 }
             })
         };
-        let newest_commit = heartbeats().filter_map(|heartbeat| heartbeat.commit_index).max();
+        let newest_commit = heartbeats()
+            .filter_map(|heartbeat| heartbeat.commit_index)
+            .max();
         let mut next = self.clone();
         next.nodes = self
             .nodes
@@ -198,13 +203,20 @@ impl ClusterView {
         self.leaderless_rounds = 0;
         self.rounds_with_leader = self.rounds_with_leader.saturating_add(1);
         // Ignores an old leader that does not know yet that it was replaced.
-        if self.leader.as_ref().is_none_or(|known| leader.term > known.term) {
+        if self
+            .leader
+            .as_ref()
+            .is_none_or(|known| leader.term > known.term)
+        {
             self.leader = Some(leader.clone());
         }
     }
 
     fn up_count(&self) -> usize {
-        self.nodes.iter().filter(|node| node.liveness == Liveness::Up).count()
+        self.nodes
+            .iter()
+            .filter(|node| node.liveness == Liveness::Up)
+            .count()
     }
 
     fn has_majority(&self) -> bool {
@@ -233,7 +245,11 @@ pub fn describe_changes(
         }
         events.extend(fault_events(before, after));
     }
-    let up = format!("{} of {} nodes are up", current.up_count(), current.nodes.len());
+    let up = format!(
+        "{} of {} nodes are up",
+        current.up_count(),
+        current.nodes.len()
+    );
     if !previous.has_lost_quorum() && current.has_lost_quorum() {
         events.push(format!("{up}: no majority, so writes are refused. {help}"));
     }
@@ -245,10 +261,19 @@ pub fn describe_changes(
     if let Some(leader) = &current.leader
         && (current.leader != previous.leader || returns)
     {
-        events.push(format!("{} leads in term {}{}", leader.node, leader.term, pid(leader)));
+        events.push(format!(
+            "{} leads in term {}{}",
+            leader.node,
+            leader.term,
+            pid(leader)
+        ));
     }
     // The first election begins only when the nodes have found each other.
-    let threshold = if current.leader.is_some() { LEADERLESS_ROUNDS } else { WAITING_ROUNDS };
+    let threshold = if current.leader.is_some() {
+        LEADERLESS_ROUNDS
+    } else {
+        WAITING_ROUNDS
+    };
     if current.leaderless_rounds == threshold {
         events.push(format!("{NO_LEADER_MESSAGE}. {help}"));
     }
@@ -262,7 +287,9 @@ fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
     match (before.liveness, after.liveness) {
         (Liveness::Starting, Liveness::Up) => Some(format!("is up{pid}")),
         (Liveness::Down, Liveness::Up) => {
-            let behind = after.catching_up_to.map_or(0, |target| target.saturating_sub(applied));
+            let behind = after
+                .catching_up_to
+                .map_or(0, |target| target.saturating_sub(applied));
             Some(match behind {
                 0 => format!("is back and has every entry{pid}"),
                 1 => format!("is back, 1 entry behind{pid}"),
@@ -270,8 +297,11 @@ fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
             })
         }
         (Liveness::Up, Liveness::Down) if !after.has_exited => {
-            let pid =
-                if after.last.pid > 0 { after.last.pid.to_string() } else { "PID".to_owned() };
+            let pid = if after.last.pid > 0 {
+                after.last.pid.to_string()
+            } else {
+                "PID".to_owned()
+            };
             Some(format!(
                 "does not respond, but its process is running. If this lasts, run `kill -9 {pid}`: \
                  its data is safe on the disk"
@@ -280,7 +310,9 @@ fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
         (Liveness::Up, Liveness::Up)
             if before.catching_up_to.is_some() && after.catching_up_to.is_none() =>
         {
-            Some(format!("has caught up: it has applied every entry up to {applied}"))
+            Some(format!(
+                "has caught up: it has applied every entry up to {applied}"
+            ))
         }
         _ => None,
     }
@@ -353,7 +385,9 @@ mod tests {
 
     impl Harness {
         fn new() -> Self {
-            Self { view: ClusterView::new(NAMES.into_iter()) }
+            Self {
+                view: ClusterView::new(NAMES.into_iter()),
+            }
         }
 
         fn running() -> Self {
@@ -420,7 +454,10 @@ mod tests {
             ProbeResult::ConnectionRefused,
         ];
         assert_eq!(harness.round(&two), [up(0), up(1)]);
-        assert_eq!(harness.round(&healthy()), [up(2), leads(0, 1), READY.to_owned()]);
+        assert_eq!(
+            harness.round(&healthy()),
+            [up(2), leads(0, 1), READY.to_owned()]
+        );
         assert_eq!(harness.rounds(50, &healthy()), NOTHING);
     }
 
@@ -433,7 +470,11 @@ mod tests {
         let both = [first, waiting(1), waiting(2)];
         assert_eq!(harness.rounds(9, &both), NOTHING);
         let reported = harness.rounds(50, &both);
-        assert_eq!(reported, [not_ready(1), not_ready(2)], "reported once, after a while");
+        assert_eq!(
+            reported,
+            [not_ready(1), not_ready(2)],
+            "reported once, after a while"
+        );
     }
 
     #[test]
@@ -442,7 +483,11 @@ mod tests {
         let alone = [responding(0, "candidate", 1, 10), waiting(1), waiting(2)];
         let reported = harness.rounds(50, &alone);
         assert_eq!(reported, [up(0), not_ready(1), not_ready(2), no_quorum()]);
-        let two = [responding(0, "leader", 2, 10), responding(1, "follower", 2, 10), waiting(2)];
+        let two = [
+            responding(0, "leader", 2, 10),
+            responding(1, "follower", 2, 10),
+            waiting(2),
+        ];
         assert_eq!(
             harness.round(&two),
             [up(1), "2 of 3 nodes are up: a majority".into(), leads(0, 2)]
@@ -457,8 +502,13 @@ mod tests {
             responding(2, "follower", 1, 10),
         ];
         let mut harness = Harness::new();
-        assert_eq!(harness.round(&led_by_second), [up(0), up(1), up(2), leads(1, 1)]);
-        let mut waiting = Harness { view: harness.view.clone() };
+        assert_eq!(
+            harness.round(&led_by_second),
+            [up(0), up(1), up(2), leads(1, 1)]
+        );
+        let mut waiting = Harness {
+            view: harness.view.clone(),
+        };
         assert_eq!(waiting.rounds(READY_ROUNDS, &led_by_second), [READY]);
 
         let led_by_first = [
@@ -466,7 +516,10 @@ mod tests {
             responding(1, "follower", 2, 11),
             responding(2, "follower", 2, 11),
         ];
-        assert_eq!(harness.round(&led_by_first), [leads(0, 2), READY.to_owned()]);
+        assert_eq!(
+            harness.round(&led_by_first),
+            [leads(0, 2), READY.to_owned()]
+        );
     }
 
     #[test]
@@ -494,13 +547,22 @@ mod tests {
     #[test]
     fn a_killed_leader_has_a_successor_and_returns_and_catches_up() {
         let mut harness = Harness::running();
-        let others = [responding(1, "follower", 1, 10), responding(2, "follower", 1, 10)];
+        let others = [
+            responding(1, "follower", 1, 10),
+            responding(2, "follower", 1, 10),
+        ];
         let [second, third] = others;
         // The end of its process is reported elsewhere, and the election is too short to be
         // reported.
-        assert_eq!(harness.rounds(2, &[ProbeResult::Exited, second, third]), NOTHING);
-        let led =
-            [ProbeResult::Exited, responding(1, "leader", 2, 40), responding(2, "follower", 2, 40)];
+        assert_eq!(
+            harness.rounds(2, &[ProbeResult::Exited, second, third]),
+            NOTHING
+        );
+        let led = [
+            ProbeResult::Exited,
+            responding(1, "leader", 2, 40),
+            responding(2, "follower", 2, 40),
+        ];
         assert_eq!(harness.rounds(9, &led), [leads(1, 2)]);
         let back = [
             responding(0, "follower", 2, 10),
@@ -540,8 +602,11 @@ mod tests {
     #[test]
     fn fault_is_reported_only_at_start_and_end() {
         let mut harness = Harness::running();
-        let fault =
-            |left| Fault { kind: "pause".into(), remaining_ms: Some(left), ..Fault::default() };
+        let fault = |left| Fault {
+            kind: "pause".into(),
+            remaining_ms: Some(left),
+            ..Fault::default()
+        };
         let with_fault = |left: Option<u64>| {
             let mut readings = healthy();
             if let ProbeResult::Responded(heartbeat) = &mut readings[1] {
@@ -549,9 +614,15 @@ mod tests {
             }
             readings
         };
-        assert_eq!(harness.round(&with_fault(Some(900))), ["fault on node2: paused, 0.9 s left"]);
+        assert_eq!(
+            harness.round(&with_fault(Some(900))),
+            ["fault on node2: paused, 0.9 s left"]
+        );
         assert_eq!(harness.round(&with_fault(Some(500))), NOTHING);
-        assert_eq!(harness.round(&with_fault(None)), ["fault on node2 has ended: pause"]);
+        assert_eq!(
+            harness.round(&with_fault(None)),
+            ["fault on node2 has ended: pause"]
+        );
     }
 
     #[test]
@@ -569,7 +640,10 @@ mod tests {
             responding(1, "follower", 1, 10),
             ProbeResult::ConnectionRefused,
         ];
-        let back = ["node2 is back and has every entry", "2 of 3 nodes are up: a majority"];
+        let back = [
+            "node2 is back and has every entry",
+            "2 of 3 nodes are up: a majority",
+        ];
         assert_eq!(harness.round(&two), back);
     }
 
@@ -593,7 +667,10 @@ mod tests {
             responding(1, "follower", 1, 10),
             responding(2, "follower", 1, 10),
         ];
-        assert_eq!(harness.rounds(LEADERLESS_ROUNDS + 9, &nobody), [no_leader()]);
+        assert_eq!(
+            harness.rounds(LEADERLESS_ROUNDS + 9, &nobody),
+            [no_leader()]
+        );
         assert_eq!(harness.round(&healthy()), [leads(0, 1)]);
     }
 }

@@ -67,7 +67,10 @@ impl Topology {
                 nodes: requested.nodes.unwrap_or(DEFAULT_NODES),
                 base_port: requested.base_port.unwrap_or(DEFAULT_BASE_PORT),
             };
-            return match topology.base_port.checked_add(topology.nodes.saturating_sub(1)) {
+            return match topology
+                .base_port
+                .checked_add(topology.nodes.saturating_sub(1))
+            {
                 Some(_) => Ok(topology),
                 None => Err(format!(
                     "{} ports from {} on go beyond 65535",
@@ -76,7 +79,9 @@ impl Topology {
             };
         };
         let same = requested.nodes.is_none_or(|nodes| nodes == saved.nodes)
-            && requested.base_port.is_none_or(|port| port == saved.base_port);
+            && requested
+                .base_port
+                .is_none_or(|port| port == saved.base_port);
         if same {
             return Ok(saved);
         }
@@ -118,7 +123,10 @@ impl ClusterPlan {
         requested: TopologyOptions,
         extra_args: Vec<String>,
     ) -> Result<Self, CliError> {
-        if extra_args.iter().any(|argument| argument.starts_with("--cluster-secret-file")) {
+        if extra_args
+            .iter()
+            .any(|argument| argument.starts_with("--cluster-secret-file"))
+        {
             let why = "the nodes of `up` have no secret, because only this machine reaches them. \
                        Start each node with `bitacora serve`: docs/guides/security.md";
             return Err(CliError::Usage(why.to_owned()));
@@ -142,7 +150,12 @@ impl ClusterPlan {
             replace_file(&SystemDisk, dir, TOPOLOGY_FILE, text.as_bytes()).map_err(io)?;
         }
         let nodes = plan_nodes(topology)?;
-        Ok(Self { dir: dir.to_owned(), nodes, extra_args, resumes: saved.is_some() })
+        Ok(Self {
+            dir: dir.to_owned(),
+            nodes,
+            extra_args,
+            resumes: saved.is_some(),
+        })
     }
 
     /// Makes the first node lead whenever it runs, so that commands for the leader's port work
@@ -157,8 +170,11 @@ impl ClusterPlan {
 
     /// The arguments for the process of one node. That process exits when `parent` exits.
     pub fn node_arguments(&self, node: &PlannedNode, parent: u32) -> Vec<OsString> {
-        let peers: Vec<String> =
-            self.nodes.iter().map(|peer| format!("{}={}", peer.name, peer.url)).collect();
+        let peers: Vec<String> = self
+            .nodes
+            .iter()
+            .map(|peer| format!("{}={}", peer.name, peer.url))
+            .collect();
         let mut arguments: Vec<OsString> = vec![
             "serve".into(),
             "--node-id".into(),
@@ -181,7 +197,11 @@ impl ClusterPlan {
 
     /// The addresses of all nodes, as `--url` expects them.
     pub fn addresses(&self) -> String {
-        let addresses: Vec<_> = self.nodes.iter().map(|node| node.listen.to_string()).collect();
+        let addresses: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| node.listen.to_string())
+            .collect();
         addresses.join(",")
     }
 
@@ -202,15 +222,22 @@ impl ClusterPlan {
 }
 
 fn plan_nodes(topology: Topology) -> Result<Vec<PlannedNode>, CliError> {
-    let ports =
-        topology.base_port..=topology.base_port.saturating_add(topology.nodes.saturating_sub(1));
+    let ports = topology.base_port
+        ..=topology
+            .base_port
+            .saturating_add(topology.nodes.saturating_sub(1));
     let node = |(number, port): (usize, u16)| {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let url = format!("http://{listen}").parse();
         let url = url
             .map_err(|error: bitacora_types::ValidationError| CliError::Usage(error.to_string()))?;
         let name = format!("node{}", number.saturating_add(1));
-        Ok(PlannedNode { name, listen, url, is_preferred_leader: false })
+        Ok(PlannedNode {
+            name,
+            listen,
+            url,
+            is_preferred_leader: false,
+        })
     };
     ports.enumerate().map(node).collect()
 }
@@ -221,7 +248,10 @@ fn load_topology(dir: &Path) -> Result<Option<Topology>, CliError> {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => {
-            return Err(CliError::io(format!("cannot read {}", path.display()), error));
+            return Err(CliError::io(
+                format!("cannot read {}", path.display()),
+                error,
+            ));
         }
     };
     let corrupt = |error| CliError::Other(format!("{} is corrupt: {error}", path.display()));
@@ -236,7 +266,9 @@ pub fn is_excluded_env_var(variable: &OsStr) -> bool {
     };
     let is_for_all =
         |row: &OptionSpec| row.env_var() == name && !MANAGED_OPTIONS.contains(&row.name);
-    legacy_env::VARIABLES.iter().any(|(variable, _)| *variable == name)
+    legacy_env::VARIABLES
+        .iter()
+        .any(|(variable, _)| *variable == name)
         || (name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_for_all))
 }
 
@@ -253,7 +285,10 @@ mod tests {
         assert!(matches!(result, Err(CliError::Usage(why)) if why.contains("bitacora serve")));
     }
 
-    const SAVED: Topology = Topology { nodes: 3, base_port: 5000 };
+    const SAVED: Topology = Topology {
+        nodes: 3,
+        base_port: 5000,
+    };
 
     fn requested(nodes: Option<u16>, base_port: Option<u16>) -> TopologyOptions {
         TopologyOptions { nodes, base_port }
@@ -262,15 +297,27 @@ mod tests {
     #[test]
     fn new_directory_uses_requested_or_default_topology() {
         assert_eq!(Topology::resolve(requested(None, None), None), Ok(SAVED));
-        let five = Topology { nodes: 5, base_port: 6000 };
-        assert_eq!(Topology::resolve(requested(Some(5), Some(6000)), None), Ok(five));
+        let five = Topology {
+            nodes: 5,
+            base_port: 6000,
+        };
+        assert_eq!(
+            Topology::resolve(requested(Some(5), Some(6000)), None),
+            Ok(five)
+        );
         assert!(Topology::resolve(requested(Some(5), Some(65_534)), None).is_err());
     }
 
     #[test]
     fn existing_directory_keeps_its_topology() {
-        assert_eq!(Topology::resolve(requested(None, None), Some(SAVED)), Ok(SAVED));
-        assert_eq!(Topology::resolve(requested(Some(3), None), Some(SAVED)), Ok(SAVED));
+        assert_eq!(
+            Topology::resolve(requested(None, None), Some(SAVED)),
+            Ok(SAVED)
+        );
+        assert_eq!(
+            Topology::resolve(requested(Some(3), None), Some(SAVED)),
+            Ok(SAVED)
+        );
         assert!(
             Topology::resolve(requested(Some(5), None), Some(SAVED))
                 .unwrap_err()
@@ -303,9 +350,17 @@ mod tests {
         let refused =
             ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), Vec::new())
                 .unwrap_err();
-        assert!(refused.to_string().contains("first move it to DIR/node1"), "{refused}");
+        assert!(
+            refused.to_string().contains("first move it to DIR/node1"),
+            "{refused}"
+        );
         // The node would refuse the data of a node with another name.
-        assert!(refused.to_string().contains("into DIR/node1, without --node-id"), "{refused}");
+        assert!(
+            refused
+                .to_string()
+                .contains("into DIR/node1, without --node-id"),
+            "{refused}"
+        );
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
@@ -323,7 +378,10 @@ mod tests {
              --data-dir {}/node2 --exit-with-parent 77 --log-level debug",
             dir.path().display()
         );
-        assert_eq!(arguments.join(OsStr::new(" ")).to_str(), Some(expected.as_str()));
+        assert_eq!(
+            arguments.join(OsStr::new(" ")).to_str(),
+            Some(expected.as_str())
+        );
     }
 
     #[test]

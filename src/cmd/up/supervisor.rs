@@ -49,8 +49,11 @@ struct RestartPolicy {
 impl RestartPolicy {
     /// The pause before the next start. `None` if a restart would not help.
     fn next_restart_delay(&mut self, uptime: Duration, code: Option<i32>) -> Option<Duration> {
-        self.early_exits =
-            if uptime < STABLE_UPTIME_MIN { self.early_exits.saturating_add(1) } else { 0 };
+        self.early_exits = if uptime < STABLE_UPTIME_MIN {
+            self.early_exits.saturating_add(1)
+        } else {
+            0
+        };
         // A restart does not repair a wrong command line, and a removed node stays removed.
         let permanent = [Exit::Usage, Exit::Removed].map(|exit| i32::from(exit.code()));
         if self.early_exits >= EARLY_EXITS_MAX || code.is_some_and(|c| permanent.contains(&c)) {
@@ -105,7 +108,12 @@ impl Supervisor {
             .map_err(|error| CliError::io("cannot locate the current executable", error))?;
         let parent = std::process::id();
         let client = Client::new(Vec::<String>::new(), RESPONSE_TIMEOUT)?;
-        let mut supervisor = Self { binary, client, nodes: Vec::new(), restarts };
+        let mut supervisor = Self {
+            binary,
+            client,
+            nodes: Vec::new(),
+            restarts,
+        };
         for planned in &plan.nodes {
             let arguments = plan.node_arguments(planned, parent);
             let log = plan.log_file(planned);
@@ -148,7 +156,9 @@ impl Supervisor {
 
     /// Whether a node runs or will be restarted.
     pub fn any_active(&self) -> bool {
-        self.nodes.iter().any(|node| !matches!(node.process, ProcessState::Stopped))
+        self.nodes
+            .iter()
+            .any(|node| !matches!(node.process, ProcessState::Stopped))
     }
 
     /// Detects lost data and exited processes, and restarts those that are due. Returns the lines
@@ -226,14 +236,19 @@ impl SupervisedNode {
     }
 
     fn check_exit(&mut self, restarts: bool) -> Option<String> {
-        let ProcessState::RunningProcess(RunningProcess { child, since, log_offset }) =
-            &mut self.process
+        let ProcessState::RunningProcess(RunningProcess {
+            child,
+            since,
+            log_offset,
+        }) = &mut self.process
         else {
             return None;
         };
         let pid = child.id();
         let status = child.try_wait().ok().flatten()?;
-        let pause = self.restart_policy.next_restart_delay(since.elapsed(), status.code());
+        let pause = self
+            .restart_policy
+            .next_restart_delay(since.elapsed(), status.code());
         let is_failure = pause.is_none() || status.code().is_some_and(|code| code != 0);
         let pause = pause.filter(|_| restarts);
         let then = pause.map_or_else(
@@ -244,10 +259,15 @@ impl SupervisedNode {
         let mut message = format!("{label} {}; {then}", describe_exit(status));
         if is_failure {
             let lines = tail(&self.log, *log_offset);
-            message = format!("{message}; the last lines of {}:\n{lines}", self.log.display());
+            message = format!(
+                "{message}; the last lines of {}:\n{lines}",
+                self.log.display()
+            );
         }
-        self.process = pause.map_or(ProcessState::Stopped, |pause| ProcessState::AwaitingRestart {
-            deadline: Instant::now() + pause,
+        self.process = pause.map_or(ProcessState::Stopped, |pause| {
+            ProcessState::AwaitingRestart {
+                deadline: Instant::now() + pause,
+            }
         });
         Some(message)
     }
@@ -278,7 +298,11 @@ fn spawn(binary: &Path, arguments: &[OsString], log: &Path) -> Result<RunningPro
             .map_err(|error| CliError::io(format!("cannot write {}", log.display()), error))
     };
     let mut command = Command::new(binary);
-    command.args(arguments).stdin(Stdio::null()).stdout(open()?).stderr(open()?);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(open()?)
+        .stderr(open()?);
     command.process_group(0).kill_on_drop(true);
     for (variable, _) in std::env::vars_os() {
         if is_excluded_env_var(&variable) {
@@ -289,7 +313,11 @@ fn spawn(binary: &Path, arguments: &[OsString], log: &Path) -> Result<RunningPro
     let child = command
         .spawn()
         .map_err(|error| CliError::io(format!("cannot start {}", binary.display()), error))?;
-    Ok(RunningProcess { child, since: Instant::now(), log_offset })
+    Ok(RunningProcess {
+        child,
+        since: Instant::now(),
+        log_offset,
+    })
 }
 
 fn describe_exit(status: ExitStatus) -> String {
@@ -302,8 +330,12 @@ fn describe_exit(status: ExitStatus) -> String {
                 (Exit::Corrupt, "its data is corrupt"),
                 (Exit::Removed, "it was removed from its cluster"),
             ];
-            let reason = known.iter().find(|(exit, _)| i32::from(exit.code()) == code);
-            let reason = reason.map(|(_, reason)| format!(": {reason}")).unwrap_or_default();
+            let reason = known
+                .iter()
+                .find(|(exit, _)| i32::from(exit.code()) == code);
+            let reason = reason
+                .map(|(_, reason)| format!(": {reason}"))
+                .unwrap_or_default();
             format!("failed with exit code {code}{reason}")
         }
         (None, Some(signal)) => format!("was killed by signal {signal}"),
@@ -328,8 +360,16 @@ fn tail(path: &Path, from: u64) -> String {
 fn last_lines(text: &str) -> String {
     let lines: Vec<&str> = text.lines().collect();
     let skipped = lines.len().saturating_sub(TAIL_LINES);
-    let shown: Vec<String> = lines.iter().skip(skipped).map(|line| format!("    {line}")).collect();
-    if shown.is_empty() { "    (empty)".to_owned() } else { shown.join("\n") }
+    let shown: Vec<String> = lines
+        .iter()
+        .skip(skipped)
+        .map(|line| format!("    {line}"))
+        .collect();
+    if shown.is_empty() {
+        "    (empty)".to_owned()
+    } else {
+        shown.join("\n")
+    }
 }
 
 #[cfg(test)]
@@ -343,7 +383,10 @@ mod tests {
     fn stable_node_always_restarts_after_3_seconds() {
         let mut restart_policy = RestartPolicy::default();
         for _ in 0..20 {
-            assert_eq!(restart_policy.next_restart_delay(LONG, None), Some(Duration::from_secs(3)));
+            assert_eq!(
+                restart_policy.next_restart_delay(LONG, None),
+                Some(Duration::from_secs(3))
+            );
         }
     }
 
@@ -364,14 +407,23 @@ mod tests {
         let mut restart_policy = RestartPolicy::default();
         restart_policy.next_restart_delay(SHORT, None);
         restart_policy.next_restart_delay(SHORT, None);
-        assert_eq!(restart_policy.next_restart_delay(LONG, None), Some(Duration::from_secs(3)));
-        assert_eq!(restart_policy.next_restart_delay(SHORT, None), Some(Duration::from_secs(3)));
+        assert_eq!(
+            restart_policy.next_restart_delay(LONG, None),
+            Some(Duration::from_secs(3))
+        );
+        assert_eq!(
+            restart_policy.next_restart_delay(SHORT, None),
+            Some(Duration::from_secs(3))
+        );
     }
 
     #[test]
     fn usage_error_and_removal_are_not_restarted() {
         for code in [64, 76] {
-            assert_eq!(RestartPolicy::default().next_restart_delay(LONG, Some(code)), None);
+            assert_eq!(
+                RestartPolicy::default().next_restart_delay(LONG, Some(code)),
+                None
+            );
         }
     }
 
@@ -379,13 +431,19 @@ mod tests {
     fn exit_is_reported_with_its_cause() {
         use std::os::unix::process::ExitStatusExt;
         let describe = |code: i32| describe_exit(ExitStatus::from_raw(code << 8));
-        assert_eq!(describe(75), "failed with exit code 75: its disk failed or is full");
+        assert_eq!(
+            describe(75),
+            "failed with exit code 75: its disk failed or is full"
+        );
         assert_eq!(describe(1), "failed with exit code 1");
     }
 
     #[test]
     fn only_the_end_of_a_log_is_shown() {
-        let text = (1..=30).map(|n| format!("line {n}")).collect::<Vec<_>>().join("\n");
+        let text = (1..=30)
+            .map(|n| format!("line {n}"))
+            .collect::<Vec<_>>()
+            .join("\n");
         let shown = last_lines(&text);
         assert!(shown.starts_with("    line 21\n") && shown.ends_with("    line 30"));
         assert_eq!(last_lines(""), "    (empty)");

@@ -68,10 +68,14 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
 
 /// All findings about a member.
 pub(super) fn findings(input: &DiagnosisInput<'_>, member_report: &MemberReport) -> Vec<Finding> {
-    let mut found = match (&member_report.report, member_report.verified_report(input.cluster)) {
-        (_, Some(report)) => {
-            MEMBER_CHECKS.iter().filter_map(|find| find(member_report, report)).collect()
-        }
+    let mut found = match (
+        &member_report.report,
+        member_report.verified_report(input.cluster),
+    ) {
+        (_, Some(report)) => MEMBER_CHECKS
+            .iter()
+            .filter_map(|find| find(member_report, report))
+            .collect(),
         (Ok(report), None) => vec![identity_mismatch(input, member_report, report)],
         (Err(reason), None) => vec![no_report(input, member_report, reason)],
     };
@@ -108,7 +112,10 @@ fn no_report(input: &DiagnosisInput<'_>, member_report: &MemberReport, reason: &
          the last lines of its log say why. If the node listens at another address now, correct \
          its own entry in --peers, or its --advertise. {otherwise}"
     );
-    let what = format!("the node gives no report at {}: {reason}", member_report.member.url);
+    let what = format!(
+        "the node gives no report at {}: {reason}",
+        member_report.member.url
+    );
     Warning.finding("unreachable", what, next)
 }
 
@@ -177,7 +184,11 @@ fn not_in_cluster(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
         "if its disk still exists, start the node with that disk. If not, start the other \
          missing nodes: a majority must admit this node"
     };
-    Warning.finding("empty_disk", format!("its disk is empty; the node reports: {waits}"), next)
+    Warning.finding(
+        "empty_disk",
+        format!("its disk is empty; the node reports: {waits}"),
+        next,
+    )
 }
 
 fn diverged(_: &MemberReport, report: &Report) -> CheckResult {
@@ -217,8 +228,10 @@ fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
 
 fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResult {
     let is_explained = report.lost_entries.is_some() || report.fenced;
-    let status =
-        member_report.leader_view.as_ref().filter(|status| !status.is_alive() && !is_explained)?;
+    let status = member_report
+        .leader_view
+        .as_ref()
+        .filter(|status| !status.is_alive() && !is_explained)?;
     let since = status.since_last_contact.map_or_else(
         || "since the leader was elected".to_owned(),
         |silence| format!("for {} ms", silence.as_millis()),
@@ -232,7 +245,10 @@ fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResu
 }
 
 fn blocked_link(member_report: &MemberReport, _: &Report) -> CheckResult {
-    member_report.leader_view.as_ref().filter(|status| status.is_blocked)?;
+    member_report
+        .leader_view
+        .as_ref()
+        .filter(|status| status.is_blocked)?;
     Some(Warning.finding(
         "replication_blocked",
         "the leader's heartbeats reach the node, but its entries do not",
@@ -255,13 +271,21 @@ fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
         ("clock_skew", report.clock_unix_ms.is_some()),
     ];
     let missing: Vec<_> = measured.iter().filter(|it| !it.1).map(|it| it.0).collect();
-    let has_just_started = report.uptime_ms.is_some_and(|uptime| uptime < FIRST_SAMPLE_MS);
-    let severity =
-        if has_just_started && report.clock_unix_ms.is_some() { Severity::Note } else { Warning };
+    let has_just_started = report
+        .uptime_ms
+        .is_some_and(|uptime| uptime < FIRST_SAMPLE_MS);
+    let severity = if has_just_started && report.clock_unix_ms.is_some() {
+        Severity::Note
+    } else {
+        Warning
+    };
     (!missing.is_empty()).then(|| {
         severity.finding(
             "missing_measurement",
-            format!("the node reports no measurement of its {}", missing.join(", ")),
+            format!(
+                "the node reports no measurement of its {}",
+                missing.join(", ")
+            ),
             "run the doctor again in a few seconds; if this stays, check the machine yourself",
         )
     })
@@ -291,12 +315,23 @@ fn fault_injection_enabled(_: &MemberReport, report: &Report) -> CheckResult {
 
 /// The node is behind until the snapshot is installed. Only this finding shows the progress.
 fn snapshot_in_progress(_: &MemberReport, report: &Report) -> CheckResult {
-    let SnapshotProgress { total, received, decoded, .. } = report.snapshot?;
+    let SnapshotProgress {
+        total,
+        received,
+        decoded,
+        ..
+    } = report.snapshot?;
     let mib = total >> 20;
     let what = if received < total {
-        format!("the node is receiving a snapshot: {} of {mib} MiB have arrived", received >> 20)
+        format!(
+            "the node is receiving a snapshot: {} of {mib} MiB have arrived",
+            received >> 20
+        )
     } else {
-        format!("the node is installing a snapshot: {} of {mib} MiB are decoded", decoded >> 20)
+        format!(
+            "the node is installing a snapshot: {} of {mib} MiB are decoded",
+            decoded >> 20
+        )
     };
     let next = "wait: the node then gets the newer entries automatically";
     Some(Warning.finding("snapshot", what, next))
@@ -312,31 +347,35 @@ fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
     })?;
     let round_trip = member_report.round_trip.as_secs_f64() * 1e3;
     let over_network = round_trip - report.runtime_lag_max_ms.unwrap_or_default();
-    let (cause, next) =
-        match (hung_sync_ms(report).or(report.fsync_p50_ms), report.runtime_lag_p95_ms) {
-            (Some(sync), _) if sync >= SYNC_SLOW_MS => (
-                format!("the disk is slow: a sync takes {}", Ms(sync)),
-                "check the disk of the node",
+    let (cause, next) = match (
+        hung_sync_ms(report).or(report.fsync_p50_ms),
+        report.runtime_lag_p95_ms,
+    ) {
+        (Some(sync), _) if sync >= SYNC_SLOW_MS => (
+            format!("the disk is slow: a sync takes {}", Ms(sync)),
+            "check the disk of the node",
+        ),
+        (_, Some(late)) if late >= TIMER_LAG_MS => (
+            format!("too little CPU: the runtime is late by {}", Ms(late)),
+            "give the node more CPU",
+        ),
+        _ if over_network >= ROUND_TRIP_SLOW_MS => (
+            format!(
+                "the network is slow: a round trip takes {}",
+                Ms(over_network)
             ),
-            (_, Some(late)) if late >= TIMER_LAG_MS => (
-                format!("too little CPU: the runtime is late by {}", Ms(late)),
-                "give the node more CPU",
-            ),
-            _ if over_network >= ROUND_TRIP_SLOW_MS => (
-                format!("the network is slow: a round trip takes {}", Ms(over_network)),
-                "check the network to the node",
-            ),
-            (None, _) | (_, None) => (
-                "it has stored no entries lately or reports no times, so the cause is unknown"
-                    .to_owned(),
-                "check the bandwidth from the leader to the node, and the node's log output",
-            ),
-            _ => (
-                "its syncs, timers and round trips are fast; the bandwidth was not measured"
-                    .to_owned(),
-                "check again in a few seconds: the number of entries should fall",
-            ),
-        };
+            "check the network to the node",
+        ),
+        (None, _) | (_, None) => (
+            "it has stored no entries lately or reports no times, so the cause is unknown"
+                .to_owned(),
+            "check the bandwidth from the leader to the node, and the node's log output",
+        ),
+        _ => (
+            "its syncs, timers and round trips are fast; the bandwidth was not measured".to_owned(),
+            "check again in a few seconds: the number of entries should fall",
+        ),
+    };
     let entries = status.lag_entries;
     let seconds = status.lag.as_secs();
     let what = format!("the node is {entries} entries and {seconds} s behind; {cause}");
@@ -344,15 +383,23 @@ fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn hung_sync_ms(report: &Report) -> Option<f64> {
-    report.fsync_pending_ms.filter(|pending| *pending >= SYNC_HUNG_MS)
+    report
+        .fsync_pending_ms
+        .filter(|pending| *pending >= SYNC_HUNG_MS)
 }
 
 fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
     let what = if let Some(pending) = hung_sync_ms(report) {
-        format!("the disk is slow or hangs: entries have waited {} for a sync", Ms(pending))
+        format!(
+            "the disk is slow or hangs: entries have waited {} for a sync",
+            Ms(pending)
+        )
     } else {
         let sync = report.fsync_p50_ms.filter(|sync| *sync >= SYNC_SLOW_MS)?;
-        format!("the disk is slow: a sync of the log usually takes {}", Ms(sync))
+        format!(
+            "the disk is slow: a sync of the log usually takes {}",
+            Ms(sync)
+        )
     };
     Some(Warning.finding(
         "slow_disk",
@@ -384,7 +431,11 @@ fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
     (is_low && !report.disk_full).then(|| {
         Warning.finding(
             "low_disk_space",
-            format!("disk space is low: {} of {} MiB are free", free >> 20, size >> 20),
+            format!(
+                "disk space is low: {} of {} MiB are free",
+                free >> 20,
+                size >> 20
+            ),
             "free some space before the node has to refuse writes",
         )
     })
@@ -414,7 +465,10 @@ fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
 fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "backup_failed",
-        format!("it cannot write scheduled backups: {}", report.backup_error.as_ref()?),
+        format!(
+            "it cannot write scheduled backups: {}",
+            report.backup_error.as_ref()?
+        ),
         "check that backup_dir is reachable and writable with the credentials of this node, and \
          has space; the node keeps trying",
     ))
@@ -425,7 +479,9 @@ fn backup_behind(_: &MemberReport, report: &Report) -> CheckResult {
     const GRACE_MS: u64 = 60_000;
     let allowed_ms = report.backup_interval_ms?.saturating_add(GRACE_MS);
     let lag_s = report.backup_lag_ms.filter(|lag_ms| *lag_ms > allowed_ms)? / 1000;
-    let reach = report.backup_index.map(|index| format!(", after index {index}"));
+    let reach = report
+        .backup_index
+        .map(|index| format!(", after index {index}"));
     Some(Warning.finding(
         "backup_behind",
         format!(
@@ -448,7 +504,10 @@ fn backup_folder(_: &MemberReport, report: &Report) -> CheckResult {
 fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "overloaded",
-        format!("it shed load in the last minute: {}", report.shortage.as_ref()?),
+        format!(
+            "it shed load in the last minute: {}",
+            report.shortage.as_ref()?
+        ),
         "other tenants keep their share. If this load is a mistake, stop the client or revoke \
          its token. Otherwise spread it over the nodes, or raise memory_max_bytes (for memory) or \
          the limit on open files (for sockets)",
@@ -480,7 +539,10 @@ fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
         seconds @ ..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds / 60),
     };
-    let writer = report.largest_writer.as_ref().map_or_else(String::new, |it| format!("; {it}"));
+    let writer = report
+        .largest_writer
+        .as_ref()
+        .map_or_else(String::new, |it| format!("; {it}"));
     (report.history_full && age_ms < HISTORY_AGE_MIN_MS).then(|| {
         Warning.finding(
             "short_history",
@@ -492,10 +554,15 @@ fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn cpu_starved(_: &MemberReport, report: &Report) -> CheckResult {
-    let late = report.runtime_lag_p95_ms.filter(|late| *late >= TIMER_LAG_MS)?;
+    let late = report
+        .runtime_lag_p95_ms
+        .filter(|late| *late >= TIMER_LAG_MS)?;
     Some(Warning.finding(
         "cpu_starvation",
-        format!("too little CPU: one in twenty timers was late by {} or more", Ms(late)),
+        format!(
+            "too little CPU: one in twenty timers was late by {} or more",
+            Ms(late)
+        ),
         "give the node more CPU, or move other programs to another machine",
     ))
 }
@@ -504,7 +571,10 @@ fn clock_skew(member_report: &MemberReport, _: &Report) -> CheckResult {
     let ahead = member_report.clock_ahead_ms?;
     let skew_ms = ahead.unsigned_abs();
     // The time of the round trip is the uncertainty of the measurement.
-    let tolerance_ms = member_report.round_trip.as_millis().saturating_add(CLOCK_SKEW_MAX_MS);
+    let tolerance_ms = member_report
+        .round_trip
+        .as_millis()
+        .saturating_add(CLOCK_SKEW_MAX_MS);
     let side = if ahead > 0 { "ahead of" } else { "lagging" };
     (u128::from(skew_ms) > tolerance_ms).then(|| {
         Warning.finding(

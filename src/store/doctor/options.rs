@@ -9,7 +9,10 @@ use super::{DiagnosisInput, Finding, Severity};
 fn reported_options<'a>(
     input: &'a DiagnosisInput<'_>,
 ) -> impl Iterator<Item = (&'a str, &'a Options)> {
-    let reports = input.members.iter().filter_map(|member| member.verified_report(input.cluster));
+    let reports = input
+        .members
+        .iter()
+        .filter_map(|member| member.verified_report(input.cluster));
     reports.filter_map(|report| Some((report.node.as_str(), report.options.as_ref()?)))
 }
 
@@ -43,8 +46,14 @@ pub(super) fn leader_option_mismatch(input: &DiagnosisInput<'_>) -> Option<Findi
         reported_options(input).find(|(_, options)| !options.leader_options.is_empty())?;
     let (name, what) = reported_options(input).find_map(|(other, options)| {
         known.leader_options.iter().find_map(|(name, value)| {
-            let differs = options.leader_options.get(name).filter(|other| *other != value)?;
-            Some((name, format!("{name} is {value} at {one}, but {differs} at {other}")))
+            let differs = options
+                .leader_options
+                .get(name)
+                .filter(|other| *other != value)?;
+            Some((
+                name,
+                format!("{name} is {value} at {one}, but {differs} at {other}"),
+            ))
         })
     })?;
     let next = format!("set {name} to the same value on all nodes, so that it always applies");

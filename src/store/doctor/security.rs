@@ -12,7 +12,10 @@ const CERTIFICATE_WARNING_MS: u64 = 14 * 24 * 3_600_000;
 fn reported_security<'a>(
     input: &'a DiagnosisInput<'_>,
 ) -> impl Iterator<Item = (&'a str, &'a Security)> {
-    let reports = input.members.iter().filter_map(|member| member.verified_report(input.cluster));
+    let reports = input
+        .members
+        .iter()
+        .filter_map(|member| member.verified_report(input.cluster));
     reports.filter_map(|report| Some((report.node.as_str(), report.security.as_ref()?)))
 }
 
@@ -41,7 +44,10 @@ pub(super) fn unauthenticated_access(input: &DiagnosisInput<'_>) -> Option<Findi
     let open = || reported_security(input).filter(|(_, security)| !security.insecure.is_empty());
     let (_, widest) = open().min_by_key(|(_, security)| &security.insecure)?;
     let (what, severity) = match widest.insecure.as_str() {
-        "all" => ("read and change all data, and act as a node", Severity::Warning),
+        "all" => (
+            "read and change all data, and act as a node",
+            Severity::Warning,
+        ),
         _ => ("read and change all data", Severity::Note),
     };
     // All have the same secret, and no other one.
@@ -64,7 +70,10 @@ pub(super) fn unauthenticated_access(input: &DiagnosisInput<'_>) -> Option<Findi
 
 /// Tokens expire soon, according to the node with the newest state.
 pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let reports = input.members.iter().filter_map(|member| member.verified_report(input.cluster));
+    let reports = input
+        .members
+        .iter()
+        .filter_map(|member| member.verified_report(input.cluster));
     let newest = reports.max_by_key(|report| report.applied_index)?;
     let tokens = &newest.security.as_ref()?.expiring_tokens;
     let name = &tokens.first()?.name;
@@ -73,7 +82,10 @@ pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let tokens: Vec<_> = tokens.iter().map(describe).collect();
     Some(Severity::Warning.finding(
         "token_expires",
-        format!("tokens expire soon, and then their clients are refused: {}", tokens.join(", ")),
+        format!(
+            "tokens expire soon, and then their clients are refused: {}",
+            tokens.join(", ")
+        ),
         format!(
             "for each one: extend it with `bitacora token renew {name}`, replace it with \
              `bitacora token rotate {name}`, or revoke it if no client uses it"
@@ -98,8 +110,14 @@ pub(super) fn expiring_certificates(_: &MemberReport, report: &Report) -> Option
         Some(remaining_ms) => Some(format!("{name} expires in {}", hours_or_days(remaining_ms))),
     };
     let expiries = [
-        ("a certificate in tls_cert", security.tls_cert_expires_unix_ms),
-        ("an authority in client_ca", security.client_ca_expires_unix_ms),
+        (
+            "a certificate in tls_cert",
+            security.tls_cert_expires_unix_ms,
+        ),
+        (
+            "an authority in client_ca",
+            security.client_ca_expires_unix_ms,
+        ),
     ];
     let found: Vec<_> = expiries.into_iter().filter_map(describe).collect();
     let next = "clients cannot connect after the expiry. Renew the certificate, or remove an \
@@ -129,7 +147,10 @@ pub(super) fn credentials_mismatch(_: &MemberReport, report: &Report) -> Option<
     (!errors.is_empty()).then(|| {
         Severity::Warning.finding(
             "credentials_mismatch",
-            format!("credentials_file is not fully in effect: {}", errors.join(". ")),
+            format!(
+                "credentials_file is not fully in effect: {}",
+                errors.join(". ")
+            ),
             "correct each of these, with the same files on all nodes; they reload them within 2 \
              seconds",
         )
@@ -157,8 +178,10 @@ pub(super) fn unfinished_secret_rotation(input: &DiagnosisInput<'_>) -> Option<F
         ));
     }
     let describe = |(name, security): (&str, &Security)| {
-        let (first, others) =
-            security.keys.split_first().map_or(("", &[][..]), |(a, b)| (a.as_str(), b));
+        let (first, others) = security
+            .keys
+            .split_first()
+            .map_or(("", &[][..]), |(a, b)| (a.as_str(), b));
         let also = if others.is_empty() {
             String::new()
         } else {
@@ -168,7 +191,10 @@ pub(super) fn unfinished_secret_rotation(input: &DiagnosisInput<'_>) -> Option<F
     };
     let what = format!(
         "the cluster secret is being changed: {}",
-        reported_security(input).map(describe).collect::<Vec<_>>().join("; ")
+        reported_security(input)
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join("; ")
     );
     Some(Severity::Note.finding("secret_rotation", what, next_rotation_step(input, one)))
 }
@@ -181,8 +207,11 @@ fn next_rotation_step(input: &DiagnosisInput<'_>, one: &Security) -> String {
     // A node with one key may lack the new one, or may have dropped the old one already.
     let is_retired = |key: &&String| nodes().any(|(_, it)| it.retired_key.as_ref() == Some(key));
     let old = one.keys.iter().find(is_retired);
-    let knows_all =
-        |it: &Security| nodes().flat_map(|(_, other)| &other.keys).all(|key| it.keys.contains(key));
+    let knows_all = |it: &Security| {
+        nodes()
+            .flat_map(|(_, other)| &other.keys)
+            .all(|key| it.keys.contains(key))
+    };
     let lacking = those(&|it| !knows_all(it));
     let presenting_old = those(&|it| old.is_some() && it.keys.first() == old);
     let present_the_same = nodes().all(|(_, it)| it.keys.first() == one.keys.first());
@@ -258,9 +287,15 @@ mod tests {
             }
         };
         let members: Vec<_> = reported_security.into_iter().zip(1..).map(member).collect();
-        let found =
-            find(&DiagnosisInput { cluster: "c", members: &members, accepts_writes: true })?;
-        Some((found.code.leak(), format!("{}. {}", found.message, found.action)))
+        let found = find(&DiagnosisInput {
+            cluster: "c",
+            members: &members,
+            accepts_writes: true,
+        })?;
+        Some((
+            found.code.leak(),
+            format!("{}. {}", found.message, found.action),
+        ))
     }
 
     #[test]
@@ -275,12 +310,21 @@ mod tests {
         let [first, second]: [&[&str]; 2] = [&["old", "new"], &["new", "old"]];
         assert_eq!(next([old; 3]), None);
         assert_eq!(next([&[]; 3]), None);
-        assert_advice([old, first, &[]], "no cluster secret, but others have one: n3");
+        assert_advice(
+            [old, first, &[]],
+            "no cluster secret, but others have one: n3",
+        );
         assert_advice([first, old, old], "copy the file to n2, n3");
         assert_advice([first; 3], "`bitacora secret swap`, or");
-        assert_advice([second, first, first], "to n2, n3, which still present the old key");
+        assert_advice(
+            [second, first, first],
+            "to n2, n3, which still present the old key",
+        );
         assert_advice([second; 3], ". `bitacora secret drop`;");
-        assert_advice([new, second, second], "to n2, n3, which still trust the old key");
+        assert_advice(
+            [new, second, second],
+            "to n2, n3, which still trust the old key",
+        );
     }
 
     #[test]

@@ -52,7 +52,13 @@ impl JournalFile {
         let lock = claim(disk, &path, me)?;
         let file = disk.open(&path, OpenMode::Write)?;
         let (length, next) = repair(&*file)?;
-        Ok(Self { path, file, length, next_index: next, _lock: lock })
+        Ok(Self {
+            path,
+            file,
+            length,
+            next_index: next,
+            _lock: lock,
+        })
     }
 
     /// The first entry that the file does not cover yet.
@@ -62,7 +68,8 @@ impl JournalFile {
 
     /// False if somebody has removed, moved or edited the file.
     pub(super) fn is_unchanged(&self, disk: &dyn Disk) -> bool {
-        disk.metadata(&self.path).is_ok_and(|metadata| metadata.length == self.length)
+        disk.metadata(&self.path)
+            .is_ok_and(|metadata| metadata.length == self.length)
     }
 
     /// Appends the lines of the entries before `next`. They are not durable at once.
@@ -82,7 +89,9 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
     };
     let found = disk.metadata(path).ok();
     if found.is_some_and(|metadata| !metadata.is_file) {
-        return Err(io::Error::other("it must be a regular file, not a directory, device or link"));
+        return Err(io::Error::other(
+            "it must be a regular file, not a directory, device or link",
+        ));
     }
     let mut locked = lock()?;
     match read_owner(disk, path)? {
@@ -109,8 +118,9 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
 /// Renames a file to the first free one of `NAME.1`, `NAME.2` and so on.
 fn rotate(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let mut names = (1..u16::MAX).map(|number| path.with_added_extension(number.to_string()));
-    let free =
-        names.find(|name| disk.metadata(name).is_err()).ok_or(io::ErrorKind::AlreadyExists)?;
+    let free = names
+        .find(|name| disk.metadata(name).is_err())
+        .ok_or(io::ErrorKind::AlreadyExists)?;
     disk.rename(path, &free)?;
     tracing::warn!(
         event = "journal_moved",
@@ -141,7 +151,8 @@ fn read_owner(disk: &dyn Disk, path: &Path) -> io::Result<Option<Owner>> {
 fn with_node_name(path: &Path, node: &str) -> PathBuf {
     let mut name = OsString::from(path.file_stem().unwrap_or_default());
     name.push(format!("_{node}"));
-    path.with_file_name(name).with_added_extension(path.extension().unwrap_or_default())
+    path.with_file_name(name)
+        .with_added_extension(path.extension().unwrap_or_default())
 }
 
 /// Cuts the file at the first corrupt line of its unsynced end. Returns the new length, and the
@@ -166,7 +177,9 @@ fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
     file.truncate(end)?;
     // After a failed sync, the kernel shows bytes that it will not write unless they are written
     // again.
-    let kept = tail.get(..usize::try_from(end - start).unwrap_or(usize::MAX)).unwrap_or(&tail);
+    let kept = tail
+        .get(..usize::try_from(end - start).unwrap_or(usize::MAX))
+        .unwrap_or(&tail);
     file.write_all_at(kept, start)?;
     file.sync_data()?;
     Ok((end, next))
@@ -205,23 +218,35 @@ mod tests {
     const PATH: &str = "/registro.log";
 
     fn open(disk: &MemDisk, node: &str, cluster: &str) -> io::Result<JournalFile> {
-        let owner = Owner { node: node.to_owned(), cluster: cluster.to_owned() };
+        let owner = Owner {
+            node: node.to_owned(),
+            cluster: cluster.to_owned(),
+        };
         JournalFile::open(disk, Path::new(PATH), &owner)
     }
 
     fn line(index: u64, bytes: usize) -> Vec<u8> {
-        format!("{{\"index\":{index},\"data\":{{\"k\":\"{}\"}}}}\n", "v".repeat(bytes)).into_bytes()
+        format!(
+            "{{\"index\":{index},\"data\":{{\"k\":\"{}\"}}}}\n",
+            "v".repeat(bytes)
+        )
+        .into_bytes()
     }
 
     #[test]
     fn after_any_crash_the_file_has_whole_lines_and_continues_after_the_last_one() {
         let sizes = [10, 700, 1_200_000, 30, 200_000, 5];
-        let lines: Vec<_> = (0..).zip(sizes).map(|(index, size)| line(index, size)).collect();
+        let lines: Vec<_> = (0..)
+            .zip(sizes)
+            .map(|(index, size)| line(index, size))
+            .collect();
         for (calls, tear) in (0..12).zip(TearPolicy::ALL.into_iter().cycle()) {
             let disk = MemDisk::new();
             let mut file = open(&disk, "a", "c").unwrap();
             disk.crash_at_call(disk.mutating_call_count() + calls);
-            let _ = lines.iter().try_for_each(|line| file.append(line, Index::default()));
+            let _ = lines
+                .iter()
+                .try_for_each(|line| file.append(line, Index::default()));
             let disk = disk.after_crash(tear, calls);
             let count = usize::try_from(open(&disk, "a", "c").unwrap().next_index().get()).unwrap();
             assert!(
@@ -249,7 +274,10 @@ mod tests {
         for torn in [[b"x7!k", tail], [b"x\n!k", tail], [head, b"x7!\n"]] {
             let disk = MemDisk::new();
             drop(open(&disk, "a", "c").unwrap());
-            disk.put(Path::new(PATH), &[line(1, 1), torn.concat(), line(3, 1)].concat());
+            disk.put(
+                Path::new(PATH),
+                &[line(1, 1), torn.concat(), line(3, 1)].concat(),
+            );
             assert_eq!(open(&disk, "a", "c").unwrap().next_index().get(), 2);
             assert_eq!(disk.file_content(Path::new(PATH)).unwrap(), line(1, 1));
         }
@@ -263,7 +291,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         let link = dir.path().join("link");
-        let owner = Owner { node: "a".to_owned(), cluster: "c".to_owned() };
+        let owner = Owner {
+            node: "a".to_owned(),
+            cluster: "c".to_owned(),
+        };
         let open = |path| JournalFile::open(&disk::SystemDisk, path, &owner).map(drop);
         open(&file).unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
@@ -277,8 +308,14 @@ mod tests {
     fn another_node_gets_another_file_and_another_cluster_a_new_one() {
         let disk = MemDisk::new();
         disk.put(Path::new(PATH), b"of the original program\n");
-        open(&disk, "a", "old").unwrap().append(&line(7, 1), Index::new(8)).unwrap();
-        assert_eq!(open(&disk, "b", "old").unwrap().path, Path::new("/registro_b.log"));
+        open(&disk, "a", "old")
+            .unwrap()
+            .append(&line(7, 1), Index::new(8))
+            .unwrap();
+        assert_eq!(
+            open(&disk, "b", "old").unwrap().path,
+            Path::new("/registro_b.log")
+        );
         let running = open(&disk, "a", "old").unwrap();
         assert_eq!(running.next_index().get(), 8);
         assert!(open(&disk, "a", "new").is_err());

@@ -43,7 +43,8 @@ impl WriteLine {
                 (Ok(key), Some(Some(json))) => self.data.push((key.to_owned(), json)),
                 _ => {
                     let value = value.map(|it| BASE64.encode(it.as_bytes()));
-                    self.data_base64.insert(BASE64.encode(key.as_bytes()), value);
+                    self.data_base64
+                        .insert(BASE64.encode(key.as_bytes()), value);
                 }
             }
         }
@@ -100,7 +101,10 @@ fn serialize_in_order<S: Serializer>(
 
 /// The line for entries that the history no longer has.
 pub(super) fn encode_gap(entries: Range<Index>) -> io::Result<Vec<u8>> {
-    let skipped = Skipped { from: entries.start.get(), to: entries.end.get().saturating_sub(1) };
+    let skipped = Skipped {
+        from: entries.start.get(),
+        to: entries.end.get().saturating_sub(1),
+    };
     let note = "a snapshot has replaced these entries, or they have left the history";
     let mut text = serde_json::to_vec(&GapLine { skipped, note })?;
     text.push(b'\n');

@@ -39,11 +39,23 @@ impl Store {
     /// Starts to write the journal to `path`.
     pub fn spawn_journal_task(&self, path: PathBuf, tasks: &Tasks) {
         let identity = self.identity();
-        let owner =
-            Owner { node: identity.name.to_string(), cluster: identity.cluster.to_string() };
+        let owner = Owner {
+            node: identity.name.to_string(),
+            cluster: identity.cluster.to_string(),
+        };
         let disk = self.inner.os.disk.clone();
-        let journal = Journal { disk, path, owner, file: None, has_failed: false };
-        tasks.spawn("journal", OnError::Log, run_journal(self.clone(), journal, tasks.clone()));
+        let journal = Journal {
+            disk,
+            path,
+            owner,
+            file: None,
+            has_failed: false,
+        };
+        tasks.spawn(
+            "journal",
+            OnError::Log,
+            run_journal(self.clone(), journal, tasks.clone()),
+        );
     }
 }
 
@@ -53,8 +65,16 @@ async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result
     loop {
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();
-        let view = store.inner.consensus.raft.view().blocking().with_discarded();
-        journal = tasks.spawn_blocking("journal-write", move || journal.update(&view)).await?;
+        let view = store
+            .inner
+            .consensus
+            .raft
+            .view()
+            .blocking()
+            .with_discarded();
+        journal = tasks
+            .spawn_blocking("journal-write", move || journal.update(&view))
+            .await?;
         if is_last_round {
             return Ok(());
         }
@@ -103,20 +123,34 @@ impl Journal {
 
     /// After an error the file is closed, so that the next call repairs its end.
     fn catch_up(&mut self, view: &StateView) -> io::Result<()> {
-        let mut file = match self.file.take().filter(|file| file.is_unchanged(&*self.disk)) {
+        let mut file = match self
+            .file
+            .take()
+            .filter(|file| file.is_unchanged(&*self.disk))
+        {
             Some(file) => file,
             None => JournalFile::open(&*self.disk, &self.path, &self.owner)?,
         };
         while file.next_index() < view.next_index() {
             let from = file.next_index();
             match view.change_page(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
-                Ok(ChangePage { large: Some(index), next, .. }) => {
+                Ok(ChangePage {
+                    large: Some(index),
+                    next,
+                    ..
+                }) => {
                     file.append(&encode_large_record(view, index)?, next)?;
                 }
                 Ok(ChangePage { changes, next, .. }) => {
-                    file.append(&line::encode_writes(&load_new_values(view, changes)?)?, next)?;
+                    file.append(
+                        &line::encode_writes(&load_new_values(view, changes)?)?,
+                        next,
+                    )?;
                 }
-                Err(ReadError::Compacted { complete_from: next, .. }) => {
+                Err(ReadError::Compacted {
+                    complete_from: next,
+                    ..
+                }) => {
                     file.append(&line::encode_gap(from..next)?, next)?;
                 }
                 Err(error) => return Err(io::Error::other(error)),
@@ -131,7 +165,10 @@ impl Journal {
 fn encode_large_record(view: &StateView, index: Index) -> io::Result<Vec<u8>> {
     let mut line = line::WriteLine::default();
     for change in view.record_changes(index) {
-        line.extend(&load_new_values(view, vec![change.map_err(io::Error::other)?])?);
+        line.extend(&load_new_values(
+            view,
+            vec![change.map_err(io::Error::other)?],
+        )?);
     }
     let mut text = Vec::new();
     line.append_to(&mut text)?;

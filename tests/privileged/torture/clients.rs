@@ -67,7 +67,11 @@ impl Shared {
     /// Returns the number of requests served in the last second.
     pub fn served_last_second(&self) -> usize {
         let served = self.served.lock().unwrap();
-        served.iter().rev().take_while(|one| one.at.elapsed() < Duration::from_secs(1)).count()
+        served
+            .iter()
+            .rev()
+            .take_while(|one| one.at.elapsed() < Duration::from_secs(1))
+            .count()
     }
 
     /// Returns the time from `moment` to the acknowledgement of a change that was requested after
@@ -84,7 +88,12 @@ impl Shared {
     }
 
     fn record_reason(&self, reason: &str) {
-        *self.reasons.lock().unwrap().entry(reason.to_owned()).or_default() += 1;
+        *self
+            .reasons
+            .lock()
+            .unwrap()
+            .entry(reason.to_owned())
+            .or_default() += 1;
     }
 }
 
@@ -97,7 +106,10 @@ pub struct Clients {
 impl Clients {
     pub fn start(seed: u64, nodes: &[Node]) -> Self {
         let shared = Arc::new(Shared {
-            nodes: nodes.iter().map(|node| (node.name.clone(), node.port)).collect(),
+            nodes: nodes
+                .iter()
+                .map(|node| (node.name.clone(), node.port))
+                .collect(),
             stop: AtomicBool::new(false),
             burst: AtomicBool::new(false),
             served: Mutex::default(),
@@ -167,7 +179,10 @@ impl Client {
 
     fn run(mut self) -> Vec<Operation> {
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let slots = [self.random_below(KEYS_PER_GROUP), self.random_below(KEYS_PER_GROUP)];
+            let slots = [
+                self.random_below(KEYS_PER_GROUP),
+                self.random_below(KEYS_PER_GROUP),
+            ];
             let action = self.choose(slots);
             let mut node = self.random_below(self.connections.len());
             if node == self.avoided.0 && Instant::now() < self.avoided.1 {
@@ -207,24 +222,54 @@ impl Client {
             let state = &mut all[slot];
             state.operations += 1;
             if state.operations > OPERATIONS_PER_KEY {
-                *state = Slot { generation: state.generation + 1, ..Slot::default() };
+                *state = Slot {
+                    generation: state.generation + 1,
+                    ..Slot::default()
+                };
             }
-            (format!("{group}/{slot}/{}", state.generation), state.version)
+            (
+                format!("{group}/{slot}/{}", state.generation),
+                state.version,
+            )
         };
         let (key, version) = use_key(slots[0]);
         let guarded = version.map_or(Condition::Absent, Condition::ModifiedAt);
         let change = match self.random_below(100) {
-            0..=29 => Change::Put { key, value: self.fresh_value(), condition: Condition::None },
-            30..=44 => Change::Put { key, value: self.fresh_value(), condition: guarded },
+            0..=29 => Change::Put {
+                key,
+                value: self.fresh_value(),
+                condition: Condition::None,
+            },
+            30..=44 => Change::Put {
+                key,
+                value: self.fresh_value(),
+                condition: guarded,
+            },
             45..=54 if slots[0] != slots[1] => {
                 let (other, _) = use_key(slots[1]);
                 let pairs = vec![(key, self.fresh_value()), (other, self.fresh_value())];
                 Change::Write { pairs }
             }
-            45..=58 => Change::Delete { key, condition: Condition::None },
-            59..=61 => Change::Delete { key, condition: guarded },
-            62..=92 => return Action::Get { key, consistency: Consistency::Linearizable },
-            _ => return Action::Get { key, consistency: Consistency::Stale },
+            45..=58 => Change::Delete {
+                key,
+                condition: Condition::None,
+            },
+            59..=61 => Change::Delete {
+                key,
+                condition: guarded,
+            },
+            62..=92 => {
+                return Action::Get {
+                    key,
+                    consistency: Consistency::Linearizable,
+                };
+            }
+            _ => {
+                return Action::Get {
+                    key,
+                    consistency: Consistency::Stale,
+                };
+            }
         };
         Action::Change(change)
     }
@@ -252,17 +297,34 @@ impl Client {
             (Err(_), Action::Get { .. }) => Outcome::Unknown,
             (Err(outcome), Action::Change(_)) => outcome,
         };
-        let is_stale = matches!(&action, Action::Get { consistency: Consistency::Stale, .. });
+        let is_stale = matches!(
+            &action,
+            Action::Get {
+                consistency: Consistency::Stale,
+                ..
+            }
+        );
         if !is_stale && !matches!(outcome, Outcome::NotApplied | Outcome::Unknown) {
             // Deletes work while disks are full: they do not show that writes work.
             let is_change = matches!(outcome, Outcome::Changed { .. })
                 && !matches!(&action, Action::Change(Change::Delete { .. }));
-            self.shared.served.lock().unwrap().push(Served { is_change, called, at });
+            self.shared.served.lock().unwrap().push(Served {
+                is_change,
+                called,
+                at,
+            });
         }
         let client = self.number as u64;
         let name = Some(self.shared.nodes[node].0.clone());
         let result = outcome.clone();
-        self.operations.push(Operation { client, node: name, call_ns, return_ns, action, outcome });
+        self.operations.push(Operation {
+            client,
+            node: name,
+            call_ns,
+            return_ns,
+            action,
+            outcome,
+        });
         result
     }
 
@@ -284,7 +346,8 @@ impl Client {
                 Ok(response)
             }
             Err(error) => {
-                self.shared.record_reason(&format!("no response: {:?}", error.kind()));
+                self.shared
+                    .record_reason(&format!("no response: {:?}", error.kind()));
                 self.avoided = (node, Instant::now() + AVOID_DURATION);
                 Err(Outcome::Unknown)
             }

@@ -49,8 +49,11 @@ impl Injector {
         disk::assert_power_loss_is_real(dir.path());
         let network = Network::new(3);
         let common = disk::flags();
-        let flags: Vec<&str> =
-            common.iter().map(String::as_str).chain(more.iter().copied()).collect();
+        let flags: Vec<&str> = common
+            .iter()
+            .map(String::as_str)
+            .chain(more.iter().copied())
+            .collect();
         let mut cluster = Cluster::unstarted_on(&network, &flags);
         let mut disks = Vec::new();
         for node in &mut cluster.nodes {
@@ -60,7 +63,12 @@ impl Injector {
         }
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.wait_until_ready();
-        Self { cluster, disks, network, _dir: dir }
+        Self {
+            cluster,
+            disks,
+            network,
+            _dir: dir,
+        }
     }
 
     fn node_index(&self, role: Role) -> usize {
@@ -83,8 +91,12 @@ impl Injector {
             Fault::FullDisks => self.fill_disks(clients),
         };
         let next_ack = next_ack(clients, started);
-        self.cluster.wait_until_all_follow(RECOVERY_TIMEOUT.saturating_sub(ended.elapsed()));
-        RecoveryTimes { next_ack, recovered: ended.elapsed() }
+        self.cluster
+            .wait_until_all_follow(RECOVERY_TIMEOUT.saturating_sub(ended.elapsed()));
+        RecoveryTimes {
+            next_ack,
+            recovered: ended.elapsed(),
+        }
     }
 
     /// Makes all disks report successful syncs without writing the data.
@@ -111,7 +123,9 @@ impl Injector {
         disk::cut_power(&mut self.disks, mode);
         clients.set_burst(false);
         let start = self.power_on(mode);
-        let Some(again) = again else { return (start, start) };
+        let Some(again) = again else {
+            return (start, start);
+        };
         std::thread::sleep(again);
         disk::cut_power(&mut self.disks, mode);
         let start = self.power_on(mode);
@@ -121,7 +135,10 @@ impl Injector {
     /// Starts all nodes with the data that is left on their disks. Returns the start time.
     fn power_on(&mut self, after: PowerLoss) -> Instant {
         // Dropping a process kills it.
-        self.cluster.nodes.iter_mut().for_each(|node| node.process = None);
+        self.cluster
+            .nodes
+            .iter_mut()
+            .for_each(|node| node.process = None);
         self.disks.iter().for_each(|disk| disk.power_on(after));
         let start = Instant::now();
         self.cluster.nodes.iter_mut().for_each(Node::start);
@@ -133,7 +150,10 @@ impl Injector {
         self.cluster.nodes[node_index].kill();
         let killed = Instant::now();
         next_ack(clients, killed);
-        assert!(!self.cluster.nodes[node_index].is_live(), "it responds after kill -9");
+        assert!(
+            !self.cluster.nodes[node_index].is_live(),
+            "it responds after kill -9"
+        );
         let start = Instant::now();
         self.cluster.nodes[node_index].start();
         (killed, start)
@@ -141,8 +161,9 @@ impl Injector {
 
     fn long_outage(&mut self, clients: &Clients) -> (Instant, Instant) {
         let node_index = self.node_index(Role::Follower(1));
-        let commit_index =
-            self.cluster.nodes[node_index].heartbeat()["commit_index"].as_u64().unwrap();
+        let commit_index = self.cluster.nodes[node_index].heartbeat()["commit_index"]
+            .as_u64()
+            .unwrap();
         let before = installed_snapshots(&self.cluster.nodes[node_index]);
         self.cluster.nodes[node_index].kill();
         let killed = Instant::now();
@@ -179,12 +200,12 @@ impl Injector {
         let followers = [1, 2].map(|after| Role::Follower(after).node_index(leader));
         match cut {
             Partition::Isolate(role) => self.network.isolate(role.node_index(leader)),
-            Partition::LeaderInbound => {
-                followers.iter().for_each(|at| self.network.cut(*at, leader))
-            }
-            Partition::LeaderOutbound => {
-                followers.iter().for_each(|at| self.network.cut(leader, *at))
-            }
+            Partition::LeaderInbound => followers
+                .iter()
+                .for_each(|at| self.network.cut(*at, leader)),
+            Partition::LeaderOutbound => followers
+                .iter()
+                .for_each(|at| self.network.cut(leader, *at)),
             Partition::Bridge => self.network.cut_both(leader, followers[0]),
         }
         let cut = Instant::now();
@@ -224,9 +245,18 @@ impl Injector {
     }
 
     fn fill_disks(&mut self, clients: &Clients) -> (Instant, Instant) {
-        let refused = || clients.shared.reasons().get("disk_full").copied().unwrap_or(0);
+        let refused = || {
+            clients
+                .shared
+                .reasons()
+                .get("disk_full")
+                .copied()
+                .unwrap_or(0)
+        };
         let before = refused();
-        self.disks.iter().for_each(|disk| disk.fill(RESERVE_BYTES - 4 * MIB));
+        self.disks
+            .iter()
+            .for_each(|disk| disk.fill(RESERVE_BYTES - 4 * MIB));
         eventually("writes are refused with 507", RECOVERY_TIMEOUT, || {
             (refused() > before + 50).then_some(())
         });
@@ -242,7 +272,9 @@ fn installed_snapshots(node: &Node) -> usize {
 }
 
 fn next_ack(clients: &Clients, since: Instant) -> Duration {
-    eventually("writes continue", RECOVERY_TIMEOUT, || clients.shared.next_ack(since))
+    eventually("writes continue", RECOVERY_TIMEOUT, || {
+        clients.shared.next_ack(since)
+    })
 }
 
 /// Sleeps until the fault has lasted long enough.

@@ -41,23 +41,36 @@ impl LogReader {
             let shared = shared.clone();
             move || follow(&shared, &ports)
         };
-        let thread = std::thread::Builder::new().name("reader".to_owned()).spawn(follow);
-        Self { shared, thread: Some(thread.unwrap()) }
+        let thread = std::thread::Builder::new()
+            .name("reader".to_owned())
+            .spawn(follow);
+        Self {
+            shared,
+            thread: Some(thread.unwrap()),
+        }
     }
 
     /// Waits until the reader has read this index.
     pub fn wait_for(&self, index: u64) {
         let next = || self.shared.next.load(Ordering::Relaxed);
-        eventually(&format!("the log is read up to {index}"), WAIT_TIMEOUT, || {
-            (next() > index).then_some(())
-        });
+        eventually(
+            &format!("the log is read up to {index}"),
+            WAIT_TIMEOUT,
+            || (next() > index).then_some(()),
+        );
     }
 
     /// Stops the reader and returns all entries that it has read.
     pub fn finish(&mut self) -> NodeLog {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let entries = self.thread.take().map_or_else(Vec::new, |thread| thread.join().unwrap());
-        NodeLog { node: "the reader".to_owned(), entries }
+        let entries = self
+            .thread
+            .take()
+            .map_or_else(Vec::new, |thread| thread.join().unwrap());
+        NodeLog {
+            node: "the reader".to_owned(),
+            entries,
+        }
     }
 }
 
@@ -69,15 +82,18 @@ fn follow(shared: &Shared, ports: &[u16]) -> Vec<Entry> {
         while !shared.stop.load(Ordering::Relaxed) {
             let next = entries.last().map_or(0, |entry| entry.index + 1);
             let request = get(format!("/v1/log?from={next}&limit=1000")).timeout(READ_TIMEOUT);
-            let response =
-                send_request(*port, &request).ok().filter(|response| response.status == 200);
+            let response = send_request(*port, &request)
+                .ok()
+                .filter(|response| response.status == 200);
             let mut found = response.map_or_else(Vec::new, |response| parse(&response.body));
             std::thread::sleep(POLL_INTERVAL);
             if found.is_empty() {
                 break;
             }
             entries.append(&mut found);
-            shared.next.store(entries.last().unwrap().index + 1, Ordering::Relaxed);
+            shared
+                .next
+                .store(entries.last().unwrap().index + 1, Ordering::Relaxed);
         }
         if shared.stop.load(Ordering::Relaxed) {
             break;
@@ -87,6 +103,10 @@ fn follow(shared: &Shared, ports: &[u16]) -> Vec<Entry> {
 }
 
 fn parse(lines: &[u8]) -> Vec<Entry> {
-    let lines = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-    lines.map(|line| parse_entry(&serde_json::from_slice(line).unwrap())).collect()
+    let lines = lines
+        .split(|byte| *byte == b'\n')
+        .filter(|line| !line.is_empty());
+    lines
+        .map(|line| parse_entry(&serde_json::from_slice(line).unwrap()))
+        .collect()
 }

@@ -53,22 +53,40 @@ impl Run {
         let injector = Injector::start(flags);
         let clients = Clients::start(seed, &injector.cluster.nodes);
         let reader = LogReader::start(&injector.cluster.nodes);
-        let head =
-            RunInfo { run: format!("torture-{seed}"), log_from: Some(0), ..RunInfo::default() };
-        let history = History { head, ..History::default() };
-        Self { seed, clients, reader, history, recoveries: BTreeMap::new(), injector }
+        let head = RunInfo {
+            run: format!("torture-{seed}"),
+            log_from: Some(0),
+            ..RunInfo::default()
+        };
+        let history = History {
+            head,
+            ..History::default()
+        };
+        Self {
+            seed,
+            clients,
+            reader,
+            history,
+            recoveries: BTreeMap::new(),
+            injector,
+        }
     }
 
     fn wait_for_traffic(&self) {
-        eventually("there is enough traffic for a fault to mean anything", WAIT_TIMEOUT, || {
-            (self.clients.shared.served_last_second() >= SERVED_PER_SECOND_MIN).then_some(())
-        });
+        eventually(
+            "there is enough traffic for a fault to mean anything",
+            WAIT_TIMEOUT,
+            || (self.clients.shared.served_last_second() >= SERVED_PER_SECOND_MIN).then_some(()),
+        );
     }
 
     fn inject(&mut self, fault: Fault) {
         self.wait_for_traffic();
         let at_ns = now_ns();
-        self.history.events.push(Event { at_ns, what: format!("{fault:?}") });
+        self.history.events.push(Event {
+            at_ns,
+            what: format!("{fault:?}"),
+        });
         let recoveries = self.injector.inject(fault, &self.clients);
         eprintln!(
             "{:>4} s  {fault:?}: next acknowledgement after {:.2?}, recovered after {:.2?}",
@@ -76,7 +94,10 @@ impl Run {
             recoveries.next_ack,
             recoveries.recovered
         );
-        self.recoveries.entry(fault.kind()).or_default().push(recoveries);
+        self.recoveries
+            .entry(fault.kind())
+            .or_default()
+            .push(recoveries);
     }
 
     /// Makes the last requests: every node accepts a write, and the other nodes return it.
@@ -85,10 +106,20 @@ impl Run {
         for node in 0..3 {
             let key = format!("last/{node}");
             let value = client.fresh_value();
-            let change = Change::Put { key: key.clone(), value, condition: Condition::None };
+            let change = Change::Put {
+                key: key.clone(),
+                value,
+                condition: Condition::None,
+            };
             let written = client.execute(node, Action::Change(change));
-            assert!(matches!(written, Outcome::Changed { .. }), "the last write: {written:?}");
-            let read = Action::Get { key, consistency: Consistency::Linearizable };
+            assert!(
+                matches!(written, Outcome::Changed { .. }),
+                "the last write: {written:?}"
+            );
+            let read = Action::Get {
+                key,
+                consistency: Consistency::Linearizable,
+            };
             let read = client.execute((node + 1) % 3, read);
             assert!(
                 matches!(read, Outcome::Read { found: Some(_), .. }),
@@ -129,11 +160,17 @@ impl Run {
             let figures = |field: fn(&RecoveryTimes) -> Duration| {
                 let mut times: Vec<Duration> = recoveries.iter().map(field).collect();
                 let median = median(&mut times).as_secs_f64();
-                format!("{median:>6.2}  {:>6.2}", times.last().unwrap().as_secs_f64())
+                format!(
+                    "{median:>6.2}  {:>6.2}",
+                    times.last().unwrap().as_secs_f64()
+                )
             };
             let next_ack = figures(|recoveries| recoveries.next_ack);
             let recovered = figures(|recoveries| recoveries.recovered);
-            eprintln!("{kind:<25} {:>5}   {next_ack}    {recovered}", recoveries.len());
+            eprintln!(
+                "{kind:<25} {:>5}   {next_ack}    {recovered}",
+                recoveries.len()
+            );
         }
         let reasons = self.clients.shared.reasons();
         eprintln!("no response or refused: {reasons:?}");
@@ -157,7 +194,11 @@ impl Run {
             let to = dir.join(&node.name);
             std::fs::create_dir(&to).unwrap();
             let mut copy = Command::new("cp");
-            copy.arg("-a").args([&node.log_file, &node.data_dir]).arg(to).status().unwrap();
+            copy.arg("-a")
+                .args([&node.log_file, &node.data_dir])
+                .arg(to)
+                .status()
+                .unwrap();
         }
         dir
     }
@@ -167,7 +208,11 @@ impl Drop for Run {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let dir = self.save_artifacts();
-            eprintln!("seed {}: history, diagnostics and data are in {}", self.seed, dir.display());
+            eprintln!(
+                "seed {}: history, diagnostics and data are in {}",
+                self.seed,
+                dir.display()
+            );
         }
     }
 }
@@ -178,15 +223,24 @@ fn all_guarantees_hold_under_real_faults() {
         return;
     }
     let seed = support::count_from_environment("BITACORA_TORTURE_SEED", 0) as u64;
-    let seed = if seed == 0 { rand::random_range(1..1_000_000) } else { seed };
+    let seed = if seed == 0 {
+        rand::random_range(1..1_000_000)
+    } else {
+        seed
+    };
     eprintln!("seed {seed}; again: BITACORA_TORTURE_SEED={seed} just torture");
     let started = Instant::now();
     let mut run = Run::start(seed, &SHORT_LOGS);
-    plan::generate(seed).into_iter().for_each(|fault| run.inject(fault));
+    plan::generate(seed)
+        .into_iter()
+        .for_each(|fault| run.inject(fault));
     let verdict = run.check();
     eprintln!("\n{verdict}");
     run.print_summary(started.elapsed());
-    assert!(verdict.holds(), "a guarantee is violated, or not all was checked");
+    assert!(
+        verdict.holds(),
+        "a guarantee is violated, or not all was checked"
+    );
     let counts = &verdict.counts;
     assert!(verdict.log.replayed, "the log was not replayed");
     for (what, count) in [
@@ -216,11 +270,16 @@ fn a_power_loss_after_faked_syncs_is_detected_as_lost_writes() {
     eventually("writes are acknowledged all the same", WAIT_TIMEOUT, || {
         run.clients.shared.next_ack(lying)
     });
-    run.injector.inject(Fault::PowerLoss(PowerLoss::Sudden), &run.clients);
+    run.injector
+        .inject(Fault::PowerLoss(PowerLoss::Sudden), &run.clients);
     drop(faked_syncs);
     run.wait_for_traffic();
     let verdict = run.check();
-    let lost = verdict.violations.iter().filter(|wrong| wrong.rule == Rule::Lost).count();
+    let lost = verdict
+        .violations
+        .iter()
+        .filter(|wrong| wrong.rule == Rule::Lost)
+        .count();
     assert!(lost > 0, "the checker found no lost write: {verdict}");
     eprintln!("{lost} acknowledged writes are lost, as expected");
 }

@@ -28,7 +28,12 @@ impl Role {
     }
 }
 
-const ROLES: [Role; 4] = [Role::Leader, Role::Follower(1), Role::Leader, Role::Follower(2)];
+const ROLES: [Role; 4] = [
+    Role::Leader,
+    Role::Follower(1),
+    Role::Leader,
+    Role::Follower(2),
+];
 
 /// Which links drop packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +108,12 @@ pub fn generate(seed: u64) -> Vec<Fault> {
     faults.extend(turns(6).map(Fault::Pause));
     faults.extend(cuts.map(Fault::Partition));
     faults.extend(turns(2).map(Fault::FailingSync));
-    faults.extend([Fault::LongOutage, Fault::LongOutage, Fault::SlowSync, Fault::FullDisks]);
+    faults.extend([
+        Fault::LongOutage,
+        Fault::LongOutage,
+        Fault::SlowSync,
+        Fault::FullDisks,
+    ]);
     faults.shuffle(&mut StdRng::seed_from_u64(seed));
     faults
 }

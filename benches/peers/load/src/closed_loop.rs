@@ -87,13 +87,19 @@ impl Work {
         let number = self.asked.get();
         let over = match self.end {
             Some(end) => Instant::now() >= end,
-            None => self.plan.requests.is_some_and(|requests| number >= requests),
+            None => self
+                .plan
+                .requests
+                .is_some_and(|requests| number >= requests),
         };
         if over {
             return None;
         }
         self.asked.set(number + 1);
-        Some(format!("key-{:09}", number.wrapping_mul(STRIDE) % self.plan.keys))
+        Some(format!(
+            "key-{:09}",
+            number.wrapping_mul(STRIDE) % self.plan.keys
+        ))
     }
 
     fn count(&self, asked: Instant, answered: Instant) {
@@ -111,18 +117,28 @@ impl Work {
 /// The rate counts responses that arrived before the end. CPU time and written bytes are divided by
 /// all responses since the beginning, including the last one of each client, because they were read
 /// after those had arrived.
-#[expect(clippy::cast_precision_loss, reason = "counts of some minutes are far below 2^52")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "counts of some minutes are far below 2^52"
+)]
 fn report(work: &Work, measured: Duration, before: &Usage, after: &Usage) -> Result<Value> {
     let mut latencies_us = work.latencies_us.take();
-    ensure!(!latencies_us.is_empty(), "nothing was answered while it was measured; measure longer");
+    ensure!(
+        !latencies_us.is_empty(),
+        "nothing was answered while it was measured; measure longer"
+    );
     latencies_us.sort_unstable();
     let requests = latencies_us.len() as f64;
     let quantile_ms = |per_mille: usize| {
-        let rank = (latencies_us.len() * per_mille).div_ceil(1000).saturating_sub(1);
+        let rank = (latencies_us.len() * per_mille)
+            .div_ceil(1000)
+            .saturating_sub(1);
         latencies_us.get(rank).map(|&us| f64::from(us) / 1000.0)
     };
-    let written_bytes =
-        after.written_bytes.zip(before.written_bytes).map(|(after, before)| after - before);
+    let written_bytes = after
+        .written_bytes
+        .zip(before.written_bytes)
+        .map(|(after, before)| after - before);
     Ok(json!({
         "requests": latencies_us.len(),
         "measured_s": measured.as_secs_f64(),

@@ -79,22 +79,38 @@ pub(crate) async fn connect(
     connections: u32,
     request: &Request,
 ) -> Result<Vec<Etcd>> {
-    let method = if request.operation == Operation::Get { "Range" } else { "Put" };
+    let method = if request.operation == Operation::Get {
+        "Range"
+    } else {
+        "Put"
+    };
     let mut opened = Vec::new();
-    for address in addresses.iter().cycle().take(connections.min(clients) as usize) {
+    for address in addresses
+        .iter()
+        .cycle()
+        .take(connections.min(clients) as usize)
+    {
         let uri: Uri = format!("http://{address}/etcdserverpb.KV/{method}").parse()?;
         let stream = open(*address).await?;
         let mut builder = Builder::new();
         // The watchers of a connection read one after the other.
         builder.initial_connection_window_size(u32::try_from(ANSWERS_MAX_BYTES)?);
-        let (connection, driver) =
-            builder.data_frame_budget(ANSWERS_MAX_BYTES).handshake(stream).await?;
+        let (connection, driver) = builder
+            .data_frame_budget(ANSWERS_MAX_BYTES)
+            .handshake(stream)
+            .await?;
         // Ends with its connection. Requests report its errors.
         spawn_local(driver);
         opened.push((connection, uri));
     }
     let shared = opened.into_iter().cycle().take(clients as usize);
-    Ok(shared.map(|(connection, uri)| Etcd { connection, uri, request: request.clone() }).collect())
+    Ok(shared
+        .map(|(connection, uri)| Etcd {
+            connection,
+            uri,
+            request: request.clone(),
+        })
+        .collect())
 }
 
 impl Client for Etcd {
@@ -107,7 +123,10 @@ impl Client for Etcd {
         }
         let answer = RangeResponse::decode(self.call(&RangeRequest { key: name }).await?)?;
         let is_right = answer.kvs.first().is_some_and(|found| found.value == value);
-        ensure!(is_right, "{key} has another value than the one that was put");
+        ensure!(
+            is_right,
+            "{key} has another value than the one that was put"
+        );
         Ok(())
     }
 }
@@ -126,13 +145,20 @@ struct Watcher {
 
 /// Turns clients into watchers of one key.
 pub(crate) async fn watch(writer: Etcd, clients: Vec<Etcd>) -> Result<Audience> {
-    let create = WatchRequest { create_request: Some(RangeRequest { key: WATCHED.into() }) };
+    let create = WatchRequest {
+        create_request: Some(RangeRequest {
+            key: WATCHED.into(),
+        }),
+    };
     let mut watchers = Vec::new();
     for mut client in clients {
         let address = client.uri.authority().context("a client has no address")?;
         client.uri = format!("http://{address}/etcdserverpb.Watch/Watch").parse()?;
         let answers = client.begin(&create).await?.into_body();
-        let mut watcher = Watcher { answers, unread: BytesMut::new() };
+        let mut watcher = Watcher {
+            answers,
+            unread: BytesMut::new(),
+        };
         watcher.next().await?;
         watchers.push(watcher);
     }
@@ -143,7 +169,10 @@ impl Client for Audience {
     async fn ask(&mut self, _: &str) -> Result<()> {
         self.writer.ask(WATCHED).await?;
         for watcher in &mut self.watchers {
-            ensure!(watcher.next().await?.events.len() == 1, "a watcher has not got its change");
+            ensure!(
+                watcher.next().await?.events.len() == 1,
+                "a watcher has not got its change"
+            );
         }
         Ok(())
     }
@@ -196,7 +225,11 @@ pub(crate) fn framed(message: &impl Message) -> Result<Bytes> {
 }
 
 async fn answer(response: Response<RecvStream>) -> Result<Bytes> {
-    ensure!(response.status() == StatusCode::OK, "HTTP status {}", response.status());
+    ensure!(
+        response.status() == StatusCode::OK,
+        "HTTP status {}",
+        response.status()
+    );
     let (head, mut body) = response.into_parts();
     let mut received = BytesMut::new();
     while let Some(part) = body.data().await {
@@ -207,12 +240,21 @@ async fn answer(response: Response<RecvStream>) -> Result<Bytes> {
     // If a call fails at once, its status is in the head of the response.
     let trailers = body.trailers().await?.unwrap_or(head.headers);
     check(&trailers)?;
-    ensure!(received.len() >= PREFIX_SIZE_BYTES, "etcd answered without a message");
+    ensure!(
+        received.len() >= PREFIX_SIZE_BYTES,
+        "etcd answered without a message"
+    );
     Ok(received.freeze().slice(PREFIX_SIZE_BYTES..))
 }
 
 fn check(trailers: &HeaderMap) -> Result<()> {
-    let status = trailers.get("grpc-status").context("etcd answered without a gRPC status")?;
-    ensure!(status == "0", "etcd answered {status:?}: {:?}", trailers.get("grpc-message"));
+    let status = trailers
+        .get("grpc-status")
+        .context("etcd answered without a gRPC status")?;
+    ensure!(
+        status == "0",
+        "etcd answered {status:?}: {:?}",
+        trailers.get("grpc-message")
+    );
     Ok(())
 }

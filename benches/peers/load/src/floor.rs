@@ -17,9 +17,14 @@ use tokio::net::TcpListener;
 use crate::etcd::{KeyValue, RangeResponse, framed};
 
 pub(crate) async fn serve(address: SocketAddr, value: Bytes) -> Result<()> {
-    let listener =
-        TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
-    let range = framed(&RangeResponse { kvs: vec![KeyValue { value: value.clone() }] })?;
+    let listener = TcpListener::bind(address)
+        .await
+        .with_context(|| format!("cannot listen on {address}"))?;
+    let range = framed(&RangeResponse {
+        kvs: vec![KeyValue {
+            value: value.clone(),
+        }],
+    })?;
     // With `Bytes`, axum reads the whole body before it responds.
     let key = put(async |_: Bytes| StatusCode::OK).get(async move || value);
     let method = |frame| post(async move |_: Bytes| grpc_response(frame));
@@ -27,7 +32,11 @@ pub(crate) async fn serve(address: SocketAddr, value: Bytes) -> Result<()> {
         .route("/v1/kv/{key}", key)
         .route("/etcdserverpb.KV/Put", method(framed(&())?))
         .route("/etcdserverpb.KV/Range", method(range));
-    axum::serve(listener.tap_io(|stream| drop(stream.set_nodelay(true))), routes).await?;
+    axum::serve(
+        listener.tap_io(|stream| drop(stream.set_nodelay(true))),
+        routes,
+    )
+    .await?;
     Ok(())
 }
 

@@ -24,7 +24,10 @@ pub(crate) async fn connect(
 ) -> Result<Vec<Http1>> {
     let mut connected = Vec::new();
     for _ in 0..clients {
-        connected.push(Http1 { wire: Wire::connect(address).await?, request: request.clone() });
+        connected.push(Http1 {
+            wire: Wire::connect(address).await?,
+            request: request.clone(),
+        });
     }
     Ok(connected)
 }
@@ -45,9 +48,16 @@ impl Client for Http1 {
         }
         self.wire.send().await?;
         let (status, body) = self.answer().await?;
-        ensure!(status == 200, "HTTP status {status}: {}", String::from_utf8_lossy(&body));
+        ensure!(
+            status == 200,
+            "HTTP status {status}: {}",
+            String::from_utf8_lossy(&body)
+        );
         let is_right = self.request.operation == Operation::Put || body == self.request.value;
-        ensure!(is_right, "{key} has another value than the one that was put");
+        ensure!(
+            is_right,
+            "{key} has another value than the one that was put"
+        );
         Ok(())
     }
 }

@@ -104,7 +104,9 @@ const POOL_OFFSETS: usize = 4 << 20;
 
 impl Request {
     fn value_of(&self, key: &str) -> Bytes {
-        let Some(pool) = &self.pool else { return self.value.clone() };
+        let Some(pool) = &self.pool else {
+            return self.value.clone();
+        };
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(key);
         let start = usize::try_from(hash % POOL_OFFSETS as u64).unwrap_or_default();
         pool.slice(start..start + self.value.len())
@@ -122,7 +124,9 @@ fn main() -> ExitCode {
 }
 
 fn start(arguments: Arguments) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     LocalSet::new().block_on(&runtime, run(arguments))
 }
 
@@ -142,7 +146,10 @@ async fn run(arguments: Arguments) -> Result<()> {
         requests: arguments.requests,
         keys: arguments.keys,
         timeout: Duration::from_millis(arguments.timeout_ms),
-        servers: Servers { pids: arguments.server_pids, disk: arguments.disk },
+        servers: Servers {
+            pids: arguments.server_pids,
+            disk: arguments.disk,
+        },
     };
     let report = match (arguments.system, arguments.operation) {
         (System::Floor, _) => return floor::serve(address, request.value).await,
@@ -150,7 +157,11 @@ async fn run(arguments: Arguments) -> Result<()> {
             let writer = etcd::connect(&addresses, 1, 1, &request).await?.pop();
             let watchers =
                 etcd::connect(&addresses, clients, arguments.connections, &request).await?;
-            measure(vec![etcd::watch(writer.context("no writer")?, watchers).await?], plan).await?
+            measure(
+                vec![etcd::watch(writer.context("no writer")?, watchers).await?],
+                plan,
+            )
+            .await?
         }
         (_, Operation::Watch) => bail!("only the protocol of etcd has watches here"),
         (System::Bitacora, _) => {
@@ -158,7 +169,11 @@ async fn run(arguments: Arguments) -> Result<()> {
         }
         (System::Etcd, _) => {
             let connections = arguments.connections;
-            measure(etcd::connect(&addresses, clients, connections, &request).await?, plan).await?
+            measure(
+                etcd::connect(&addresses, clients, connections, &request).await?,
+                plan,
+            )
+            .await?
         }
         (System::Nats, Operation::Put) => {
             measure(nats::connect(address, clients, &request).await?, plan).await?
@@ -179,8 +194,9 @@ fn incompressible(size_bytes: usize) -> Bytes {
     let mut state = 1_u64;
     let letter = || {
         // Knuth's linear congruential generator. Its upper bits are the most random.
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         b'0' + u8::try_from(state >> 58).unwrap_or_default()
     };
     std::iter::repeat_with(letter).take(size_bytes).collect()

@@ -29,7 +29,11 @@ pub(crate) async fn connect(
     for number in 0..clients {
         let wire = Wire::connect(address).await?;
         let inbox = format!("_INBOX.{}.{number}", std::process::id());
-        let mut client = Nats { wire, inbox, value: request.value.clone() };
+        let mut client = Nats {
+            wire,
+            inbox,
+            value: request.value.clone(),
+        };
         client.greet().await?;
         connected.push(client);
     }
@@ -40,13 +44,21 @@ impl Client for Nats {
     async fn ask(&mut self, key: &str) -> Result<()> {
         let inbox = &self.inbox;
         let to_send = &mut self.wire.to_send;
-        write!(to_send, "PUB $KV.{BUCKET}.{key} {inbox} {}\r\n", self.value.len())?;
+        write!(
+            to_send,
+            "PUB $KV.{BUCKET}.{key} {inbox} {}\r\n",
+            self.value.len()
+        )?;
         to_send.extend_from_slice(&self.value);
         to_send.extend_from_slice(b"\r\n");
         self.wire.send().await?;
         let message = self.message().await?;
         let is_stored = contains(&message, b"\"seq\":") && !contains(&message, b"\"error\":");
-        ensure!(is_stored, "JetStream answered {}", String::from_utf8_lossy(&message));
+        ensure!(
+            is_stored,
+            "JetStream answered {}",
+            String::from_utf8_lossy(&message)
+        );
         Ok(())
     }
 }
@@ -75,7 +87,10 @@ impl Nats {
             if !line.starts_with(b"MSG ") {
                 continue;
             }
-            let length = std::str::from_utf8(&line)?.rsplit(' ').next().unwrap_or_default();
+            let length = std::str::from_utf8(&line)?
+                .rsplit(' ')
+                .next()
+                .unwrap_or_default();
             let length: usize = length.parse().context("a message without a length")?;
             let payload = self.wire.exactly(length + 2).await?;
             return Ok(payload.slice(..length));
@@ -90,7 +105,10 @@ impl Nats {
             if line.starts_with(b"-ERR") {
                 bail!("NATS answered {}", String::from_utf8_lossy(&line));
             }
-            ensure!(!line.starts_with(b"HMSG"), "nobody serves the bucket {BUCKET}");
+            ensure!(
+                !line.starts_with(b"HMSG"),
+                "nobody serves the bucket {BUCKET}"
+            );
             if line != b"PING".as_slice() {
                 return Ok(line);
             }

@@ -35,7 +35,10 @@ pub(crate) async fn connect(
     let mut connected = Vec::new();
     for _ in 0..clients {
         let wire = Wire::connect(address).await?;
-        connected.push(Redis { wire, value: request.value.clone() });
+        connected.push(Redis {
+            wire,
+            value: request.value.clone(),
+        });
     }
     Ok(connected)
 }
@@ -52,7 +55,8 @@ impl Client for Redis {
         self.expect("SET", |line| line == b"+OK").await?;
         self.expect("WAIT", is_some_node).await?;
         self.expect("WAITAOF", |line| line == b"*2").await?;
-        self.expect("the primary's sync", |line| line == b":1").await?;
+        self.expect("the primary's sync", |line| line == b":1")
+            .await?;
         self.expect("a replica's sync", is_some_node).await
     }
 }
@@ -60,7 +64,11 @@ impl Client for Redis {
 impl Redis {
     async fn expect(&mut self, what: &str, is_right: fn(&[u8]) -> bool) -> Result<()> {
         let line = self.wire.line().await?;
-        ensure!(is_right(&line), "{what}: Redis answered {}", String::from_utf8_lossy(&line));
+        ensure!(
+            is_right(&line),
+            "{what}: Redis answered {}",
+            String::from_utf8_lossy(&line)
+        );
         Ok(())
     }
 }

@@ -28,19 +28,33 @@ pub(crate) async fn open(address: SocketAddr) -> Result<TcpStream> {
 impl Wire {
     pub(crate) async fn connect(address: SocketAddr) -> Result<Self> {
         let stream = open(address).await?;
-        Ok(Self { stream, received: BytesMut::new(), to_send: Vec::new() })
+        Ok(Self {
+            stream,
+            received: BytesMut::new(),
+            to_send: Vec::new(),
+        })
     }
 
     pub(crate) async fn send(&mut self) -> Result<()> {
-        self.stream.write_all(&self.to_send).await.context("the server closed the connection")?;
+        self.stream
+            .write_all(&self.to_send)
+            .await
+            .context("the server closed the connection")?;
         self.to_send.clear();
         Ok(())
     }
 
     /// Waits until more bytes have arrived in `received`.
     pub(crate) async fn receive(&mut self) -> Result<()> {
-        ensure!(self.received.len() < RECEIVED_MAX_BYTES, "an answer has no end");
-        let count = self.stream.read_buf(&mut self.received).await.context("cannot read")?;
+        ensure!(
+            self.received.len() < RECEIVED_MAX_BYTES,
+            "an answer has no end"
+        );
+        let count = self
+            .stream
+            .read_buf(&mut self.received)
+            .await
+            .context("cannot read")?;
         ensure!(count > 0, "the server closed the connection");
         Ok(())
     }

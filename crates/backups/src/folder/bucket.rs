@@ -42,7 +42,10 @@ const ADVICE: [(&str, &str); 6] = [
         "scheme is not allowed",
         "An http:// endpoint needs AWS_ALLOW_HTTP=true, or the same variable of its provider",
     ),
-    ("Invalid URI", "The endpoint must begin with https:// or http://"),
+    (
+        "Invalid URI",
+        "The endpoint must begin with https:// or http://",
+    ),
     (
         "169.254.169.254",
         "No variable has credentials, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
@@ -51,7 +54,10 @@ const ADVICE: [(&str, &str); 6] = [
         "invalid peer certificate",
         "If a private CA has issued the certificate of the store, name its file in SSL_CERT_FILE",
     ),
-    ("Content-MD5", "A bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256"),
+    (
+        "Content-MD5",
+        "A bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256",
+    ),
     (
         "invalid path",
         "An object whose name has an empty part or a control character prevents the listing: move it \
@@ -65,7 +71,10 @@ struct BlockingRuntime(Option<Runtime>);
 
 impl BlockingRuntime {
     fn block_on<T>(&self, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        self.0.as_ref().ok_or(io::ErrorKind::NotConnected)?.block_on(future)
+        self.0
+            .as_ref()
+            .ok_or(io::ErrorKind::NotConnected)?
+            .block_on(future)
     }
 }
 
@@ -92,7 +101,9 @@ impl Bucket {
         prefix: &str,
         stop: &StopToken,
     ) -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         Ok(Self {
             store: build_client(provider, bucket).map_err(|error| io_error(&error))?,
             prefix: prefix.to_owned(),
@@ -123,13 +134,22 @@ impl Bucket {
     }
 
     async fn get(&self, path: &str, options: GetOptions) -> object_store::Result<Bytes> {
-        self.store.get_opts(&self.path(path)?, options).await?.bytes().await
+        self.store
+            .get_opts(&self.path(path)?, options)
+            .await?
+            .bytes()
+            .await
     }
 }
 
 fn describe(path: String, meta: ObjectMeta) -> Object {
     let modified_unix_ms = u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or_default();
-    Object { path, size_bytes: meta.size, modified_unix_ms, e_tag: meta.e_tag }
+    Object {
+        path,
+        size_bytes: meta.size,
+        modified_unix_ms,
+        e_tag: meta.e_tag,
+    }
 }
 
 impl Backend for Bucket {
@@ -137,10 +157,21 @@ impl Backend for Bucket {
         let prefix = self.path(folder).map_err(|error| io_error(&error))?;
         let found = self.wait(self.store.list_with_delimiter(Some(&prefix)))?;
         // Consoles create an empty object with the name of a folder.
-        let files = found.objects.into_iter().filter(|meta| meta.location != prefix);
-        let objects = files
-            .map(|meta| describe(join(folder, meta.location.filename().unwrap_or_default()), meta));
-        let folders = found.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned);
+        let files = found
+            .objects
+            .into_iter()
+            .filter(|meta| meta.location != prefix);
+        let objects = files.map(|meta| {
+            describe(
+                join(folder, meta.location.filename().unwrap_or_default()),
+                meta,
+            )
+        });
+        let folders = found
+            .common_prefixes
+            .iter()
+            .filter_map(Path::filename)
+            .map(str::to_owned);
         Ok(Listing {
             objects: objects.collect(),
             folders: folders.collect(),
@@ -160,27 +191,39 @@ impl Backend for Bucket {
 
     fn open(&self, object: &Object) -> io::Result<Box<dyn Read>> {
         let object = object.clone();
-        Ok(Box::new(RangeReader { bucket: self.clone(), object, end: 0, range: Bytes::new() }))
+        Ok(Box::new(RangeReader {
+            bucket: self.clone(),
+            object,
+            end: 0,
+            range: Bytes::new(),
+        }))
     }
 
     fn read_all(&self, objects: &[&Object]) -> Vec<io::Result<Bytes>> {
-        let requests = objects.iter().map(|object| self.get(&object.path, GetOptions::default()));
+        let requests = objects
+            .iter()
+            .map(|object| self.get(&object.path, GetOptions::default()));
         match self.wait(async { Ok(future::join_all(requests).await) }) {
-            Ok(responses) => {
-                responses.into_iter().map(|bytes| bytes.map_err(|error| io_error(&error))).collect()
-            }
-            Err(error) => {
-                objects.iter().map(|_| Err(io::Error::other(error.to_string()))).collect()
-            }
+            Ok(responses) => responses
+                .into_iter()
+                .map(|bytes| bytes.map_err(|error| io_error(&error)))
+                .collect(),
+            Err(error) => objects
+                .iter()
+                .map(|_| Err(io::Error::other(error.to_string())))
+                .collect(),
         }
     }
 
     fn put(&self, path: &str, bytes: Bytes) -> io::Result<()> {
-        self.wait(async { self.store.put(&self.path(path)?, bytes.into()).await }).map(drop)
+        self.wait(async { self.store.put(&self.path(path)?, bytes.into()).await })
+            .map(drop)
     }
 
     fn start_upload(&self, path: &str, estimated_bytes: u64) -> io::Result<Box<dyn Upload + '_>> {
-        let part_bytes = estimated_bytes.div_ceil(PARTS_MAX / ESTIMATE_MARGIN).max(PART_MIN_BYTES);
+        let part_bytes = estimated_bytes
+            .div_ceil(PARTS_MAX / ESTIMATE_MARGIN)
+            .max(PART_MIN_BYTES);
         let multipart = self.wait(async { self.store.put_multipart(&self.path(path)?).await })?;
         Ok(Box::new(Multipart {
             bucket: self,
@@ -212,10 +255,16 @@ impl Backend for Bucket {
 
 fn build_client(provider: Provider, bucket: &str) -> object_store::Result<Arc<dyn ObjectStore>> {
     bitacora_security::install_crypto_provider();
-    let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+    let retry = RetryConfig {
+        retry_timeout: RETRY_TIMEOUT,
+        ..RetryConfig::default()
+    };
     Ok(match provider {
         Provider::S3 => Arc::new(
-            AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build()?,
+            AmazonS3Builder::from_env()
+                .with_bucket_name(bucket)
+                .with_retry(retry)
+                .build()?,
         ),
         Provider::Gcs => {
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
@@ -240,10 +289,12 @@ fn io_error(error: &object_store::Error) -> io::Error {
         text = format!("{text}: {cause}");
     }
     let message = without_credentials(&text);
-    io::Error::other(match ADVICE.iter().find(|(symptom, _)| text.contains(symptom)) {
-        Some((_, advice)) => format!("{message}. {advice}"),
-        None => message,
-    })
+    io::Error::other(
+        match ADVICE.iter().find(|(symptom, _)| text.contains(symptom)) {
+            Some((_, advice)) => format!("{message}. {advice}"),
+            None => message,
+        },
+    )
 }
 
 /// A URL may have a password or a signature, and an XML body may repeat the session token. Of that
@@ -251,7 +302,9 @@ fn io_error(error: &object_store::Error) -> io::Error {
 fn without_credentials(text: &str) -> String {
     let head = text.split('<').next().unwrap_or_default();
     let words = head.split_whitespace().take(ERROR_MAX_WORDS).map(|word| {
-        let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+        let Some((scheme, rest)) = word.split_once("://") else {
+            return word.to_owned();
+        };
         let rest = rest.split('?').next().and_then(|it| it.rsplit('@').next());
         format!("{scheme}://{}", rest.unwrap_or_default())
     });
@@ -273,14 +326,20 @@ struct RangeReader {
 
 impl RangeReader {
     fn read_next_range(&mut self) -> io::Result<()> {
-        let length = if self.end == 0 { FIRST_RANGE_BYTES } else { RANGE_BYTES };
+        let length = if self.end == 0 {
+            FIRST_RANGE_BYTES
+        } else {
+            RANGE_BYTES
+        };
         let length = length.min(self.object.size_bytes - self.end);
         let options = GetOptions {
             range: Some((self.end..self.end + length).into()),
             if_match: self.object.e_tag.clone(),
             ..GetOptions::default()
         };
-        let bytes = self.bucket.wait(self.bucket.get(&self.object.path, options))?;
+        let bytes = self
+            .bucket
+            .wait(self.bucket.get(&self.object.path, options))?;
         if bytes.len() as u64 != length {
             return Err(io::Error::other("the response is incomplete"));
         }

@@ -46,7 +46,9 @@ impl Directory {
 
     /// The directory may be on the disk of a node, which needs its space more.
     fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let Ok(space) = self.disk.space(&self.root) else { return Ok(()) };
+        let Ok(space) = self.disk.space(&self.root) else {
+            return Ok(());
+        };
         if space.free >= bytes.saturating_add(self.reserve_bytes) {
             return Ok(());
         }
@@ -54,7 +56,10 @@ impl Directory {
         if self.reserve_bytes == 0 {
             return Err(error);
         }
-        let message = format!("{error}, and {} stay free for the nodes", self.reserve_bytes);
+        let message = format!(
+            "{error}, and {} stay free for the nodes",
+            self.reserve_bytes
+        );
         Err(io::Error::new(error.kind(), message))
     }
 
@@ -76,7 +81,10 @@ impl Backend for Directory {
         let mut listing = Listing::default();
         for entry in entries {
             match entry.kind {
-                EntryKind::File { length, modified_unix_ms } => listing.objects.push(Object {
+                EntryKind::File {
+                    length,
+                    modified_unix_ms,
+                } => listing.objects.push(Object {
                     path: join(folder, &entry.name),
                     size_bytes: length,
                     modified_unix_ms,
@@ -103,12 +111,21 @@ impl Backend for Directory {
     }
 
     fn open(&self, object: &Object) -> io::Result<Box<dyn Read>> {
-        let file = self.disk.open(&self.root.join(&object.path), OpenMode::Read)?;
-        Ok(Box::new(Reader { file, offset: 0, stop: self.stop.clone() }))
+        let file = self
+            .disk
+            .open(&self.root.join(&object.path), OpenMode::Read)?;
+        Ok(Box::new(Reader {
+            file,
+            offset: 0,
+            stop: self.stop.clone(),
+        }))
     }
 
     fn read_all(&self, objects: &[&Object]) -> Vec<io::Result<Bytes>> {
-        objects.iter().map(|object| self.read_file(object)).collect()
+        objects
+            .iter()
+            .map(|object| self.read_file(object))
+            .collect()
     }
 
     fn put(&self, path: &str, bytes: Bytes) -> io::Result<()> {
@@ -121,10 +138,18 @@ impl Backend for Directory {
         self.check_space(estimated_bytes)?;
         // Two nodes may write the same file.
         let unique = self.random.next_u64();
-        let temporary = self.root.join(format!("{path}.{unique:016x}{INCOMPLETE_SUFFIX}"));
+        let temporary = self
+            .root
+            .join(format!("{path}.{unique:016x}{INCOMPLETE_SUFFIX}"));
         let file = self.disk.open(&temporary, OpenMode::CreateNew)?;
         let target = self.root.join(path);
-        Ok(Box::new(FileUpload { directory: self, file, temporary, target, length: 0 }))
+        Ok(Box::new(FileUpload {
+            directory: self,
+            file,
+            temporary,
+            target,
+            length: 0,
+        }))
     }
 
     fn create_folder(&self, path: &str) -> io::Result<()> {
@@ -133,7 +158,9 @@ impl Backend for Directory {
     }
 
     fn delete(&self, paths: &[&str]) -> io::Result<()> {
-        paths.iter().try_for_each(|path| disk::remove_if_exists(&*self.disk, &self.root.join(path)))
+        paths
+            .iter()
+            .try_for_each(|path| disk::remove_if_exists(&*self.disk, &self.root.join(path)))
     }
 
     fn delete_folder(&self, path: &str) -> io::Result<()> {
@@ -145,7 +172,11 @@ impl Backend for Directory {
 }
 
 fn check_not_stopped(stop: &StopToken) -> io::Result<()> {
-    if stop.is_requested() { Err(io::Error::other("interrupted")) } else { Ok(()) }
+    if stop.is_requested() {
+        Err(io::Error::other("interrupted"))
+    } else {
+        Ok(())
+    }
 }
 
 struct Reader {

@@ -141,11 +141,16 @@ impl Folder {
             Location::Local(dir) => {
                 Arc::new(Directory::open(dir, os, stop, reserve_bytes).map_err(failed)?)
             }
-            Location::Remote { provider, bucket, path } => {
-                Arc::new(Bucket::connect(*provider, bucket, path, stop).map_err(failed)?)
-            }
+            Location::Remote {
+                provider,
+                bucket,
+                path,
+            } => Arc::new(Bucket::connect(*provider, bucket, path, stop).map_err(failed)?),
         };
-        Ok(Self { location: location.clone(), backend })
+        Ok(Self {
+            location: location.clone(),
+            backend,
+        })
     }
 
     /// The path or the URL of a file, for messages.
@@ -167,8 +172,12 @@ impl Folder {
                  has the name of the folder",
             )));
         }
-        listing.objects.retain(|object| !object.name().starts_with(PROBE_PREFIX));
-        listing.objects.sort_by(|one, other| one.path.cmp(&other.path));
+        listing
+            .objects
+            .retain(|object| !object.name().starts_with(PROBE_PREFIX));
+        listing
+            .objects
+            .sort_by(|one, other| one.path.cmp(&other.path));
         // A new file system has this directory.
         listing.folders.retain(|name| name != "lost+found");
         Ok(listing)
@@ -176,7 +185,9 @@ impl Folder {
 
     pub(crate) fn list_subfolder(&self, name: &str) -> Result<Vec<Object>, Error> {
         let listing = self.backend.list(name);
-        Ok(listing.map_err(|error| Error::io("list", self.describe(name), error))?.objects)
+        Ok(listing
+            .map_err(|error| Error::io("list", self.describe(name), error))?
+            .objects)
     }
 
     /// Writes, lists and deletes an empty file. Returns the listing that has shown it.
@@ -194,7 +205,9 @@ impl Folder {
 
     /// The file with this path, if there is one.
     pub fn find(&self, path: &str) -> Result<Option<Object>, Error> {
-        self.backend.find(path).map_err(|error| Error::io("read", self.describe(path), error))
+        self.backend
+            .find(path)
+            .map_err(|error| Error::io("read", self.describe(path), error))
     }
 
     pub(crate) fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
@@ -209,14 +222,23 @@ impl Folder {
     }
 
     pub(crate) fn delete(&self, paths: &[&str]) -> Result<(), Error> {
-        let Some(first) = paths.first() else { return Ok(()) };
-        self.backend.delete(paths).map_err(|error| Error::io("delete", self.describe(first), error))
+        let Some(first) = paths.first() else {
+            return Ok(());
+        };
+        self.backend
+            .delete(paths)
+            .map_err(|error| Error::io("delete", self.describe(first), error))
     }
 
     /// Deletes a subfolder with all its files.
     pub(crate) fn delete_folder(&self, name: &str) -> Result<(), Error> {
         let objects = self.list_subfolder(name)?;
-        self.delete(&objects.iter().map(|object| object.path.as_str()).collect::<Vec<_>>())?;
+        self.delete(
+            &objects
+                .iter()
+                .map(|object| object.path.as_str())
+                .collect::<Vec<_>>(),
+        )?;
         let deleted = self.backend.delete_folder(name);
         deleted.map_err(|error| Error::io("delete", self.describe(name), error))
     }
@@ -249,5 +271,9 @@ impl Folder {
 }
 
 fn join(folder: &str, name: &str) -> String {
-    if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") }
+    if folder.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{folder}/{name}")
+    }
 }

@@ -24,17 +24,27 @@ impl Folder {
         let header_lines = header_lines.map_err(|error| Error::Input(BackupError::Read(error)))?;
         let header = format::read_header(header_lines.as_slice()).map_err(Error::Input)?;
         let is_new = self.find(name)?.is_none();
-        let mut upload =
-            self.backend.start_upload(name, header.estimated_bytes()).map_err(failed)?;
+        let mut upload = self
+            .backend
+            .start_upload(name, header.estimated_bytes())
+            .map_err(failed)?;
         let input = header_lines.as_slice().chain(input);
-        let mut copy = Tee { input, upload: &mut *upload, write_error: None };
+        let mut copy = Tee {
+            input,
+            upload: &mut *upload,
+            write_error: None,
+        };
         let verified = format::verify(&mut copy);
         if let Some(error) = copy.write_error {
             return Err(failed(error));
         }
         verified.map_err(Error::Input)?;
         upload.complete().map_err(failed)?;
-        Ok(Uploaded { folder: self.clone(), name: name.to_owned(), is_new })
+        Ok(Uploaded {
+            folder: self.clone(),
+            name: name.to_owned(),
+            is_new,
+        })
     }
 }
 
@@ -67,9 +77,14 @@ impl Uploaded {
     /// Verifies the copy in the store. Deletes a damaged one, unless it has replaced a file: perhaps
     /// only the read was damaged, and there may be no other backup.
     pub fn read_back(self) -> Result<BackupSummary, Error> {
-        let Self { folder, name, is_new } = self;
-        let object =
-            folder.find(&name)?.ok_or_else(|| Error::Empty { name: folder.describe(&name) })?;
+        let Self {
+            folder,
+            name,
+            is_new,
+        } = self;
+        let object = folder.find(&name)?.ok_or_else(|| Error::Empty {
+            name: folder.describe(&name),
+        })?;
         let copy = folder.verify(&object);
         if is_new && matches!(copy, Err(Error::Corrupt { .. })) {
             folder.delete(&[&name])?;

@@ -51,7 +51,11 @@ fn next_data<S: AsRef<[u8]>>(strings: &mut impl Iterator<Item = S>) -> io::Resul
         raw.put_u32_le(length_field(string.as_ref())?);
         raw.put_slice(string.as_ref());
     }
-    Ok(if raw.is_empty() { raw } else { lz4_flex::block::compress_prepend_size(&raw) })
+    Ok(if raw.is_empty() {
+        raw
+    } else {
+        lz4_flex::block::compress_prepend_size(&raw)
+    })
 }
 
 fn length_field(bytes: &[u8]) -> io::Result<u32> {
@@ -68,7 +72,11 @@ pub(super) struct Decoder<R> {
 
 impl<R: Read> Decoder<R> {
     pub(super) const fn new(reader: R) -> Self {
-        Self { reader, crc: 0, strings: Bytes::new() }
+        Self {
+            reader,
+            crc: 0,
+            strings: Bytes::new(),
+        }
     }
 
     /// The next string. `None` at the end, after which it must not be called again.
@@ -80,7 +88,10 @@ impl<R: Read> Decoder<R> {
             }
             self.strings = decompress(&data)?.into();
         }
-        let length = self.strings.try_get_u32_le().map_err(BackupError::corrupt)? as usize;
+        let length = self
+            .strings
+            .try_get_u32_le()
+            .map_err(BackupError::corrupt)? as usize;
         if length > self.strings.len() {
             return Err(BackupError::corrupt("a block is not valid"));
         }
@@ -96,7 +107,9 @@ impl<R: Read> Decoder<R> {
         let data = self.read(length)?;
         self.crc = crc32c::crc32c_append(self.crc, &data);
         if self.crc != head.get_u32_le() {
-            return Err(BackupError::corrupt("the checksum of a block does not match"));
+            return Err(BackupError::corrupt(
+                "the checksum of a block does not match",
+            ));
         }
         Ok(data)
     }
@@ -104,7 +117,13 @@ impl<R: Read> Decoder<R> {
     /// Allocates while the bytes arrive, because the length may be damaged.
     fn read(&mut self, length: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
-        if self.reader.by_ref().take(length as u64).read_to_end(&mut bytes)? < length {
+        if self
+            .reader
+            .by_ref()
+            .take(length as u64)
+            .read_to_end(&mut bytes)?
+            < length
+        {
             return Err(BackupError::corrupt("it is truncated"));
         }
         Ok(bytes)
@@ -124,5 +143,7 @@ fn decompress(data: &[u8]) -> Result<Vec<u8>, BackupError> {
 #[cfg(test)]
 pub(crate) fn decompress_all(bytes: &[u8]) -> Vec<u8> {
     let mut decoder = Decoder::new(bytes);
-    std::iter::from_fn(|| decoder.next().unwrap()).flatten().collect()
+    std::iter::from_fn(|| decoder.next().unwrap())
+        .flatten()
+        .collect()
 }

@@ -85,7 +85,10 @@ impl BackupHeader {
 
     /// About the length of the backup.
     pub fn estimated_bytes(&self) -> u64 {
-        let history_bytes = self.history.as_ref().map_or(0, |history| history.estimated_bytes);
+        let history_bytes = self
+            .history
+            .as_ref()
+            .map_or(0, |history| history.estimated_bytes);
         self.snapshot_bytes.saturating_add(history_bytes)
     }
 
@@ -93,7 +96,11 @@ impl BackupHeader {
         if applied.map(|at| (at.term.get(), at.index.get())) != Some((self.term, self.index)) {
             return Err(BackupError::Mismatch("index"));
         }
-        if keys == self.keys { Ok(()) } else { Err(BackupError::Mismatch("number of keys")) }
+        if keys == self.keys {
+            Ok(())
+        } else {
+            Err(BackupError::Mismatch("number of keys"))
+        }
     }
 }
 
@@ -138,21 +145,37 @@ impl Backup {
             }),
         };
         // An older release must not take a history for damage, and restore an older backup instead.
-        let version = if has_history { view.format().max(Format::RESTORES) } else { view.format() };
+        let version = if has_history {
+            view.format().max(Format::RESTORES)
+        } else {
+            view.format()
+        };
         let header_lines = encode_header(FORMAT, version, &header)?;
-        Ok(Self { header, header_lines, view, meta: copy.meta, history })
+        Ok(Self {
+            header,
+            header_lines,
+            view,
+            meta: copy.meta,
+            history,
+        })
     }
 
     /// Its length in bytes. `None` with a history, which is compressed while it is written.
     pub fn encoded_len(&self) -> Option<u64> {
-        let length = self.header.snapshot_bytes.saturating_add(self.header_lines.len() as u64);
+        let length = self
+            .header
+            .snapshot_bytes
+            .saturating_add(self.header_lines.len() as u64);
         self.history.is_none().then_some(length)
     }
 
     /// Its bytes, in chunks. Later writes do not change them. Blocks.
     pub fn chunks(&self) -> impl Iterator<Item = io::Result<Bytes>> {
         let state = snapshot::encode(&self.view, &self.meta, Form::Backup);
-        let history = self.history.iter().flat_map(|history| blocks::encode(history.parts()));
+        let history = self
+            .history
+            .iter()
+            .flat_map(|history| blocks::encode(history.parts()));
         std::iter::once(Ok(self.header_lines.clone()))
             .chain(state.map(|chunk| chunk.map_err(io::Error::other)))
             .chain(history)
@@ -180,10 +203,14 @@ pub fn read_header(mut reader: impl BufRead) -> Result<BackupHeader, BackupError
 pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
     let mut reader = counted(reader);
     let header = read_header(&mut reader)?;
-    let (state, meta) =
-        read_snapshot(&mut reader, &header, |snapshot| snapshot::verify(snapshot, Form::Backup))?;
+    let (state, meta) = read_snapshot(&mut reader, &header, |snapshot| {
+        snapshot::verify(snapshot, Form::Backup)
+    })?;
     header.check_content(state.applied, state.keys)?;
-    header.check_content(archive::decode_meta(meta.into()).map_err(invalid_meta)?, state.keys)?;
+    header.check_content(
+        archive::decode_meta(meta.into()).map_err(invalid_meta)?,
+        state.keys,
+    )?;
     let mut sink = DiscardValues::default();
     let decoder = HistoryDecoder::new(None, state.frontier, &mut sink);
     let history = read_history(&mut reader, &header, decoder)?;
@@ -218,7 +245,10 @@ pub(crate) fn import(
     let view = state.current();
     let keys = view.len() as u64;
     header.check_content(view.applied(), keys)?;
-    header.check_content(archive::decode_meta(meta.into()).map_err(invalid_meta)?, keys)?;
+    header.check_content(
+        archive::decode_meta(meta.into()).map_err(invalid_meta)?,
+        keys,
+    )?;
     let decoder = HistoryDecoder::new(Some(view), view.frontier(), sink);
     let history = read_history(&mut reader, &header, decoder)?;
     let summary = BackupSummary {
@@ -247,7 +277,11 @@ fn read_snapshot<R: Read, T>(
 ) -> Result<T, BackupError> {
     let mut snapshot = reader.take(header.snapshot_bytes);
     let decoded = decode(&mut snapshot)?;
-    if snapshot.limit() > 0 { Err(BackupError::Mismatch("length")) } else { Ok(decoded) }
+    if snapshot.limit() > 0 {
+        Err(BackupError::Mismatch("length"))
+    } else {
+        Ok(decoded)
+    }
 }
 
 /// Reads the rest of the file.

@@ -81,7 +81,11 @@ struct Versioned<T> {
 }
 
 fn encode_header(format: &str, version: Format, fields: &impl Serialize) -> io::Result<Bytes> {
-    let header = Versioned { format: format.to_owned(), version: version.get().into(), fields };
+    let header = Versioned {
+        format: format.to_owned(),
+        version: version.get().into(),
+        fields,
+    };
     let line = serde_json::to_string(&header)?;
     Ok(format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into())
 }
@@ -90,7 +94,10 @@ fn encode_header(format: &str, version: Format, fields: &impl Serialize) -> io::
 pub(crate) fn read_header_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut lines = Vec::new();
     for _ in 0..2 {
-        reader.by_ref().take(LINE_MAX_BYTES).read_until(b'\n', &mut lines)?;
+        reader
+            .by_ref()
+            .take(LINE_MAX_BYTES)
+            .read_until(b'\n', &mut lines)?;
     }
     Ok(lines)
 }
@@ -99,10 +106,15 @@ fn decode_header<T: DeserializeOwned>(format: &str, lines: &[u8]) -> Result<T, B
     if !lines.starts_with(format!("{{\"format\":\"{format}\"").as_bytes()) {
         return Err(BackupError::NotABackup);
     }
-    let line_len = lines.iter().position(|byte| *byte == b'\n').unwrap_or(lines.len());
+    let line_len = lines
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .unwrap_or(lines.len());
     let (line, checksum) = lines.split_at(line_len);
     if checksum != format!("\n{:08x}\n", crc32c::crc32c(line)).as_bytes() {
-        return Err(BackupError::corrupt("the checksum of its header does not match"));
+        return Err(BackupError::corrupt(
+            "the checksum of its header does not match",
+        ));
     }
     // The header of a newer version may have other fields.
     let any: Versioned<()> = serde_json::from_slice(line).map_err(BackupError::corrupt)?;
@@ -127,7 +139,10 @@ pub(crate) struct ChunkReader<I> {
 
 impl<I> ChunkReader<I> {
     pub(crate) const fn new(chunks: I) -> Self {
-        Self { current: Bytes::new(), rest: chunks }
+        Self {
+            current: Bytes::new(),
+            rest: chunks,
+        }
     }
 }
 

@@ -66,10 +66,22 @@ impl GenerationName {
 
 impl fmt::Display for GenerationName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { number, created_unix_ms, cluster_id, timeline, index } = self;
+        let Self {
+            number,
+            created_unix_ms,
+            cluster_id,
+            timeline,
+            index,
+        } = self;
         // Some file systems allow no colon.
-        let time = rfc3339(*created_unix_ms).replace(['-', ':'], "").replace(".000", "");
-        write!(f, "{number:06}-{time}-{cluster_id}-{timeline:06}-{:020}", index.get())
+        let time = rfc3339(*created_unix_ms)
+            .replace(['-', ':'], "")
+            .replace(".000", "");
+        write!(
+            f,
+            "{number:06}-{time}-{cluster_id}-{timeline:06}-{:020}",
+            index.get()
+        )
     }
 }
 
@@ -77,11 +89,17 @@ impl fmt::Display for GenerationName {
 fn parse_time(text: &str) -> Option<u64> {
     let parts = [0..4, 4..6, 6..11, 11..13, 13..16].map(|range| text.get(range));
     let [year, month, day_and_hour, minute, second] = parts;
-    parse_rfc3339(&format!("{}-{}-{}:{}:{}", year?, month?, day_and_hour?, minute?, second?))
+    parse_rfc3339(&format!(
+        "{}-{}-{}:{}:{}",
+        year?, month?, day_and_hour?, minute?, second?
+    ))
 }
 
 fn parse_index(text: &str) -> Option<Index> {
-    text.parse().ok().filter(|index| *index < INDEX_LIMIT).map(Index::new)
+    text.parse()
+        .ok()
+        .filter(|index| *index < INDEX_LIMIT)
+        .map(Index::new)
 }
 
 fn is_cluster_id(text: &str) -> bool {
@@ -90,7 +108,10 @@ fn is_cluster_id(text: &str) -> bool {
 
 /// The index in the name of an hourly backup of this cluster, which 0.2.0 has written.
 pub(crate) fn parse_hourly_name(name: &str, cluster_id: &str) -> Option<Index> {
-    let index = name.strip_prefix(cluster_id)?.strip_prefix('-')?.strip_suffix(FULL_SUFFIX)?;
+    let index = name
+        .strip_prefix(cluster_id)?
+        .strip_prefix('-')?
+        .strip_suffix(FULL_SUFFIX)?;
     parse_index(index).filter(|parsed| format!("{:020}", parsed.get()) == index)
 }
 
@@ -104,14 +125,22 @@ pub struct SegmentName {
 impl SegmentName {
     pub fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.strip_suffix(SEGMENT_SUFFIX)?.split_once('-')?;
-        let name = Self { first: parse_index(first)?, last: parse_index(last)? };
+        let name = Self {
+            first: parse_index(first)?,
+            last: parse_index(last)?,
+        };
         (name.first <= name.last.next() && name.to_string() == text).then_some(name)
     }
 }
 
 impl fmt::Display for SegmentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:020}-{:020}{SEGMENT_SUFFIX}", self.first.get(), self.last.get())
+        write!(
+            f,
+            "{:020}-{:020}{SEGMENT_SUFFIX}",
+            self.first.get(),
+            self.last.get()
+        )
     }
 }
 
@@ -128,13 +157,26 @@ mod tests {
         assert_eq!((name.number, name.timeline, name.index.get()), (8, 3, 42));
         assert_eq!(rfc3339(name.created_unix_ms), "2027-01-31T23:59:59.000Z");
         assert_eq!(name.full(), text);
-        for (from, to) in [("000008", "8"), ("T", "é"), ("ab", "x"), ("-000000000", "-999999999")]
-        {
-            assert_eq!(GenerationName::of_full(&text.replacen(from, to, 1)), None, "{to}");
+        for (from, to) in [
+            ("000008", "8"),
+            ("T", "é"),
+            ("ab", "x"),
+            ("-000000000", "-999999999"),
+        ] {
+            assert_eq!(
+                GenerationName::of_full(&text.replacen(from, to, 1)),
+                None,
+                "{to}"
+            );
         }
-        let segment =
-            |first, last| SegmentName { first: Index::new(first), last: Index::new(last) };
-        assert_eq!(SegmentName::parse(&segment(5, 4).to_string()), Some(segment(5, 4)));
+        let segment = |first, last| SegmentName {
+            first: Index::new(first),
+            last: Index::new(last),
+        };
+        assert_eq!(
+            SegmentName::parse(&segment(5, 4).to_string()),
+            Some(segment(5, 4))
+        );
         assert_eq!(SegmentName::parse(&segment(6, 4).to_string()), None);
     }
 }

@@ -33,7 +33,9 @@ pub(super) struct Sample {
 fn index_clock(unix_ms: u64) -> u64 {
     let first_ms = unix_ms.min(SLOWDOWN_UNIX_MS).saturating_sub(EPOCH_UNIX_MS);
     let later_ms = unix_ms.saturating_sub(SLOWDOWN_UNIX_MS);
-    later_ms.saturating_mul(LATER_INDEXES_PER_MS).saturating_add(first_ms * FIRST_INDEXES_PER_MS)
+    later_ms
+        .saturating_mul(LATER_INDEXES_PER_MS)
+        .saturating_add(first_ms * FIRST_INDEXES_PER_MS)
 }
 
 /// An index above all that the clusters of `backup` and `others` can have reached by now.
@@ -48,7 +50,10 @@ pub(super) fn restored_index(
     let clock = index_clock(now_unix_ms);
     // A cluster is ahead of the clock if it descends from a restore with a fast clock.
     let continued = others.iter().chain([&backup]).map(|sample| {
-        sample.index.get().saturating_add(clock.saturating_sub(index_clock(sample.unix_ms)))
+        sample
+            .index
+            .get()
+            .saturating_add(clock.saturating_sub(index_clock(sample.unix_ms)))
     });
     let index = continued.fold(clock, u64::max).saturating_add(1);
     if now_unix_ms >= LATEST_UNIX_MS || index >= INDEX_LIMIT {
@@ -65,7 +70,10 @@ mod tests {
     const YEAR_HOURS: u64 = 8766;
 
     fn sample(index: u64, hours: u64) -> Sample {
-        Sample { index: Index::new(index), unix_ms: EPOCH_UNIX_MS + hours * HOUR_MS }
+        Sample {
+            index: Index::new(index),
+            unix_ms: EPOCH_UNIX_MS + hours * HOUR_MS,
+        }
     }
 
     fn restored(backup: Sample, others: &[Sample], now_hours: u64) -> Result<u64, WrongClock> {
@@ -79,7 +87,11 @@ mod tests {
             let an_hour_later = |index: u64| index + HOUR_MS * per_ms;
             let first = restored(sample(5000, start), &[], start + 1).unwrap();
             assert!(first > an_hour_later(5000));
-            for backup in [sample(5000, start), sample(10, 1), sample(first + 1, start + 1)] {
+            for backup in [
+                sample(5000, start),
+                sample(10, 1),
+                sample(first + 1, start + 1),
+            ] {
                 assert!(restored(backup, &[], start + 2).unwrap() > an_hour_later(first));
             }
             let again = restored(sample(first, start + 1), &[], start + 1);

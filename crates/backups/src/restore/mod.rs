@@ -72,7 +72,9 @@ impl Source {
                 Archive::Backup(Box::new(summary))
             }
         };
-        let segments = plan.map(|plan| plan.replay(None, &mut |_| {})).transpose()?;
+        let segments = plan
+            .map(|plan| plan.replay(None, &mut |_| {}))
+            .transpose()?;
         Ok(Verified { archive, segments })
     }
 }
@@ -122,11 +124,20 @@ impl Loader<'_> {
         let mut replayed = None;
         let mut samples = Vec::new();
         if let Some(plan) = plan {
-            let replica = Replica { state: &mut state, storage: &storage };
+            let replica = Replica {
+                state: &mut state,
+                storage: &storage,
+            };
             replayed = Some(plan.replay(Some(replica), self.progress)?);
             samples = plan.samples;
         }
-        Ok(Loaded { archive, replayed, state, storage, samples })
+        Ok(Loaded {
+            archive,
+            replayed,
+            state,
+            storage,
+            samples,
+        })
     }
 }
 
@@ -143,13 +154,19 @@ pub struct Loaded {
 impl Loaded {
     /// The last entry of the old cluster that the state has.
     pub fn last(&self) -> Position {
-        let first = Position { term: Term::new(1), index: Index::default() };
+        let first = Position {
+            term: Term::new(1),
+            index: Index::default(),
+        };
         self.state.current().applied().unwrap_or(first)
     }
 
     /// The index of the restore, if it happens now.
     pub fn restored_index(&self, now_unix_ms: u64) -> Result<Index, WrongClock> {
-        let last = Sample { index: self.last().index, unix_ms: now_unix_ms };
+        let last = Sample {
+            index: self.last().index,
+            unix_ms: now_unix_ms,
+        };
         let backup = match &self.archive {
             Archive::Backup(backup) => Sample {
                 index: Index::new(backup.header.index),
@@ -158,7 +175,11 @@ impl Loaded {
             // A snapshot of etcd has no date.
             Archive::Etcd(_) => last,
         };
-        clock::restored_index(backup, &[self.samples.as_slice(), &[last]].concat(), now_unix_ms)
+        clock::restored_index(
+            backup,
+            &[self.samples.as_slice(), &[last]].concat(),
+            now_unix_ms,
+        )
     }
 
     /// Adds the record of the restore at `index`, from [`Self::restored_index`], and calls
@@ -171,7 +192,10 @@ impl Loaded {
     ) -> Result<Identity, StartError> {
         let mut state = self.state.clone();
         // A term never decreases.
-        let at = Position { term: self.last().term, index };
+        let at = Position {
+            term: self.last().term,
+            index,
+        };
         state.start_new_cluster(at, os.clock.wall_unix_ms());
         archive::write_new_cluster(os, &self.storage, state.current(), target)
     }

@@ -87,7 +87,10 @@ impl Plan {
             }
         }
         let name = folder.location.to_string();
-        let has_full = catalog.generations.iter().any(|generation| generation.full.is_some());
+        let has_full = catalog
+            .generations
+            .iter()
+            .any(|generation| generation.full.is_some());
         if has_full && target != Target::Latest {
             let reason =
                 format!("no generation has {target}. `bitacora backup list` shows what they have");
@@ -109,9 +112,14 @@ impl Plan {
         let described = folder.describe(&name.full());
         if target.is_before(name) {
             let reason = format!("this backup is from after {target}");
-            return Err(Error::Unsupported { name: described, reason });
+            return Err(Error::Unsupported {
+                name: described,
+                reason,
+            });
         }
-        let full = folder.find(&name.full())?.ok_or(Error::Empty { name: described })?;
+        let full = folder
+            .find(&name.full())?
+            .ok_or(Error::Empty { name: described })?;
         Ok(Self::new(folder, &folder.catalog()?, name, &full, target))
     }
 
@@ -154,7 +162,10 @@ impl Plan {
             reach(&self.folder, catalog, &self.base, None)?.last,
             fork.number
         );
-        Err(Error::Corrupt { name: self.folder.location.to_string(), reason })
+        Err(Error::Corrupt {
+            name: self.folder.location.to_string(),
+            reason,
+        })
     }
 
     /// Refuses to fall back to a timeline that ends earlier.
@@ -224,7 +235,9 @@ impl Plan {
                     return Err(Error::Incomplete { name, reason, last });
                 }
             }
-            report(&format!("skipping {name}, which belongs to no generation; name it to use it"));
+            report(&format!(
+                "skipping {name}, which belongs to no generation; name it to use it"
+            ));
         }
         Ok(())
     }
@@ -240,7 +253,9 @@ fn may_have(
     if target.is_before(base) {
         return Ok(false);
     }
-    let Target::Index(index) = target else { return Ok(true) };
+    let Target::Index(index) = target else {
+        return Ok(true);
+    };
     Ok(reach(folder, catalog, base, Some(index))?.end >= index)
 }
 
@@ -281,7 +296,9 @@ fn good_full<'a>(
         {
             return Ok(Some(full));
         }
-        Ok(_) => report(&format!("skipping {described}: its content does not match its name")),
+        Ok(_) => report(&format!(
+            "skipping {described}: its content does not match its name"
+        )),
         Err(error @ Error::Corrupt { .. }) => report(&format!("skipping {error}")),
         Err(error) => return Err(error),
     }

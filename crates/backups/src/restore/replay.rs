@@ -41,7 +41,9 @@ pub(super) struct Replica<'a> {
 
 impl Replica<'_> {
     fn apply(&mut self, at: Position, content: EntryContent) -> io::Result<()> {
-        self.state.apply_blocking(at, content).map_err(io::Error::other)?;
+        self.state
+            .apply_blocking(at, content)
+            .map_err(io::Error::other)?;
         if self.storage.is_flush_due(self.state.current()) {
             self.storage.flush(self.state.current())?;
             self.storage.attach(self.state);
@@ -62,7 +64,13 @@ impl Plan {
         let mut replay = Replay {
             plan: self,
             replica,
-            done: Replayed { generation, segments: 0, entries: 0, last, last_unix_ms: None },
+            done: Replayed {
+                generation,
+                segments: 0,
+                entries: 0,
+                last,
+                last_unix_ms: None,
+            },
             checked: last,
             end: last,
             damage: None,
@@ -107,7 +115,10 @@ impl Replay<'_, '_> {
         segments: &[SegmentFile],
         progress: &mut dyn FnMut(Progress<'_>),
     ) -> Result<ControlFlow<()>, Error> {
-        self.end = segments.iter().map(|file| file.name.last).fold(self.end, Index::max);
+        self.end = segments
+            .iter()
+            .map(|file| file.name.last)
+            .fold(self.end, Index::max);
         let start = self.done.last;
         let wanted = segments.iter().filter(|file| file.name.last > start);
         for batch in batches(wanted) {
@@ -141,7 +152,10 @@ impl Replay<'_, '_> {
         self.damage = None;
         self.done.segments += 1;
         let known = self.done.last.next().get() - file.name.first.get();
-        for entry in segment.entries.into_iter().skip(usize::try_from(known).unwrap_or(usize::MAX))
+        for entry in segment
+            .entries
+            .into_iter()
+            .skip(usize::try_from(known).unwrap_or(usize::MAX))
         {
             if self.is_at_target() || self.add_entry(&name, entry)?.is_break() {
                 return Ok(ControlFlow::Break(()));
@@ -150,7 +164,11 @@ impl Replay<'_, '_> {
         if let Some(expected) = segment.header.state_hash {
             self.check_hash(&name, &expected);
         }
-        Ok(if self.is_at_target() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        Ok(if self.is_at_target() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
     }
 
     fn decode(&self, file: &SegmentFile, name: &str, bytes: &[u8]) -> Result<Segment, Error> {
@@ -162,7 +180,10 @@ impl Replay<'_, '_> {
             || header.last_index != file.name.last.get()
         {
             let reason = "its content does not match its name".to_owned();
-            return Err(Error::Corrupt { name: name.to_owned(), reason });
+            return Err(Error::Corrupt {
+                name: name.to_owned(),
+                reason,
+            });
         }
         Ok(segment)
     }
@@ -171,7 +192,11 @@ impl Replay<'_, '_> {
     fn add_entry(&mut self, name: &str, entry: Bytes) -> Result<ControlFlow<()>, Error> {
         let index = self.done.last.next();
         let decoded = decode_entry(entry).and_then(|(at, content)| {
-            if at.index == index { Ok((at, content)) } else { Err(io::Error::other("wrong index")) }
+            if at.index == index {
+                Ok((at, content))
+            } else {
+                Err(io::Error::other("wrong index"))
+            }
         });
         let (at, content) = match decoded {
             Ok(decoded) => decoded,
@@ -205,7 +230,9 @@ impl Replay<'_, '_> {
 
     /// What was replayed, unless the last hash was wrong.
     fn result(&self) -> Result<Replayed, Error> {
-        let Some(name) = &self.mismatch else { return Ok(self.done) };
+        let Some(name) = &self.mismatch else {
+            return Ok(self.done);
+        };
         let reason = format!("after {name}, the state differs from that of the leader");
         Err(self.incomplete(reason, self.checked))
     }
@@ -231,7 +258,11 @@ impl Replay<'_, '_> {
     }
 
     fn incomplete(&self, reason: String, last: Index) -> Error {
-        Error::Incomplete { name: self.plan.folder.location.to_string(), reason, last }
+        Error::Incomplete {
+            name: self.plan.folder.location.to_string(),
+            reason,
+            last,
+        }
     }
 }
 

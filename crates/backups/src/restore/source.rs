@@ -97,14 +97,18 @@ impl Source {
             (None, _) => return Err(no_segments(location)),
         }
         match (location, location.split()) {
-            _ if location.is_stdio() => {
-                Ok(Self::new("stdin".to_owned(), None, Box::new(io::stdin().lock())))
-            }
+            _ if location.is_stdio() => Ok(Self::new(
+                "stdin".to_owned(),
+                None,
+                Box::new(io::stdin().lock()),
+            )),
             (Location::Local(path), _) => {
                 Self::open_file(path).map_err(|error| Error::io("read", location, error))
             }
             (Location::Remote { .. }, split) => {
-                let missing = || Error::Empty { name: location.to_string() };
+                let missing = || Error::Empty {
+                    name: location.to_string(),
+                };
                 let (parent, name) = split.ok_or_else(missing)?;
                 let folder = Folder::open(&parent, os, stop)?;
                 Self::open_object(&folder, &folder.find(name)?.ok_or_else(missing)?)
@@ -113,24 +117,44 @@ impl Source {
     }
 
     fn new(name: String, length: Option<u64>, reader: Box<dyn Read>) -> Self {
-        Self { name, length, reader, file: None, plan: None }
+        Self {
+            name,
+            length,
+            reader,
+            file: None,
+            plan: None,
+        }
     }
 
     fn open_file(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
         let length = metadata.is_file().then_some(metadata.len());
-        let source = Self::new(path.display().to_string(), length, Box::new(file.try_clone()?));
-        Ok(Self { file: metadata.is_file().then_some(file), ..source })
+        let source = Self::new(
+            path.display().to_string(),
+            length,
+            Box::new(file.try_clone()?),
+        );
+        Ok(Self {
+            file: metadata.is_file().then_some(file),
+            ..source
+        })
     }
 
     fn open_object(folder: &Folder, object: &Object) -> Result<Self, Error> {
-        Ok(Self::new(folder.describe(&object.path), Some(object.size_bytes), folder.read(object)?))
+        Ok(Self::new(
+            folder.describe(&object.path),
+            Some(object.size_bytes),
+            folder.read(object)?,
+        ))
     }
 
     fn open_plan(plan: Plan) -> Result<Self, Error> {
         let source = Self::open_object(&plan.folder, &plan.full)?;
-        Ok(Self { plan: Some(plan), ..source })
+        Ok(Self {
+            plan: Some(plan),
+            ..source
+        })
     }
 
     /// Like [`Self::open`], for a folder that was listed already.
@@ -141,7 +165,9 @@ impl Source {
         report: &dyn Fn(&str),
     ) -> Result<Self, Error> {
         if listing.is_empty() {
-            return Err(Error::Empty { name: folder.location.to_string() });
+            return Err(Error::Empty {
+                name: folder.location.to_string(),
+            });
         }
         let catalog = Catalog::from(listing);
         let may_be_newest = |link: &&String| {
@@ -153,10 +179,17 @@ impl Source {
         if let Some(link) = catalog.others.broken_links.iter().find(may_be_newest) {
             let why = "this link has no target, and may name the newest backup. Mount its volume, \
                        remove the link, or name a backup";
-            return Err(Error::io("read", folder.describe(link), io::Error::other(why)));
+            return Err(Error::io(
+                "read",
+                folder.describe(link),
+                io::Error::other(why),
+            ));
         }
         for name in &catalog.others.folders {
-            report(&format!("skipping the folder {}; name it to use it", folder.describe(name)));
+            report(&format!(
+                "skipping the folder {}; name it to use it",
+                folder.describe(name)
+            ));
         }
         if let Some(plan) = Plan::choose(folder, &catalog, target, report)? {
             return Self::open_plan(plan);
@@ -164,7 +197,10 @@ impl Source {
         if target != Target::Latest {
             return Err(no_segments(&folder.location));
         }
-        Self::open_object(folder, newest_single_backup(folder, &catalog.others.objects, report)?)
+        Self::open_object(
+            folder,
+            newest_single_backup(folder, &catalog.others.objects, report)?,
+        )
     }
 
     /// Imports a snapshot of etcd. One that cannot seek is first copied to `temp_dir`.
@@ -174,9 +210,17 @@ impl Source {
         values: &mut dyn ValueSink,
         temp_dir: &Path,
     ) -> Result<Opened, Error> {
-        let Self { name, mut reader, file, .. } = self;
+        let Self {
+            name,
+            mut reader,
+            file,
+            ..
+        } = self;
         let mut start = Vec::new();
-        let read = reader.by_ref().take(etcd::SIGNATURE_BYTES as u64).read_to_end(&mut start);
+        let read = reader
+            .by_ref()
+            .take(etcd::SIGNATURE_BYTES as u64)
+            .read_to_end(&mut start);
         read.map_err(|error| Error::io("read", &name, error))?;
         let is_etcd = etcd::has_signature(&start);
         let reader = Cursor::new(start).chain(reader);
@@ -202,7 +246,9 @@ impl Source {
 }
 
 fn is_object(location: &Location, os: &Os, stop: &StopToken) -> Result<bool, Error> {
-    let Some((parent, name)) = location.split() else { return Ok(false) };
+    let Some((parent, name)) = location.split() else {
+        return Ok(false);
+    };
     Ok(Folder::open(&parent, os, stop)?.find(name)?.is_some())
 }
 
@@ -281,7 +327,11 @@ fn sort_newest_first(candidates: &mut [Candidate<'_>], report: &dyn Fn(&str)) {
         *last = header.created_unix_ms.max(*last);
     }
     candidates.sort_by_key(|Candidate { header, .. }| {
-        Reverse((last_unix_ms.get(&header.cluster_id), header.term, header.index))
+        Reverse((
+            last_unix_ms.get(&header.cluster_id),
+            header.term,
+            header.index,
+        ))
     });
     if last_unix_ms.len() > 1 {
         report("the folder has backups of several clusters. The newest of each, in order:");

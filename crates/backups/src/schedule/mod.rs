@@ -127,7 +127,10 @@ impl Schedule {
             metrics: metrics.clone(),
             shared: Mutex::default(),
         }));
-        metrics.state.backup_interval.set(config.backups.interval.as_secs());
+        metrics
+            .state
+            .backup_interval
+            .set(config.backups.interval.as_secs());
         tasks.spawn("backups", OnError::Log, Task::new(schedule.clone()).run());
         tasks.spawn("backup-lag", OnError::Log, schedule.clone().measure_lag());
         Some(schedule)
@@ -172,7 +175,8 @@ impl Schedule {
         let known = lock(&self.0.shared).tip.clone();
         // Its view may lack entries in the folder. Then the continuity is not proved, and nothing happens.
         let mut writer = Writer::new(folder, raft.clone(), cluster_id, survey, known.as_ref());
-        self.end_of(&raft.view()).map_or(Ok(()), |end| writer.append(end))
+        self.end_of(&raft.view())
+            .map_or(Ok(()), |end| writer.append(end))
     }
 
     fn log_unsaved(&self, error: &dyn Display) {
@@ -180,7 +184,13 @@ impl Schedule {
     }
 
     fn open_folder(&self, stop: &StopToken) -> Result<Folder, Error> {
-        let Inner { dir, os, consensus, log_segment_bytes, .. } = &*self.0;
+        let Inner {
+            dir,
+            os,
+            consensus,
+            log_segment_bytes,
+            ..
+        } = &*self.0;
         let reserve_bytes = consensus.disks.local_space().enough.saturating_mul(2);
         let log_bytes = log_segment_bytes.saturating_mul(RESERVED_LOG_SEGMENTS);
         Folder::create(dir, os, stop, reserve_bytes.saturating_add(log_bytes))
@@ -188,7 +198,10 @@ impl Schedule {
 
     fn end_of(&self, view: &StateView) -> Option<End> {
         let is_suspect = self.0.consensus.raft.divergence().is_suspect();
-        Some(End { position: view.applied()?, hash: (!is_suspect).then(|| view.hash()) })
+        Some(End {
+            position: view.applied()?,
+            hash: (!is_suspect).then(|| view.hash()),
+        })
     }
 
     fn leads(&self) -> bool {
@@ -205,12 +218,19 @@ impl Schedule {
         // The time of the oldest unsaved entry. Finding it may read a table.
         let mut known: Option<(Saved, u64)> = None;
         while stop.sleep(LAG_INTERVAL).await {
-            let saved = if self.leads() { lock(&self.0.shared).saved } else { None };
+            let saved = if self.leads() {
+                lock(&self.0.shared).saved
+            } else {
+                None
+            };
             if known.map(|(saved, _)| saved) != saved {
                 known = None;
             }
             if let (Some(saved), None) = (saved, known) {
-                known = self.oldest_unsaved_unix_ms(saved).await.map(|unix_ms| (saved, unix_ms));
+                known = self
+                    .oldest_unsaved_unix_ms(saved)
+                    .await
+                    .map(|unix_ms| (saved, unix_ms));
             }
             self.publish_lag(saved, known.map(|(_, unix_ms)| unix_ms));
         }
@@ -229,8 +249,12 @@ impl Schedule {
             return None;
         }
         // The record may be removed or damaged. Then the history begins at about its time.
-        let find =
-            move || view.record_unix_ms(next).ok().flatten().or(view.history_start_unix_ms());
+        let find = move || {
+            view.record_unix_ms(next)
+                .ok()
+                .flatten()
+                .or(view.history_start_unix_ms())
+        };
         let found = self.0.tasks.spawn_blocking("backup-lag", find).await;
         Some(found.ok().flatten().unwrap_or_else(|| self.now_unix_ms()))
     }

@@ -25,12 +25,19 @@ fn surplus(created_unix_ms: &[u64], kept: usize) -> BTreeSet<usize> {
         }
     }
     let count = created_unix_ms.len().saturating_sub(kept.max(1));
-    first_to_go.into_iter().chain(last_to_go).take(count).collect()
+    first_to_go
+        .into_iter()
+        .chain(last_to_go)
+        .take(count)
+        .collect()
 }
 
 /// Deletes only what is older than `verified`. Continues after a refused delete.
 pub(crate) fn prune(folder: &Folder, verified: &GenerationName, kept: usize) -> Result<(), Error> {
-    let Catalog { mut generations, others } = folder.catalog()?;
+    let Catalog {
+        mut generations,
+        others,
+    } = folder.catalog()?;
     generations.retain(|Generation { name, .. }| {
         name.cluster_id == verified.cluster_id && name.number < verified.number
     });
@@ -43,7 +50,10 @@ pub(crate) fn prune(folder: &Folder, verified: &GenerationName, kept: usize) -> 
         }
     }
     let hourly_times = hourly.iter().map(|object| object.modified_unix_ms);
-    let times = complete.iter().chain([&verified]).map(|name| name.created_unix_ms);
+    let times = complete
+        .iter()
+        .chain([&verified])
+        .map(|name| name.created_unix_ms);
     let surplus = surplus(&hourly_times.chain(times).collect::<Vec<_>>(), kept);
     let is_kept: BTreeMap<_, _> = (hourly.len()..)
         .zip(complete)
@@ -73,10 +83,19 @@ pub(crate) fn prune(folder: &Folder, verified: &GenerationName, kept: usize) -> 
 /// The marker stays until the segments are gone, so that the next attempt finishes the work.
 fn delete_generation(folder: &Folder, name: &GenerationName) -> Result<(), Error> {
     let segments = folder.contents(name)?.segments;
-    folder.delete(&segments.iter().map(|file| file.object.path.as_str()).collect::<Vec<_>>())?;
+    folder.delete(
+        &segments
+            .iter()
+            .map(|file| file.object.path.as_str())
+            .collect::<Vec<_>>(),
+    )?;
     folder.delete_folder(&name.folder())?;
     folder.delete(&[&name.full()])?;
-    tracing::info!(event = "backup_deleted", generation = name.number, "deleted old backups");
+    tracing::info!(
+        event = "backup_deleted",
+        generation = name.number,
+        "deleted old backups"
+    );
     Ok(())
 }
 

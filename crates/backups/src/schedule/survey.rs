@@ -51,11 +51,18 @@ impl Survey {
         let tip = own.iter().find_map(|(generation, contents)| {
             let SegmentFile { name, object } = contents.last_segment()?;
             let generation = generation.name.clone();
-            let tip = Tip { generation, last: name.last, is_forked: contents.is_forked };
+            let tip = Tip {
+                generation,
+                last: name.last,
+                is_forked: contents.is_forked,
+            };
             Some((tip, object.clone()))
         });
         Ok(Self {
-            highest: catalog.generations.last().map(|generation| generation.name.clone()),
+            highest: catalog
+                .generations
+                .last()
+                .map(|generation| generation.name.clone()),
             tip,
             base: find_base(folder, &catalog, &own),
             other_writer: other_writer(&catalog, cluster_id, now_unix_ms),
@@ -104,7 +111,11 @@ fn find_base(folder: &Folder, catalog: &Catalog, own: &[(&Generation, Contents)]
         segment_bytes: 0,
         reach: Reach::new(name),
     };
-    for (_, contents) in own.iter().rev().filter(|(other, _)| other.name.shares_timeline(name)) {
+    for (_, contents) in own
+        .iter()
+        .rev()
+        .filter(|(other, _)| other.name.shares_timeline(name))
+    {
         base.reach.extend(contents);
         base.segment_bytes += contents.segment_bytes();
     }
@@ -112,7 +123,10 @@ fn find_base(folder: &Folder, catalog: &Catalog, own: &[(&Generation, Contents)]
 }
 
 fn other_writer(catalog: &Catalog, cluster_id: &str, now_unix_ms: u64) -> Option<String> {
-    let names = catalog.generations.iter().map(|generation| &generation.name);
+    let names = catalog
+        .generations
+        .iter()
+        .map(|generation| &generation.name);
     let mut since_first_own = names.skip_while(|name| name.cluster_id != cluster_id);
     let other = since_first_own.find(|name| {
         name.cluster_id != cluster_id && now_unix_ms.abs_diff(name.created_unix_ms) < DAY_MS

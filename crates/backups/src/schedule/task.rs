@@ -42,7 +42,11 @@ struct Backoff {
 
 impl Backoff {
     fn new(first: Duration) -> Self {
-        Self { first, pause: Duration::ZERO, ends: Instant::now() }
+        Self {
+            first,
+            pause: Duration::ZERO,
+            ends: Instant::now(),
+        }
     }
 
     fn has_ended(&self) -> bool {
@@ -52,7 +56,11 @@ impl Backoff {
     /// A full backup begins. The pause doubles, unless none was needed for as long as the last one.
     fn on_start(&mut self) {
         let was_quiet = self.ends.elapsed() >= self.pause;
-        self.pause = if was_quiet { self.first } else { FULL_PAUSE_MAX.min(2 * self.pause) };
+        self.pause = if was_quiet {
+            self.first
+        } else {
+            FULL_PAUSE_MAX.min(2 * self.pause)
+        };
     }
 
     fn on_end(&mut self) {
@@ -139,7 +147,11 @@ impl Task {
             } else if next_check.is_some_and(|next| Instant::now() >= next) {
                 self.check_folder().await;
                 let pause = self.schedule.0.interval.min(REPORT_PAUSE);
-                next_check = self.problems.upload.is_some().then(|| Instant::now() + pause);
+                next_check = self
+                    .problems
+                    .upload
+                    .is_some()
+                    .then(|| Instant::now() + pause);
             }
             self.publish();
             sleep(POLL_INTERVAL).await;
@@ -147,7 +159,10 @@ impl Task {
     }
 
     fn follow_leadership(&mut self) {
-        let term = self.schedule.leads().then(|| self.schedule.0.consensus.raft.term());
+        let term = self
+            .schedule
+            .leads()
+            .then(|| self.schedule.0.consensus.raft.term());
         if term == self.tenure.as_ref().map(|tenure| tenure.term) {
             return;
         }
@@ -159,16 +174,23 @@ impl Task {
             next_survey: now,
             other_writer: None,
         });
-        let unknown = Saved::Unknown { since_unix_ms: self.schedule.now_unix_ms() };
+        let unknown = Saved::Unknown {
+            since_unix_ms: self.schedule.now_unix_ms(),
+        };
         lock(&self.schedule.0.shared).saved = term.map(|_| unknown);
         // They are the business of the next leader.
-        self.problems = Problems { upload: self.problems.upload.take(), ..Problems::default() };
+        self.problems = Problems {
+            upload: self.problems.upload.take(),
+            ..Problems::default()
+        };
     }
 
     async fn check_folder(&mut self) {
         let checked = self.schedule.blocking("backup-check", |schedule| {
             let node = &schedule.0.consensus.cluster.identity().name;
-            schedule.open_folder(&schedule.0.tasks.stop_token())?.probe(node)
+            schedule
+                .open_folder(&schedule.0.tasks.stop_token())?
+                .probe(node)
         });
         self.problems.upload = checked.await.err().map(|error| self.report(&error));
     }
@@ -201,11 +223,14 @@ impl Task {
             self.survey(tenure).await?;
         }
         self.schedule.confirm(tenure.term).await?;
-        let Some(writer) = &mut tenure.writer else { return Ok(()) };
+        let Some(writer) = &mut tenure.writer else {
+            return Ok(());
+        };
         let copy = StateCopy::of_running(&self.schedule.0.consensus.raft);
         // An entry of a later term may be on a timeline that this node does not know.
-        let copy =
-            copy.filter(|copy| copy.applied.term == tenure.term).ok_or(StepError::Deposed)?;
+        let copy = copy
+            .filter(|copy| copy.applied.term == tenure.term)
+            .ok_or(StepError::Deposed)?;
         let end = self.schedule.end_of(&copy.view).ok_or(StepError::Deposed)?;
         let now_unix_ms = self.schedule.now_unix_ms();
         let may_begin = self.full.is_none() && end.hash.is_some();
@@ -215,8 +240,10 @@ impl Task {
         let due = reason.map(|reason| (reason, copy));
         let had_tip = writer.tip().is_some();
 
-        let appended =
-            self.schedule.with_writer("backup-segment", writer, move |it| it.append(end)).await;
+        let appended = self
+            .schedule
+            .with_writer("backup-segment", writer, move |it| it.append(end))
+            .await;
         self.publish_saved(writer);
         appended?;
         if had_tip && writer.tip().is_none() {
@@ -225,11 +252,19 @@ impl Task {
         if let Some((reason, copy)) = due {
             let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms);
             let backup = backup.map_err(|error| Error::io("encode", "a backup", error))?;
-            tracing::info!(event = "backup_started", "a new generation begins, because {reason}");
+            tracing::info!(
+                event = "backup_started",
+                "a new generation begins, because {reason}"
+            );
             self.reason = reason;
-            self.begin_generation(tenure.term, writer, backup, end).await?;
+            self.begin_generation(tenure.term, writer, backup, end)
+                .await?;
         }
-        if end.hash.is_none() { Err(StepError::Suspect) } else { Ok(()) }
+        if end.hash.is_none() {
+            Err(StepError::Suspect)
+        } else {
+            Ok(())
+        }
     }
 
     async fn survey(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
@@ -244,11 +279,21 @@ impl Task {
         let known = tenure.writer.as_ref().and_then(Writer::tip).cloned();
         let proved = self.schedule.blocking("backup-survey", move |schedule| {
             let raft = schedule.0.consensus.raft.clone();
-            Ok(Writer::new(folder, raft, schedule.0.cluster_id.clone(), survey, known.as_ref()))
+            Ok(Writer::new(
+                folder,
+                raft,
+                schedule.0.cluster_id.clone(),
+                survey,
+                known.as_ref(),
+            ))
         });
         let writer = tenure.writer.insert(proved.await?);
         self.publish_saved(writer);
-        let pause = self.schedule.0.interval.saturating_mul(INTERVALS_PER_SURVEY);
+        let pause = self
+            .schedule
+            .0
+            .interval
+            .saturating_mul(INTERVALS_PER_SURVEY);
         tenure.next_survey = Instant::now() + pause.min(SURVEY_PAUSE_MAX);
         Ok(())
     }
@@ -272,8 +317,9 @@ impl Task {
         self.schedule.confirm(term).await?;
         let folder = writer.folder.clone();
         let kept = self.schedule.0.kept;
-        let written =
-            self.schedule.blocking("backup-full", move |_| write_full(&folder, name, backup, kept));
+        let written = self.schedule.blocking("backup-full", move |_| {
+            write_full(&folder, name, backup, kept)
+        });
         let written = written.map(|result| match result {
             Err(StepError::Folder(error @ Error::Input(_))) => Err(StepError::Invalid(error)),
             result => result,
@@ -283,19 +329,31 @@ impl Task {
     }
 
     const fn backoff(&mut self, reason: Reason) -> &mut Backoff {
-        if reason.is_repair() { &mut self.repair_backoff } else { &mut self.routine_backoff }
+        if reason.is_repair() {
+            &mut self.repair_backoff
+        } else {
+            &mut self.routine_backoff
+        }
     }
 
     fn collect_full(&mut self) {
-        let Some(result) = self.full.as_mut().and_then(FutureExt::now_or_never) else { return };
+        let Some(result) = self.full.as_mut().and_then(FutureExt::now_or_never) else {
+            return;
+        };
         self.full = None;
         self.backoff(self.reason).on_end();
         // The next leader may have removed the incomplete file, which is no failure of this node.
-        let Some(tenure) = &mut self.tenure else { return };
+        let Some(tenure) = &mut self.tenure else {
+            return;
+        };
         tenure.next_survey = Instant::now();
         tenure.next_upload = Instant::now();
         match result {
-            Ok(FullResult { name, has_damaged_history, pruned }) => {
+            Ok(FullResult {
+                name,
+                has_damaged_history,
+                pruned,
+            }) => {
                 self.schedule
                     .0
                     .metrics
@@ -318,8 +376,16 @@ impl Task {
     }
 
     fn publish(&self) {
-        let Problems { upload, full, prune, damaged_history } = &self.problems;
-        let other_writer = self.tenure.as_ref().and_then(|tenure| tenure.other_writer.as_ref());
+        let Problems {
+            upload,
+            full,
+            prune,
+            damaged_history,
+        } = &self.problems;
+        let other_writer = self
+            .tenure
+            .as_ref()
+            .and_then(|tenure| tenure.other_writer.as_ref());
         let warnings = [
             other_writer.map(|cluster| {
                 format!(
@@ -328,22 +394,33 @@ impl Task {
                     self.schedule.0.dir
                 )
             }),
-            prune.as_ref().map(|error| format!("old backups are not deleted: {error}")),
+            prune
+                .as_ref()
+                .map(|error| format!("old backups are not deleted: {error}")),
             damaged_history.map(|number| {
                 format!("generation {number} lacks older records, which were damaged on this node")
             }),
         ];
         let mut shared = lock(&self.schedule.0.shared);
         shared.error = upload.clone().or_else(|| full.clone());
-        shared.warning =
-            warnings.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"));
+        shared.warning = warnings
+            .into_iter()
+            .flatten()
+            .reduce(|all, next| format!("{all}; {next}"));
     }
 
     /// Counts a failure, and logs it unless the last one was recent. Returns its text.
     fn report(&mut self, error: &StepError) -> String {
         let inner = &self.schedule.0;
-        inner.metrics.state.snapshots.increment(SnapshotOp::Create, OkOrError::Error);
-        if self.last_report.is_none_or(|last| last.elapsed() >= REPORT_PAUSE) {
+        inner
+            .metrics
+            .state
+            .snapshots
+            .increment(SnapshotOp::Create, OkOrError::Error);
+        if self
+            .last_report
+            .is_none_or(|last| last.elapsed() >= REPORT_PAUSE)
+        {
             self.last_report = Some(Instant::now());
             tracing::error!(event = "backup_failed", dir = %inner.dir, %error, "cannot write a backup");
         }
@@ -383,7 +460,9 @@ impl Schedule {
         step: impl FnOnce(&mut Writer) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, StepError> {
         let mut copy = writer.clone();
-        let (result, changed) = self.blocking(name, move |_| Ok((step(&mut copy), copy))).await?;
+        let (result, changed) = self
+            .blocking(name, move |_| Ok((step(&mut copy), copy)))
+            .await?;
         *writer = changed;
         Ok(result?)
     }
@@ -405,15 +484,28 @@ fn write_full(
     folder.list_with(Some(&file))?;
     folder.put_marker(&name, Marker::Verified)?;
     let file = folder.describe(&file);
-    tracing::info!(event = "backup_written", file, bytes = summary.bytes, "wrote a full backup");
+    tracing::info!(
+        event = "backup_written",
+        file,
+        bytes = summary.bytes,
+        "wrote a full backup"
+    );
     let has_damaged_history = summary.history.is_some_and(|history| history.is_damaged);
     if has_damaged_history {
-        tracing::warn!(event = "backup_history_damaged", file, "the backup lacks older records");
+        tracing::warn!(
+            event = "backup_history_damaged",
+            file,
+            "the backup lacks older records"
+        );
     }
     let pruned = prune(folder, &name, kept).inspect_err(|error| {
         tracing::warn!(event = "backup_not_deleted", %error, "old backups cannot be deleted");
     });
-    Ok(FullResult { name, has_damaged_history, pruned })
+    Ok(FullResult {
+        name,
+        has_damaged_history,
+        pruned,
+    })
 }
 
 #[cfg(test)]

@@ -57,7 +57,10 @@ pub(super) enum Reason {
 impl Reason {
     /// Whether a restore may lack new writes until the generation is complete.
     pub(super) const fn is_repair(self) -> bool {
-        matches!(self, Self::First | Self::NoContinuity | Self::Incomplete | Self::FromFuture)
+        matches!(
+            self,
+            Self::First | Self::NoContinuity | Self::Incomplete | Self::FromFuture
+        )
     }
 }
 
@@ -108,7 +111,14 @@ impl Writer {
             Continuity::Proved(_) | Continuity::Unknown => survey.base,
             Continuity::Damaged | Continuity::Forked => None,
         };
-        Self { folder, raft, cluster_id, highest: survey.highest, continuity, base }
+        Self {
+            folder,
+            raft,
+            cluster_id,
+            highest: survey.highest,
+            continuity,
+            base,
+        }
     }
 
     pub(super) const fn tip(&self) -> Option<&Tip> {
@@ -132,8 +142,12 @@ impl Writer {
 
     /// `basis` is that of the current state.
     pub(super) fn reason_for_generation(&self, basis: &Basis, now_unix_ms: u64) -> Option<Reason> {
-        let Some(highest) = &self.highest else { return Some(Reason::First) };
-        let Some(tip) = self.tip() else { return Some(Reason::NoContinuity) };
+        let Some(highest) = &self.highest else {
+            return Some(Reason::First);
+        };
+        let Some(tip) = self.tip() else {
+            return Some(Reason::NoContinuity);
+        };
         let is_complete = |base: &&Base| base.name == *highest && base.reach.last >= tip.last;
         let Some(base) = self.base.as_ref().filter(is_complete) else {
             return Some(Reason::Incomplete);
@@ -155,7 +169,11 @@ impl Writer {
 
     /// Uploads the entries up to `end`. If the log lacks one, the continuity ends.
     pub(super) fn append(&mut self, end: End) -> Result<(), Error> {
-        while let Some(tip) = self.tip().filter(|tip| tip.last < end.position.index).cloned() {
+        while let Some(tip) = self
+            .tip()
+            .filter(|tip| tip.last < end.position.index)
+            .cloned()
+        {
             match self.read_segment(tip.last.next(), end) {
                 Ok(segment) => self.put_segment(tip, &segment)?,
                 Err(error) => {
@@ -177,8 +195,11 @@ impl Writer {
         self.read_applied(end.position)?;
         let entries = read_entries(&self.raft, first..end.position.index.next(), SEGMENT_BYTES)?;
         let last = Index::new(first.get() + entries.len() as u64 - 1);
-        let hash =
-            if last == end.position.index { end.hash } else { trusted_hash(&self.raft, last) };
+        let hash = if last == end.position.index {
+            end.hash
+        } else {
+            trusted_hash(&self.raft, last)
+        };
         let header = SegmentHeader {
             cluster_id: self.cluster_id.clone(),
             first_index: first.get(),
@@ -193,17 +214,24 @@ impl Writer {
         let entry = read_entry(&self.raft, position.index)?;
         let (found, _) = decode_entry(entry.clone())?;
         if found != position {
-            return Err(io::Error::other(format!("the log has another entry {}", position.index)));
+            return Err(io::Error::other(format!(
+                "the log has another entry {}",
+                position.index
+            )));
         }
         Ok(entry)
     }
 
     /// Adds a segment that continues `tip`.
     fn put_segment(&mut self, tip: Tip, segment: &Segment) -> Result<(), Error> {
-        let name =
-            SegmentName { first: tip.last.next(), last: Index::new(segment.header.last_index) };
+        let name = SegmentName {
+            first: tip.last.next(),
+            last: Index::new(segment.header.last_index),
+        };
         let path = format!("{}/{name}", tip.generation.folder());
-        let bytes = segment.encode().map_err(|error| Error::io("encode", &path, error))?;
+        let bytes = segment
+            .encode()
+            .map_err(|error| Error::io("encode", &path, error))?;
         let length = bytes.len() as u64;
         self.folder.put(&path, bytes)?;
         if let Some(base) = &mut self.base
@@ -213,7 +241,10 @@ impl Writer {
             base.reach.last = base.reach.last.max(name.last);
             base.segment_bytes += length;
         }
-        self.continuity = Continuity::Proved(Tip { last: name.last, ..tip });
+        self.continuity = Continuity::Proved(Tip {
+            last: name.last,
+            ..tip
+        });
         Ok(())
     }
 
@@ -253,8 +284,18 @@ impl Writer {
             last_entry_digest: last_entry.map(|entry| entry_digest(&entry)),
             state_hash: end.hash.map(|hash| hash.to_string()),
         };
-        let tip = Tip { generation: name.clone(), last: index, is_forked };
-        self.put_segment(tip, &Segment { header, entries: Vec::new() })?;
+        let tip = Tip {
+            generation: name.clone(),
+            last: index,
+            is_forked,
+        };
+        self.put_segment(
+            tip,
+            &Segment {
+                header,
+                entries: Vec::new(),
+            },
+        )?;
         self.highest = Some(name.clone());
         Ok(name)
     }
@@ -269,7 +310,9 @@ fn prove(folder: &Folder, raft: &Raft, tip: Tip, segment: &Object) -> Continuity
     if tip.last >= raft.view().next_index() {
         return Continuity::Forked;
     }
-    let Some(header) = verify_segment(folder, segment) else { return Continuity::Damaged };
+    let Some(header) = verify_segment(folder, segment) else {
+        return Continuity::Damaged;
+    };
     let (Some(digest), Ok(entry)) = (header.last_entry_digest, read_entry(raft, tip.last)) else {
         return Continuity::Unknown;
     };

@@ -14,7 +14,9 @@ use crate::{Archive, BackupError, Segment, SegmentHeader};
 const OF_0_2_0: &[u8] = include_bytes!("../../../../tests/data/formats/backup.bin");
 
 fn golden(name: &str, create: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/formats").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../tests/data/formats")
+        .join(name);
     if !path.exists() && std::env::var_os("UPDATE_GENERATED").is_some() {
         std::fs::write(&path, create()).unwrap();
     }
@@ -22,7 +24,9 @@ fn golden(name: &str, create: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
 }
 
 fn golden_with_history() -> Vec<u8> {
-    golden("backup-history.bin", || Cluster::with_writes(12).backup(Content::KeysAndHistory))
+    golden("backup-history.bin", || {
+        Cluster::with_writes(12).backup(Content::KeysAndHistory)
+    })
 }
 
 fn sample_segment() -> Segment {
@@ -33,7 +37,10 @@ fn sample_segment() -> Segment {
         last_entry_digest: Some("12".repeat(16)),
         state_hash: None,
     };
-    Segment { header, entries: Cluster::with_writes(3).entries }
+    Segment {
+        header,
+        entries: Cluster::with_writes(3).entries,
+    }
 }
 
 #[test]
@@ -44,26 +51,45 @@ fn a_backup_without_history_has_the_bytes_of_0_2_0() {
         let value = Value::new(format!("value {index}")).unwrap();
         cluster.apply_at(7, Command::put_all(vec![(key, value)]));
     }
-    assert_eq!(encode_backup(cluster.state.view(), Content::Keys, 1_767_225_600_000), OF_0_2_0);
-    assert_eq!(format::verify(OF_0_2_0).unwrap().bytes, OF_0_2_0.len() as u64);
+    assert_eq!(
+        encode_backup(cluster.state.view(), Content::Keys, 1_767_225_600_000),
+        OF_0_2_0
+    );
+    assert_eq!(
+        format::verify(OF_0_2_0).unwrap().bytes,
+        OF_0_2_0.len() as u64
+    );
 }
 
 #[test]
 fn the_golden_files_are_read() {
-    let restored = Store::with_file(&golden_with_history()).restore(Target::Latest).unwrap();
+    let restored = Store::with_file(&golden_with_history())
+        .restore(Target::Latest)
+        .unwrap();
     assert_same(&restored, Cluster::with_writes(12).view(11));
-    let segment = golden("backup-segment.bin", || sample_segment().encode().unwrap().into());
+    let segment = golden("backup-segment.bin", || {
+        sample_segment().encode().unwrap().into()
+    });
     assert_eq!(Segment::decode(&segment).unwrap(), sample_segment());
 }
 
 #[test]
 fn an_unsupported_format_is_not_reported_as_corruption() {
-    for (version, advice) in [(300, "Use a newer release"), (2, "Use the build that wrote")] {
+    for (version, advice) in [
+        (300, "Use a newer release"),
+        (2, "Use the build that wrote"),
+    ] {
         let line =
             format!("{{\"format\":\"bitacora-backup\",\"version\":{version},\"later\":[1]}}");
-        let bytes = format!("{line}\n{:08x}\nwhat comes then", crc32c::crc32c(line.as_bytes()));
+        let bytes = format!(
+            "{line}\n{:08x}\nwhat comes then",
+            crc32c::crc32c(line.as_bytes())
+        );
         let error = format::verify(bytes.as_bytes()).unwrap_err();
-        assert!(matches!(error, BackupError::Format(_)) && !error.is_corruption(), "{error}");
+        assert!(
+            matches!(error, BackupError::Format(_)) && !error.is_corruption(),
+            "{error}"
+        );
         assert!(error.to_string().contains(advice), "{error}");
     }
 }
@@ -97,7 +123,10 @@ fn the_history_comes_back_from_tables_and_from_memory() {
     let cluster = Cluster::with_writes(120);
     for view in &cluster.views {
         let backup = encode_backup(view.clone(), Content::KeysAndHistory, START_UNIX_MS);
-        assert_same(&Store::with_file(&backup).restore(Target::Latest).unwrap(), view);
+        assert_same(
+            &Store::with_file(&backup).restore(Target::Latest).unwrap(),
+            view,
+        );
     }
 }
 
@@ -132,32 +161,48 @@ fn damaged_history_is_reported_and_the_keys_and_later_records_are_saved() {
     for extension in ["history", "values"] {
         let cluster = Cluster::with_writes(120);
         let files = cluster.disk.file_lengths();
-        let mut tables =
-            files.iter().filter(|(path, _)| path.to_str().unwrap().ends_with(extension));
-        cluster.disk.flip_bits(&tables.nth(2).unwrap().0, 20, 1).unwrap();
+        let mut tables = files
+            .iter()
+            .filter(|(path, _)| path.to_str().unwrap().ends_with(extension));
+        cluster
+            .disk
+            .flip_bits(&tables.nth(2).unwrap().0, 20, 1)
+            .unwrap();
         cluster.storage.set_cache_bytes(0);
         let backup = cluster.backup(Content::KeysAndHistory);
         let restored = Store::with_file(&backup).restore(Target::Latest).unwrap();
-        let Archive::Backup(summary) = &restored.archive else { panic!("not a backup") };
+        let Archive::Backup(summary) = &restored.archive else {
+            panic!("not a backup")
+        };
         let history = summary.history.unwrap();
         let start = history.first_index.unwrap();
-        assert!(history.is_damaged && (5..60).contains(&start.get()), "{extension}: {history:?}");
+        assert!(
+            history.is_damaged && (5..60).contains(&start.get()),
+            "{extension}: {history:?}"
+        );
         assert_eq!(history.records, 120 - start.get());
         let view = restored.state.current();
-        assert_eq!((view.hash(), view.records_start()), (cluster.view(119).hash(), start));
+        assert_eq!(
+            (view.hash(), view.records_start()),
+            (cluster.view(119).hash(), start)
+        );
         assert_eq!(records(view, start), records(cluster.view(119), start));
     }
 }
 
 fn write_new_cluster(store: &Store, disk: &MemDisk, index: u64) -> Result<StateView, String> {
-    let loaded = store.restore_on(disk, Target::Latest).map_err(|error| error.to_string())?;
+    let loaded = store
+        .restore_on(disk, Target::Latest)
+        .map_err(|error| error.to_string())?;
     let target = RestoreTarget {
         log_dir: Path::new("/data/log"),
         name: "node1".parse().unwrap(),
         url: "http://127.0.0.1:5000".parse().unwrap(),
     };
     let os = os_with(disk);
-    loaded.write_files(&os, Index::new(index), &target).map_err(|error| error.to_string())?;
+    loaded
+        .write_files(&os, Index::new(index), &target)
+        .map_err(|error| error.to_string())?;
     let storage = Storage::open(&os, Path::new("/data"), TABLE_BYTES).unwrap();
     Ok(storage.load().unwrap().view().blocking())
 }
@@ -173,11 +218,23 @@ fn the_history_reaches_across_two_restores_but_not_into_what_they_have_skipped()
     let mut all = records(&view, Index::default());
     let restores = all.split_off(40);
     assert_eq!(all, records(cluster.view(39), Index::default()));
-    let restores: Vec<_> = restores.iter().map(|item| item.header().action.clone()).collect();
-    assert_eq!(restores, [39, 1000].map(|last| Action::Restore { last: Index::new(last) }));
+    let restores: Vec<_> = restores
+        .iter()
+        .map(|item| item.header().action.clone())
+        .collect();
+    assert_eq!(
+        restores,
+        [39, 1000].map(|last| Action::Restore {
+            last: Index::new(last)
+        })
+    );
 
-    let is_lost =
-        |from| matches!(view.check_retained(Index::new(from)), Err(ReadError::Lost { .. }));
+    let is_lost = |from| {
+        matches!(
+            view.check_retained(Index::new(from)),
+            Err(ReadError::Lost { .. })
+        )
+    };
     assert!([41, 999, 1002, 1999].into_iter().all(is_lost));
     assert!(![0, 40, 1000, 1001, 2000, 2001].into_iter().any(is_lost));
     assert_eq!(view.revision().get(), 2000);
@@ -191,13 +248,22 @@ fn a_time_between_the_last_record_and_the_restore_has_the_restored_keys() {
     let store = Store::with_file(&cluster.backup(Content::KeysAndHistory));
     let mut state = store.restore(Target::Latest).unwrap().state;
     state.start_new_cluster(
-        Position { term: Term::new(TERM), index: Index::new(1000) },
+        Position {
+            term: Term::new(TERM),
+            index: Index::new(1000),
+        },
         unix_ms(90),
     );
     let view = state.view().blocking();
     assert_eq!(view.index_at(unix_ms(60), unix_ms(99)), Ok(Index::new(39)));
-    assert_eq!(view.index_after(unix_ms(60), unix_ms(99)), Ok(Index::new(1000)));
-    assert_eq!(view.index_at(unix_ms(95), unix_ms(99)), Ok(Index::new(1000)));
+    assert_eq!(
+        view.index_after(unix_ms(60), unix_ms(99)),
+        Ok(Index::new(1000))
+    );
+    assert_eq!(
+        view.index_at(unix_ms(95), unix_ms(99)),
+        Ok(Index::new(1000))
+    );
 }
 
 #[test]
@@ -214,7 +280,10 @@ fn no_node_starts_from_an_interrupted_restore() {
     full.set_capacity(1 << 20);
     write_new_cluster(&store, &full, 1 << 40).unwrap_err();
     let files = full.list(Path::new("/data/state")).unwrap();
-    assert!(!files.iter().any(|name| name.ends_with("checkpoint")), "{files:?}");
+    assert!(
+        !files.iter().any(|name| name.ends_with("checkpoint")),
+        "{files:?}"
+    );
 }
 
 #[test]
@@ -224,8 +293,14 @@ fn input_that_is_incomplete_or_fails_replaces_nothing_and_leaves_no_file() {
     assert!(folder.probe(&"node1".parse().unwrap()).unwrap().is_empty());
     folder.upload("a", OF_0_2_0.chunks(7).map(chunk)).unwrap();
     let truncated = vec![chunk(&OF_0_2_0[..OF_0_2_0.len() - 1])];
-    for chunks in [truncated, vec![chunk(OF_0_2_0), Err(io::Error::other("reset"))]] {
-        assert!(matches!(folder.upload("a", chunks.into_iter()), Err(Error::Input(_))));
+    for chunks in [
+        truncated,
+        vec![chunk(OF_0_2_0), Err(io::Error::other("reset"))],
+    ] {
+        assert!(matches!(
+            folder.upload("a", chunks.into_iter()),
+            Err(Error::Input(_))
+        ));
         assert_eq!(disk.list(Path::new("/backups")).unwrap(), ["a"]);
         assert!(folder.verify(&folder.find("a").unwrap().unwrap()).is_ok());
     }
@@ -236,7 +311,10 @@ fn a_damaged_copy_is_deleted_only_if_it_has_replaced_nothing() {
     let store = Store::new();
     store.put("old", OF_0_2_0);
     for name in ["old", "new"] {
-        let uploaded = store.folder.upload(name, [Ok(OF_0_2_0.into())].into_iter()).unwrap();
+        let uploaded = store
+            .folder
+            .upload(name, [Ok(OF_0_2_0.into())].into_iter())
+            .unwrap();
         store.put(name, &OF_0_2_0[1..]);
         assert!(matches!(uploaded.read_back(), Err(Error::Corrupt { .. })));
         assert_eq!(store.folder.find(name).unwrap().is_some(), name == "old");
@@ -252,7 +330,10 @@ fn a_directory_keeps_its_reserve_free() {
     let folder = Folder::create(&location, &os_with(&disk), &tasks.stop_token(), 8000).unwrap();
     // Its estimate fits.
     let backup = Cluster::with_writes(1000).backup(Content::KeysAndHistory);
-    let error = folder.upload("a", [Ok(backup.into())].into_iter()).err().unwrap();
+    let error = folder
+        .upload("a", [Ok(backup.into())].into_iter())
+        .err()
+        .unwrap();
     assert!(error.to_string().contains("8000 stay free"), "{error}");
     folder.put("b", vec![0; 2000].into()).unwrap();
     assert!(folder.put("c", vec![0; 1].into()).is_err());
@@ -263,12 +344,21 @@ fn a_directory_keeps_its_reserve_free() {
 fn a_folder_is_empty_only_without_entries_and_a_damaged_file_is_skipped() {
     let store = Store::new();
     store.folder.create_folder("lost+found").unwrap();
-    assert!(matches!(store.restore(Target::Latest), Err(Error::Empty { .. })));
+    assert!(matches!(
+        store.restore(Target::Latest),
+        Err(Error::Empty { .. })
+    ));
     store.folder.create_folder("prod").unwrap();
-    assert!(matches!(store.restore(Target::Latest), Err(Error::Corrupt { .. })));
+    assert!(matches!(
+        store.restore(Target::Latest),
+        Err(Error::Corrupt { .. })
+    ));
     store.put("a", &golden_with_history()[..600]);
     store.put("b", OF_0_2_0);
     store.put("c", b"notes");
     assert_eq!(store.restore(Target::Latest).unwrap().last().index.get(), 4);
-    assert!(matches!(store.restore(Target::Index(Index::new(4))), Err(Error::Unsupported { .. })));
+    assert!(matches!(
+        store.restore(Target::Index(Index::new(4))),
+        Err(Error::Unsupported { .. })
+    ));
 }

@@ -23,7 +23,10 @@ impl Store {
 
     fn full(&self, cluster: &Cluster, name: &GenerationName) {
         let view = cluster.view(name.index.get()).clone();
-        self.put(&name.full(), &encode_backup(view, Content::KeysAndHistory, name.created_unix_ms));
+        self.put(
+            &name.full(),
+            &encode_backup(view, Content::KeysAndHistory, name.created_unix_ms),
+        );
         self.folder.put_marker(name, Marker::Verified).unwrap();
     }
 
@@ -55,8 +58,14 @@ impl Store {
             state_hash: Some(cluster.view(last_index).hash().to_string()),
         };
         let entry = |index| cluster.entries[usize::try_from(index).unwrap()].clone();
-        let segment = Segment { header, entries: range.map(entry).collect() };
-        let file = SegmentName { first: Index::new(first_index), last: Index::new(last_index) };
+        let segment = Segment {
+            header,
+            entries: range.map(entry).collect(),
+        };
+        let file = SegmentName {
+            first: Index::new(first_index),
+            last: Index::new(last_index),
+        };
         let path = format!("{}/{file}", name.folder());
         self.put(&path, &segment.encode().unwrap());
         path
@@ -73,7 +82,10 @@ impl Store {
 
     fn numbers(&self) -> Vec<u32> {
         let generations = self.folder.catalog().unwrap().generations;
-        generations.iter().map(|generation| generation.name.number).collect()
+        generations
+            .iter()
+            .map(|generation| generation.name.number)
+            .collect()
     }
 }
 
@@ -99,11 +111,22 @@ fn each_index_and_time_is_restored_from_segments_that_overlap() {
     assert_same(&store.restore(Target::Latest).unwrap(), cluster.view(59));
     for last in 10..60 {
         assert_same(&store.restore(index(last)).unwrap(), cluster.view(last));
-        let time = Target::Time { unix_ms: unix_ms(last) + 999 };
+        let time = Target::Time {
+            unix_ms: unix_ms(last) + 999,
+        };
         assert_eq!(store.restore(time).unwrap().last().index.get(), last);
     }
-    for outside in [index(9), index(60), Target::Time { unix_ms: unix_ms(9) }] {
-        assert!(matches!(store.restore(outside), Err(Error::Unsupported { .. })));
+    for outside in [
+        index(9),
+        index(60),
+        Target::Time {
+            unix_ms: unix_ms(9),
+        },
+    ] {
+        assert!(matches!(
+            store.restore(outside),
+            Err(Error::Unsupported { .. })
+        ));
     }
 }
 
@@ -117,7 +140,13 @@ fn a_missing_or_damaged_segment_fails_the_restore_and_names_what_can_be_reached(
     store.put(&last, b"damaged");
     assert_eq!(store.last_reachable(Target::Latest), 30);
     store.folder.delete(&[&middle]).unwrap();
-    for target in [Target::Latest, index(21), Target::Time { unix_ms: unix_ms(25) }] {
+    for target in [
+        Target::Latest,
+        index(21),
+        Target::Time {
+            unix_ms: unix_ms(25),
+        },
+    ] {
         assert_eq!(store.last_reachable(target), 20);
     }
     assert_same(&store.restore(index(20)).unwrap(), cluster.view(20));
@@ -130,7 +159,9 @@ fn a_missing_or_damaged_segment_fails_the_restore_and_names_what_can_be_reached(
 fn entries_that_give_another_state_fail_the_restore() {
     let cluster = Cluster::with_writes(40);
     let mut other = Cluster::with_writes(40);
-    other.entries[29] = [&cluster.entries[29][..18], &cluster.entries[28][18..]].concat().into();
+    other.entries[29] = [&cluster.entries[29][..18], &cluster.entries[28][18..]]
+        .concat()
+        .into();
     let store = Store::new();
     let name = store.generation(&cluster, 1, 1, 10);
     store.segment(&cluster, &name, 11..=20);
@@ -149,13 +180,25 @@ fn a_wrong_hash_of_one_leader_does_not_hide_the_segments_of_the_next() {
     assert_eq!(store.last_reachable(Target::Latest), 10);
     store.segment(&cluster, &name, 21..=30);
     assert_same(&store.restore(Target::Latest).unwrap(), cluster.view(30));
-    assert_eq!(store.last_reachable(index(25)), 10, "no hash confirms this index");
+    assert_eq!(
+        store.last_reachable(index(25)),
+        10,
+        "no hash confirms this index"
+    );
 }
 
 #[test]
 fn a_lease_that_has_long_expired_ends_only_by_an_entry() {
     let mut cluster = Cluster::with_writes(2);
-    let Command::Put { key, value, precondition, .. } = put("session", "open") else { panic!() };
+    let Command::Put {
+        key,
+        value,
+        precondition,
+        ..
+    } = put("session", "open")
+    else {
+        panic!()
+    };
     cluster.apply(Command::Put {
         key,
         value,
@@ -166,7 +209,15 @@ fn a_lease_that_has_long_expired_ends_only_by_an_entry() {
     let store = Store::new();
     let name = store.generation(&cluster, 1, 1, 1);
     store.segment(&cluster, &name, 2..=3);
-    assert_eq!(store.restore(Target::Latest).unwrap().state.current().leases_len(), 1);
+    assert_eq!(
+        store
+            .restore(Target::Latest)
+            .unwrap()
+            .state
+            .current()
+            .leases_len(),
+        1
+    );
 }
 
 #[test]
@@ -199,12 +250,30 @@ fn the_number_decides_after_a_rollback_of_all_volumes() {
     let first = store.generation(&abandoned, 1, 1, 10);
     store.segment(&abandoned, &first, 11..=39);
     let second = store.claim(&current, 2, 2, 12);
-    assert_eq!(store.restore(Target::Latest).unwrap().last().index.get(), 39, "as after a gap");
+    assert_eq!(
+        store.restore(Target::Latest).unwrap().last().index.get(),
+        39,
+        "as after a gap"
+    );
     store.folder.put_marker(&second, Marker::Forked).unwrap();
-    for target in [Target::Latest, index(12), Target::Time { unix_ms: unix_ms(99) }] {
-        let error = store.restore(target).map(|loaded| loaded.last()).unwrap_err();
+    for target in [
+        Target::Latest,
+        index(12),
+        Target::Time {
+            unix_ms: unix_ms(99),
+        },
+    ] {
+        let error = store
+            .restore(target)
+            .map(|loaded| loaded.last())
+            .unwrap_err();
         assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-        assert!(error.to_string().contains(&format!("{} --to 39", first.full())), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains(&format!("{} --to 39", first.full())),
+            "{error}"
+        );
     }
     store.full(&current, &second);
     assert_same(&store.restore(Target::Latest).unwrap(), current.view(12));
@@ -216,13 +285,19 @@ fn generations_are_deleted_whole_and_only_below_the_verified_one() {
     let cluster = Cluster::with_writes(40);
     let store = Store::new();
     let own = store.generation(&cluster, 1, 1, 1);
-    let foreign = GenerationName { cluster_id: "cd".repeat(16), ..own.clone() };
+    let foreign = GenerationName {
+        cluster_id: "cd".repeat(16),
+        ..own.clone()
+    };
     store.put(&foreign.full(), b"of another cluster");
     let hourly = format!("{}-{:020}.bitacora", own.cluster_id, 7);
     store.put(&hourly, b"of 0.2.0");
     store.claim(&cluster, 2, 1, 5);
     let unverified = store.generation(&cluster, 3, 1, 10);
-    store.folder.delete(&[&Marker::Verified.path(&unverified)]).unwrap();
+    store
+        .folder
+        .delete(&[&Marker::Verified.path(&unverified)])
+        .unwrap();
     store.claim(&cluster, 4, 4, 12);
     store.generation(&cluster, 5, 5, 15);
     store.claim(&cluster, 6, 5, 20);
@@ -233,7 +308,9 @@ fn generations_are_deleted_whole_and_only_below_the_verified_one() {
     assert_eq!(store.numbers(), [1, 1, 2, 3, 5, 6, 7, 8]);
     assert!(store.folder.find(&unverified.full()).unwrap().is_none());
     assert!(store.folder.find(&hourly).unwrap().is_some());
-    store.disk.fail_at_call(store.disk.mutating_call_count() + 2);
+    store
+        .disk
+        .fail_at_call(store.disk.mutating_call_count() + 2);
     prune(&store.folder, &verified, 2).unwrap_err();
     prune(&store.folder, &verified, 2).unwrap();
     assert_eq!(store.numbers(), [1, 5, 6, 7, 8]);

@@ -30,7 +30,10 @@ const TERM: u64 = 3;
 const START_UNIX_MS: u64 = 1_798_761_600_000;
 
 fn os_with(disk: &MemDisk) -> Os {
-    Os { disk: Arc::new(disk.clone()), ..Os::system() }
+    Os {
+        disk: Arc::new(disk.clone()),
+        ..Os::system()
+    }
 }
 
 fn unix_ms(index: u64) -> u64 {
@@ -47,7 +50,10 @@ fn put(key: &str, value: &str) -> Command {
 }
 
 fn delete(key: &str) -> Command {
-    Command::Delete { key: Key::new(key).unwrap(), precondition: Precondition::None }
+    Command::Delete {
+        key: Key::new(key).unwrap(),
+        precondition: Precondition::None,
+    }
 }
 
 /// A value that is not in the index.
@@ -70,7 +76,13 @@ impl Cluster {
     fn new() -> Self {
         let disk = MemDisk::new();
         let storage = create_storage(&os_with(&disk), Path::new("/data"), TABLE_BYTES).unwrap();
-        Self { disk, storage, state: State::new(), entries: Vec::new(), views: Vec::new() }
+        Self {
+            disk,
+            storage,
+            state: State::new(),
+            entries: Vec::new(),
+            views: Vec::new(),
+        }
     }
 
     /// Large and small values are created, replaced and deleted.
@@ -105,7 +117,10 @@ impl Cluster {
         entry.put_u64_le(index);
         entry.put_slice(&encode_proposal(&proposal));
         self.entries.push(entry.into());
-        let at = Position { term: Term::new(TERM), index: Index::new(index) };
+        let at = Position {
+            term: Term::new(TERM),
+            index: Index::new(index),
+        };
         self.state.apply_blocking(at, Some(proposal)).unwrap();
         if self.storage.is_flush_due(self.state.current()) {
             self.storage.flush(self.state.current()).unwrap();
@@ -116,7 +131,10 @@ impl Cluster {
 
     fn discard_all(&mut self) {
         let index = self.entries.len() as u64;
-        self.apply(Command::Discard(Cutoff { index: Index::new(index), unix_ms: unix_ms(index) }));
+        self.apply(Command::Discard(Cutoff {
+            index: Index::new(index),
+            unix_ms: unix_ms(index),
+        }));
     }
 
     fn view(&self, index: u64) -> &StateView {
@@ -147,7 +165,11 @@ fn encode_backup(view: StateView, content: Content, created_unix_ms: u64) -> Vec
     };
     let backup = Backup::new(copy, content, created_unix_ms).unwrap();
     let bytes: Vec<u8> = backup.chunks().flat_map(Result::unwrap).collect();
-    assert!(backup.encoded_len().is_none_or(|length| length == bytes.len() as u64));
+    assert!(
+        backup
+            .encoded_len()
+            .is_none_or(|length| length == bytes.len() as u64)
+    );
     bytes
 }
 
@@ -184,7 +206,11 @@ impl Store {
         let tasks = Tasks::new();
         let location = Location::Local("/backups".into());
         let folder = Folder::create(&location, &os_with(&disk), &tasks.stop_token(), 0).unwrap();
-        Self { disk, folder, _tasks: tasks }
+        Self {
+            disk,
+            folder,
+            _tasks: tasks,
+        }
     }
 
     fn with_file(bytes: &[u8]) -> Self {
@@ -227,7 +253,11 @@ fn records(view: &StateView, start: Index) -> Vec<HistoryItem<Salvaged>> {
     let mut items = Vec::new();
     while !scan.indexes.is_empty() {
         let page = view.records(&scan, |_| true).unwrap();
-        items.extend(page.items.into_iter().map(|item| Salvage(item).load(view.values()).unwrap()));
+        items.extend(
+            page.items
+                .into_iter()
+                .map(|item| Salvage(item).load(view.values()).unwrap()),
+        );
         scan.indexes = page.rest;
     }
     items
@@ -236,7 +266,13 @@ fn records(view: &StateView, start: Index) -> Vec<HistoryItem<Salvaged>> {
 #[track_caller]
 fn assert_same(restored: &Loaded, expected: &StateView) {
     let view = restored.state.current();
-    assert_eq!((view.applied(), view.hash()), (expected.applied(), expected.hash()));
+    assert_eq!(
+        (view.applied(), view.hash()),
+        (expected.applied(), expected.hash())
+    );
     assert_eq!(view.records_start(), expected.records_start());
-    assert_eq!(records(view, view.records_start()), records(expected, expected.records_start()));
+    assert_eq!(
+        records(view, view.records_start()),
+        records(expected, expected.records_start())
+    );
 }

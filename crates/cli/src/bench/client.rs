@@ -27,7 +27,11 @@ pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), 
         };
         let spec = shared.workload.random_spec(&shared.random);
         let request = shared.workload.build_request(host, spec)?;
-        let started = if shared.pacer.is_open_loop() { due } else { Instant::now() };
+        let started = if shared.pacer.is_open_loop() {
+            due
+        } else {
+            Instant::now()
+        };
         let response = timeout(shared.workload.args.timeout, connection.round_trip(request)).await;
         let response =
             response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
@@ -62,5 +66,9 @@ fn record_response(
         let problem: Problem = serde_json::from_slice(&reply.body).unwrap_or_default();
         shared.record_failure(&format!("{} {}", reply.status, problem.code), finished);
     }
-    Ok(if reply.status == 503 { ConnectionState::Busy } else { ConnectionState::Good })
+    Ok(if reply.status == 503 {
+        ConnectionState::Busy
+    } else {
+        ConnectionState::Good
+    })
 }

@@ -51,9 +51,13 @@ pub struct Connection {
 impl Connection {
     /// Starts HTTP on a connected socket.
     pub async fn new(stream: Box<dyn ByteStream>) -> io::Result<Self> {
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Self { sender, _driver: JoinSet::from_iter([connection]) })
+        let (sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(io::Error::other)?;
+        Ok(Self {
+            sender,
+            _driver: JoinSet::from_iter([connection]),
+        })
     }
 
     /// Waits until a request can be sent. False if the server has closed the connection.
@@ -68,7 +72,12 @@ impl Connection {
     ) -> Result<BufferedResponse, ConnectionError> {
         let response = self.sender.send_request(request.map(Full::from)).await?;
         let status = response.status().as_u16();
-        let body = Limited::new(response.into_body(), RESPONSE_MAX_BYTES).collect().await;
-        Ok(BufferedResponse { status, body: body.map_err(io::Error::other)?.to_bytes() })
+        let body = Limited::new(response.into_body(), RESPONSE_MAX_BYTES)
+            .collect()
+            .await;
+        Ok(BufferedResponse {
+            status,
+            body: body.map_err(io::Error::other)?.to_bytes(),
+        })
     }
 }

@@ -45,7 +45,9 @@ impl Default for LatencyHistogram {
 impl LatencyHistogram {
     fn record(&mut self, time: Duration) {
         // Cannot fail, because the histogram grows.
-        let _ = self.0.record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+        let _ = self
+            .0
+            .record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
 
     /// A quantile of the durations, in milliseconds.
@@ -58,7 +60,11 @@ impl Counters {
     /// Counts a successful request. `phase`: when the response came.
     pub fn record_success(&mut self, is_write: bool, latency: Duration, phase: Phase) {
         self.interval_latencies.record(latency);
-        let responses = if is_write { &mut self.writes } else { &mut self.reads };
+        let responses = if is_write {
+            &mut self.writes
+        } else {
+            &mut self.reads
+        };
         responses.count += u64::from(phase == Phase::Measured);
         if phase != Phase::WarmUp {
             responses.latencies.record(latency);
@@ -111,8 +117,13 @@ impl ResponseStats {
     /// The summary for requests that each concern `keys` keys.
     pub fn summary(&self, measured: Duration, keys: u32) -> Summary {
         let ops = self.count.saturating_mul(u64::from(keys));
-        let rate =
-            |count| if measured.is_zero() { 0.0 } else { as_float(count) / measured.as_secs_f64() };
+        let rate = |count| {
+            if measured.is_zero() {
+                0.0
+            } else {
+                as_float(count) / measured.as_secs_f64()
+            }
+        };
         let times = &self.latencies;
         Summary {
             ops,
@@ -148,13 +159,27 @@ mod tests {
         counters.record_success(true, MS, Phase::Measured);
         counters.record_error("503 no_leader", Phase::WarmUp);
         let summary = counters.writes.summary(2 * SECOND, 1);
-        assert_eq!((summary.ops, summary.ops_per_second, max(&summary)), (1, 0.5, 1.0));
-        assert_eq!(counters.reads.summary(SECOND, 1).latency_ms, None, "there were none");
+        assert_eq!(
+            (summary.ops, summary.ops_per_second, max(&summary)),
+            (1, 0.5, 1.0)
+        );
+        assert_eq!(
+            counters.reads.summary(SECOND, 1).latency_ms,
+            None,
+            "there were none"
+        );
         assert!(counters.report.errors.is_empty());
         let line = counters.take_progress_line(3 * SECOND);
-        assert!(line.starts_with("   3 s         2 requests/s  p50 1.000 ms"), "{line}");
+        assert!(
+            line.starts_with("   3 s         2 requests/s  p50 1.000 ms"),
+            "{line}"
+        );
         assert!(line.ends_with("errors 1"));
-        assert!(counters.take_progress_line(4 * SECOND).contains(" 0 requests/s"));
+        assert!(
+            counters
+                .take_progress_line(4 * SECOND)
+                .contains(" 0 requests/s")
+        );
     }
 
     #[test]

@@ -28,7 +28,10 @@ impl CpuUsage {
     /// Reads the cumulative CPU time of all nodes concurrently.
     pub async fn read(client: &Client, nodes: &BTreeMap<String, String>) -> Self {
         let responses = join_all(nodes.values().map(|url| fetch_cpu_seconds(client, url))).await;
-        let mut used = Self { bench_s: cpu_time().as_secs_f64(), ..Self::default() };
+        let mut used = Self {
+            bench_s: cpu_time().as_secs_f64(),
+            ..Self::default()
+        };
         for (name, response) in nodes.keys().cloned().zip(responses) {
             match response {
                 Ok(seconds) => drop(used.nodes_s.insert(name, seconds)),
@@ -43,7 +46,11 @@ impl CpuUsage {
     pub fn since(self, before: &Self) -> Self {
         let mut used = Self {
             bench_s: self.bench_s - before.bench_s,
-            not_known: self.not_known.into_iter().chain(before.not_known.clone()).collect(),
+            not_known: self
+                .not_known
+                .into_iter()
+                .chain(before.not_known.clone())
+                .collect(),
             ..Self::default()
         };
         for (name, now) in self.nodes_s {
@@ -67,10 +74,14 @@ impl CpuUsage {
 }
 
 async fn fetch_cpu_seconds(client: &Client, url: &str) -> Result<f64, String> {
-    let reply = client.send_once(url, &Request::new(Method::GET, "/metrics")).await;
+    let reply = client
+        .send_once(url, &Request::new(Method::GET, "/metrics"))
+        .await;
     let reply = reply.map_err(|no_reply| format!("{url}: {}", no_reply.reason))?;
     let text = String::from_utf8_lossy(&reply.body);
-    let seconds = text.lines().find_map(|line| line.strip_prefix(CPU_METRIC)?.trim().parse().ok());
+    let seconds = text
+        .lines()
+        .find_map(|line| line.strip_prefix(CPU_METRIC)?.trim().parse().ok());
     seconds.ok_or_else(|| format!("{url}/metrics has no {CPU_METRIC}(HTTP {})", reply.status))
 }
 
@@ -79,7 +90,10 @@ mod tests {
     use super::*;
 
     fn reading(bench_s: f64, nodes: [Option<f64>; 2]) -> CpuUsage {
-        let mut used = CpuUsage { bench_s, ..CpuUsage::default() };
+        let mut used = CpuUsage {
+            bench_s,
+            ..CpuUsage::default()
+        };
         for (name, seconds) in ["a", "b"].into_iter().zip(nodes) {
             match seconds {
                 Some(seconds) => drop(used.nodes_s.insert(name.to_owned(), seconds)),
@@ -93,12 +107,19 @@ mod tests {
     fn the_sum_is_known_only_if_every_node_is() {
         let from = reading(0.25, [Some(1.0), Some(2.0)]);
         let used = reading(0.75, [Some(1.5), Some(2.25)]).since(&from);
-        assert_eq!((used.bench_s, used.server_total_seconds()), (0.5, Some(0.75)));
-        for (second, reason) in
-            [(None, "gone"), (Some(0.1), "it was restarted during the measurement")]
-        {
+        assert_eq!(
+            (used.bench_s, used.server_total_seconds()),
+            (0.5, Some(0.75))
+        );
+        for (second, reason) in [
+            (None, "gone"),
+            (Some(0.1), "it was restarted during the measurement"),
+        ] {
             let used = reading(0.75, [Some(1.5), second]).since(&from);
-            assert_eq!((used.nodes_s["a"], used.server_total_seconds()), (0.5, None));
+            assert_eq!(
+                (used.nodes_s["a"], used.server_total_seconds()),
+                (0.5, None)
+            );
             assert_eq!(used.not_known["b"], reason);
         }
     }
@@ -106,7 +127,11 @@ mod tests {
     #[tokio::test]
     async fn unreachable_node_is_reported_with_its_url() {
         // The port was bound and released, so nothing listens on it during the test.
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let url = format!("http://127.0.0.1:{port}");
         let client = Client::new([&url], std::time::Duration::from_secs(1)).unwrap();
         let read = CpuUsage::read(&client, &[("a".to_owned(), url.clone())].into()).await;

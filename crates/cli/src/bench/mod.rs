@@ -70,12 +70,14 @@ impl BenchContext {
     /// Counts a successful request. `from`: when it was sent or, in an open loop, when it was due.
     pub fn record_success(&self, is_write: bool, from: Instant, finished: Instant) {
         let latency = finished.saturating_duration_since(from);
-        self.counters().record_success(is_write, latency, self.pacer.phase(finished));
+        self.counters()
+            .record_success(is_write, latency, self.pacer.phase(finished));
     }
 
     /// Counts a failed request under the name `label`.
     pub fn record_failure(&self, label: &str, finished: Instant) {
-        self.counters().record_error(label, self.pacer.phase(finished));
+        self.counters()
+            .record_error(label, self.pacer.phase(finished));
     }
 }
 
@@ -112,8 +114,13 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
     pace.spawn_scheduler();
     let random = Random::from_system();
     let counters = Mutex::default();
-    let shared =
-        Arc::new(BenchContext { workload: load, pacer: pace, router: route, random, counters });
+    let shared = Arc::new(BenchContext {
+        workload: load,
+        pacer: pace,
+        router: route,
+        random,
+        counters,
+    });
     let mut clients = JoinSet::new();
     for number in 0..usize::from(args.clients) {
         clients.spawn(client::run_client(Arc::clone(&shared), number));
@@ -132,8 +139,9 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
     };
     if args.op == Op::Mixed {
         let both = [("get", counters.reads), ("put", counters.writes)];
-        report.by_op =
-            both.map(|(op, stats)| (op.to_owned(), stats.summary(measured, keys))).into();
+        report.by_op = both
+            .map(|(op, stats)| (op.to_owned(), stats.summary(measured, keys)))
+            .into();
     }
     let servers_s = report.cpu.as_ref().and_then(CpuUsage::server_total_seconds);
     report.server_cpu_ms_per_1000_ops = servers_s.and_then(|s| report.cpu_ms_per_1000_ops(s));
@@ -147,7 +155,11 @@ async fn monitor_clients(
     clients: &mut JoinSet<Result<(), CliError>>,
     progress: impl Fn(&str),
 ) -> Result<(Instant, Option<CpuUsage>), CliError> {
-    let BenchContext { pacer: pace, router: route, .. } = shared;
+    let BenchContext {
+        pacer: pace,
+        router: route,
+        ..
+    } = shared;
     let mut ticks = tokio::time::interval_at(pace.start + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
     let mut stop = pin!(wait_for_stop_signal().fuse());
     let mut before = None;
@@ -175,7 +187,9 @@ async fn monitor_clients(
         }
     }
     let end = pace.end.min(Instant::now());
-    let Some(before) = before else { return Ok((end, None)) };
+    let Some(before) = before else {
+        return Ok((end, None));
+    };
     let after = match after {
         Some(after) => after,
         // The clients may end just before the timer.

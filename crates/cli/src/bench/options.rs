@@ -29,7 +29,12 @@ takes CPU time from them. The report shows how much.";
 #[command(after_help = EXAMPLES)]
 pub struct BenchArgs {
     /// Comma-separated node URLs [default: from `bitacora login`, else the nodes of `bitacora up`]
-    #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
+    #[arg(
+        long = "url",
+        env = "BITACORA_URL",
+        value_name = "URL",
+        value_delimiter = ','
+    )]
     pub urls: Vec<String>,
     /// Distribute clients over all nodes instead of sending all requests to the leader
     #[arg(long)]
@@ -83,7 +88,9 @@ pub struct BenchArgs {
 }
 
 fn parse_value_size(text: &str) -> Result<u32, String> {
-    let bytes = u32::try_from(parse_size(text)?).ok().filter(|bytes| *bytes <= 512 << 10);
+    let bytes = u32::try_from(parse_size(text)?)
+        .ok()
+        .filter(|bytes| *bytes <= 512 << 10);
     bytes.ok_or_else(|| "expected at most 512KiB".to_owned())
 }
 

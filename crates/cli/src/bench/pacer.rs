@@ -95,7 +95,12 @@ impl Pacer {
             taken: AtomicU64::new(0),
             expired: AtomicU64::new(0),
         });
-        Self { start, measured_from, end: measured_from + args.duration, open }
+        Self {
+            start,
+            measured_from,
+            end: measured_from + args.duration,
+            open,
+        }
     }
 
     /// The part of the run that this time belongs to.
@@ -219,7 +224,9 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn begin(options: &str) -> Arc<Pacer> {
-        Arc::new(Pacer::new(&args(&format!("--warmup 20ms --duration 80ms {options}"))))
+        Arc::new(Pacer::new(&args(&format!(
+            "--warmup 20ms --duration 80ms {options}"
+        ))))
     }
 
     #[tokio::test]
@@ -236,7 +243,11 @@ mod tests {
         let kept = pace.schedule_stats(pace.end).unwrap();
         assert_eq!((kept.rate, kept.due), (1_000, 80));
         let taken = all.len() as u64;
-        assert_eq!(kept.never_sent, 100_u64.saturating_sub(taken.max(20)), "{taken} taken");
+        assert_eq!(
+            kept.never_sent,
+            100_u64.saturating_sub(taken.max(20)),
+            "{taken} taken"
+        );
     }
 
     #[tokio::test]
@@ -250,7 +261,10 @@ mod tests {
         // If the machine stalls for longer, no request is left to take.
         assert!(first.is_none_or(|due| due >= pace.start + 25 * MS));
         let kept = pace.schedule_stats(pace.end).unwrap();
-        assert!(kept.never_sent >= 79 && kept.never_sent <= kept.due, "{kept:?}");
+        assert!(
+            kept.never_sent >= 79 && kept.never_sent <= kept.due,
+            "{kept:?}"
+        );
         assert!(!kept.reached_target_rate());
     }
 

@@ -47,7 +47,11 @@ impl<'a> ReconnectingConnection<'a> {
     /// The connection and its host. Connects if necessary. `None` if the run ended before that.
     pub async fn ensure_connected(&mut self) -> Option<(&mut Connection, &str)> {
         if let Some(connection) = &mut self.connection
-            && timeout(self.shared.workload.args.timeout, connection.wait_until_ready()).await
+            && timeout(
+                self.shared.workload.args.timeout,
+                connection.wait_until_ready(),
+            )
+            .await
                 != Ok(true)
         {
             self.connection = None;
@@ -70,7 +74,9 @@ impl<'a> ReconnectingConnection<'a> {
         match opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(connection) => self.connection = Some(connection),
             Err(error) => {
-                self.shared.counters().record_connect_failure(format!("{url}: {error}"));
+                self.shared
+                    .counters()
+                    .record_connect_failure(format!("{url}: {error}"));
                 self.reroute(ConnectionState::Lost).await;
             }
         }
@@ -78,7 +84,11 @@ impl<'a> ReconnectingConnection<'a> {
 
     /// Decides where the next request goes.
     pub async fn reroute(&mut self, state: ConnectionState) {
-        let BenchContext { router: route, pacer: pace, .. } = self.shared;
+        let BenchContext {
+            router: route,
+            pacer: pace,
+            ..
+        } = self.shared;
         match state {
             ConnectionState::Good => return,
             ConnectionState::Lost => self.connection = None,
@@ -93,7 +103,10 @@ impl<'a> ReconnectingConnection<'a> {
                 }
             }
         }
-        if let Some(target) = route.failover_target(self.client, &self.target, pace.end).await {
+        if let Some(target) = route
+            .failover_target(self.client, &self.target, pace.end)
+            .await
+        {
             if target.url != self.target.url {
                 self.connection = None;
             }

@@ -113,10 +113,18 @@ impl Report {
         let row = |name: &str, cell: String| vec![name.to_owned(), cell];
         let total: u64 = self.errors.values().sum();
         let mut rows = vec![row("errors", total.to_string())];
-        rows.extend(self.errors.iter().map(|(label, n)| row(&format!("  {label}"), n.to_string())));
+        rows.extend(
+            self.errors
+                .iter()
+                .map(|(label, n)| row(&format!("  {label}"), n.to_string())),
+        );
         rows.push(row("connections lost", self.connections_lost.to_string()));
         rows.push(row("connects failed", self.connects_failed.to_string()));
-        rows.extend(self.last_connection_error.clone().map(|why| row("  last cause", why)));
+        rows.extend(
+            self.last_connection_error
+                .clone()
+                .map(|why| row("  last cause", why)),
+        );
         let Some(cpu) = &self.cpu else {
             return rows;
         };
@@ -124,12 +132,23 @@ impl Report {
             Some(each) => format!("{} per 1,000 ops ({seconds:.2} s)", format_ms(each)),
             None => format!("{seconds:.2} s"),
         };
-        let sum =
-            cpu.server_total_seconds().map_or_else(|| "not known for all nodes".to_owned(), cell);
+        let sum = cpu
+            .server_total_seconds()
+            .map_or_else(|| "not known for all nodes".to_owned(), cell);
         rows.push(row("server CPU", sum));
-        let known = cpu.nodes_s.iter().map(|(name, seconds)| (name, cell(*seconds)));
-        let unknown = cpu.not_known.iter().map(|(name, why)| (name, format!("not known: {why}")));
-        rows.extend(known.chain(unknown).map(|(name, cell)| row(&format!("  {name}"), cell)));
+        let known = cpu
+            .nodes_s
+            .iter()
+            .map(|(name, seconds)| (name, cell(*seconds)));
+        let unknown = cpu
+            .not_known
+            .iter()
+            .map(|(name, why)| (name, format!("not known: {why}")));
+        rows.extend(
+            known
+                .chain(unknown)
+                .map(|(name, cell)| row(&format!("  {name}"), cell)),
+        );
         rows.push(row("bench CPU", cell(cpu.bench_s)));
         rows
     }
@@ -149,7 +168,9 @@ impl Report {
         if schedule.reached_target_rate() {
             return open;
         }
-        let ScheduleStats { due, never_sent, .. } = schedule;
+        let ScheduleStats {
+            due, never_sent, ..
+        } = schedule;
         format!(
             "{open}\nThe rate was NOT reached: {never_sent} of {due} requests were never sent and \
              do not count in the latencies.\nThe queue of waiting requests grew, so a longer run \
@@ -167,7 +188,10 @@ fn format_ms(value: f64) -> String {
     format!("{value:.3} ms")
 }
 
-#[expect(clippy::cast_precision_loss, reason = "numbers here are far below 2^52")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "numbers here are far below 2^52"
+)]
 pub(super) fn as_float(count: u64) -> f64 {
     count as f64
 }
@@ -177,8 +201,18 @@ mod tests {
     use super::*;
 
     fn summary(ops: u64, requests: u64) -> Summary {
-        let latency_ms = Some(Latencies { p50: 1.0, p99_9: 2.5, ..Latencies::default() });
-        Summary { ops, ops_per_second: 99.6, requests, requests_per_second: 6.2, latency_ms }
+        let latency_ms = Some(Latencies {
+            p50: 1.0,
+            p99_9: 2.5,
+            ..Latencies::default()
+        });
+        Summary {
+            ops,
+            ops_per_second: 99.6,
+            requests,
+            requests_per_second: 6.2,
+            latency_ms,
+        }
     }
 
     fn report() -> Report {
@@ -188,12 +222,23 @@ mod tests {
             ..CpuUsage::default()
         };
         let errors = [("503 no_leader".to_owned(), 2)].into();
-        Report { all: summary(1_600, 1_600), cpu: Some(cpu), errors, ..Report::default() }
+        Report {
+            all: summary(1_600, 1_600),
+            cpu: Some(cpu),
+            errors,
+            ..Report::default()
+        }
     }
 
     fn row<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
-        let row = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-        row.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()
+        let row = text
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .unwrap();
+        row.split("  ")
+            .map(str::trim)
+            .filter(|cell| !cell.is_empty())
+            .collect()
     }
 
     #[test]
@@ -202,8 +247,14 @@ mod tests {
         assert_eq!(row(&text, "ops/s "), ["100"]);
         assert_eq!(row(&text, "p99.9 "), ["2.500 ms"]);
         assert_eq!(row(&text, "  503 no_leader "), ["2"]);
-        assert_eq!(row(&text, "server CPU "), ["468.750 ms per 1,000 ops (0.75 s)"]);
-        assert_eq!(row(&text, "  node2 "), ["156.250 ms per 1,000 ops (0.25 s)"]);
+        assert_eq!(
+            row(&text, "server CPU "),
+            ["468.750 ms per 1,000 ops (0.75 s)"]
+        );
+        assert_eq!(
+            row(&text, "  node2 "),
+            ["156.250 ms per 1,000 ops (0.25 s)"]
+        );
         assert!(text.contains("Closed loop"));
     }
 
@@ -220,12 +271,20 @@ mod tests {
     #[test]
     fn reads_and_writes_have_their_columns_and_writes_of_many_keys_their_rows() {
         let mut mixed = report();
-        mixed.by_op = [("get".to_owned(), summary(9, 9)), ("put".to_owned(), summary(1, 1))].into();
+        mixed.by_op = [
+            ("get".to_owned(), summary(9, 9)),
+            ("put".to_owned(), summary(1, 1)),
+        ]
+        .into();
         let text = mixed.to_text("mixed");
         assert_eq!(row(&text, "mixed "), ["all", "get", "put"]);
         assert_eq!(row(&text, "ops "), ["1600", "9", "1"]);
         assert_eq!(row(&Report::default().to_text("put"), "p50 "), ["-"]);
-        let batch = Report { all: summary(1_600, 100), ..Report::default() }.to_text("batch");
+        let batch = Report {
+            all: summary(1_600, 100),
+            ..Report::default()
+        }
+        .to_text("batch");
         assert_eq!(row(&batch, "ops/s "), ["100"]);
         assert_eq!(row(&batch, "requests/s "), ["6"]);
     }
@@ -233,8 +292,16 @@ mod tests {
     #[test]
     fn missed_rate_is_reported() {
         let of = |never_sent| {
-            let schedule = Some(ScheduleStats { rate: 100, due: 1_000, never_sent });
-            Report { schedule, ..report() }.to_text("put")
+            let schedule = Some(ScheduleStats {
+                rate: 100,
+                due: 1_000,
+                never_sent,
+            });
+            Report {
+                schedule,
+                ..report()
+            }
+            .to_text("put")
         };
         assert!(of(0).contains("100 requests/s were due") && !of(0).contains("NOT reached"));
         assert!(of(300).contains("NOT reached: 300 of 1000"));

@@ -50,8 +50,11 @@ impl NodeRouter {
         let cluster = client.cluster().await?;
         let members = resolve_member_urls(&client, &cluster).await;
         let is_selection = is_explicit_node_list(client.urls()) || members.is_empty();
-        let known =
-            if is_selection { client.urls().to_vec() } else { members.values().cloned().collect() };
+        let known = if is_selection {
+            client.urls().to_vec()
+        } else {
+            members.values().cloned().collect()
+        };
         let client = client.with_urls(&known, LOOKUP_TIMEOUT)?;
         let uses_tls = known.iter().any(|url| url.starts_with("https://"));
         let connector = Connector::new(client.credentials().tls_config(uses_tls)?);
@@ -62,7 +65,13 @@ impl NodeRouter {
             return Err(CliError::Other(why.to_owned()));
         };
         let leader = Mutex::new(TargetNode { url, generation: 0 });
-        Ok(Self { client, members, connector, spread, leader })
+        Ok(Self {
+            client,
+            members,
+            connector,
+            spread,
+            leader,
+        })
     }
 
     /// Whether the clients are distributed over several nodes.
@@ -109,8 +118,13 @@ impl NodeRouter {
     }
 
     fn round_robin_target(&self, client: usize, generation: usize) -> Option<TargetNode> {
-        let at = client.wrapping_add(generation).checked_rem(self.spread.len())?;
-        Some(TargetNode { url: self.spread.get(at)?.clone(), generation })
+        let at = client
+            .wrapping_add(generation)
+            .checked_rem(self.spread.len())?;
+        Some(TargetNode {
+            url: self.spread.get(at)?.clone(),
+            generation,
+        })
     }
 
     async fn find_leader(&self) -> Option<String> {
@@ -129,15 +143,27 @@ mod tests {
     #[tokio::test]
     async fn clients_are_distributed_and_fail_over() {
         let spread = ["http://a:1", "http://b:1"].map(str::to_owned).to_vec();
-        let leader = Mutex::new(TargetNode { url: spread[0].clone(), generation: 0 });
+        let leader = Mutex::new(TargetNode {
+            url: spread[0].clone(),
+            generation: 0,
+        });
         let client = Client::new(&spread, LOOKUP_TIMEOUT).unwrap();
         let connector = Connector::new(client.credentials().tls_config(false).unwrap());
-        let route = NodeRouter { client, members: BTreeMap::new(), connector, spread, leader };
+        let route = NodeRouter {
+            client,
+            members: BTreeMap::new(),
+            connector,
+            spread,
+            leader,
+        };
         let first: Vec<TargetNode> =
             vec![route.initial_target(0).await, route.initial_target(1).await];
         assert_ne!(first[0].url, first[1].url);
         tokio::time::pause();
-        let next = route.failover_target(0, &first[0], Instant::now()).await.unwrap();
+        let next = route
+            .failover_target(0, &first[0], Instant::now())
+            .await
+            .unwrap();
         assert_eq!(next.url, first[1].url);
     }
 }

@@ -57,7 +57,11 @@ impl MockNode {
 
 async fn cluster(State(node): State<Arc<MockNode>>) -> String {
     let mut members = vec![json!({"name": "node1", "url": format!("http://{}", node.address)})];
-    members.extend(node.missing.iter().map(|url| json!({"name": "node2", "url": url})));
+    members.extend(
+        node.missing
+            .iter()
+            .map(|url| json!({"name": "node2", "url": url})),
+    );
     json!({"leader": "node1", "members": members}).to_string()
 }
 
@@ -94,8 +98,15 @@ async fn run(mut node: MockNode, options: &str) -> (Report, Arc<MockNode>) {
         .route("/v1/txn", post(set))
         .layer(map_response(add_node_header))
         .with_state(Arc::clone(&node));
-    let duration = if options.contains("--duration") { "" } else { "--duration 300ms" };
-    let mut args = args(&format!("--url http://{} {duration} {options}", node.address));
+    let duration = if options.contains("--duration") {
+        ""
+    } else {
+        "--duration 300ms"
+    };
+    let mut args = args(&format!(
+        "--url http://{} {duration} {options}",
+        node.address
+    ));
     if !options.contains("--warmup") {
         args.warmup = Duration::ZERO;
     }
@@ -112,14 +123,24 @@ fn latency(summary: &Summary) -> Latencies {
 
 #[tokio::test]
 async fn a_transaction_counts_for_each_of_its_writes() {
-    let (report, _) = run(MockNode::default(), "--op txn --pairs 16 --clients 4 --keys 20").await;
-    assert!(report.all.requests > 0 && report.errors.is_empty(), "{report:?}");
+    let (report, _) = run(
+        MockNode::default(),
+        "--op txn --pairs 16 --clients 4 --keys 20",
+    )
+    .await;
+    assert!(
+        report.all.requests > 0 && report.errors.is_empty(),
+        "{report:?}"
+    );
     assert_eq!(report.all.ops, 16 * report.all.requests);
 }
 
 #[tokio::test]
 async fn mixed_reads_and_writes_are_reported_separately() {
-    let stalls = MockNode { delay: 5 * MS, ..MockNode::default() };
+    let stalls = MockNode {
+        delay: 5 * MS,
+        ..MockNode::default()
+    };
     let (report, _) = run(stalls, "--op mixed --reads 50 --clients 4 --keys 20").await;
     assert!(report.errors.is_empty(), "{report:?}");
     let reads = report.by_op["get"];
@@ -133,19 +154,28 @@ async fn mixed_reads_and_writes_are_reported_separately() {
 /// slow response. At the same rate, real users would have had 150 slow responses.
 #[tokio::test]
 async fn an_open_loop_counts_the_wait_that_a_closed_loop_leaves_out() {
-    let stalls = || MockNode { stall: 150 * MS, ..MockNode::default() };
+    let stalls = || MockNode {
+        stall: 150 * MS,
+        ..MockNode::default()
+    };
     let (closed, _) = run(stalls(), "--clients 1 --duration 2s").await;
     assert!(latency(&closed.all).max >= 150.0, "{closed:?}");
     assert!(latency(&closed.all).p90 < 50.0, "{closed:?}");
     let (open, _) = run(stalls(), "--clients 1 --rate 1000").await;
     // If the machine stalled until the end, the remaining requests were never sent.
     let never_sent = open.schedule.unwrap().never_sent;
-    assert!(latency(&open.all).p90 >= 50.0 || never_sent >= 250, "{open:?}");
+    assert!(
+        latency(&open.all).p90 >= 50.0 || never_sent >= 250,
+        "{open:?}"
+    );
 }
 
 #[tokio::test]
 async fn unreachable_rate_is_reported() {
-    let slow = MockNode { delay: 20 * MS, ..MockNode::default() };
+    let slow = MockNode {
+        delay: 20 * MS,
+        ..MockNode::default()
+    };
     let (report, node) = run(slow, "--clients 2 --rate 1000").await;
     let schedule = report.schedule.unwrap();
     assert_eq!(schedule.due, 300);
@@ -157,7 +187,10 @@ async fn unreachable_rate_is_reported() {
 /// the whole wait.
 #[tokio::test]
 async fn a_queue_of_the_warm_up_shows_in_the_latencies() {
-    let slow = MockNode { delay: 20 * MS, ..MockNode::default() };
+    let slow = MockNode {
+        delay: 20 * MS,
+        ..MockNode::default()
+    };
     let (report, _) = run(slow, "--clients 1 --rate 5000 --warmup 200ms").await;
     assert!(latency(&report.all).p50 > 150.0, "{report:?}");
 }
@@ -165,22 +198,44 @@ async fn a_queue_of_the_warm_up_shows_in_the_latencies() {
 #[tokio::test]
 async fn cpu_time_is_per_node_and_lists_unreachable_nodes() {
     let (report, _) = run(MockNode::default(), "--clients 1").await;
-    assert_eq!(report.cpu.as_ref().unwrap().nodes_s, [("node1".to_owned(), 1.0)].into());
+    assert_eq!(
+        report.cpu.as_ref().unwrap().nodes_s,
+        [("node1".to_owned(), 1.0)].into()
+    );
     let each = report.server_cpu_ms_per_1000_ops.unwrap();
     #[expect(clippy::cast_precision_loss, reason = "a small count")]
     let expected = 1_000_000.0 / report.all.ops as f64;
     assert!((each - expected).abs() < 0.001, "{report:?}");
     // The port was bound and released, so nothing listens on it during the test.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let missing = Some(format!("http://127.0.0.1:{port}"));
-    let (report, _) = run(MockNode { missing, ..MockNode::default() }, "--clients 1").await;
+    let (report, _) = run(
+        MockNode {
+            missing,
+            ..MockNode::default()
+        },
+        "--clients 1",
+    )
+    .await;
     assert!(report.cpu.unwrap().not_known.contains_key("node2"));
     assert_eq!(report.server_cpu_ms_per_1000_ops, None);
 }
 
 #[test]
 fn a_request_of_more_keys_than_there_are_is_refused() {
-    for line in ["--op txn --pairs 5 --keys 4", "--op write --pairs 5 --keys 4"] {
-        assert!(Workload::new(&args(line)).unwrap_err().to_string().contains("raise --keys"));
+    for line in [
+        "--op txn --pairs 5 --keys 4",
+        "--op write --pairs 5 --keys 4",
+    ] {
+        assert!(
+            Workload::new(&args(line))
+                .unwrap_err()
+                .to_string()
+                .contains("raise --keys")
+        );
     }
 }

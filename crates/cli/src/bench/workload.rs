@@ -42,7 +42,11 @@ impl Workload {
             )));
         }
         let value = "x".repeat(args.value_size as usize);
-        Ok(Self { args: args.clone(), credentials: Credentials::default(), value })
+        Ok(Self {
+            args: args.clone(),
+            credentials: Credentials::default(),
+            value,
+        })
     }
 
     /// A request for a random key.
@@ -52,7 +56,10 @@ impl Workload {
             Op::Mixed => random.next_u64() % 100 >= u64::from(self.args.reads),
             Op::Put | Op::Write | Op::Txn => true,
         };
-        RequestSpec { is_write, key: random.next_u64() % self.args.keys }
+        RequestSpec {
+            is_write,
+            key: random.next_u64() % self.args.keys,
+        }
     }
 
     /// Builds a request. Fails if an option or the token has characters that HTTP forbids.
@@ -131,25 +138,47 @@ mod tests {
     const OPTIONS: &str = "--keys 10 --value-size 8 --pairs 2 --acks all --consistency stale";
 
     fn load(op: Op, options: &str) -> Workload {
-        Workload::new(&BenchArgs { op, ..args(options) }).unwrap()
+        Workload::new(&BenchArgs {
+            op,
+            ..args(options)
+        })
+        .unwrap()
     }
 
     /// The method with the URI, and the body.
     fn request(op: Op) -> [String; 2] {
-        let spec = RequestSpec { is_write: op != Op::Get, key: 9 };
-        let (head, body) = load(op, OPTIONS).build_request("h:1", spec).unwrap().into_parts();
+        let spec = RequestSpec {
+            is_write: op != Op::Get,
+            key: 9,
+        };
+        let (head, body) = load(op, OPTIONS)
+            .build_request("h:1", spec)
+            .unwrap()
+            .into_parts();
         assert_eq!(head.headers[HOST], "h:1");
-        [format!("{} {}", head.method, head.uri), String::from_utf8(body).unwrap()]
+        [
+            format!("{} {}", head.method, head.uri),
+            String::from_utf8(body).unwrap(),
+        ]
     }
 
     #[test]
     fn each_op_builds_the_documented_request() {
-        assert_eq!(request(Op::Put), ["PUT /v1/kv/bench-00000009?acks=all", "xxxxxxxx"]);
-        assert_eq!(request(Op::Get), ["GET /v1/kv/bench-00000009?consistency=stale", ""]);
+        assert_eq!(
+            request(Op::Put),
+            ["PUT /v1/kv/bench-00000009?acks=all", "xxxxxxxx"]
+        );
+        assert_eq!(
+            request(Op::Get),
+            ["GET /v1/kv/bench-00000009?consistency=stale", ""]
+        );
         let [head, body] = &request(Op::Write);
         assert_eq!(head, "POST /write?acks=all");
         let object: Json = serde_json::from_str(body).unwrap();
-        assert_eq!(object, json!({"bench-00000009": "xxxxxxxx", "bench-00000000": "xxxxxxxx"}));
+        assert_eq!(
+            object,
+            json!({"bench-00000009": "xxxxxxxx", "bench-00000000": "xxxxxxxx"})
+        );
     }
 
     #[test]
@@ -165,7 +194,9 @@ mod tests {
     fn mixed_workload_honors_read_percentage() {
         let mixed = load(Op::Mixed, "--reads 90");
         let random = Random::from_seed(7);
-        let reads = (0..10_000).filter(|_| !mixed.random_spec(&random).is_write).count();
+        let reads = (0..10_000)
+            .filter(|_| !mixed.random_spec(&random).is_write)
+            .count();
         assert!((8_800..9_200).contains(&reads), "{reads}");
     }
 
@@ -175,10 +206,19 @@ mod tests {
         let mut keys = Vec::new();
         for body in big.prefill_bodies() {
             let object: serde_json::Map<String, Json> = serde_json::from_slice(&body).unwrap();
-            assert!(object.values().all(|value| value.as_str().unwrap().len() == 256));
+            assert!(
+                object
+                    .values()
+                    .all(|value| value.as_str().unwrap().len() == 256)
+            );
             keys.extend(object.into_iter().map(|(key, _)| key));
         }
         keys.sort();
-        assert_eq!(keys, (0..1_234).map(|n| format!("bench-{n:08}")).collect::<Vec<_>>());
+        assert_eq!(
+            keys,
+            (0..1_234)
+                .map(|n| format!("bench-{n:08}"))
+                .collect::<Vec<_>>()
+        );
     }
 }

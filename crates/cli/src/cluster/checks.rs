@@ -23,7 +23,10 @@ pub(super) async fn ok_to_stop(
         return Ok(exit);
     }
     let cluster: Cluster = args.client()?.send(&request).await?.json()?;
-    Ok(report(check_stop(&cluster, name.as_ref().map(NodeName::as_str)), args.output))
+    Ok(report(
+        check_stop(&cluster, name.as_ref().map(NodeName::as_str)),
+        args.output,
+    ))
 }
 
 /// Asks all nodes, because one without a leader may not know the newest members.
@@ -34,10 +37,18 @@ pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result
     }
     let client = args.client()?;
     let query = async |url: &String| {
-        client.with_urls([url], args.timeout)?.send(&request).await?.json::<Cluster>()
+        client
+            .with_urls([url], args.timeout)?
+            .send(&request)
+            .await?
+            .json::<Cluster>()
     };
     let mut views = Vec::new();
-    for (url, view) in client.urls().iter().zip(join_all(client.urls().iter().map(query)).await) {
+    for (url, view) in client
+        .urls()
+        .iter()
+        .zip(join_all(client.urls().iter().map(query)).await)
+    {
         match view {
             Ok(view) => views.push(view),
             // A node runs there, but this client has the wrong credentials.
@@ -47,12 +58,17 @@ pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result
             Err(error) => output::print_stderr(&format!("{url}: {}", error.summary())),
         }
     }
-    let best = views.iter().max_by_key(|it| (it.view == "leader", it.term, it.members.len()));
+    let best = views
+        .iter()
+        .max_by_key(|it| (it.view == "leader", it.term, it.members.len()));
     Ok(report(check_scale(best, names), args.output))
 }
 
 fn voters(cluster: &Cluster) -> impl Iterator<Item = &ClusterMember> {
-    cluster.members.iter().filter(|member| member.role == "voter")
+    cluster
+        .members
+        .iter()
+        .filter(|member| member.role == "voter")
 }
 
 fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
@@ -67,13 +83,20 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
         Some(true) => voter.healthy == Some(true),
         _ => voter.reachable == Some(true) && voter.catch_up.is_none(),
     };
-    let others = voters(cluster).filter(counts).filter(|it| Some(it.name.as_str()) != name).count();
+    let others = voters(cluster)
+        .filter(counts)
+        .filter(|it| Some(it.name.as_str()) != name)
+        .count();
     let left = others.saturating_sub(name.is_none().into());
     let all = voters(cluster).count();
     let node = name.unwrap_or("one node");
     let quorum = all / 2 + 1;
     let reason = format!("without {node}, {left} of {all} voters work, and a majority is {quorum}");
-    if left >= quorum { Ok(reason) } else { Err(reason) }
+    if left >= quorum {
+        Ok(reason)
+    } else {
+        Err(reason)
+    }
 }
 
 fn check_scale(cluster: Option<&Cluster>, names: &[NodeName]) -> Verdict {
@@ -81,7 +104,10 @@ fn check_scale(cluster: Option<&Cluster>, names: &[NodeName]) -> Verdict {
         return Ok("no member has responded, so nothing was checked".to_owned());
     };
     let is_left_out = |voter: &&str| !names.iter().any(|name| name.as_str() == *voter);
-    let left_out: Vec<_> = voters(cluster).map(|it| it.name.as_str()).filter(is_left_out).collect();
+    let left_out: Vec<_> = voters(cluster)
+        .map(|it| it.name.as_str())
+        .filter(is_left_out)
+        .collect();
     if left_out.is_empty() {
         return Ok("all voters remain".to_owned());
     }
@@ -117,7 +143,12 @@ mod tests {
             ..ClusterMember::default()
         };
         let members = voters.iter().enumerate().map(member).collect();
-        Cluster { view: "leader".into(), writable: Some(writable), members, ..Cluster::default() }
+        Cluster {
+            view: "leader".into(),
+            writable: Some(writable),
+            members,
+            ..Cluster::default()
+        }
     }
 
     #[test]
@@ -129,11 +160,29 @@ mod tests {
             [None, Some("n0"), Some("n2"), Some("n9")].map(|it| check_stop(&cluster, it).is_ok())
         };
         assert_eq!(may_stop(cluster(true, &[up; 3])), [true, true, true, false]);
-        assert_eq!(may_stop(cluster(false, &[full; 3])), [true, true, true, false]);
-        assert_eq!(may_stop(cluster(true, &[up, up, down])), [false, false, true, false]);
-        assert_eq!(may_stop(cluster(true, &[up, up, full])), [false, false, true, false]);
-        assert_eq!(may_stop(cluster(true, &[up, up, up, down, down])), [false; 4]);
-        assert_eq!(may_stop(Cluster { view: "own".into(), ..cluster(true, &[up; 3]) }), [false; 4]);
+        assert_eq!(
+            may_stop(cluster(false, &[full; 3])),
+            [true, true, true, false]
+        );
+        assert_eq!(
+            may_stop(cluster(true, &[up, up, down])),
+            [false, false, true, false]
+        );
+        assert_eq!(
+            may_stop(cluster(true, &[up, up, full])),
+            [false, false, true, false]
+        );
+        assert_eq!(
+            may_stop(cluster(true, &[up, up, up, down, down])),
+            [false; 4]
+        );
+        assert_eq!(
+            may_stop(Cluster {
+                view: "own".into(),
+                ..cluster(true, &[up; 3])
+            }),
+            [false; 4]
+        );
     }
 
     #[test]

@@ -17,7 +17,11 @@ pub(super) struct FieldChange<'a> {
 
 /// The fields that differ. Empty unless both texts are objects, or both are arrays.
 pub(super) fn changed_fields<'a>(old: &'a str, new: &'a str) -> Vec<FieldChange<'a>> {
-    let whole = FieldChange { path: String::new(), old: Some(old), new: Some(new) };
+    let whole = FieldChange {
+        path: String::new(),
+        old: Some(old),
+        new: Some(new),
+    };
     let mut changes = Vec::new();
     for field in whole.children().unwrap_or_default() {
         field.collect(DEPTH_MAX, &mut changes);
@@ -69,7 +73,11 @@ impl<'a> FieldChange<'a> {
     fn elements(&self) -> Option<Vec<Self>> {
         let mut old: Vec<&'a RawValue> = serde_json::from_str(self.old?).ok()?;
         let mut new: Vec<&'a RawValue> = serde_json::from_str(self.new?).ok()?;
-        while old.last().zip(new.last()).is_some_and(|(old, new)| old.get() == new.get()) {
+        while old
+            .last()
+            .zip(new.last())
+            .is_some_and(|(old, new)| old.get() == new.get())
+        {
             old.pop();
             new.pop();
         }

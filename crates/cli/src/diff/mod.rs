@@ -53,7 +53,12 @@ fn summarize_fields(fields: &[FieldChange<'_>]) -> String {
         let [old, new] = excerpts(field.old.unwrap_or(NONE), field.new.unwrap_or(NONE));
         format!("{}: {old} → {new}", escape(&field.path))
     };
-    let shown = fields.iter().take(FIELDS_SHOWN).map(summarize).collect::<Vec<_>>().join("; ");
+    let shown = fields
+        .iter()
+        .take(FIELDS_SHOWN)
+        .map(summarize)
+        .collect::<Vec<_>>()
+        .join("; ");
     match fields.len().saturating_sub(FIELDS_SHOWN) {
         0 => shown,
         more => format!("{shown}; and {more} more"),
@@ -62,9 +67,19 @@ fn summarize_fields(fields: &[FieldChange<'_>]) -> String {
 
 /// Short parts of two texts that include their first difference.
 fn excerpts(old: &str, new: &str) -> [String; 2] {
-    let common = old.chars().zip(new.chars()).take_while(|(old, new)| old == new).count();
-    let fits = [old, new].iter().all(|text| text.chars().nth(CHARS_SHOWN).is_none());
-    let skipped = if fits || old == new { 0 } else { common.saturating_sub(CONTEXT_CHARS) };
+    let common = old
+        .chars()
+        .zip(new.chars())
+        .take_while(|(old, new)| old == new)
+        .count();
+    let fits = [old, new]
+        .iter()
+        .all(|text| text.chars().nth(CHARS_SHOWN).is_none());
+    let skipped = if fits || old == new {
+        0
+    } else {
+        common.saturating_sub(CONTEXT_CHARS)
+    };
     [old, new].map(|text| {
         let rest: String = text.chars().skip(skipped).take(CHARS_SHOWN + 1).collect();
         let ellipsis = if skipped > 0 { "…" } else { "" };
@@ -95,9 +110,10 @@ pub(crate) fn diff_key(old: Option<&Item>, new: Option<&Item>) -> String {
 
 fn whole_value(mark: char, item: &Item) -> Vec<String> {
     match &item.value {
-        Some(text) => {
-            text.split_terminator('\n').map(|it| format!("{mark}{}", escape(it))).collect()
-        }
+        Some(text) => text
+            .split_terminator('\n')
+            .map(|it| format!("{mark}{}", escape(it)))
+            .collect(),
         None => vec![format!("{mark}{}", format_value(item, usize::MAX))],
     }
 }
@@ -124,7 +140,11 @@ fn diff_texts(old: &str, new: &str) -> Vec<String> {
         return diff_lines(old, new);
     }
     let line = |FieldChange { path, old, new }| {
-        escape(&format!(" {path}: {} → {}", old.unwrap_or(NONE), new.unwrap_or(NONE)))
+        escape(&format!(
+            " {path}: {} → {}",
+            old.unwrap_or(NONE),
+            new.unwrap_or(NONE)
+        ))
     };
     fields.into_iter().map(line).collect()
 }
@@ -134,7 +154,10 @@ fn diff_lines(old: &str, new: &str) -> Vec<String> {
     let new_lines: Vec<_> = new.split_inclusive('\n').collect();
     let mut lines = Vec::new();
     let mut shown_end = 0;
-    for op in group_diff_ops(compare(&old_lines, &new_lines), CONTEXT_LINES).iter().flatten() {
+    for op in group_diff_ops(compare(&old_lines, &new_lines), CONTEXT_LINES)
+        .iter()
+        .flatten()
+    {
         lines.extend(fold(op.old_range().start.saturating_sub(shown_end)));
         shown_end = shown_end.max(op.old_range().end);
         for change in op.iter_changes(&old_lines, &new_lines) {
@@ -161,8 +184,14 @@ fn fold(unchanged: usize) -> Option<String> {
 fn compare(old: &[&str], new: &[&str]) -> Vec<DiffOp> {
     let deadline = (Instant::now() + DIFF_TIMEOUT).into_std();
     let mut ops = Compact::new(Replace::new(Capture::new()), old, new);
-    let Ok(()) =
-        myers::diff_deadline(&mut ops, old, 0..old.len(), new, 0..new.len(), Some(deadline));
+    let Ok(()) = myers::diff_deadline(
+        &mut ops,
+        old,
+        0..old.len(),
+        new,
+        0..new.len(),
+        Some(deadline),
+    );
     ops.into_inner().into_inner().into_ops()
 }
 
@@ -181,8 +210,16 @@ mod tests {
     #[test]
     fn json_is_compared_by_field() {
         for (old, new, expected) in [
-            (r#"{"a":1,"rollout":10}"#, r#"{"rollout":100, "a":1}"#, "k: rollout: 10 → 100"),
-            (r#"{"a":{"b.c":"4MB"}}"#, r#"{"a":{"b.c":"4GB"}}"#, r#"k: a["b.c"]: "4MB" → "4GB""#),
+            (
+                r#"{"a":1,"rollout":10}"#,
+                r#"{"rollout":100, "a":1}"#,
+                "k: rollout: 10 → 100",
+            ),
+            (
+                r#"{"a":{"b.c":"4MB"}}"#,
+                r#"{"a":{"b.c":"4GB"}}"#,
+                r#"k: a["b.c"]: "4MB" → "4GB""#,
+            ),
             ("[1,2,3]", "[1,9,2,3]", "k: [1]: (none) → 9"),
             (
                 "[9007199254740993.0]",
@@ -194,7 +231,10 @@ mod tests {
         ] {
             assert_eq!(format_change(&change(old, new)), expected);
         }
-        assert_eq!(format_diff(&[change(r#"{"a":1}"#, "{}")]), "--- k\n+++ k\n a: 1 → (none)");
+        assert_eq!(
+            format_diff(&[change(r#"{"a":1}"#, "{}")]),
+            "--- k\n+++ k\n a: 1 → (none)"
+        );
     }
 
     #[test]
@@ -207,7 +247,10 @@ mod tests {
     #[test]
     fn a_diff_folds_unchanged_lines_and_has_no_control_characters() {
         let diff = format_diff(&[change("1\n2\n3\n4\n5\n6\n", "1\n2\n3\n4\n5\n\u{1b}\n")]);
-        assert_eq!(diff, "--- k\n+++ k\n@@ 2 unchanged lines\n 3\n 4\n 5\n-6\n+\\u{1b}");
+        assert_eq!(
+            diff,
+            "--- k\n+++ k\n@@ 2 unchanged lines\n 3\n 4\n 5\n-6\n+\\u{1b}"
+        );
     }
 
     #[test]
@@ -218,6 +261,9 @@ mod tests {
             ..Item::default()
         };
         let diff = diff_key(Some(&item("/wA=")), Some(&item("/wE=")));
-        assert_eq!(diff, "--- k\n+++ k\n-(2 bytes, not text)\n+(2 bytes, not text)");
+        assert_eq!(
+            diff,
+            "--- k\n+++ k\n-(2 bytes, not text)\n+(2 bytes, not text)"
+        );
     }
 }

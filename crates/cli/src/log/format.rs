@@ -13,8 +13,11 @@ const KEYS_SHOWN: usize = 3;
 /// One line. With `has_diff`, the changes follow on their own lines.
 pub(crate) fn format_record(record: &Record, has_diff: bool) -> String {
     let omitted = record.omitted.unwrap_or_default();
-    let changes =
-        if has_diff { String::new() } else { list(&record.changes, omitted, format_change) };
+    let changes = if has_diff {
+        String::new()
+    } else {
+        list(&record.changes, omitted, format_change)
+    };
     let keys = list(&record.keys, omitted, format_key);
     let parts = [format_outcome(record), format_action(record), keys, changes];
     let what: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
@@ -25,10 +28,17 @@ pub(crate) fn format_record(record: &Record, has_diff: bool) -> String {
         1 => "(with 1 other key)".to_owned(),
         _ => format!("(with {count} other keys)"),
     });
-    let message = record.message.as_deref().map(|message| format!("# {}", escape(message)));
+    let message = record
+        .message
+        .as_deref()
+        .map(|message| format!("# {}", escape(message)));
     let what = Some(what.join(": ")).filter(|what| !what.is_empty());
     line.push_str(
-        &[what, other_keys, message].into_iter().flatten().collect::<Vec<_>>().join("  "),
+        &[what, other_keys, message]
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+            .join("  "),
     );
     if has_diff && !record.changes.is_empty() {
         return format!("{}\n{}", line.trim_end(), format_diff(&record.changes));
@@ -59,13 +69,20 @@ fn format_action(record: &Record) -> String {
             or_dash(record.limit.as_ref()),
             or_dash(record.until)
         ),
-        "leader" => format!("{} leads in term {}", or_dash(record.node.as_ref()), record.term),
+        "leader" => format!(
+            "{} leads in term {}",
+            or_dash(record.node.as_ref()),
+            record.term
+        ),
         "membership" => match (names(&record.voters), names(&record.learners)) {
             (voters, learners) if learners.is_empty() => format!("voters {voters}"),
             (voters, learners) => format!("voters {voters}; learners {learners}"),
         },
         "token" => {
-            let rights = record.token.as_ref().map(|it| format!(" (may {})", describe_rights(it)));
+            let rights = record
+                .token
+                .as_ref()
+                .map(|it| format!(" (may {})", describe_rights(it)));
             let action = or_dash(record.action.as_ref());
             format!(
                 "{action} token {}{}",
@@ -82,7 +99,12 @@ fn format_action(record: &Record) -> String {
 
 /// `omitted` more follow the items, if there are any.
 fn list<T>(items: &[T], omitted: u64, format: impl Fn(&T) -> String) -> String {
-    let shown = items.iter().take(KEYS_SHOWN).map(format).collect::<Vec<_>>().join(", ");
+    let shown = items
+        .iter()
+        .take(KEYS_SHOWN)
+        .map(format)
+        .collect::<Vec<_>>()
+        .join(", ");
     match items.len().saturating_sub(KEYS_SHOWN) {
         0 => shown,
         more => format!("{shown}, and {} more", more as u64 + omitted),
@@ -97,14 +119,23 @@ mod tests {
 
     fn text(mut fields: Json, has_diff: bool) -> String {
         let head = json!({"index": 42, "term": 3, "time_ms": 1000, "author": "ana"});
-        fields.as_object_mut().unwrap().extend(head.as_object().unwrap().clone());
+        fields
+            .as_object_mut()
+            .unwrap()
+            .extend(head.as_object().unwrap().clone());
         let line = format_record(&serde_json::from_value(fields).unwrap(), has_diff);
-        line.strip_prefix("      42  1970-01-01 00:00:01Z  ana").unwrap().trim_start().to_owned()
+        line.strip_prefix("      42  1970-01-01 00:00:01Z  ana")
+            .unwrap()
+            .trim_start()
+            .to_owned()
     }
 
     #[test]
     fn each_record_says_what_has_happened() {
-        let (a, put) = (json!([{"key": "a"}]), json!({"op": "put", "key": "a", "value": "2\n"}));
+        let (a, put) = (
+            json!([{"key": "a"}]),
+            json!({"op": "put", "key": "a", "value": "2\n"}),
+        );
         let delete = json!({"op": "delete", "key": "b", "prev": {"key": "b", "value": "1"}});
         for (record, expected) in [
             (
@@ -115,7 +146,10 @@ mod tests {
                 json!({"kind": "write", "reason": "txn_failed", "keys": a}),
                 "rejected (txn_failed): a",
             ),
-            (json!({"kind": "write", "duplicate_of": 7, "keys": a}), "duplicate of 7: a"),
+            (
+                json!({"kind": "write", "duplicate_of": 7, "keys": a}),
+                "duplicate of 7: a",
+            ),
             (json!({"kind": "write", "keys": a}), "no change: a"),
             (
                 json!({"kind": "undo", "undoes": 7, "changes": [delete]}),
@@ -133,8 +167,14 @@ mod tests {
                 json!({"kind": "write", "changes": [delete], "other_keys": 2, "message": "why\u{202e}"}),
                 r"b deleted (was 1)  (with 2 other keys)  # why\u{202e}",
             ),
-            (json!({"kind": "leader", "node": "node2"}), "node2 leads in term 3"),
-            (json!({"kind": "token", "action": "create", "name": "ci"}), "create token ci"),
+            (
+                json!({"kind": "leader", "node": "node2"}),
+                "node2 leads in term 3",
+            ),
+            (
+                json!({"kind": "token", "action": "create", "name": "ci"}),
+                "create token ci",
+            ),
             (
                 json!({"kind": "membership", "voters": ["a"], "learners": ["c"]}),
                 "voters a; learners c",

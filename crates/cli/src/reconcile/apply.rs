@@ -41,7 +41,11 @@ impl<'a> Writer<'a> {
             is_same_cluster: plan.is_same_cluster,
             leases: BTreeMap::new(),
             progress: Progress::keys("writing", Some(plan.len() as u64)),
-            summary: Summary { written: 0, deleted: 0, ..plan.summary },
+            summary: Summary {
+                written: 0,
+                deleted: 0,
+                ..plan.summary
+            },
         }
     }
 
@@ -131,9 +135,14 @@ impl<'a> Writer<'a> {
     }
 
     fn report(&self, change: &Change, why: &str) {
-        let verb = if change.put.is_some() { "write" } else { "delete" };
+        let verb = if change.put.is_some() {
+            "write"
+        } else {
+            "delete"
+        };
         let key = display_key(&change.key_base64);
-        self.progress.print_stderr(&format!("bitacora: cannot {verb} {key}: {why}"));
+        self.progress
+            .print_stderr(&format!("bitacora: cannot {verb} {key}: {why}"));
     }
 
     fn count_applied(&mut self, changes: &[Change]) {
@@ -146,12 +155,24 @@ impl<'a> Writer<'a> {
         self.find_leases(changes).await?;
         let condition = |change: &Change| json!({"key_base64": change.key_base64, "modify_index": change.modify_index});
         let conditions: Vec<_> = changes.iter().map(condition).collect();
-        let operations: Vec<_> = changes.iter().map(|change| self.operation(change)).collect();
-        self.client.txn(&json!({"if": conditions, "then": operations})).await
+        let operations: Vec<_> = changes
+            .iter()
+            .map(|change| self.operation(change))
+            .collect();
+        self.client
+            .txn(&json!({"if": conditions, "then": operations}))
+            .await
     }
 
-    fn operation(&self, Change { key_base64, put, .. }: &Change) -> Json {
-        let Some(put) = put else { return json!({"op": "delete", "key_base64": key_base64}) };
+    fn operation(
+        &self,
+        Change {
+            key_base64, put, ..
+        }: &Change,
+    ) -> Json {
+        let Some(put) = put else {
+            return json!({"op": "delete", "key_base64": key_base64});
+        };
         let mut fields = BTreeMap::from([
             ("key_base64", key_base64.clone()),
             ("value_base64", put.value_base64.clone()),
@@ -191,17 +212,26 @@ impl<'a> Writer<'a> {
         let grants: Vec<_> = missing.values().collect();
         let receipt = self.client.txn(&json!({"then": grants})).await?;
         let granted =
-            receipt.effect.results.into_iter().flatten().filter_map(|result| match result {
-                OperationResult::Grant { lease } => Some(lease),
-                _ => None,
-            });
+            receipt
+                .effect
+                .results
+                .into_iter()
+                .flatten()
+                .filter_map(|result| match result {
+                    OperationResult::Grant { lease } => Some(lease),
+                    _ => None,
+                });
         self.leases.extend(missing.into_keys().zip(granted));
         Ok(())
     }
 
     /// False if the lease has ended, its id now has a shorter TTL, or this client may not use it.
     async fn renew(&self, id: &str, ttl_ms: u64) -> Result<bool, Error> {
-        match self.client.send(&lease::keep_alive(id).timeout(self.timeout)).await {
+        match self
+            .client
+            .send(&lease::keep_alive(id).timeout(self.timeout))
+            .await
+        {
             Ok(response) => Ok(response.json::<lease::Lease>()?.ttl_ms >= ttl_ms),
             Err(Error::Refused { problem, .. }) if is_about_keys(problem.status) => Ok(false),
             Err(error) => Err(error),
@@ -210,7 +240,10 @@ impl<'a> Writer<'a> {
 }
 
 fn changes(plan: &mut Plan) -> impl Iterator<Item = Result<Change, CliError>> {
-    plan.deletes.elements().chain(plan.shrinking.elements()).chain(plan.growing.elements())
+    plan.deletes
+        .elements()
+        .chain(plan.shrinking.elements())
+        .chain(plan.growing.elements())
 }
 
 fn format_ttl(ttl_ms: u64) -> String {
@@ -223,6 +256,8 @@ const fn is_about_keys(status: u16) -> bool {
 }
 
 fn may_succeed_in_parts(error: &Error) -> bool {
-    let Error::Refused { problem, .. } = error else { return false };
+    let Error::Refused { problem, .. } = error else {
+        return false;
+    };
     is_about_keys(problem.status) || problem.status == INSUFFICIENT_STORAGE
 }

@@ -65,10 +65,18 @@ impl Summary {
             (self.expired, "expired"),
             (self.failed, "failed"),
         ];
-        let usual =
-            [(self.written, "written"), (self.deleted, "deleted"), (self.unchanged, "unchanged")];
-        let counts = usual.into_iter().chain(rare.into_iter().filter(|(count, _)| *count > 0));
-        counts.map(|(count, what)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")
+        let usual = [
+            (self.written, "written"),
+            (self.deleted, "deleted"),
+            (self.unchanged, "unchanged"),
+        ];
+        let counts = usual
+            .into_iter()
+            .chain(rare.into_iter().filter(|(count, _)| *count > 0));
+        counts
+            .map(|(count, what)| format!("{count} {what}"))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 
     /// Prints the result of a command. As text, it begins with `label`.

@@ -85,8 +85,16 @@ impl Plan {
             summary: Summary::default(),
             bytes: 0,
         };
-        let mut planner = Planner { plan, policy, progress };
-        while let Some(key) = next_wanted.iter().chain(&next_current).map(|it| it.key.clone()).min()
+        let mut planner = Planner {
+            plan,
+            policy,
+            progress,
+        };
+        while let Some(key) = next_wanted
+            .iter()
+            .chain(&next_current)
+            .map(|it| it.key.clone())
+            .min()
         {
             let new = next_wanted.take_if(|entry| entry.key == key);
             let old = next_current.take_if(|entry| entry.key == key);
@@ -113,7 +121,9 @@ impl Plan {
 }
 
 fn decode(line: Option<KeyLine>) -> Result<Option<Entry>, CliError> {
-    line.map(KeyLine::decode).transpose().map_err(CliError::Other)
+    line.map(KeyLine::decode)
+        .transpose()
+        .map_err(CliError::Other)
 }
 
 struct Planner {
@@ -126,14 +136,20 @@ impl Planner {
     /// `old` is the key now, and `new` what it should be.
     fn add(&mut self, old: Option<&Entry>, new: Option<&Entry>) -> Result<(), CliError> {
         self.progress.advance(1);
-        let Some(entry) = new.or(old) else { return Ok(()) };
+        let Some(entry) = new.or(old) else {
+            return Ok(());
+        };
         if new.is_none() && self.policy.extra_keys == ExtraKeys::Ignore {
             return Ok(());
         }
         let has_lease = |entry: &Entry| matches!(entry.expiry, Expiry::Lease { .. });
         let is_leased = old.into_iter().chain(new).any(has_lease);
         let is_comparable = !is_leased || self.plan.is_same_cluster;
-        if is_comparable && old.zip(new).is_some_and(|(old, new)| old.has_content_of(new)) {
+        if is_comparable
+            && old
+                .zip(new)
+                .is_some_and(|(old, new)| old.has_content_of(new))
+        {
             self.plan.summary.unchanged += 1;
         } else if is_leased && self.policy.leased_keys == LeasedKeys::Skip {
             self.plan.summary.skipped += 1;
@@ -170,11 +186,17 @@ impl Planner {
             expiry: new.expiry.clone(),
         });
         let key_base64 = BASE64.encode(entry.key.as_bytes());
-        let put_len =
-            put.as_ref().map_or(0, |put| put.value_base64.len() + 2 * put.content_type.len());
+        let put_len = put
+            .as_ref()
+            .map_or(0, |put| put.value_base64.len() + 2 * put.content_type.len());
         let bytes = CHANGE_OVERHEAD_BYTES + 2 * key_base64.len() + put_len.max(stored_len(old));
         let modify_index = old.and_then(|old| old.item.modify_index).unwrap_or(0);
-        let change = Change { key_base64, modify_index, put, bytes };
+        let change = Change {
+            key_base64,
+            modify_index,
+            put,
+            bytes,
+        };
         let plan = &mut self.plan;
         plan.bytes += bytes;
         let Some(wanted) = new else {
@@ -184,7 +206,11 @@ impl Planner {
         plan.summary.written += 1;
         let fits =
             old.is_some() && wanted.expiry == Expiry::Never && stored_len(new) <= stored_len(old);
-        let queue = if fits { &mut plan.shrinking } else { &mut plan.growing };
+        let queue = if fits {
+            &mut plan.shrinking
+        } else {
+            &mut plan.growing
+        };
         queue.push(&change).map(drop)
     }
 
@@ -220,9 +246,16 @@ impl Planner {
     }
 
     fn finish(self) -> Plan {
-        let diffs = if self.policy.preview == Preview::None { 0 } else { self.plan.len() };
+        let diffs = if self.policy.preview == Preview::None {
+            0
+        } else {
+            self.plan.len()
+        };
         let counts = [diffs, self.plan.summary.skipped, self.plan.summary.kept];
-        let hidden: usize = counts.iter().map(|count| count.saturating_sub(SHOWN_MAX)).sum();
+        let hidden: usize = counts
+            .iter()
+            .map(|count| count.saturating_sub(SHOWN_MAX))
+            .sum();
         if hidden > 0 && self.policy.preview != Preview::All {
             self.print(&format!("… and {hidden} more keys; --dry-run shows all"));
         }

@@ -31,7 +31,11 @@ pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> 
             let key = format!("{}served", run.prefix);
             let value = run.unique_value();
             let condition = Condition::None;
-            let put = Action::Change(Change::Put { key, value, condition });
+            let put = Action::Change(Change::Put {
+                key,
+                value,
+                condition,
+            });
             if let Outcome::Changed { index, .. } =
                 run.send_and_record(run.args.clients, node, put).await?
             {
@@ -40,8 +44,10 @@ pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> 
             }
         }
         if Instant::now() >= deadline {
-            let reason =
-                format!("no node acknowledged a write within {} s", SETTLE_TIMEOUT.as_secs());
+            let reason = format!(
+                "no node acknowledged a write within {} s",
+                SETTLE_TIMEOUT.as_secs()
+            );
             return Err(CliError::Other(reason));
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -62,12 +68,16 @@ pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String
         tokio::time::sleep(RETRY_DELAY).await;
     };
     if ready.is_empty() {
-        return Err(CliError::Other("no node has applied all acknowledged writes".to_owned()));
+        return Err(CliError::Other(
+            "no node has applied all acknowledged writes".to_owned(),
+        ));
     }
     let mut notes = Vec::new();
     for Node { name, .. } in &run.nodes.0 {
         if ready.iter().all(|(one, _)| one.name != *name) {
-            notes.push(format!("{name} did not catch up: its keys and its log were not checked"));
+            notes.push(format!(
+                "{name} did not catch up: its keys and its log were not checked"
+            ));
         }
     }
     let mut upto = target;
@@ -87,7 +97,10 @@ pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String
     for (node, _) in ready {
         let node_client = run.client.with_urls([&node.url], run.args.timeout)?;
         let entries = read_log(&node_client, from, upto, &run.prefix).await?;
-        run.history.borrow_mut().logs.push(NodeLog { node: node.name, entries });
+        run.history.borrow_mut().logs.push(NodeLog {
+            node: node.name,
+            entries,
+        });
     }
     Ok(notes)
 }
@@ -99,14 +112,23 @@ fn highest_seen_index(run: &VerifyRun<'_>) -> u64 {
         Outcome::Changed { index, .. } | Outcome::Read { index, .. } => Some(*index),
         _ => None,
     };
-    history.operations.iter().filter_map(|one| index(&one.outcome)).max().unwrap_or(0)
+    history
+        .operations
+        .iter()
+        .filter_map(|one| index(&one.outcome))
+        .max()
+        .unwrap_or(0)
 }
 
 /// The keys of a node, all read at the same index. `None` if other writes interfered each time.
 async fn scan(run: &VerifyRun<'_>, node: &Node) -> Result<Option<Scan>, CliError> {
     let node_client = run.client.with_urls([&node.url], run.args.timeout)?;
     for _ in 0..SCANS_MAX {
-        let mut scan = Scan { node: node.name.clone(), index: 0, items: Vec::new() };
+        let mut scan = Scan {
+            node: node.name.clone(),
+            index: 0,
+            items: Vec::new(),
+        };
         let mut indexes = Vec::new();
         let mut cursor = None;
         loop {
@@ -142,17 +164,27 @@ async fn read_log(
     let mut entries: Vec<Entry> = Vec::new();
     while from <= upto {
         let request = Request::new(Method::GET, "/v1/log").query("from", Some(from));
-        let response = match node_client.send(&request.query("limit", Some(PAGE_MAX))).await {
+        let response = match node_client
+            .send(&request.query("limit", Some(PAGE_MAX)))
+            .await
+        {
             Ok(response) => response,
             // The history was pruned after the run began. Starts again at its oldest record.
             Err(error) => {
-                from = first_retained_index(&error).filter(|first| *first > from).ok_or(error)?;
+                from = first_retained_index(&error)
+                    .filter(|first| *first > from)
+                    .ok_or(error)?;
                 entries.clear();
                 continue;
             }
         };
-        let bad = |reason| Error::InvalidResponse { url: response.url.clone(), reason };
-        let next = response.header("bitacora-next-index").filter(|next| *next > from);
+        let bad = |reason| Error::InvalidResponse {
+            url: response.url.clone(),
+            reason,
+        };
+        let next = response
+            .header("bitacora-next-index")
+            .filter(|next| *next > from);
         let Some(next) = next else { break };
         for line in response.lines() {
             let record = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
@@ -170,18 +202,29 @@ async fn read_log(
 /// The records that the token may not see have changed no key of this run.
 fn fill_gap(entries: &mut Vec<Entry>, indexes: Range<u64>) {
     let term = entries.last().map_or(0, |last| last.term);
-    entries.extend(indexes.map(|index| Entry { index, term, change: None }));
+    entries.extend(indexes.map(|index| Entry {
+        index,
+        term,
+        change: None,
+    }));
 }
 
 /// The first entry that a node still has, if it refused a request for an older one.
 fn first_retained_index(error: &Error) -> Option<u64> {
-    let Error::Refused { problem, .. } = error else { return None };
-    problem.more.first_index.filter(|_| problem.code == "compacted")
+    let Error::Refused { problem, .. } = error else {
+        return None;
+    };
+    problem
+        .more
+        .first_index
+        .filter(|_| problem.code == "compacted")
 }
 
 /// Converts an entry for the verdict. Entries of other clients keep only their index and term.
 fn entry(mut record: Record, prefix: &str) -> Entry {
-    record.changes.retain(|change| change.item.key.starts_with(prefix));
+    record
+        .changes
+        .retain(|change| change.item.key.starts_with(prefix));
     record.into()
 }
 
@@ -189,12 +232,17 @@ fn entry(mut record: Record, prefix: &str) -> Entry {
 pub(super) async fn delete_run_keys(run: &VerifyRun<'_>) {
     if let Err(failure) = try_remove_keys(run).await {
         output::print_stderr(&format!("not all keys were deleted: {failure}"));
-        output::print_stderr(&format!("to see the remaining keys: bitacora list {}", run.prefix));
+        output::print_stderr(&format!(
+            "to see the remaining keys: bitacora list {}",
+            run.prefix
+        ));
     }
 }
 
 async fn try_remove_keys(run: &VerifyRun<'_>) -> Result<(), CliError> {
-    let client = run.client.with_urls(run.nodes.0.iter().map(|node| &node.url), SETTLE_TIMEOUT)?;
+    let client = run
+        .client
+        .with_urls(run.nodes.0.iter().map(|node| &node.url), SETTLE_TIMEOUT)?;
     loop {
         let request = Request::new(Method::GET, "/v1/kv")
             .query("prefix", Some(&run.prefix))
@@ -230,13 +278,26 @@ mod tests {
         let from: u64 = from.unwrap().parse().unwrap();
         let (status, kind, text) = if (3..=5).contains(&from) {
             let gone = r#"{"code":"compacted","first_index":6}"#;
-            (StatusCode::GONE, "application/problem+json", gone.to_owned())
+            (
+                StatusCode::GONE,
+                "application/problem+json",
+                gone.to_owned(),
+            )
         } else {
             let line = |index| format!("{{\"index\":{index},\"term\":1,\"kind\":\"leader\"}}\n");
-            (StatusCode::OK, "application/x-ndjson", (from..=9).take(2).map(line).collect())
+            (
+                StatusCode::OK,
+                "application/x-ndjson",
+                (from..=9).take(2).map(line).collect(),
+            )
         };
         let next = [("bitacora-next-index", (from + 2).to_string())];
-        (status, [("content-type", kind), ("bitacora-node", "node1")], next, text)
+        (
+            status,
+            [("content-type", kind), ("bitacora-node", "node1")],
+            next,
+            text,
+        )
     }
 
     #[tokio::test]
@@ -244,7 +305,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let client = Client::new([url], SETTLE_TIMEOUT).unwrap();
-        let server = axum::serve(listener, Router::new().route("/v1/log", get(serve_trimmed_log)));
+        let server = axum::serve(
+            listener,
+            Router::new().route("/v1/log", get(serve_trimmed_log)),
+        );
         let entries = tokio::select! {
             _ = async { server.await } => panic!("the server ended"),
             entries = read_log(&client, 1, 8, "run/") => entries.unwrap(),
@@ -261,13 +325,29 @@ mod tests {
                 "run/",
             )
         };
-        let change =
-            Change::Put { key: "run/k".into(), value: "v".into(), condition: Condition::None };
+        let change = Change::Put {
+            key: "run/k".into(),
+            value: "v".into(),
+            condition: Condition::None,
+        };
         let put = read(r#""changes":[{"op":"put","key":"run/k","value":"v"}]"#);
-        assert_eq!(put, Entry { index: 7, term: 2, change: Some(change) });
+        assert_eq!(
+            put,
+            Entry {
+                index: 7,
+                term: 2,
+                change: Some(change)
+            }
+        );
         let delete = read(r#""changes":[{"op":"delete","key":"run/k"}]"#);
         assert!(matches!(delete.change, Some(Change::Delete { .. })));
-        assert_eq!(read(r#""changes":[{"op":"put","key":"their/k","value":"v"}]"#).change, None);
-        assert_eq!(read(r#""outcome":"rejected","keys":[{"key":"run/k"}]"#).change, None);
+        assert_eq!(
+            read(r#""changes":[{"op":"put","key":"their/k","value":"v"}]"#).change,
+            None
+        );
+        assert_eq!(
+            read(r#""outcome":"rejected","keys":[{"key":"run/k"}]"#).change,
+            None
+        );
     }
 }

@@ -28,15 +28,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Checks that the requested faults are possible: the run is long enough, and all nodes accept
 /// faults.
 pub(super) async fn check_faults_possible(run: &VerifyRun<'_>) -> Result<(), CliError> {
-    let Some(FaultKinds(kinds)) = &run.args.faults else { return Ok(()) };
+    let Some(FaultKinds(kinds)) = &run.args.faults else {
+        return Ok(());
+    };
     let needed = RUN_TIME_PER_KIND_MIN * u32::try_from(kinds.len()).unwrap_or(u32::MAX);
     if run.args.duration < needed {
-        let reason =
-            format!("these faults need a run of {} s or more; set --for", needed.as_secs());
+        let reason = format!(
+            "these faults need a run of {} s or more; set --for",
+            needed.as_secs()
+        );
         return Err(CliError::Usage(reason));
     }
     for node in &run.nodes.0 {
-        let reply = run.client.send_once(&node.url, &Request::new(Method::GET, "/v1/faults")).await;
+        let reply = run
+            .client
+            .send_once(&node.url, &Request::new(Method::GET, "/v1/faults"))
+            .await;
         let reply =
             reply.map_err(|lost| CliError::Other(format!("{}: {}", node.url, lost.reason)))?;
         if reply.status != 200 {
@@ -50,7 +57,9 @@ pub(super) async fn check_faults_possible(run: &VerifyRun<'_>) -> Result<(), Cli
 /// Injects faults until the run is over. Returns the reasons why the run is inconclusive.
 pub(super) async fn inject_faults(run: &VerifyRun<'_>) -> Vec<String> {
     let mut inconclusive = Vec::new();
-    let Some(FaultKinds(kinds)) = &run.args.faults else { return inconclusive };
+    let Some(FaultKinds(kinds)) = &run.args.faults else {
+        return inconclusive;
+    };
     let share = run.args.duration / u32::try_from(kinds.len()).unwrap_or(1);
     let duration = (share / 4).clamp(FAULT_DURATION_MIN, FAULT_DURATION_MAX);
     for (round, kind) in kinds.iter().cycle().enumerate() {
@@ -82,21 +91,43 @@ async fn inject_one(
     let name = &node.name;
     let kind_name = kind.as_str();
     let fault = json!({"kind": kind_name, "for": format!("{}ms", duration.as_millis())});
-    let reply = run.client.send_once(&node.url, &inject_request(fault)).await;
+    let reply = run
+        .client
+        .send_once(&node.url, &inject_request(fault))
+        .await;
     let status = reply.map(|reply| reply.status);
     if status != Ok(200) {
-        return Err(format!("{name} did not start the fault {kind_name}: it returned {status:?}"));
+        return Err(format!(
+            "{name} did not start the fault {kind_name}: it returned {status:?}"
+        ));
     }
-    let role = if before.role == "leader" { "the leader" } else { "a follower" };
+    let role = if before.role == "leader" {
+        "the leader"
+    } else {
+        "a follower"
+    };
     run.record_event(format!("{kind_name}: {name}, {role}"));
     let observed = wait_for(duration, async || {
-        let seen = run.client.heartbeat(&node.url, HEARTBEAT_TIMEOUT).await.ok();
+        let seen = run
+            .client
+            .heartbeat(&node.url, HEARTBEAT_TIMEOUT)
+            .await
+            .ok();
         is_fault_visible(kind, &before, seen.as_ref()).then_some(())
     });
-    observed.await.ok_or_else(|| format!("{name} shows no sign of the fault {kind_name}"))?;
+    observed
+        .await
+        .ok_or_else(|| format!("{name} shows no sign of the fault {kind_name}"))?;
     let recovered = wait_for(RECOVERY_TIMEOUT, async || {
-        let heartbeat = run.client.heartbeat(&node.url, HEARTBEAT_TIMEOUT).await.ok()?;
-        heartbeat.faults.is_none_or(|faults| faults.is_empty()).then_some(())
+        let heartbeat = run
+            .client
+            .heartbeat(&node.url, HEARTBEAT_TIMEOUT)
+            .await
+            .ok()?;
+        heartbeat
+            .faults
+            .is_none_or(|faults| faults.is_empty())
+            .then_some(())
     });
     let seconds = RECOVERY_TIMEOUT.as_secs();
     let reason =
@@ -151,13 +182,24 @@ mod tests {
 
     #[test]
     fn fault_counts_only_if_observed() {
-        let alive = Heartbeat { pid: 1, faults: Some(Vec::new()), ..Heartbeat::default() };
+        let alive = Heartbeat {
+            pid: 1,
+            faults: Some(Vec::new()),
+            ..Heartbeat::default()
+        };
         assert!(is_fault_visible(FaultKind::Pause, &alive, None));
         assert!(!is_fault_visible(FaultKind::Pause, &alive, Some(&alive)));
         assert!(!is_fault_visible(FaultKind::Crash, &alive, Some(&alive)));
-        let again = Heartbeat { pid: 2, ..alive.clone() };
+        let again = Heartbeat {
+            pid: 2,
+            ..alive.clone()
+        };
         assert!(is_fault_visible(FaultKind::Crash, &alive, Some(&again)));
-        assert!(!is_fault_visible(FaultKind::Disconnect, &alive, Some(&alive)));
+        assert!(!is_fault_visible(
+            FaultKind::Disconnect,
+            &alive,
+            Some(&alive)
+        ));
         assert!(!is_fault_visible(FaultKind::Disconnect, &alive, None));
     }
 }

@@ -85,7 +85,9 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
         && fs::symlink_metadata(file).is_ok()
     {
         let file = file.display();
-        return Err(CliError::Usage(format!("{file} already exists; choose another file")));
+        return Err(CliError::Usage(format!(
+            "{file} already exists; choose another file"
+        )));
     }
     let requests = u64::from(args.rate).saturating_mul(args.duration.as_secs());
     if requests > REQUESTS_MAX {
@@ -98,7 +100,9 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
     let id = format!("{:012x}", Random::from_system().next_u64() >> 16);
     let prefix = format!("{}{id}/", args.prefix);
     let longest = format!("{prefix}1000-1000000");
-    longest.parse::<Key>().map_err(|error| CliError::Usage(format!("--prefix: {error}")))?;
+    longest
+        .parse::<Key>()
+        .map_err(|error| CliError::Usage(format!("--prefix: {error}")))?;
     let client = build_client(&args.urls, args.timeout)?;
     let nodes = Nodes::discover(&client).await?;
     let run = VerifyRun::new(&client, &nodes, args, prefix);
@@ -122,7 +126,11 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
 /// `--history` is set or if something is wrong.
 async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError> {
     let log_from = Some(collect::write_barrier(run).await?);
-    run.history.borrow_mut().head = RunInfo { run: id.to_owned(), log_from, ..RunInfo::default() };
+    run.history.borrow_mut().head = RunInfo {
+        run: id.to_owned(),
+        log_from,
+        ..RunInfo::default()
+    };
     let default = || PathBuf::from(format!("bitacora-verify-{id}.jsonl"));
     let result = async {
         let inconclusive = traffic::run_traffic(run).await?;
@@ -135,7 +143,10 @@ async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError
         Err(failure) => {
             let file = run.args.history.clone().unwrap_or_else(default);
             save_history(&run.history.take(), &file)?;
-            output::print_stderr(&format!("the history up to this error is in {}", file.display()));
+            output::print_stderr(&format!(
+                "the history up to this error is in {}",
+                file.display()
+            ));
             return Err(failure);
         }
     };
@@ -143,20 +154,31 @@ async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError
     output::print_stderr(&format!("checking {} operations", history.operations.len()));
     let verdict = check_history(&history);
     let counts = &verdict.counts;
-    for (count, what) in
-        [(counts.acknowledged, "acknowledged writes"), (counts.read, "completed reads")]
-    {
+    for (count, what) in [
+        (counts.acknowledged, "acknowledged writes"),
+        (counts.read, "completed reads"),
+    ] {
         if count < OPERATIONS_MIN {
             inconclusive.push(format!(
                 "too little traffic: {count} {what}, at least {OPERATIONS_MIN} are needed"
             ));
         }
     }
-    let history_file = run.args.history.clone().or_else(|| (!verdict.holds()).then(default));
+    let history_file = run
+        .args
+        .history
+        .clone()
+        .or_else(|| (!verdict.holds()).then(default));
     if let Some(file) = &history_file {
         save_history(&history, file)?;
     }
-    Ok(Report { verdict, inconclusive, notes, events: history.events, history_file })
+    Ok(Report {
+        verdict,
+        inconclusive,
+        notes,
+        events: history.events,
+        history_file,
+    })
 }
 
 fn save_history(history: &History, file: &Path) -> Result<(), CliError> {

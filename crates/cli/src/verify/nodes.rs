@@ -31,7 +31,10 @@ impl Nodes {
         let urls = if is_explicit_node_list(client.urls()) {
             client.urls().to_vec()
         } else {
-            resolve_member_urls(client, &client.cluster().await?).await.into_values().collect()
+            resolve_member_urls(client, &client.cluster().await?)
+                .await
+                .into_values()
+                .collect()
         };
         let nodes = responding_nodes(client, &urls).await?;
         if nodes.is_empty() {
@@ -56,7 +59,11 @@ impl Nodes {
 }
 
 async fn responding_nodes(client: &Client, urls: &[String]) -> Result<Vec<Node>, CliError> {
-    let result = join_all(urls.iter().map(|url| client.heartbeat(url, HEARTBEAT_TIMEOUT))).await;
+    let result = join_all(
+        urls.iter()
+            .map(|url| client.heartbeat(url, HEARTBEAT_TIMEOUT)),
+    )
+    .await;
     let mut nodes: Vec<Node> = Vec::new();
     let mut cluster: Option<String> = None;
     for (url, result) in urls.iter().zip(result) {
@@ -77,7 +84,10 @@ async fn responding_nodes(client: &Client, urls: &[String]) -> Result<Vec<Node>,
         }
         let name = heartbeat.node;
         if nodes.iter().all(|node| node.name != name) {
-            nodes.push(Node { name, url: url.clone() });
+            nodes.push(Node {
+                name,
+                url: url.clone(),
+            });
         }
     }
     Ok(nodes)

@@ -60,7 +60,12 @@ pub struct VerifyArgs {
           default_missing_value = "disconnect,pause")]
     pub(super) faults: Option<FaultKinds>,
     /// Comma-separated URLs of the nodes to test. With one URL or none, all members are tested
-    #[arg(long = "url", env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
+    #[arg(
+        long = "url",
+        env = "BITACORA_URL",
+        value_name = "URL",
+        value_delimiter = ','
+    )]
     pub(super) urls: Vec<String>,
     /// Request timeout, from 1ms to 60s
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_timeout)]
@@ -119,7 +124,15 @@ mod tests {
     #[test]
     fn kinds_are_read_once_each_and_a_crash_comes_last() {
         let kinds: FaultKinds = "crash,pause,crash,disconnect".parse().unwrap();
-        assert_eq!(kinds.0, [FaultKind::Disconnect, FaultKind::Pause, FaultKind::Crash]);
-        assert!("pause,slow".parse::<FaultKinds>().unwrap_err().contains("\"slow\""));
+        assert_eq!(
+            kinds.0,
+            [FaultKind::Disconnect, FaultKind::Pause, FaultKind::Crash]
+        );
+        assert!(
+            "pause,slow"
+                .parse::<FaultKinds>()
+                .unwrap_err()
+                .contains("\"slow\"")
+        );
     }
 }

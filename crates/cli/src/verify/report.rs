@@ -33,7 +33,11 @@ impl Report {
         if !self.verdict.violations.is_empty() {
             (Exit::Unknown, "violated", VIOLATION_MESSAGE)
         } else if !self.inconclusive.is_empty() {
-            (Exit::Error, "void", "This run is inconclusive, for the reason above.")
+            (
+                Exit::Error,
+                "void",
+                "This run is inconclusive, for the reason above.",
+            )
         } else if !self.verdict.holds() {
             let message = "No error was found, but not all checks were completed.";
             (Exit::Error, "not_proven", message)
@@ -47,7 +51,10 @@ impl Report {
     }
 
     pub(super) fn print(&self, format: OutputFormat) {
-        let history_file = self.history_file.as_ref().map(|file| file.display().to_string());
+        let history_file = self
+            .history_file
+            .as_ref()
+            .map(|file| file.display().to_string());
         let (_, result, message) = self.result();
         if format == OutputFormat::Json {
             let document = json!({
@@ -64,7 +71,10 @@ impl Report {
         let mut lines = vec![self.verdict.to_string().trim_end().to_owned()];
         lines.extend(self.events.iter().map(|Event { at_ns, what }| {
             let seconds = at_ns / 1_000_000_000;
-            format!("at {seconds:>3} s  {}", output::escape_and_truncate(what, 200))
+            format!(
+                "at {seconds:>3} s  {}",
+                output::escape_and_truncate(what, 200)
+            )
         }));
         lines.extend(self.notes.iter().map(|note| format!("note      {note}")));
         lines.extend(self.inconclusive.iter().map(|why| format!("\nVOID: {why}")));
@@ -101,10 +111,22 @@ mod tests {
         let mut report = report();
         assert_eq!((report.result().1, report.exit_code()), ("holds", Exit::Ok));
         report.verdict.keys_given_up.push("k".to_owned());
-        assert_eq!((report.result().1, report.exit_code()), ("not_proven", Exit::Error));
+        assert_eq!(
+            (report.result().1, report.exit_code()),
+            ("not_proven", Exit::Error)
+        );
         report.inconclusive.push("too little".to_owned());
-        assert_eq!((report.result().1, report.exit_code()), ("void", Exit::Error));
-        report.verdict.violations.push(Violation::new(Rule::Lost, [], "x"));
-        assert_eq!((report.result().1, report.exit_code().code()), ("violated", 2));
+        assert_eq!(
+            (report.result().1, report.exit_code()),
+            ("void", Exit::Error)
+        );
+        report
+            .verdict
+            .violations
+            .push(Violation::new(Rule::Lost, [], "x"));
+        assert_eq!(
+            (report.result().1, report.exit_code().code()),
+            ("violated", 2)
+        );
     }
 }

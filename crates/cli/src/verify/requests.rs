@@ -16,7 +16,11 @@ pub(super) fn build_request(action: &Action) -> Option<Request> {
             let stale = (*consistency == Consistency::Stale).then_some("stale");
             Request::new(Method::GET, path(key)?).query("consistency", stale)
         }
-        Action::Change(Change::Put { key, value, condition }) => {
+        Action::Change(Change::Put {
+            key,
+            value,
+            condition,
+        }) => {
             let put = Request::new(Method::PUT, path(key)?).body(value.clone());
             with_condition(put, *condition)
         }
@@ -28,7 +32,9 @@ pub(super) fn build_request(action: &Action) -> Option<Request> {
 }
 
 fn with_condition(base: Request, condition: Condition) -> Request {
-    let Some((name, value)) = condition.header() else { return base };
+    let Some((name, value)) = condition.header() else {
+        return base;
+    };
     base.header(name, Some(value))
 }
 
@@ -61,18 +67,32 @@ mod tests {
         body: &str,
     ) -> RawResponse {
         let header = |&(name, value): &(_, _)| {
-            (HeaderName::from_static(name), HeaderValue::from_static(value))
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
         };
         let headers = headers.iter().map(header).collect();
-        RawResponse { status, headers, body: body.to_owned().into() }
+        RawResponse {
+            status,
+            headers,
+            body: body.to_owned().into(),
+        }
     }
 
     fn put(condition: Condition) -> Action {
-        Action::Change(Change::Put { key: "a/b".into(), value: "v".into(), condition })
+        Action::Change(Change::Put {
+            key: "a/b".into(),
+            value: "v".into(),
+            condition,
+        })
     }
 
     fn get() -> Action {
-        Action::Get { key: "a/b".into(), consistency: Consistency::Stale }
+        Action::Get {
+            key: "a/b".into(),
+            consistency: Consistency::Stale,
+        }
     }
 
     fn classify(action: &Action, reply: RawResponse) -> Outcome {
@@ -92,16 +112,32 @@ mod tests {
     fn only_documented_responses_give_a_definite_outcome() {
         let of =
             |status, body: &str| classify(&put(Condition::Absent), raw_response(status, &[], body));
-        let done = Outcome::Changed { index: 4, term: 2, existed: Some(false) };
+        let done = Outcome::Changed {
+            index: 4,
+            term: 2,
+            existed: Some(false),
+        };
         assert_eq!(of(200, r#"{"index":4,"term":2,"created":true}"#), done);
         let failed = r#"{"code":"precondition_failed","outcome":"not_applied","actual":7}"#;
-        assert_eq!(of(412, failed), Outcome::PreconditionFailed { actual: Some(7) });
+        assert_eq!(
+            of(412, failed),
+            Outcome::PreconditionFailed { actual: Some(7) }
+        );
         let absent = r#"{"code":"precondition_failed","outcome":"not_applied","actual":null}"#;
-        assert_eq!(of(412, absent), Outcome::PreconditionFailed { actual: None });
+        assert_eq!(
+            of(412, absent),
+            Outcome::PreconditionFailed { actual: None }
+        );
         let without_actual = r#"{"code":"precondition_failed","outcome":"not_applied"}"#;
         assert_eq!(of(412, without_actual), Outcome::NotApplied);
-        assert_eq!(of(503, r#"{"code":"x","outcome":"not_applied"}"#), Outcome::NotApplied);
-        assert_eq!(of(504, r#"{"code":"timeout","outcome":"unknown"}"#), Outcome::Unknown);
+        assert_eq!(
+            of(503, r#"{"code":"x","outcome":"not_applied"}"#),
+            Outcome::NotApplied
+        );
+        assert_eq!(
+            of(504, r#"{"code":"timeout","outcome":"unknown"}"#),
+            Outcome::Unknown
+        );
         assert_eq!(of(502, "<html>"), Outcome::Unknown);
         assert_eq!(of(400, ""), Outcome::Unknown);
     }
@@ -109,22 +145,40 @@ mod tests {
     #[test]
     fn a_read_needs_its_index_and_the_version_that_it_saw() {
         let headers = [("bitacora-index", "9"), ("etag", "\"7\"")];
-        let found = Some(VersionedValue { value: "v".into(), modify_index: 7 });
+        let found = Some(VersionedValue {
+            value: "v".into(),
+            modify_index: 7,
+        });
         let reply = raw_response(200, &headers, "v");
         assert_eq!(classify(&get(), reply), Outcome::Read { index: 9, found });
         let missing = r#"{"code":"key_not_found"}"#;
         let reply = raw_response(404, &headers, missing);
-        assert_eq!(classify(&get(), reply), Outcome::Read { index: 9, found: None });
-        assert_eq!(classify(&get(), raw_response(404, &headers, "x")), Outcome::Unknown);
+        assert_eq!(
+            classify(&get(), reply),
+            Outcome::Read {
+                index: 9,
+                found: None
+            }
+        );
+        assert_eq!(
+            classify(&get(), raw_response(404, &headers, "x")),
+            Outcome::Unknown
+        );
         assert!(classify_response(&get(), &Ok(raw_response(200, &[], "v"))).is_err());
     }
 
     #[test]
     fn unsent_is_not_applied_and_lost_response_is_unknown() {
         let of = |sent| {
-            let lost = Err(TransportError { sent, reason: "reset".into() });
+            let lost = Err(TransportError {
+                sent,
+                reason: "reset".into(),
+            });
             classify_response(&put(Condition::None), &lost).unwrap()
         };
-        assert_eq!((of(false), of(true)), (Outcome::NotApplied, Outcome::Unknown));
+        assert_eq!(
+            (of(false), of(true)),
+            (Outcome::NotApplied, Outcome::Unknown)
+        );
     }
 }

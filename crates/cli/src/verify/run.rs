@@ -75,7 +75,11 @@ impl<'a> VerifyRun<'a> {
     fn has_enough_operations(&self) -> bool {
         let history = self.history.borrow();
         let count = |predicate: fn(&Outcome) -> bool| {
-            history.operations.iter().filter(|one| predicate(&one.outcome)).count()
+            history
+                .operations
+                .iter()
+                .filter(|one| predicate(&one.outcome))
+                .count()
         };
         count(|outcome| matches!(outcome, Outcome::Changed { .. })) >= OPERATIONS_MIN
             && count(|outcome| matches!(outcome, Outcome::Read { .. })) >= OPERATIONS_MIN
@@ -84,7 +88,10 @@ impl<'a> VerifyRun<'a> {
     /// Prints an event and adds it to the report.
     pub(super) fn record_event(&self, what: String) {
         output::print_stderr(&what);
-        self.history.borrow_mut().events.push(Event { at_ns: self.now_ns(), what });
+        self.history.borrow_mut().events.push(Event {
+            at_ns: self.now_ns(),
+            what,
+        });
     }
 
     /// A random number below `below`; 0 if `below` is 0.
@@ -114,12 +121,21 @@ impl<'a> VerifyRun<'a> {
         let reply = self.client.send_once(&node.url, &request).await;
         let return_ns = self.now_ns();
         let outcome = requests::classify_response(&action, &reply);
-        let outcome =
-            outcome.map_err(|why| Error::InvalidResponse { url: node.url.clone(), reason: why })?;
+        let outcome = outcome.map_err(|why| Error::InvalidResponse {
+            url: node.url.clone(),
+            reason: why,
+        })?;
         let client = client.into();
         let name = Some(node.name.clone());
         let result = outcome.clone();
-        let operation = Operation { client, node: name, call_ns, return_ns, action, outcome };
+        let operation = Operation {
+            client,
+            node: name,
+            call_ns,
+            return_ns,
+            action,
+            outcome,
+        };
         self.history.borrow_mut().operations.push(operation);
         Ok(result)
     }

@@ -46,11 +46,18 @@ struct Traffic<'a> {
 pub(super) async fn run_traffic(run: &VerifyRun<'_>) -> Result<Vec<String>, CliError> {
     let groups = usize::from(run.args.clients).div_ceil(CLIENTS_PER_KEY);
     let slots = vec![KeySlot::default(); usize::from(run.args.keys).max(groups)];
-    let traffic = Traffic { run, groups, slots: RefCell::new(slots) };
+    let traffic = Traffic {
+        run,
+        groups,
+        slots: RefCell::new(slots),
+    };
     let clients = join_all((0..run.args.clients).map(|number| traffic.run_client(number)));
     let workload = async {
         let (results, inconclusive) = tokio::join!(clients, faults::inject_faults(run));
-        results.into_iter().collect::<Result<(), CliError>>().map(|()| inconclusive)
+        results
+            .into_iter()
+            .collect::<Result<(), CliError>>()
+            .map(|()| inconclusive)
     };
     // Ticks and signals never cancel the traffic. A signal only tells the clients to end.
     tokio::pin!(workload);
@@ -72,7 +79,11 @@ pub(super) async fn run_traffic(run: &VerifyRun<'_>) -> Result<Vec<String>, CliE
 fn print_progress(run: &VerifyRun<'_>) {
     let history = run.history.borrow();
     let count = |wanted: fn(&Outcome) -> bool| {
-        history.operations.iter().filter(|one| wanted(&one.outcome)).count()
+        history
+            .operations
+            .iter()
+            .filter(|one| wanted(&one.outcome))
+            .count()
     };
     let acknowledged = count(|outcome| matches!(outcome, Outcome::Changed { .. }));
     let unknown = count(|outcome| *outcome == Outcome::Unknown);
@@ -118,25 +129,48 @@ impl Traffic<'_> {
         let run = self.run;
         let mut slots = self.slots.borrow_mut();
         let Some(state) = slots.get_mut(slot) else {
-            return Action::Get { key: self.key(slot, 0), consistency: Consistency::Linearizable };
+            return Action::Get {
+                key: self.key(slot, 0),
+                consistency: Consistency::Linearizable,
+            };
         };
         state.operations = state.operations.saturating_add(1);
         if state.operations > OPERATIONS_PER_KEY {
-            *state =
-                KeySlot { generation: state.generation.saturating_add(1), ..KeySlot::default() };
+            *state = KeySlot {
+                generation: state.generation.saturating_add(1),
+                ..KeySlot::default()
+            };
         }
         let key = self.key(slot, state.generation);
-        let guarded = state.version.map_or(Condition::Absent, Condition::ModifiedAt);
+        let guarded = state
+            .version
+            .map_or(Condition::Absent, Condition::ModifiedAt);
         let put = |key, condition| {
-            Action::Change(Change::Put { key, value: run.unique_value(), condition })
+            Action::Change(Change::Put {
+                key,
+                value: run.unique_value(),
+                condition,
+            })
         };
         match run.random_below(100) {
             0..=34 => put(key, Condition::None),
             35..=49 => put(key, guarded),
-            50..=54 => Action::Change(Change::Delete { key, condition: Condition::None }),
-            55..=57 => Action::Change(Change::Delete { key, condition: guarded }),
-            58..=85 => Action::Get { key, consistency: Consistency::Linearizable },
-            _ => Action::Get { key, consistency: Consistency::Stale },
+            50..=54 => Action::Change(Change::Delete {
+                key,
+                condition: Condition::None,
+            }),
+            55..=57 => Action::Change(Change::Delete {
+                key,
+                condition: guarded,
+            }),
+            58..=85 => Action::Get {
+                key,
+                consistency: Consistency::Linearizable,
+            },
+            _ => Action::Get {
+                key,
+                consistency: Consistency::Stale,
+            },
         }
     }
 

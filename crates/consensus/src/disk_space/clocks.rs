@@ -28,9 +28,19 @@ impl DiskSpaceMonitor {
             if voter.node == context.me.node {
                 return Some(context.os.clock.wall_unix_ms());
             }
-            Some(self.raft.followers().clock_origin_unix_ms(voter.node)?.saturating_add(now_ms))
+            Some(
+                self.raft
+                    .followers()
+                    .clock_origin_unix_ms(voter.node)?
+                    .saturating_add(now_ms),
+            )
         };
-        status.members.iter().filter(|member| member.is_voter).filter_map(clock).collect()
+        status
+            .members
+            .iter()
+            .filter(|member| member.is_voter)
+            .filter_map(clock)
+            .collect()
     }
 
     /// Why this node's wall clock cannot tell the age of a record. After a start, it waits for the first
@@ -55,11 +65,23 @@ impl DiskSpaceMonitor {
             return Some(self.leader_clock(status));
         }
         let PolledClock { clock, received } = (*lock(&self.polled_clock))?;
-        let elapsed = self.raft.context().os.clock.monotonic().saturating_sub(received);
-        Some(LeaderClock { unix_ms: clock.unix_ms.saturating_add(whole_ms(elapsed)), ..clock })
+        let elapsed = self
+            .raft
+            .context()
+            .os
+            .clock
+            .monotonic()
+            .saturating_sub(received);
+        Some(LeaderClock {
+            unix_ms: clock.unix_ms.saturating_add(whole_ms(elapsed)),
+            ..clock
+        })
     }
 
     pub(super) fn leader_clock(&self, status: &Status) -> LeaderClock {
-        LeaderClock::new(self.raft.context().os.clock.wall_unix_ms(), &self.voter_clocks(status))
+        LeaderClock::new(
+            self.raft.context().os.clock.wall_unix_ms(),
+            &self.voter_clocks(status),
+        )
     }
 }

@@ -21,8 +21,9 @@ impl DiskSpaceMonitor {
         tasks.spawn("storage-maintenance", OnError::StopNode, async move {
             while !stop.is_requested() {
                 let monitor = this.clone();
-                let step =
-                    this.raft.write_storage("storage-maintenance", move |it| monitor.maintain(it));
+                let step = this
+                    .raft
+                    .write_storage("storage-maintenance", move |it| monitor.maintain(it));
                 let has_more = step.await? == Some(true);
                 this.update_metrics(&mut value_reads);
                 if !has_more {
@@ -37,18 +38,28 @@ impl DiskSpaceMonitor {
     fn maintain(&self, storage: &Storage) -> io::Result<bool> {
         let config = &self.raft.context().log;
         let space = self.local_space();
-        let used =
-            self.raft.with_state(|state: &StateView| state.estimated_bytes() + state.dedup_bytes());
+        let used = self
+            .raft
+            .with_state(|state: &StateView| state.estimated_bytes() + state.dedup_bytes());
         storage.set_cache_bytes(
-            config.index_and_cache_bytes.saturating_sub(used).max(config.table_bytes),
+            config
+                .index_and_cache_bytes
+                .saturating_sub(used)
+                .max(config.table_bytes),
         );
         if !self.raft.divergence().is_suspect() {
             storage.raise_cutoff(self.raft.with_state(StateView::cutoff).index);
         }
         storage.maintain(&Goals {
             is_discarded: self.raft.with_state(StateView::is_discarded),
-            low_free_bytes: space.enough.saturating_add(COLLECT_MARGIN_TABLES * config.table_bytes),
-            full_free_bytes: if space.level == SpaceLevel::Enough { 0 } else { space.enough },
+            low_free_bytes: space
+                .enough
+                .saturating_add(COLLECT_MARGIN_TABLES * config.table_bytes),
+            full_free_bytes: if space.level == SpaceLevel::Enough {
+                0
+            } else {
+                space.enough
+            },
         })
     }
 
@@ -56,7 +67,9 @@ impl DiskSpaceMonitor {
         let usage = self.raft.storage().usage();
         let metrics = &self.raft.context().metrics.state;
         metrics.history_size.set(usage.history_bytes);
-        metrics.history_full.set_bool(self.raft.with_state(StateView::is_history_full));
+        metrics
+            .history_full
+            .set_bool(self.raft.with_state(StateView::is_history_full));
         metrics.damaged_tables.set(usage.damaged_tables);
         metrics.cache_size.set(usage.cache_bytes);
         metrics

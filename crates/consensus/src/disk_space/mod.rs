@@ -64,8 +64,12 @@ pub struct DiskSpaceMonitor {
 impl DiskSpaceMonitor {
     pub(super) fn new(raft: Raft, data_dir: PathBuf, log: &LogConfig) -> Self {
         let context = raft.context();
-        let space =
-            SpaceTracker::new(context.os.disk.clone(), data_dir, log, context.health.clone());
+        let space = SpaceTracker::new(
+            context.os.disk.clone(),
+            data_dir,
+            log,
+            context.health.clone(),
+        );
         Self {
             raft,
             space: Arc::new(space),
@@ -133,7 +137,11 @@ impl DiskSpaceMonitor {
     /// The space on a member's disk. `None`: not reported to this leader yet.
     pub(super) fn member_space(&self, node: RaftId) -> Option<DiskSpace> {
         let is_me = node == self.raft.context().me.node;
-        if is_me { Some(self.local_space()) } else { self.raft.followers().disk_space(node) }
+        if is_me {
+            Some(self.local_space())
+        } else {
+            self.raft.followers().disk_space(node)
+        }
     }
 
     /// See [`SpaceTracker::shortage_for_entry`].
@@ -152,21 +160,29 @@ impl DiskSpaceMonitor {
         let now = space.current();
         let log = self.raft.wal().preallocated_bytes();
         let wanted = bytes.saturating_add(VOTE_RESERVE_BYTES.min(space.segment_size_bytes / 4));
-        let has_writes = || entries.iter().any(|entry| is_write(entry) && !raises_cutoff(entry));
+        let has_writes = || {
+            entries
+                .iter()
+                .any(|entry| is_write(entry) && !raises_cutoff(entry))
+        };
         let shortage = space.shortage_for_entry(bytes);
         // The log must not take the space for which applying waits. But a discard may be behind the
         // writes that were in flight.
         let is_waiting = now.level != SpaceLevel::Enough
             && matches!(self.raft.blocked_apply(), Some(BlockedApply::Flush(_)));
-        let waiting_bytes =
-            if is_waiting { space.waiting_bytes.load(Ordering::Relaxed) } else { 0 };
+        let waiting_bytes = if is_waiting {
+            space.waiting_bytes.load(Ordering::Relaxed)
+        } else {
+            0
+        };
         let fits = shortage.is_none()
             && waiting_bytes < space.segment_size_bytes
             && (now.level != SpaceLevel::Reserve || log >= wanted);
         if fits || !has_writes() {
-            space
-                .waiting_bytes
-                .store(if is_waiting { waiting_bytes + bytes } else { 0 }, Ordering::Relaxed);
+            space.waiting_bytes.store(
+                if is_waiting { waiting_bytes + bytes } else { 0 },
+                Ordering::Relaxed,
+            );
             if !entries.is_empty() {
                 space.refused_bytes.store(0, Ordering::Relaxed);
             }
@@ -217,26 +233,44 @@ impl DiskSpaceMonitor {
             }
             Ok::<(), StartError>(())
         };
-        self.raft.context().tasks.spawn("disk-space", OnError::StopNode, task);
+        self.raft
+            .context()
+            .tasks
+            .spawn("disk-space", OnError::StopNode, task);
     }
 
     async fn poll_local_disk(&self) -> (DiskSpace, DiskSpace) {
         let space = self.space.clone();
-        let reserve = self.raft.with_state(|state| self.raft.storage().reserve_bytes(state));
+        let reserve = self
+            .raft
+            .with_state(|state| self.raft.storage().reserve_bytes(state));
         let metrics = self.raft.context().metrics.clone();
         let wal = self.raft.wal().clone();
         let poll = move || space.poll(reserve, &metrics, &wal);
-        let polled = self.raft.context().tasks.spawn_blocking("disk-space", poll).await;
+        let polled = self
+            .raft
+            .context()
+            .tasks
+            .spawn_blocking("disk-space", poll)
+            .await;
         polled.unwrap_or_else(|_| (self.local_space(), self.local_space()))
     }
 
     /// Whether writes or a snapshot are refused, or soon will be unless the log is purged.
     fn needs_space(&self, space: DiskSpace) -> bool {
-        let usable = space.free.saturating_add(self.raft.wal().preallocated_bytes());
-        let margin = self.space.segment_size_bytes.saturating_mul(PURGE_MARGIN_SEGMENTS);
+        let usable = space
+            .free
+            .saturating_add(self.raft.wal().preallocated_bytes());
+        let margin = self
+            .space
+            .segment_size_bytes
+            .saturating_mul(PURGE_MARGIN_SEGMENTS);
         space.level != SpaceLevel::Enough
             || usable < space.reserve.saturating_add(margin)
-            || matches!(self.raft.blocked_apply(), Some(BlockedApply::Snapshot { .. }))
+            || matches!(
+                self.raft.blocked_apply(),
+                Some(BlockedApply::Snapshot { .. })
+            )
     }
 
     /// Creates a snapshot of what was applied since the last one, so that its entries can be
@@ -259,11 +293,19 @@ impl DiskSpaceMonitor {
         let snapshot = self.raft.status().snapshot;
         let upto = match space.level {
             SpaceLevel::Enough => snapshot.and_then(|snapshot| {
-                let keep_bytes = if self.needs_space(space) { 0 } else { self.space.keep_bytes };
+                let keep_bytes = if self.needs_space(space) {
+                    0
+                } else {
+                    self.space.keep_bytes
+                };
                 let upto = self.raft.wal().entry_before(snapshot, keep_bytes)?;
                 let now = self.raft.context().os.clock.monotonic();
                 let has_ample_space = space.free / 2 >= space.enough;
-                Some(self.raft.followers().purge_limit(upto, now, has_ample_space))
+                Some(
+                    self.raft
+                        .followers()
+                        .purge_limit(upto, now, has_ample_space),
+                )
             }),
             SpaceLevel::Deletes | SpaceLevel::Reserve => snapshot,
         };
@@ -287,7 +329,10 @@ impl DiskSpaceMonitor {
             }
             Ok::<(), StartError>(())
         };
-        self.raft.context().tasks.spawn("disk-space-others", OnError::StopNode, task);
+        self.raft
+            .context()
+            .tasks
+            .spawn("disk-space-others", OnError::StopNode, task);
     }
 
     /// If a member does not respond, its last reported disk space still counts: a hung node's disk
@@ -299,18 +344,29 @@ impl DiskSpaceMonitor {
             return;
         }
         let me = self.raft.context().me.node;
-        let others: Vec<_> = status.members.iter().filter(|m| m.node != me).cloned().collect();
+        let others: Vec<_> = status
+            .members
+            .iter()
+            .filter(|m| m.node != me)
+            .cloned()
+            .collect();
         let cluster_id = self.raft.context().me.cluster.to_string();
         let cutoff = self.raft.storage().cutoff().get();
         let clock = Some(self.leader_clock(&status));
-        let request = ControlRequest::DiskSpace { cluster_id, cutoff, clock };
+        let request = ControlRequest::DiskSpace {
+            cluster_id,
+            cutoff,
+            clock,
+        };
         let responses = others.iter().map(|other| {
             send_control_request(&*self.raft.context().transport, &other.url, &request)
         });
         let responses = join_all(responses).await;
         for (other, response) in others.iter().zip(responses) {
             // Another node may have this address by now.
-            let response = response.ok().filter(|it| it.raft_id == Some(other.node.get()));
+            let response = response
+                .ok()
+                .filter(|it| it.raft_id == Some(other.node.get()));
             let format = response.as_ref().map(ControlResponse::format);
             let theirs = response.as_ref().and_then(|it| it.wall_unix_ms);
             let now_ms = whole_ms(self.raft.context().os.clock.monotonic());
@@ -334,17 +390,22 @@ impl DiskSpaceMonitor {
         let own = self.local_space();
         let mut short = Vec::new();
         for voter in status.members.iter().filter(|member| member.is_voter) {
-            if let Some(space) =
-                self.member_space(voter.node).filter(|space| space.level != SpaceLevel::Enough)
+            if let Some(space) = self
+                .member_space(voter.node)
+                .filter(|space| space.level != SpaceLevel::Enough)
             {
                 short.push((voter.name.clone(), space));
             }
         }
         let member_room = |node: RaftId| {
-            let is_responsive =
-                self.raft.since_last_contact(node).is_some_and(|it| it < self.raft.leader_lease());
+            let is_responsive = self
+                .raft
+                .since_last_contact(node)
+                .is_some_and(|it| it < self.raft.leader_lease());
             // A voter that was not asked yet is not known to be low on space.
-            let room = self.member_space(node).map(|space| room(space, CHECKS_PER_PEER_POLL));
+            let room = self
+                .member_space(node)
+                .map(|space| room(space, CHECKS_PER_PEER_POLL));
             is_responsive.then(|| room.unwrap_or((SpaceLevel::Enough, u64::MAX)))
         };
         // During a change of the voters: for each of the two sets.
@@ -354,7 +415,10 @@ impl DiskSpaceMonitor {
         });
         let least = rooms.min().filter(|_| status.role == Role::Leader);
         let (level, spare_bytes) = least.unwrap_or_else(|| room(own, 1));
-        let now = WriteCapacity { level, low_space_voters: short.into() };
+        let now = WriteCapacity {
+            level,
+            low_space_voters: short.into(),
+        };
         let before = self.space.replace_write_capacity(now.clone(), spare_bytes);
         if own.level == SpaceLevel::Enough
             && (before.level == SpaceLevel::Enough) != (level == SpaceLevel::Enough)
@@ -365,16 +429,25 @@ impl DiskSpaceMonitor {
 }
 
 fn raises_cutoff(entry: &Entry) -> bool {
-    entry.content().is_ok_and(|content| content.command().is_some_and(Command::raises_cutoff))
+    entry
+        .content()
+        .is_ok_and(|content| content.command().is_some_and(Command::raises_cutoff))
 }
 
 /// The level of a disk, and the space above its reserve for each of the `checks` that use this report.
 const fn room(space: DiskSpace, checks: u64) -> (SpaceLevel, u64) {
-    (space.level, space.free.saturating_sub(space.reserve) / checks)
+    (
+        space.level,
+        space.free.saturating_sub(space.reserve) / checks,
+    )
 }
 
 fn log_quorum_capacity(now: &WriteCapacity) {
-    let short: Vec<&str> = now.low_space_voters.iter().map(|(name, _)| name.as_str()).collect();
+    let short: Vec<&str> = now
+        .low_space_voters
+        .iter()
+        .map(|(name, _)| name.as_str())
+        .collect();
     if now.level == SpaceLevel::Enough {
         tracing::info!(
             event = "majority_space_recovered",

@@ -74,7 +74,12 @@ impl SpaceTracker {
         log: &LogConfig,
         health: DiskHealth,
     ) -> Self {
-        let latest = DiskSpace { level: SpaceLevel::Enough, free: u64::MAX, reserve: 0, enough: 0 };
+        let latest = DiskSpace {
+            level: SpaceLevel::Enough,
+            free: u64::MAX,
+            reserve: 0,
+            enough: 0,
+        };
         let reserve_min_bytes = log.disk_reserve_bytes;
         let segment_size_bytes = log.segment_size_bytes;
         Self {
@@ -145,8 +150,10 @@ impl SpaceTracker {
             .segment_size_bytes
             .saturating_mul(RESERVE_SEGMENTS)
             .saturating_add(storage_reserve_bytes);
-        let reserve =
-            self.reserve_min_bytes.max(needed).max(self.refused_bytes.load(Ordering::Relaxed));
+        let reserve = self
+            .reserve_min_bytes
+            .max(needed)
+            .max(self.refused_bytes.load(Ordering::Relaxed));
         let found = self.free_bytes(reserve.saturating_add(self.segment_size_bytes), wal);
         let mut latest = lock(&self.latest);
         let before = *latest;
@@ -159,7 +166,10 @@ impl SpaceTracker {
                 self.refused_bytes.store(0, Ordering::Relaxed);
             }
             metrics.machine.disk_reserve.set(reserve);
-            metrics.machine.disk_short.set_bool(latest.level != SpaceLevel::Enough);
+            metrics
+                .machine
+                .disk_short
+                .set_bool(latest.level != SpaceLevel::Enough);
         }
         (before, *latest)
     }
@@ -170,7 +180,10 @@ impl SpaceTracker {
     pub(super) fn shortage_for_entry(&self, bytes: u64) -> Option<DiskSpace> {
         let enough = bytes.saturating_add(self.segment_size_bytes);
         let space = (bytes > self.segment_size_bytes).then(|| self.current())?;
-        (space.free < enough).then_some(DiskSpace { enough: enough.max(space.enough), ..space })
+        (space.free < enough).then_some(DiskSpace {
+            enough: enough.max(space.enough),
+            ..space
+        })
     }
 
     /// Free bytes. If less than one log file is free beyond `enough`, the log deletes spare files.
@@ -205,13 +218,22 @@ fn classify_space(
     segment_size_bytes: u64,
 ) -> DiskSpace {
     let enough = reserve.saturating_add(segment_size_bytes);
-    let wanted = if before == SpaceLevel::Enough { reserve } else { enough };
+    let wanted = if before == SpaceLevel::Enough {
+        reserve
+    } else {
+        enough
+    };
     let level = match free {
         free if free >= wanted => SpaceLevel::Enough,
         free if free >= reserve / 2 => SpaceLevel::Deletes,
         _ => SpaceLevel::Reserve,
     };
-    DiskSpace { level, free, reserve, enough }
+    DiskSpace {
+        level,
+        free,
+        reserve,
+        enough,
+    }
 }
 
 /// What a leader may accept: what fits on its own disk, and on the disks of enough other voters for
@@ -224,7 +246,9 @@ pub(super) fn quorum_space<T: Ord + Copy>(own: T, mut others: Vec<Option<T>>) ->
     }
     // Voters that do not respond come last.
     others.sort_unstable_by(|a, b| b.cmp(a));
-    let last = needed.checked_sub(1).and_then(|last| others.get(last).copied().flatten());
+    let last = needed
+        .checked_sub(1)
+        .and_then(|last| others.get(last).copied().flatten());
     last.unwrap_or(own).min(own)
 }
 
@@ -237,11 +261,22 @@ mod tests {
     #[test]
     fn oversized_entry_needs_space_for_its_own_segment() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        let log = LogConfig { segment_size_bytes: 1000, ..LogConfig::default() };
+        let log = LogConfig {
+            segment_size_bytes: 1000,
+            ..LogConfig::default()
+        };
         let space = SpaceTracker::new(disk, PathBuf::new(), &log, DiskHealth::default());
-        assert_eq!(space.shortage_for_entry(u64::MAX / 2), None, "the disk was not checked yet");
+        assert_eq!(
+            space.shortage_for_entry(u64::MAX / 2),
+            None,
+            "the disk was not checked yet"
+        );
         *space.latest.lock().unwrap() = classify_space(SpaceLevel::Enough, 5000, 100, 1000);
-        assert_eq!(space.shortage_for_entry(1000), None, "it fits into a normal log file");
+        assert_eq!(
+            space.shortage_for_entry(1000),
+            None,
+            "it fits into a normal log file"
+        );
         assert_eq!(space.shortage_for_entry(4000), None);
         assert_eq!(space.shortage_for_entry(4500).unwrap().bytes_to_free(), 500);
     }
@@ -255,9 +290,16 @@ mod tests {
             space.replace_write_capacity(space.write_capacity(), spare_mib << 20);
             (0..100).filter(|_| space.try_admit(1 << 20)).count()
         };
-        assert_eq!([40, 40, 0, 0, 0, 0, 0].map(admitted_after_check), [10, 10, 1, 0, 0, 0, 1]);
+        assert_eq!(
+            [40, 40, 0, 0, 0, 0, 0].map(admitted_after_check),
+            [10, 10, 1, 0, 0, 0, 1]
+        );
         space.write_capacity.lock().unwrap().level = SpaceLevel::Deletes;
-        assert_eq!([0; 4].map(admitted_after_check), [0, 0, 0, 1], "a delete may be large too");
+        assert_eq!(
+            [0; 4].map(admitted_after_check),
+            [0, 0, 0, 1],
+            "a delete may be large too"
+        );
     }
 
     #[test]
@@ -270,8 +312,14 @@ mod tests {
         assert_eq!(level(SpaceLevel::Deletes, 50), SpaceLevel::Deletes);
         assert_eq!(level(SpaceLevel::Deletes, 49), SpaceLevel::Reserve);
         assert_eq!(level(SpaceLevel::Reserve, 60), SpaceLevel::Deletes);
-        assert_eq!(classify_space(SpaceLevel::Deletes, 70, 100, 10).bytes_to_free(), 40);
-        assert_eq!(classify_space(SpaceLevel::Enough, 500, 100, 10).bytes_to_free(), 0);
+        assert_eq!(
+            classify_space(SpaceLevel::Deletes, 70, 100, 10).bytes_to_free(),
+            40
+        );
+        assert_eq!(
+            classify_space(SpaceLevel::Enough, 500, 100, 10).bytes_to_free(),
+            0
+        );
     }
 
     #[test]
@@ -290,21 +338,41 @@ mod tests {
             Enough,
             "one voter may be full"
         );
-        assert_eq!(quorum_space(Enough, vec![Some(Deletes), Some(Reserve)]), Deletes);
+        assert_eq!(
+            quorum_space(Enough, vec![Some(Deletes), Some(Reserve)]),
+            Deletes
+        );
         assert_eq!(
             quorum_space(Enough, vec![None, Some(Reserve)]),
             Reserve,
             "this voter is needed"
         );
-        assert_eq!(quorum_space(Enough, vec![None, None]), Enough, "too few voters answer");
-        assert_eq!(quorum_space(Reserve, vec![Some(Enough), Some(Enough)]), Reserve);
-        assert_eq!(quorum_space(Deletes, vec![Some(Enough), Some(Enough)]), Deletes);
-        assert_eq!(quorum_space(Deletes, vec![Some(Reserve), Some(Reserve)]), Reserve);
+        assert_eq!(
+            quorum_space(Enough, vec![None, None]),
+            Enough,
+            "too few voters answer"
+        );
+        assert_eq!(
+            quorum_space(Reserve, vec![Some(Enough), Some(Enough)]),
+            Reserve
+        );
+        assert_eq!(
+            quorum_space(Deletes, vec![Some(Enough), Some(Enough)]),
+            Deletes
+        );
+        assert_eq!(
+            quorum_space(Deletes, vec![Some(Reserve), Some(Reserve)]),
+            Reserve
+        );
         let five = |two: SpaceLevel, three: SpaceLevel| {
             vec![Some(Reserve), Some(Enough), Some(two), Some(three)]
         };
         assert_eq!(quorum_space(Enough, five(Enough, Reserve)), Enough);
         assert_eq!(quorum_space(Enough, five(Deletes, Reserve)), Deletes);
-        assert_eq!(quorum_space(Enough, vec![Some(Reserve)]), Reserve, "two voters need both");
+        assert_eq!(
+            quorum_space(Enough, vec![Some(Reserve)]),
+            Reserve,
+            "two voters need both"
+        );
     }
 }

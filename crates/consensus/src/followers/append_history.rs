@@ -64,7 +64,11 @@ impl AppendHistory {
     /// `first` on.
     pub(crate) fn record_append(&self, first: Index, last: Index, at: Duration, bytes: u64) {
         let mut batches = self.lock();
-        while batches.batches.back().is_some_and(|batch| batch.last >= first) {
+        while batches
+            .batches
+            .back()
+            .is_some_and(|batch| batch.last >= first)
+        {
             batches.batches.pop_back();
             batches.bytes = batches.batches.back().map_or(0, |batch| batch.bytes);
         }
@@ -87,7 +91,11 @@ impl AppendHistory {
     /// before this process started.
     pub(crate) fn bytes_between(&self, upto: Option<Index>, end: Option<Index>) -> Option<u64> {
         let batches = self.lock();
-        let total = |at| batches.batches.get(batches.position_after(at).checked_sub(1)?);
+        let total = |at| {
+            batches
+                .batches
+                .get(batches.position_after(at).checked_sub(1)?)
+        };
         let before = total(upto)?.bytes;
         Some(total(end).map_or(0, |end| end.bytes.saturating_sub(before)))
     }
@@ -96,10 +104,16 @@ impl AppendHistory {
     pub(crate) fn backlog_after(&self, upto: Option<Index>) -> Backlog {
         let batches = self.lock();
         let position = batches.position_after(upto);
-        let before = position.checked_sub(1).and_then(|before| batches.batches.get(before));
+        let before = position
+            .checked_sub(1)
+            .and_then(|before| batches.batches.get(before));
         let since = batches.batches.get(position).map(|batch| batch.at);
         let known = before.map_or(0, |before| before.bytes);
-        let bytes = if since.is_some() { batches.bytes.saturating_sub(known) } else { 0 };
+        let bytes = if since.is_some() {
+            batches.bytes.saturating_sub(known)
+        } else {
+            0
+        };
         Backlog { bytes, since }
     }
 }
@@ -107,14 +121,18 @@ impl AppendHistory {
 impl Batches {
     /// The position of the first batch with an entry after `upto`.
     fn position_after(&self, upto: Option<Index>) -> usize {
-        self.batches.partition_point(|batch| Some(batch.last) <= upto)
+        self.batches
+            .partition_point(|batch| Some(batch.last) <= upto)
     }
 
     /// Merges old batches into the next one, if that hardly changes the age of their entries.
     fn downsample(&mut self, now: Duration) {
         let mut kept: VecDeque<Batch> = VecDeque::with_capacity(BATCHES_MAX);
         for (position, batch) in self.batches.iter().enumerate() {
-            let next = self.batches.get(position.saturating_add(1)).map_or(now, |next| next.at);
+            let next = self
+                .batches
+                .get(position.saturating_add(1))
+                .map_or(now, |next| next.at);
             let too_far = |before: &Batch| {
                 let gap = next.saturating_sub(before.at);
                 gap > now.saturating_sub(next) / AGE_PRECISION
@@ -175,9 +193,27 @@ mod tests {
         record_append(&appended, 4..=4, ms(20), 10);
         let behind = |upto| appended.backlog_after(upto);
         assert_eq!(behind(Some(Index::new(4))), Backlog::default());
-        assert_eq!(behind(Some(Index::new(3))), Backlog { bytes: 10, since: Some(ms(20)) });
-        assert_eq!(behind(Some(Index::new(2))), Backlog { bytes: 40, since: Some(ms(10)) });
-        assert_eq!(behind(None), Backlog { bytes: 40, since: Some(ms(10)) });
+        assert_eq!(
+            behind(Some(Index::new(3))),
+            Backlog {
+                bytes: 10,
+                since: Some(ms(20))
+            }
+        );
+        assert_eq!(
+            behind(Some(Index::new(2))),
+            Backlog {
+                bytes: 40,
+                since: Some(ms(10))
+            }
+        );
+        assert_eq!(
+            behind(None),
+            Backlog {
+                bytes: 40,
+                since: Some(ms(10))
+            }
+        );
     }
 
     #[test]
@@ -209,7 +245,10 @@ mod tests {
                 "{upto}: {behind:?}"
             );
             let lacks = count - upto;
-            assert!(behind.bytes >= lacks && behind.bytes <= lacks + lacks / 32, "{behind:?}");
+            assert!(
+                behind.bytes >= lacks && behind.bytes <= lacks + lacks / 32,
+                "{behind:?}"
+            );
         }
     }
 

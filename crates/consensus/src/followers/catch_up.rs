@@ -24,7 +24,10 @@ impl CatchUpEstimator {
         let elapsed_ms = whole_ms(now.saturating_sub(started));
         Some(CatchUp {
             phase,
-            percent: done.saturating_mul(100).checked_div(total).unwrap_or_default(),
+            percent: done
+                .saturating_mul(100)
+                .checked_div(total)
+                .unwrap_or_default(),
             remaining_ms: elapsed_ms.saturating_mul(left).checked_div(done),
         })
     }
@@ -45,7 +48,11 @@ mod tests {
         assert_eq!(observe(Some((Snapshot, 800)), 10), Some((0, None)));
         assert_eq!(observe(Some((Snapshot, 600)), 12), Some((25, Some(6000))));
         assert_eq!(observe(Some((Log, 100)), 13), Some((0, None)));
-        assert_eq!(observe(Some((Log, 200)), 14), Some((0, None)), "writes are faster");
+        assert_eq!(
+            observe(Some((Log, 200)), 14),
+            Some((0, None)),
+            "writes are faster"
+        );
         assert_eq!(observe(Some((Log, 100)), 15), Some((50, Some(1000))));
         assert_eq!(observe(None, 16), None);
         assert_eq!(observe(Some((Log, 50)), 17), Some((0, None)));

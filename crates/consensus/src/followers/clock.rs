@@ -14,8 +14,14 @@ pub(crate) struct LeaderClock {
 impl LeaderClock {
     /// `voters` has the known clocks of the voters, with that of the leader.
     pub(crate) fn new(unix_ms: u64, voters: &[u64]) -> Self {
-        let differing = voters.iter().filter(|voter| differ(**voter, unix_ms)).count();
-        Self { unix_ms, is_disputed: differing > 0 && 2 * differing >= voters.len() }
+        let differing = voters
+            .iter()
+            .filter(|voter| differ(**voter, unix_ms))
+            .count();
+        Self {
+            unix_ms,
+            is_disputed: differing > 0 && 2 * differing >= voters.len(),
+        }
     }
 
     /// Why a node whose clock shows `own_unix_ms` cannot tell the age of a record.
@@ -56,6 +62,10 @@ mod tests {
         assert_eq!(skew(5000, &[0, 5000, 60_000]), None);
         assert_eq!(skew(60_000, &[0, 5000, 60_000]), Some(ClockSkew::Follower));
         assert_eq!(skew(60_000, &[60_000, 0, 0]), Some(ClockSkew::Leader));
-        assert_eq!(skew(0, &[0, 60_000]), Some(ClockSkew::Leader), "either may be wrong");
+        assert_eq!(
+            skew(0, &[0, 60_000]),
+            Some(ClockSkew::Leader),
+            "either may be wrong"
+        );
     }
 }

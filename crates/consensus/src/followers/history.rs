@@ -15,12 +15,20 @@ pub(crate) struct HistoryLimits {
 
 impl HistoryLimits {
     /// Those of a member that has not reported any.
-    pub(crate) const NONE: Self = Self { max_bytes: u64::MAX, now_unix_ms: 0, expired_unix_ms: 0 };
+    pub(crate) const NONE: Self = Self {
+        max_bytes: u64::MAX,
+        now_unix_ms: 0,
+        expired_unix_ms: 0,
+    };
 
     /// The strictest limits that `quorum` of these voters allow.
     pub(crate) fn of_majority(voters: &[Self], quorum: usize) -> Self {
         let position = quorum.saturating_sub(1);
-        let smallest = voters.iter().map(|voter| voter.max_bytes).sorted().nth(position);
+        let smallest = voters
+            .iter()
+            .map(|voter| voter.max_bytes)
+            .sorted()
+            .nth(position);
         let latest = |time: fn(&Self) -> u64| voters.iter().map(time).sorted().rev().nth(position);
         Self {
             max_bytes: smallest.unwrap_or(u64::MAX),
@@ -36,14 +44,34 @@ mod tests {
 
     #[test]
     fn a_minority_cannot_shorten_the_history() {
-        let strict = HistoryLimits { max_bytes: 1, now_unix_ms: 900, expired_unix_ms: 800 };
-        let usual = HistoryLimits { max_bytes: 50, now_unix_ms: 100, expired_unix_ms: 20 };
+        let strict = HistoryLimits {
+            max_bytes: 1,
+            now_unix_ms: 900,
+            expired_unix_ms: 800,
+        };
+        let usual = HistoryLimits {
+            max_bytes: 50,
+            now_unix_ms: 100,
+            expired_unix_ms: 20,
+        };
         let unknown = HistoryLimits::NONE;
-        assert_eq!(HistoryLimits::of_majority(&[strict, usual, usual], 2), usual);
-        assert_eq!(HistoryLimits::of_majority(&[strict, unknown, usual], 2), usual);
-        assert_eq!(HistoryLimits::of_majority(&[strict, unknown, unknown], 2), unknown);
+        assert_eq!(
+            HistoryLimits::of_majority(&[strict, usual, usual], 2),
+            usual
+        );
+        assert_eq!(
+            HistoryLimits::of_majority(&[strict, unknown, usual], 2),
+            usual
+        );
+        assert_eq!(
+            HistoryLimits::of_majority(&[strict, unknown, unknown], 2),
+            unknown
+        );
         assert_eq!(HistoryLimits::of_majority(&[strict, usual], 2), usual);
-        assert_eq!(HistoryLimits::of_majority(&[usual, strict, strict], 2), strict);
+        assert_eq!(
+            HistoryLimits::of_majority(&[usual, strict, strict], 2),
+            strict
+        );
         assert_eq!(HistoryLimits::of_majority(&[strict], 1), strict);
     }
 }

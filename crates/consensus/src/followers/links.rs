@@ -71,7 +71,11 @@ impl Link {
 
     /// Whether the follower reports no progress, or nothing at all.
     pub(crate) fn has_stalled(&self, transfer: Transfer, now: Duration) -> bool {
-        let Transfer { started_at, bytes, stall_timeout } = transfer;
+        let Transfer {
+            started_at,
+            bytes,
+            stall_timeout,
+        } = transfer;
         let timeout = stall_timeout * (1 << self.backoff_steps);
         let queue_delay = Duration::from_millis(bytes / QUEUED_BYTES_PER_MS).min(QUEUE_DELAY_MAX);
         self.requested_at >= started_at.max(self.progressed_at) + timeout
@@ -113,7 +117,9 @@ impl Links {
 
     /// Whether the follower has reported after `since` that it cannot call this leader.
     pub(crate) fn is_one_way(&self, to: RaftId, since: Duration) -> bool {
-        self.with(to, |link| link.reported_at > since && link.report.cannot_call_leader)
+        self.with(to, |link| {
+            link.reported_at > since && link.report.cannot_call_leader
+        })
     }
 }
 
@@ -126,11 +132,18 @@ mod tests {
     }
 
     fn transfer(started_s: u64, bytes: u64) -> Transfer {
-        Transfer { started_at: s(started_s), bytes, stall_timeout: s(2) }
+        Transfer {
+            started_at: s(started_s),
+            bytes,
+            stall_timeout: s(2),
+        }
     }
 
     fn report(link: &mut Link, at_s: u64, progress: u64) {
-        let report = LinkReport { progress, ..LinkReport::default() };
+        let report = LinkReport {
+            progress,
+            ..LinkReport::default()
+        };
         link.record_report(report, (s(at_s), s(at_s)), s(2));
     }
 

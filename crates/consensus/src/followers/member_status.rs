@@ -74,7 +74,9 @@ impl MemberStatus {
     /// How many entries this member lacks. `None` until the member has responded to this leader:
     /// the leader does not know which entries the member got from earlier leaders.
     pub fn known_lag_entries(&self) -> Option<u64> {
-        self.since_last_contact.is_some().then_some(self.lag_entries)
+        self.since_last_contact
+            .is_some()
+            .then_some(self.lag_entries)
     }
 
     /// Whether it has been silent for so long that it counts as gone.
@@ -94,7 +96,9 @@ impl MemberStatus {
 
     /// Whether it lacks so little that it may become a voter.
     pub fn is_ready_to_vote(&self) -> bool {
-        let is_small = self.lag_bytes.is_some_and(|bytes| bytes <= PROMOTION_LAG_MAX_BYTES);
+        let is_small = self
+            .lag_bytes
+            .is_some_and(|bytes| bytes <= PROMOTION_LAG_MAX_BYTES);
         is_small && self.lag <= PROMOTION_LAG_MAX
     }
 
@@ -131,17 +135,28 @@ impl ClusterHealth {
     /// The state of a cluster with these members.
     pub fn from_members(members: &[MemberStatus]) -> Self {
         let names = |wanted: bool| {
-            let chosen = members.iter().filter(move |member| member.is_voter == wanted);
+            let chosen = members
+                .iter()
+                .filter(move |member| member.is_voter == wanted);
             chosen.map(|member| member.name.clone()).collect::<Vec<_>>()
         };
         let voters = names(true);
         Self {
-            quorum: if voters.is_empty() { 0 } else { voters.len() / 2 + 1 },
+            quorum: if voters.is_empty() {
+                0
+            } else {
+                voters.len() / 2 + 1
+            },
             voters,
             learners: names(false),
-            active_voters: members.iter().filter(|member| member.is_active_voter()).count(),
+            active_voters: members
+                .iter()
+                .filter(|member| member.is_active_voter())
+                .count(),
             healthy_voters: members.iter().filter(|member| member.is_healthy()).count(),
-            is_leader_healthy: members.iter().any(|member| member.is_leader && member.is_healthy()),
+            is_leader_healthy: members
+                .iter()
+                .any(|member| member.is_leader && member.is_healthy()),
         }
     }
 
@@ -194,7 +209,10 @@ mod tests {
             |members: &[MemberStatus]| ClusterHealth::from_members(members).failure_tolerance();
         let three = || MemberStatus::parse_shorthand_list("n1* n2 n3");
         assert_eq!(failure_tolerance(&three()), 1);
-        assert_eq!(failure_tolerance(&MemberStatus::parse_shorthand_list("n1* n2 n3?")), 0);
+        assert_eq!(
+            failure_tolerance(&MemberStatus::parse_shorthand_list("n1* n2 n3?")),
+            0
+        );
         assert_eq!(
             failure_tolerance(&MemberStatus::parse_shorthand_list("n1* n2 +n3")),
             0,
@@ -206,8 +224,15 @@ mod tests {
             failure_tolerance(&members)
         };
         assert_eq!(changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES), 1);
-        assert_eq!(changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES + 1), 0);
-        assert_eq!(changed(|seen| seen.lag = VOTER_LAG_MAX * 2), 0, "its disk hangs");
+        assert_eq!(
+            changed(|seen| seen.lag_entries = VOTER_LAG_MAX_ENTRIES + 1),
+            0
+        );
+        assert_eq!(
+            changed(|seen| seen.lag = VOTER_LAG_MAX * 2),
+            0,
+            "its disk hangs"
+        );
         for space_level in [SpaceLevel::Deletes, SpaceLevel::Reserve] {
             let mut members = three();
             members[2].space_level = space_level;
@@ -217,12 +242,17 @@ mod tests {
 
     #[test]
     fn lag_is_unknown_until_the_member_responds_to_this_leader() {
-        let replaced =
-            MemberStatus { lag_entries: 58, ..MemberStatus::parse_shorthand_list("n1!").remove(0) };
+        let replaced = MemberStatus {
+            lag_entries: 58,
+            ..MemberStatus::parse_shorthand_list("n1!").remove(0)
+        };
         assert_eq!(replaced.known_lag_entries(), None);
         assert_eq!(
-            MemberStatus { since_last_contact: Some(Duration::ZERO), ..replaced }
-                .known_lag_entries(),
+            MemberStatus {
+                since_last_contact: Some(Duration::ZERO),
+                ..replaced
+            }
+            .known_lag_entries(),
             Some(58)
         );
     }
@@ -232,8 +262,12 @@ mod tests {
         let accepts_writes =
             |members: &[MemberStatus]| ClusterHealth::from_members(members).accepts_writes();
         assert!(accepts_writes(&MemberStatus::parse_shorthand_list("n1*")));
-        assert!(accepts_writes(&MemberStatus::parse_shorthand_list("n1* n2 n3!")));
-        assert!(!accepts_writes(&MemberStatus::parse_shorthand_list("n1* n2! n3!")));
+        assert!(accepts_writes(&MemberStatus::parse_shorthand_list(
+            "n1* n2 n3!"
+        )));
+        assert!(!accepts_writes(&MemberStatus::parse_shorthand_list(
+            "n1* n2! n3!"
+        )));
         let mut short = MemberStatus::parse_shorthand_list("n1* n2 n3");
         short[0].space_level = SpaceLevel::Deletes;
         assert!(!accepts_writes(&short), "this leader refuses writes");

@@ -115,7 +115,11 @@ struct FollowerProgress {
 impl FollowerProgress {
     /// How long the entries took that were acknowledged at `at`.
     fn sync_latency_at(&self, at: Duration) -> Option<Duration> {
-        self.sync_latencies.iter().rev().find(|(then, _)| *then == at).map(|(_, elapsed)| *elapsed)
+        self.sync_latencies
+            .iter()
+            .rev()
+            .find(|(then, _)| *then == at)
+            .map(|(_, elapsed)| *elapsed)
     }
 }
 
@@ -179,11 +183,15 @@ impl ProgressTracker {
         at: Duration,
     ) {
         let mut table = self.table();
-        let Some(follower) = table.progress_in_term(node, upto.term) else { return };
+        let Some(follower) = table.progress_in_term(node, upto.term) else {
+            return;
+        };
         if follower.sync_latencies.len() >= LATENCY_SAMPLES_MAX {
             follower.sync_latencies.pop_front();
         }
-        follower.sync_latencies.push_back((at, at.saturating_sub(sent_at)));
+        follower
+            .sync_latencies
+            .push_back((at, at.saturating_sub(sent_at)));
         let has_advanced = follower.ack_times.add(upto.index, at);
         follower.last_contact = follower.last_contact.max(Some(sent_at));
         drop(table);
@@ -199,7 +207,9 @@ impl ProgressTracker {
         at: Duration,
     ) {
         let mut table = self.table();
-        let Some(follower) = table.progress_in_term(node, upto.term) else { return };
+        let Some(follower) = table.progress_in_term(node, upto.term) else {
+            return;
+        };
         let has_advanced = follower.ack_times.add(upto.index, at);
         follower.last_contact = follower.last_contact.max(Some(sent_at));
         drop(table);
@@ -209,7 +219,8 @@ impl ProgressTracker {
     fn notify_waiters(&self, has_advanced: bool) {
         // Usually there are no waiters. A later waiter reads the table first.
         if has_advanced && !self.changed.is_closed() {
-            self.changed.send_modify(|count| *count = count.wrapping_add(1));
+            self.changed
+                .send_modify(|count| *count = count.wrapping_add(1));
         }
     }
 
@@ -244,15 +255,28 @@ impl ProgressTracker {
     /// The newest syncs of this node's own log, the oldest first.
     pub(crate) fn recent_syncs(&self, me: RaftId) -> Vec<LogSync> {
         let table = self.table();
-        let Some(own) = table.members.get(&me) else { return Vec::new() };
+        let Some(own) = table.members.get(&me) else {
+            return Vec::new();
+        };
         let reached = &own.ack_times.0;
         let sync = |(position, (last, at)): (usize, &(Index, Duration))| {
-            let before = position.checked_sub(1).and_then(|before| reached.get(before));
+            let before = position
+                .checked_sub(1)
+                .and_then(|before| reached.get(before));
             let first = before.map_or(*last, |(before, _)| before.next());
-            Some(LogSync { first, last: *last, elapsed: own.sync_latency_at(*at)? })
+            Some(LogSync {
+                first,
+                last: *last,
+                elapsed: own.sync_latency_at(*at)?,
+            })
         };
         let older = reached.len().saturating_sub(RECENT_SYNCS_MAX);
-        reached.iter().enumerate().skip(older).filter_map(sync).collect()
+        reached
+            .iter()
+            .enumerate()
+            .skip(older)
+            .filter_map(sync)
+            .collect()
     }
 
     /// When `me` had the committed entry at `position` on disk, and when a majority had it. Each is
@@ -269,7 +293,10 @@ impl ProgressTracker {
         let mut times: Vec<_> = others.chain(mine).collect();
         times.sort_unstable();
         // Of 2n or 2n+1 voters n+1 are a majority, with this node or without it.
-        let needed = table.other_voters.as_ref().map(|others| others.len().div_ceil(2));
+        let needed = table
+            .other_voters
+            .as_ref()
+            .map(|others| others.len().div_ceil(2));
         (mine, needed.and_then(|needed| times.get(needed)).copied())
     }
 
@@ -281,7 +308,11 @@ impl ProgressTracker {
     /// When this leader sent the newest message that `node` has acknowledged in `term`.
     pub(crate) fn last_contact(&self, node: RaftId, term: Term) -> Option<Duration> {
         let table = self.table();
-        table.members.get(&node).filter(|_| table.term == term)?.last_contact
+        table
+            .members
+            .get(&node)
+            .filter(|_| table.term == term)?
+            .last_contact
     }
 
     /// Updates the members. `others` are the other voters of the newest membership.
@@ -312,7 +343,12 @@ impl ProgressTracker {
         if table.term != term {
             return None;
         }
-        let response = |other| table.members.get(other).and_then(|follower| follower.last_contact);
+        let response = |other| {
+            table
+                .members
+                .get(other)
+                .and_then(|follower| follower.last_contact)
+        };
         let mut responses: Vec<_> = others.iter().filter_map(response).collect();
         responses.sort_unstable_by(|a, b| b.cmp(a));
         responses.get(needed).map(|at| now.saturating_sub(*at))
@@ -344,7 +380,11 @@ impl ProgressTracker {
 
     /// How long `node` took to sync its last entries; zero if that is not known.
     pub(crate) fn last_sync_latency(&self, node: RaftId) -> Duration {
-        let last = self.table().members.get(&node).and_then(|it| it.sync_latencies.back().copied());
+        let last = self
+            .table()
+            .members
+            .get(&node)
+            .and_then(|it| it.sync_latencies.back().copied());
         last.unwrap_or_default().1
     }
 
@@ -368,7 +408,9 @@ impl ProgressTracker {
     pub(crate) fn last_acked_entries(&self) -> Vec<(RaftId, Position)> {
         let table = self.table();
         let known = table.members.iter();
-        known.filter_map(|(node, follower)| Some((*node, follower.acknowledged?))).collect()
+        known
+            .filter_map(|(node, follower)| Some((*node, follower.acknowledged?)))
+            .collect()
     }
 
     /// How full the disk of `node` was when this leader last asked.
@@ -474,7 +516,9 @@ impl ProgressTracker {
         let newest = self.appended.last_index();
         let mut least = upto;
         for (node, follower) in &mut self.table().members {
-            let Some(from) = follower.catches_up_from else { continue };
+            let Some(from) = follower.catches_up_from else {
+                continue;
+            };
             let (has, at) = follower.ack_times.0.back().copied().unwrap_or_default();
             let at = at.max(self.links.with(*node, |link| link.progressed_at));
             let is_stuck = now.saturating_sub(at) >= STALL_TIMEOUT;
@@ -496,8 +540,13 @@ impl SnapshotTransferGuard<'_> {
     /// Records the progress. True if it is further than before.
     pub(crate) fn advance(&self, received: u64, decoded: u64) -> bool {
         let mut table = self.0.table();
-        let snapshot = table.members.get_mut(&self.1).and_then(|it| it.snapshot.as_mut());
-        let Some(snapshot) = snapshot else { return false };
+        let snapshot = table
+            .members
+            .get_mut(&self.1)
+            .and_then(|it| it.snapshot.as_mut());
+        let Some(snapshot) = snapshot else {
+            return false;
+        };
         let before = (snapshot.received, snapshot.decoded);
         snapshot.received = received;
         snapshot.decoded = decoded;
@@ -559,7 +608,10 @@ mod tests {
     }
 
     fn at(term: u64, index: u64) -> Position {
-        Position { term: Term::new(term), index: Index::new(index) }
+        Position {
+            term: Term::new(term),
+            index: Index::new(index),
+        }
     }
 
     const fn ms(ms: u64) -> Duration {
@@ -604,7 +656,11 @@ mod tests {
         followers.record_contact(NODE, Term::new(2), ms(6));
         assert_eq!(followers.durable_at(NODE, at(1, 90)), Some(ms(5)));
         followers.record_contact(NODE, Term::new(3), ms(7));
-        assert_eq!(followers.durable_at(NODE, at(1, 90)), None, "only the term before is kept");
+        assert_eq!(
+            followers.durable_at(NODE, at(1, 90)),
+            None,
+            "only the term before is kept"
+        );
     }
 
     #[test]
@@ -620,7 +676,11 @@ mod tests {
             "the membership is not known yet"
         );
         set_voters(vec![]);
-        assert_eq!(followers.time_since_quorum_contact(term, ms(9)), Some(ms(0)), "the only voter");
+        assert_eq!(
+            followers.time_since_quorum_contact(term, ms(9)),
+            Some(ms(0)),
+            "the only voter"
+        );
         set_voters(vec![2, 3, 4, 5]);
         for (node, at) in [(1, 90), (2, 10), (3, 50), (9, 95)] {
             followers.record_contact(RaftId::new(node), term, ms(at));
@@ -631,8 +691,14 @@ mod tests {
             "3 of 5: this node, 2, 3"
         );
         followers.record_contact(RaftId::new(4), term, ms(70));
-        assert_eq!(followers.time_since_quorum_contact(term, ms(100)), Some(ms(50)));
-        assert_eq!(followers.time_since_quorum_contact(Term::new(2), ms(100)), None);
+        assert_eq!(
+            followers.time_since_quorum_contact(term, ms(100)),
+            Some(ms(50))
+        );
+        assert_eq!(
+            followers.time_since_quorum_contact(Term::new(2), ms(100)),
+            None
+        );
     }
 
     #[test]
@@ -640,7 +706,10 @@ mod tests {
         let followers = ProgressTracker::default();
         let me = RaftId::new(1);
         let position = at(1, 7);
-        assert_eq!(followers.local_and_quorum_durable_at(me, position), (None, None));
+        assert_eq!(
+            followers.local_and_quorum_durable_at(me, position),
+            (None, None)
+        );
         followers.set_members(vec![NODE, OTHER], |_| true);
         followers.record_durable(NODE, position, ms(0), ms(20));
         assert_eq!(
@@ -677,7 +746,11 @@ mod tests {
             elapsed(at, duration);
         }
         assert_eq!(followers.median_sync_latency(NODE, ms(5901)), Some(ms(900)));
-        assert_eq!(followers.median_sync_latency(NODE, ms(5911)), None, "too few are recent");
+        assert_eq!(
+            followers.median_sync_latency(NODE, ms(5911)),
+            None,
+            "too few are recent"
+        );
         elapsed(5912, 2);
         assert_eq!(followers.median_sync_latency(NODE, ms(5912)), Some(ms(3)));
     }
@@ -717,7 +790,9 @@ mod tests {
         let other = followers.start_snapshot_transfer(OTHER, SnapshotProgress::new(30, 100));
         assert!(sending.advance(50, 0) && sending.advance(50, 1) && !sending.advance(50, 1));
         assert_eq!(
-            followers.snapshot_progress(NODE).map(|it| (it.received, it.decoded)),
+            followers
+                .snapshot_progress(NODE)
+                .map(|it| (it.received, it.decoded)),
             Some((50, 1))
         );
         drop((sending, other));
@@ -729,23 +804,42 @@ mod tests {
         let followers = ProgressTracker::default();
         let purge_limit = |upto, now| followers.purge_limit(Index::new(upto), now, true).get();
         let ms = Duration::from_millis;
-        followers.appended.record_append(Index::new(1), Index::new(100), ms(0), 100);
+        followers
+            .appended
+            .record_append(Index::new(1), Index::new(100), ms(0), 100);
         assert_eq!(purge_limit(90, ms(0)), 90);
         let sending = followers.start_snapshot_transfer(NODE, SnapshotProgress::new(40, 100));
         assert_eq!(purge_limit(30, ms(0)), 30);
         assert_eq!(purge_limit(90, ms(60_000)), 40, "however long it takes");
-        assert_eq!(followers.purge_limit(Index::new(90), ms(60_000), false).get(), 40);
+        assert_eq!(
+            followers
+                .purge_limit(Index::new(90), ms(60_000), false)
+                .get(),
+            40
+        );
         followers.record_snapshot_installed(NODE, at(1, 40), ms(60_000), ms(60_001));
         drop(sending);
         // It still needs all entries after 40, also if the leader has made no newer snapshot.
-        assert_eq!((purge_limit(20, ms(60_002)), purge_limit(90, ms(60_002))), (20, 40));
+        assert_eq!(
+            (purge_limit(20, ms(60_002)), purge_limit(90, ms(60_002))),
+            (20, 40)
+        );
         followers.record_durable(NODE, at(1, 70), ms(60_003), ms(60_004));
-        assert_eq!((purge_limit(50, ms(60_005)), purge_limit(90, ms(60_005))), (50, 70));
-        assert_eq!(purge_limit(90, ms(80_000)), 90, "it has stored nothing for too long");
+        assert_eq!(
+            (purge_limit(50, ms(60_005)), purge_limit(90, ms(60_005))),
+            (50, 70)
+        );
+        assert_eq!(
+            purge_limit(90, ms(80_000)),
+            90,
+            "it has stored nothing for too long"
+        );
         drop(followers.start_snapshot_transfer(NODE, SnapshotProgress::new(80, 100)));
         followers.record_durable(NODE, at(1, 100), ms(80_003), ms(80_004));
         assert_eq!(purge_limit(90, ms(80_005)), 90);
-        followers.appended.record_append(Index::new(101), Index::new(200), ms(80_006), 100);
+        followers
+            .appended
+            .record_append(Index::new(101), Index::new(200), ms(80_006), 100);
         assert_eq!(purge_limit(190, ms(80_007)), 190, "it had caught up");
     }
 }

@@ -75,6 +75,9 @@ mod tests {
         (1..=100).for_each(|at_ms| history.record_request(record(3, true, at_ms)));
         history.record_response(&vote, true, Duration::from_millis(101));
         let response = Some((true, Duration::from_millis(101)));
-        assert_eq!(history.all(), [VoteRecord { response, ..vote }, record(3, true, 100)]);
+        assert_eq!(
+            history.all(),
+            [VoteRecord { response, ..vote }, record(3, true, 100)]
+        );
     }
 }

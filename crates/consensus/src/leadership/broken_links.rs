@@ -53,10 +53,16 @@ impl Leadership {
 
     async fn step_down_if_blocked(&self, status: &Status) -> bool {
         let members = self.member_statuses(status, self.raft.leader_lease());
-        let works =
-            |node| members.iter().any(|it| it.node == node && !it.is_dead() && !it.is_blocked);
-        let blocked: Vec<_> =
-            members.iter().filter(|it| it.is_blocked).map(|it| it.name.as_str()).collect();
+        let works = |node| {
+            members
+                .iter()
+                .any(|it| it.node == node && !it.is_dead() && !it.is_blocked)
+        };
+        let blocked: Vec<_> = members
+            .iter()
+            .filter(|it| it.is_blocked)
+            .map(|it| it.name.as_str())
+            .collect();
         if blocked.is_empty() || status.last <= status.committed || self.raft.is_quorum(works) {
             return false;
         }
@@ -67,13 +73,17 @@ impl Leadership {
             blocked.join(", ")
         );
         *lock(&self.stepped_down_at) = Some(Instant::now());
-        self.raft.step_down(self.raft.leader_lease() * PAUSE_LEASES).await;
+        self.raft
+            .step_down(self.raft.leader_lease() * PAUSE_LEASES)
+            .await;
         true
     }
 
     fn is_callable(&self) -> bool {
         let since = self.raft.now().saturating_sub(self.raft.leader_lease());
-        !self.raft.is_quorum(|node| self.raft.followers().links.is_one_way(node, since))
+        !self
+            .raft
+            .is_quorum(|node| self.raft.followers().links.is_one_way(node, since))
     }
 
     async fn transfer_for_one_way_links(&self) {
@@ -84,6 +94,8 @@ impl Leadership {
         );
         *lock(&self.stepped_down_at) = Some(Instant::now());
         // This node may never hear from its successor, so an error says nothing.
-        let _ = self.transfer(None, Instant::now() + self.raft.context().stall_timeout()).await;
+        let _ = self
+            .transfer(None, Instant::now() + self.raft.context().stall_timeout())
+            .await;
     }
 }

@@ -57,7 +57,10 @@ impl Leadership {
             }
             Ok::<(), StartError>(())
         };
-        self.raft.context().tasks.spawn("leader-absence", OnError::StopNode, watch);
+        self.raft
+            .context()
+            .tasks
+            .spawn("leader-absence", OnError::StopNode, watch);
     }
 
     /// The leader that this node follows as a voter, if any.
@@ -65,17 +68,25 @@ impl Leadership {
         let me = self.raft.context().me.node;
         let votes = status.member(me).is_some_and(|me| me.is_voter) && self.raft.can_campaign();
         let leader = status.leader().filter(|leader| leader.node != me);
-        leader.filter(|_| votes && status.role == Role::Follower).cloned()
+        leader
+            .filter(|_| votes && status.role == Role::Follower)
+            .cloned()
     }
 
     async fn probe_leader(&self) {
         let status = self.raft.status();
-        let Some(leader) = self.followed_leader(&status) else { return };
+        let Some(leader) = self.followed_leader(&status) else {
+            return;
+        };
         let since = self.raft.now();
         let mut pause = PROBE_BACKOFF_MIN;
         for _ in 0..PROBE_ATTEMPTS {
-            let is_refused =
-                self.raft.context().transport.refuses_connections(&leader.url, PROBE_TIMEOUT).await;
+            let is_refused = self
+                .raft
+                .context()
+                .transport
+                .refuses_connections(&leader.url, PROBE_TIMEOUT)
+                .await;
             if self.raft.last_leader_contact() > Some(since) {
                 return;
             }
@@ -88,15 +99,27 @@ impl Leadership {
     }
 
     async fn campaign_staggered(&self, before: &Status, leader: &Arc<Member>, since: Duration) {
-        if !self.raft.expire_leader_lease(before.term, leader.node).await {
+        if !self
+            .raft
+            .expire_leader_lease(before.term, leader.node)
+            .await
+        {
             return;
         }
-        let gone = Event::LeaderGone { peer: leader.into(), term: before.term };
+        let gone = Event::LeaderGone {
+            peer: leader.into(),
+            term: before.term,
+        };
         self.raft.context().transcript.log(&gone);
         let (slot, slots) = campaign_slot(before, self.raft.context().me.node, leader.node);
         // An election after the election timeout would be over by then.
-        let deadline =
-            Instant::now() + self.raft.context().timing.election_timeout_max.saturating_mul(2);
+        let deadline = Instant::now()
+            + self
+                .raft
+                .context()
+                .timing
+                .election_timeout_max
+                .saturating_mul(2);
         let lease = self.raft.leader_lease();
         let has_leader = |status: &Status| {
             let is_new = |now| now != leader.node || status.term != before.term;
@@ -129,7 +152,10 @@ impl Leadership {
 
 /// The position of this node among the voters without `gone`, and the number of these voters.
 fn campaign_slot(status: &Status, me: RaftId, gone: RaftId) -> (u32, u32) {
-    let left = status.members.iter().filter(|member| member.is_voter && member.node != gone);
+    let left = status
+        .members
+        .iter()
+        .filter(|member| member.is_voter && member.node != gone);
     let mut left: Vec<RaftId> = left.map(|member| member.node).collect();
     left.sort_unstable();
     let position = left.iter().position(|node| *node == me).unwrap_or_default();

@@ -27,7 +27,9 @@ impl LowSpacePolicy {
             .iter()
             .filter(|(_, space_level)| *space_level > observations.space_level);
         let to: Vec<_> = has_more.map(|(node, _)| *node).collect();
-        let is_due = self.0.is_none_or(|last| now.saturating_sub(last) >= TRANSFER_RETRY_INTERVAL);
+        let is_due = self
+            .0
+            .is_none_or(|last| now.saturating_sub(last) >= TRANSFER_RETRY_INTERVAL);
         if to.is_empty() || !is_due {
             return None;
         }
@@ -61,11 +63,23 @@ mod tests {
             Some(DiskAction::TransferForLowSpace { to })
         };
         assert_eq!(at(0, Enough, [Enough, Deletes]), None);
-        assert_eq!(at(0, Deletes, [Reserve, Deletes]), None, "no voter has more");
+        assert_eq!(
+            at(0, Deletes, [Reserve, Deletes]),
+            None,
+            "no voter has more"
+        );
         assert_eq!(at(1, Deletes, [Enough, Enough]), leave(&[2, 3]));
-        assert_eq!(at(10, Reserve, [Reserve, Deletes]), None, "it has just tried");
+        assert_eq!(
+            at(10, Reserve, [Reserve, Deletes]),
+            None,
+            "it has just tried"
+        );
         assert_eq!(at(11, Reserve, [Reserve, Deletes]), leave(&[3]));
         assert_eq!(at(12, Enough, [Enough, Enough]), None);
-        assert_eq!(at(13, Deletes, [Enough, Deletes]), leave(&[2]), "short again");
+        assert_eq!(
+            at(13, Deletes, [Enough, Deletes]),
+            leave(&[2]),
+            "short again"
+        );
     }
 }

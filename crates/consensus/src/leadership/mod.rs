@@ -47,7 +47,11 @@ pub struct Leadership {
 
 impl Leadership {
     pub(super) fn new(raft: Raft, disks: DiskSpaceMonitor) -> Self {
-        Self { raft, disks, stepped_down_at: Arc::default() }
+        Self {
+            raft,
+            disks,
+            stepped_down_at: Arc::default(),
+        }
     }
 
     /// Starts to check whether this leader's disk is a reason to let another node lead.
@@ -60,7 +64,9 @@ impl Leadership {
             let threshold = this.raft.context().timing.slow_disk_threshold;
             while stop.sleep(POLL_INTERVAL).await {
                 let now = this.raft.now();
-                let Some(observations) = this.observe_disks(now) else { continue };
+                let Some(observations) = this.observe_disks(now) else {
+                    continue;
+                };
                 let action = slow.decide(&observations, threshold, now);
                 if let Some(action) = action.or_else(|| low_space.decide(&observations, now)) {
                     this.execute(action).await;
@@ -68,7 +74,10 @@ impl Leadership {
             }
             Ok::<(), StartError>(())
         };
-        self.raft.context().tasks.spawn("leadership", OnError::StopNode, watch);
+        self.raft
+            .context()
+            .tasks
+            .spawn("leadership", OnError::StopNode, watch);
     }
 
     /// `None` if this node does not lead.
@@ -82,7 +91,10 @@ impl Leadership {
         // A disk that hangs completes nothing that could be measured. Then the oldest entry that
         // waits for it counts.
         let waits = self.raft.sync_pending();
-        let others = status.members.iter().filter(|it| it.is_voter && it.node != me);
+        let others = status
+            .members
+            .iter()
+            .filter(|it| it.is_voter && it.node != me);
         let space_level = |node| self.disks.member_space(node).map(|space| space.level);
         let others =
             others.filter(|it| space_level(it.node).is_none_or(|it| it == SpaceLevel::Enough));
@@ -93,7 +105,9 @@ impl Leadership {
         let successors = self.ranked_successors(&status, None).unwrap_or_default();
         Some(DiskObservations {
             term: status.term,
-            sync_latency: waits.max(followers.median_sync_latency(me, now)).unwrap_or_default(),
+            sync_latency: waits
+                .max(followers.median_sync_latency(me, now))
+                .unwrap_or_default(),
             peer_latencies: others.filter_map(sync_latency).collect(),
             space_level: self.disks.local_space().level,
             successors: successors.into_iter().filter_map(with_level).collect(),
@@ -140,7 +154,10 @@ impl Leadership {
 
     /// How long a member may be silent before it counts as gone.
     pub(super) fn dead_member_timeout(&self) -> Duration {
-        self.raft.leader_lease().saturating_mul(2).max(Duration::from_secs(1))
+        self.raft
+            .leader_lease()
+            .saturating_mul(2)
+            .max(Duration::from_secs(1))
     }
 
     /// The members as this leader sees them. Members that responded to a message sent less than
@@ -154,7 +171,11 @@ impl Leadership {
         let tenure = followers.time_as_leader(status.term, now);
         let member_status = |member: &Arc<Member>| {
             let is_me = member.node == me;
-            let matched = if is_me { status.last } else { matched.get(&member.node).copied() };
+            let matched = if is_me {
+                status.last
+            } else {
+                matched.get(&member.node).copied()
+            };
             let last_contact = followers.last_contact(member.node, status.term);
             let last_contact = if is_me { Some(now) } else { last_contact };
             let silence = last_contact.map(|sent_at| now.saturating_sub(sent_at));
@@ -189,7 +210,10 @@ impl Leadership {
             };
             let is_behind = seen.is_alive() && seen.lag_entries > 0 && !seen.is_ready_to_vote();
             let lag = is_behind.then_some(seen.lag_entries);
-            MemberStatus { catch_up: followers.observe_catch_up(member.node, lag, now), ..seen }
+            MemberStatus {
+                catch_up: followers.observe_catch_up(member.node, lag, now),
+                ..seen
+            }
         };
         status.members.iter().map(member_status).collect()
     }

@@ -54,7 +54,9 @@ impl Leadership {
             let status = self.raft.status();
             let before = contact;
             contact = self.raft.last_leader_contact();
-            has_returned |= before.zip(contact).is_some_and(|(before, now)| now > before + lease);
+            has_returned |= before
+                .zip(contact)
+                .is_some_and(|(before, now)| now > before + lease);
             if status.role == Role::Leader && last_term_led != Some(status.term) {
                 has_returned = false;
                 contact = None;
@@ -76,9 +78,14 @@ impl Leadership {
 
     /// The leader, if this node is a voter that follows it and has caught up.
     fn leader_if_caught_up<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
-        let is_fresh = self.raft.staleness().is_some_and(|age| age < self.raft.leader_lease());
+        let is_fresh = self
+            .raft
+            .staleness()
+            .is_some_and(|age| age < self.raft.leader_lease());
         let is_ready = status.role == Role::Follower && self.raft.can_campaign() && is_fresh;
-        self.raft.active_leader(status).filter(|_| is_ready && !self.raft.divergence().is_fenced())
+        self.raft
+            .active_leader(status)
+            .filter(|_| is_ready && !self.raft.divergence().is_fenced())
     }
 
     /// Whether the leader has tried to transfer leadership.
@@ -86,7 +93,10 @@ impl Leadership {
         let context = self.raft.context();
         let cluster_id = context.me.cluster.to_string();
         let raft_id = context.me.node.get();
-        let request = ControlRequest::TransferLeadership { cluster_id, raft_id };
+        let request = ControlRequest::TransferLeadership {
+            cluster_id,
+            raft_id,
+        };
         send_control_request(&*context.transport, &leader.url, &request)
             .await
             .is_ok_and(|it| it.retry_reason.is_none())

@@ -38,11 +38,17 @@ impl SlowDiskPolicy {
         now: Duration,
     ) -> Option<DiskAction> {
         if self.term != observations.term {
-            *self = Self { term: observations.term, leads_since: now, slow_since: None };
+            *self = Self {
+                term: observations.term,
+                leads_since: now,
+                slow_since: None,
+            };
         }
-        let Some(to) =
-            find_faster_voter(observations.sync_latency, &observations.peer_latencies, threshold)
-        else {
+        let Some(to) = find_faster_voter(
+            observations.sync_latency,
+            &observations.peer_latencies,
+            threshold,
+        ) else {
             self.slow_since = None;
             return None;
         };
@@ -54,7 +60,10 @@ impl SlowDiskPolicy {
         }
         // If the transfer fails, the next one comes after another minimum tenure.
         *self = Self::default();
-        Some(DiskAction::TransferForSlowDisk { to, sync_latency: observations.sync_latency })
+        Some(DiskAction::TransferForSlowDisk {
+            to,
+            sync_latency: observations.sync_latency,
+        })
     }
 }
 
@@ -90,7 +99,11 @@ mod tests {
         assert_eq!(faster(250, 100, 62), Some(B));
         assert_eq!(faster(250, 100, 63), None, "all are slow");
         assert_eq!(find_faster_voter(ms(900), &[], THRESHOLD), None);
-        assert_eq!(find_faster_voter(ms(900), &[(A, ms(1))], Duration::ZERO), None, "turned off");
+        assert_eq!(
+            find_faster_voter(ms(900), &[(A, ms(1))], Duration::ZERO),
+            None,
+            "turned off"
+        );
     }
 
     #[test]
@@ -106,7 +119,10 @@ mod tests {
             };
             slow.decide(&observations, THRESHOLD, ms(now))
         };
-        let leave = Some(DiskAction::TransferForSlowDisk { to: B, sync_latency: THRESHOLD });
+        let leave = Some(DiskAction::TransferForSlowDisk {
+            to: B,
+            sync_latency: THRESHOLD,
+        });
         assert_eq!(at(4, Some(A), 0), None);
         assert_eq!(at(4, Some(A), 9_900), None, "a new leader");
         assert_eq!(at(4, None, 9_950), None, "no difference for a moment");

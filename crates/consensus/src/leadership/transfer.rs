@@ -94,7 +94,9 @@ impl Leadership {
         let now = Instant::now();
         if status.role == Role::Leader {
             let early = now + deadline.saturating_duration_since(now) / 4;
-            self.raft.wait_for_inherited_leases(status.term, early).await;
+            self.raft
+                .wait_for_inherited_leases(status.term, early)
+                .await;
         }
         let status = self.raft.status();
         if status.role != Role::Leader {
@@ -103,28 +105,41 @@ impl Leadership {
         let eligible = self.ranked_successors(&status, to)?;
         // This leader keeps serving while it waits for the responses.
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
-        let wait_max = if to.is_some() { half } else { PROBE_TIMEOUT.min(half) };
+        let wait_max = if to.is_some() {
+            half
+        } else {
+            PROBE_TIMEOUT.min(half)
+        };
         let mut running = self.probe_successors(&status, eligible, wait_max).await;
         // If the caller names no successor, a slow one is better than none.
         running.retain(|(_, is_late)| to.is_none() || !is_late);
         running.sort_by_key(|(_, is_late)| *is_late);
         let successors: Vec<RaftId> = running.into_iter().map(|(node, _)| node).collect();
-        let Some(first) = successors.first() else { return Err(TransferError::NoEligibleVoter) };
+        let Some(first) = successors.first() else {
+            return Err(TransferError::NoEligibleVoter);
+        };
         if !self.raft.proposal_gate().close(*first) {
             return Err(TransferError::InProgress);
         }
         // In a task of its own: if the caller is cancelled, the gate must still open again.
         let this = self.clone();
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        self.raft.context().tasks.spawn("hand-over", bitacora_tasks::OnError::Log, async move {
-            let done = this.run_transfer(&status, &successors, deadline).await;
-            let result = if done.is_ok() { OkOrError::Ok } else { OkOrError::Error };
-            this.raft.context().metrics.raft.transfers.increment(result);
-            // The caller may be gone.
-            drop(sender.send(done));
-            this.reopen_gate(&status).await;
-            Ok::<(), std::convert::Infallible>(())
-        });
+        self.raft
+            .context()
+            .tasks
+            .spawn("hand-over", bitacora_tasks::OnError::Log, async move {
+                let done = this.run_transfer(&status, &successors, deadline).await;
+                let result = if done.is_ok() {
+                    OkOrError::Ok
+                } else {
+                    OkOrError::Error
+                };
+                this.raft.context().metrics.raft.transfers.increment(result);
+                // The caller may be gone.
+                drop(sender.send(done));
+                this.reopen_gate(&status).await;
+                Ok::<(), std::convert::Infallible>(())
+            });
         receiver.await.unwrap_or(Err(TransferError::Timeout))
     }
 
@@ -141,7 +156,10 @@ impl Leadership {
             return Err(TransferError::InProgress);
         }
         let eligible = self.ranked_successors(&status, to)?;
-        eligible.first().copied().ok_or(TransferError::NoEligibleVoter)
+        eligible
+            .first()
+            .copied()
+            .ok_or(TransferError::NoEligibleVoter)
     }
 
     /// The voters that can lead next, the best one first: they respond and are nearly up to date.
@@ -157,8 +175,12 @@ impl Leadership {
         if let Some(to) = to.filter(|_| voters.is_empty()) {
             return Err(TransferError::NotAVoter(to));
         }
-        let tolerance =
-            self.raft.context().timing.heartbeat_interval.saturating_mul(MISSED_HEARTBEATS_MAX);
+        let tolerance = self
+            .raft
+            .context()
+            .timing
+            .heartbeat_interval
+            .saturating_mul(MISSED_HEARTBEATS_MAX);
         Ok(rank_successors(voters, tolerance))
     }
 
@@ -180,11 +202,19 @@ impl Leadership {
             let response = timeout(wait_max, request).await;
             let runs = !matches!(
                 response,
-                Ok(Err(PeerError::Unreachable(_)) | Ok(ControlResponse { is_fenced: true, .. }))
+                Ok(Err(PeerError::Unreachable(_))
+                    | Ok(ControlResponse {
+                        is_fenced: true,
+                        ..
+                    }))
             );
             runs.then_some((node, !matches!(response, Ok(Ok(_)))))
         };
-        join_all(eligible.into_iter().map(probe)).await.into_iter().flatten().collect()
+        join_all(eligible.into_iter().map(probe))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     async fn run_transfer(
@@ -193,7 +223,10 @@ impl Leadership {
         successors: &[RaftId],
         deadline: Instant,
     ) -> Result<RaftId, TransferError> {
-        self.raft.proposal_gate().drain(deadline.min(Instant::now() + DRAIN_TIMEOUT)).await;
+        self.raft
+            .proposal_gate()
+            .drain(deadline.min(Instant::now() + DRAIN_TIMEOUT))
+            .await;
         let me = self.raft.context().me.node;
         // Any leader in a later term ends the transfer, also this node: the gate was closed for
         // this term only.
@@ -201,17 +234,27 @@ impl Leadership {
         for to in successors {
             self.raft.proposal_gate().set_successor(*to);
             if let Some(successor) = before.member(*to) {
-                self.raft.context().transcript.log(&Event::LeadershipTransfer(successor.into()));
+                self.raft
+                    .context()
+                    .transcript
+                    .log(&Event::LeadershipTransfer(successor.into()));
             }
             // The successor first syncs the entries that it lacks, and its vote. If it has not
             // started an election after this time, the next one is asked.
             let sync = self.raft.followers().last_sync_latency(*to);
             let wait_max = self.raft.timing().election_timeout_min * 2 + sync * 3;
-            if self.raft.transfer_leadership(*to, wait_max * 2).await.is_err() {
+            if self
+                .raft
+                .transfer_leadership(*to, wait_max * 2)
+                .await
+                .is_err()
+            {
                 break;
             }
-            let status =
-                self.raft.wait_for_status(deadline.min(Instant::now() + wait_max), is_over).await;
+            let status = self
+                .raft
+                .wait_for_status(deadline.min(Instant::now() + wait_max), is_over)
+                .await;
             if status.term > before.term || Instant::now() >= deadline {
                 break;
             }
@@ -271,15 +314,27 @@ mod tests {
         assert_eq!(rank_successors(&[&behind, &caught_up]), [3, 2]);
         let late = voter(4, 900, 0);
         assert_eq!(rank_successors(&[&late, &behind]), [2, 4]);
-        let short = MemberStatus { space_level: SpaceLevel::Deletes, ..voter(5, 0, 0) };
+        let short = MemberStatus {
+            space_level: SpaceLevel::Deletes,
+            ..voter(5, 0, 0)
+        };
         assert_eq!(rank_successors(&[&short, &late, &behind]), [2, 4, 5]);
         assert_eq!(
             rank_successors(&[&voter(2, 800, 1000), &late]),
             [4, 2],
             "this node was suspended"
         );
-        let silent = MemberStatus { liveness: Liveness::Suspect, ..caught_up };
-        let stuck = MemberStatus { lag: Duration::from_mins(1), ..voter(7, 10, 5) };
-        assert_eq!(rank_successors(&[&silent, &voter(6, 10, 10_001), &stuck]), [0; 0]);
+        let silent = MemberStatus {
+            liveness: Liveness::Suspect,
+            ..caught_up
+        };
+        let stuck = MemberStatus {
+            lag: Duration::from_mins(1),
+            ..voter(7, 10, 5)
+        };
+        assert_eq!(
+            rank_successors(&[&silent, &voter(6, 10, 10_001), &stuck]),
+            [0; 0]
+        );
     }
 }

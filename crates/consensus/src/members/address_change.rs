@@ -56,9 +56,14 @@ impl Cluster {
         let advertised = &self.inner.advertised;
         let identity = &self.inner.identity;
         // Until the first entries arrive, only the identity has the address.
-        let first = identity.members.iter().find(|member| member.node == identity.node);
-        let recorded =
-            self.recorded_address().map(|it| it.url).or_else(|| first.map(|it| it.url.clone()));
+        let first = identity
+            .members
+            .iter()
+            .find(|member| member.node == identity.node);
+        let recorded = self
+            .recorded_address()
+            .map(|it| it.url)
+            .or_else(|| first.map(|it| it.url.clone()));
         let Some(recorded) =
             recorded.filter(|url| !advertised.is_explicit && *url != advertised.address.url)
         else {
@@ -71,19 +76,29 @@ impl Cluster {
             }
             reconciler.verified_alias = Some(recorded.clone());
         }
-        MemberAddress { url: recorded, client_url: advertised.address.client_url.clone() }
+        MemberAddress {
+            url: recorded,
+            client_url: advertised.address.client_url.clone(),
+        }
     }
 
     /// This node's addresses in the newest membership.
     fn recorded_address(&self) -> Option<MemberAddress> {
         let members = self.inner.raft.effective_membership();
-        let node = members.membership().get_node(&self.inner.identity.node.get())?;
-        Some(MemberAddress { url: node.url.clone(), client_url: node.client_url.clone() })
+        let node = members
+            .membership()
+            .get_node(&self.inner.identity.node.get())?;
+        Some(MemberAddress {
+            url: node.url.clone(),
+            client_url: node.client_url.clone(),
+        })
     }
 
     /// Whether this node's addresses are not those in the membership.
     pub(super) async fn has_address_changed(&self, reconciler: &mut Reconciler) -> bool {
-        let Some(recorded) = self.recorded_address() else { return false };
+        let Some(recorded) = self.recorded_address() else {
+            return false;
+        };
         recorded != self.inner.advertised.address
             && recorded != self.effective_address(reconciler).await
     }
@@ -106,12 +121,20 @@ impl Cluster {
     pub(super) fn peer_urls(&self) -> BTreeSet<NodeUrl> {
         let status = self.inner.raft.status();
         let identity = &self.inner.identity;
-        let members = status.members.iter().filter(|member| member.node != identity.node);
+        let members = status
+            .members
+            .iter()
+            .filter(|member| member.node != identity.node);
         let mut others: BTreeSet<_> = members.map(|member| member.url.clone()).collect();
         if status.role != Role::Leader || others.is_empty() || self.lost_entries().is_some() {
-            let met = identity.members.iter().filter(|member| member.node != identity.node);
+            let met = identity
+                .members
+                .iter()
+                .filter(|member| member.node != identity.node);
             others.extend(
-                met.map(|member| &member.url).chain(&self.inner.advertised.peer_urls).cloned(),
+                met.map(|member| &member.url)
+                    .chain(&self.inner.advertised.peer_urls)
+                    .cloned(),
             );
             others.extend(self.inner.raft.address_book().observed_urls());
         }
@@ -159,7 +182,10 @@ impl Cluster {
                     continue;
                 }
             };
-            let node = response.raft_id.map(RaftId::new).filter(|node| *node != identity.node);
+            let node = response
+                .raft_id
+                .map(RaftId::new)
+                .filter(|node| *node != identity.node);
             if let Some(removal_reason) = self.removal_reason(url, &response, &address) {
                 self.inner.removal.send_replace(Some(removal_reason));
                 return;
@@ -171,11 +197,15 @@ impl Cluster {
                 None if response.membership == Some(MembershipStatus::Member) => confirmations += 1,
                 None => {}
             }
-            let gossiped =
-                response.members.iter().filter_map(|member| member.url.parse::<NodeUrl>().ok());
+            let gossiped = response
+                .members
+                .iter()
+                .filter_map(|member| member.url.parse::<NodeUrl>().ok());
             let gossiped =
                 gossiped.filter(|reported| !urls.contains(reported) && *reported != address.url);
-            reconciler.gossiped_urls.extend(gossiped.take(GOSSIPED_URLS_MAX));
+            reconciler
+                .gossiped_urls
+                .extend(gossiped.take(GOSSIPED_URLS_MAX));
         }
         drop(pending);
         // The members respond in any order, and the same objections are logged once.
@@ -192,13 +222,23 @@ impl Cluster {
             let known = self.inner.raft.address_book().resolve(*node);
             let is_there = known.is_some_and(|known| urls.contains(&&known));
             // At an address of `join` there may be a load balancer, and another member each time.
-            let own = urls.iter().find(|url| !self.inner.advertised.join_urls.contains(url));
+            let own = urls
+                .iter()
+                .find(|url| !self.inner.advertised.join_urls.contains(url));
             if let Some(url) = own.filter(|_| !is_there) {
                 self.observe_address(*node, url);
             }
         }
-        let is_alone = status.members.iter().all(|member| member.node == identity.node);
-        self.record_address_check(address, confirmations > 0 || is_alone, objections, reconciler);
+        let is_alone = status
+            .members
+            .iter()
+            .all(|member| member.node == identity.node);
+        self.record_address_check(
+            address,
+            confirmations > 0 || is_alone,
+            objections,
+            reconciler,
+        );
     }
 
     /// Records which members do not respond: without a leader, this node is waiting for them.
@@ -218,14 +258,22 @@ impl Cluster {
                 // The bootstrap node reports more exactly what is missing.
                 return;
             }
-            voters.extend(identity.members.iter().map(|one| (one.node, &one.name, &one.url)));
+            voters.extend(
+                identity
+                    .members
+                    .iter()
+                    .map(|one| (one.node, &one.name, &one.url)),
+            );
         }
         let is_missing = |(node, ..): &&(RaftId, _, _)| *node != identity.node && !is_found(*node);
         let missing =
-            voters.iter().filter(is_missing).map(|(_, name, url)| match silent.get(url) {
-                Some(error) => format!("{name} at {url} ({error})"),
-                None => format!("{name} at {url}"),
-            });
+            voters
+                .iter()
+                .filter(is_missing)
+                .map(|(_, name, url)| match silent.get(url) {
+                    Some(error) => format!("{name} at {url} ({error})"),
+                    None => format!("{name} at {url}"),
+                });
         let missing: Vec<_> = missing.collect();
         let all = voters.len();
         let majority = voters.len() / 2 + 1;
@@ -258,7 +306,13 @@ impl Cluster {
             what.clone_into(known);
             is_changed
         });
-        if is_changed && self.inner.raft.active_leader(&self.inner.raft.status()).is_none() {
+        if is_changed
+            && self
+                .inner
+                .raft
+                .active_leader(&self.inner.raft.status())
+                .is_none()
+        {
             tracing::info!(event = "waiting_for_leader", "waiting for a leader: {what}");
         }
     }
@@ -291,9 +345,9 @@ impl Cluster {
                 let cluster = format!("{} (as {url} says)", self.inner.identity.cluster);
                 Some(RemovalReason::Removed { cluster })
             }
-            MembershipStatus::Duplicate => {
-                Some(RemovalReason::DuplicateIdentity { at: format!("{} (as {url} says)", wait()) })
-            }
+            MembershipStatus::Duplicate => Some(RemovalReason::DuplicateIdentity {
+                at: format!("{} (as {url} says)", wait()),
+            }),
             MembershipStatus::Member | MembershipStatus::Unknown => None,
         }
     }
@@ -364,7 +418,10 @@ impl Cluster {
             return known;
         };
         match self.verify_reported_address(node, &at).await {
-            Ok(()) => ControlResponse { membership: Some(MembershipStatus::Member), ..known },
+            Ok(()) => ControlResponse {
+                membership: Some(MembershipStatus::Member),
+                ..known
+            },
             Err(AddressRejection::Unreachable(why)) => ControlResponse {
                 membership: Some(MembershipStatus::Member),
                 retry_reason: Some(why),
@@ -390,11 +447,17 @@ impl Cluster {
             return if is_me { Ok(()) } else { Err(copied()) };
         }
         let parse = |url: &str| {
-            url.parse::<NodeUrl>().map_err(|why| AddressRejection::Unreachable(why.to_string()))
+            url.parse::<NodeUrl>()
+                .map_err(|why| AddressRejection::Unreachable(why.to_string()))
         };
         let url = parse(&at.url)?;
         let client_url = at.client_url.as_deref().map(parse).transpose()?;
-        let before = self.inner.raft.address_book().resolve(node).filter(|before| *before != url);
+        let before = self
+            .inner
+            .raft
+            .address_book()
+            .resolve(node)
+            .filter(|before| *before != url);
         let probe_previous = async {
             match &before {
                 Some(before) => self.identify_peer(before).await.ok(),
@@ -424,9 +487,10 @@ impl Cluster {
                 }
                 Ok(())
             }
-            Ok(there) => {
-                Err(AddressRejection::Unreachable(format!("{} responds at {url}", there.node)))
-            }
+            Ok(there) => Err(AddressRejection::Unreachable(format!(
+                "{} responds at {url}",
+                there.node
+            ))),
             Err(error) => Err(AddressRejection::Unreachable(format!("{url}: {error}"))),
         }
     }
@@ -440,10 +504,16 @@ impl Cluster {
         if changed.is_empty() || !has_majority || self.is_in_joint_config() {
             return;
         }
-        let Ok(_guard) = self.inner.change_lock.try_lock() else { return };
+        let Ok(_guard) = self.inner.change_lock.try_lock() else {
+            return;
+        };
         let members = self.inner.raft.effective_membership();
         // openraft refuses an earlier change, and logs that as an error.
-        let committed = self.inner.raft.committed().filter(|it| it.term == status.term);
+        let committed = self
+            .inner
+            .raft
+            .committed()
+            .filter(|it| it.term == status.term);
         if members.log_id().map(position) > committed {
             return;
         }
@@ -452,10 +522,16 @@ impl Cluster {
             let before = members.membership().get_node(id);
             before.is_some_and(|it| it.url == after.url && it.client_url.is_none())
         };
-        let reported: Vec<_> =
-            changed.iter().filter(|it| !is_first(it)).map(|it| it.1.clone()).collect();
+        let reported: Vec<_> = changed
+            .iter()
+            .filter(|it| !is_first(it))
+            .map(|it| it.1.clone())
+            .collect();
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
-        match self.propose_change(ChangeMembers::SetNodes(changed), &members, deadline).await {
+        match self
+            .propose_change(ChangeMembers::SetNodes(changed), &members, deadline)
+            .await
+        {
             Ok(_) => {
                 for member in reported {
                     let name = member.name;
@@ -474,7 +550,11 @@ impl Cluster {
     pub async fn wait_for_removal(&self) -> RemovalReason {
         let mut removal = self.inner.removal.subscribe();
         // `self` owns the sender, so this cannot happen. Waiting would do no harm.
-        match removal.wait_for(Option::is_some).await.map(|removal_reason| removal_reason.clone()) {
+        match removal
+            .wait_for(Option::is_some)
+            .await
+            .map(|removal_reason| removal_reason.clone())
+        {
             Ok(Some(removal_reason)) => removal_reason,
             Ok(None) | Err(_) => std::future::pending().await,
         }

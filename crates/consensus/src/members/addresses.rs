@@ -28,7 +28,10 @@ impl AdvertisedAddresses {
         let address = MemberAddress { url, client_url };
         let join_urls = match &config.bootstrap {
             Bootstrap::Join(urls) => urls.clone(),
-            Bootstrap::Static { members, join_urls: ask } => {
+            Bootstrap::Static {
+                members,
+                join_urls: ask,
+            } => {
                 let is_peers = |url: &&NodeUrl| members.iter().any(|member| member.url == **url);
                 ask.iter().filter(|url| !is_peers(url)).cloned().collect()
             }
@@ -36,7 +39,13 @@ impl AdvertisedAddresses {
                 Vec::new()
             }
         };
-        Self { instance, address, is_explicit: config.is_advertised, peer_urls: others, join_urls }
+        Self {
+            instance,
+            address,
+            is_explicit: config.is_advertised,
+            peer_urls: others,
+            join_urls,
+        }
     }
 
     /// This node's URL for other nodes, as far as it knows.
@@ -48,9 +57,16 @@ impl AdvertisedAddresses {
 /// The addresses of other members in the options.
 pub fn configured_peer_urls(config: &NodeConfig) -> Vec<NodeUrl> {
     match &config.bootstrap {
-        Bootstrap::Static { members, join_urls: ask } => {
+        Bootstrap::Static {
+            members,
+            join_urls: ask,
+        } => {
             let others = members.iter().filter(|member| member.name != config.name);
-            others.map(|member| &member.url).chain(ask).cloned().collect()
+            others
+                .map(|member| &member.url)
+                .chain(ask)
+                .cloned()
+                .collect()
         }
         Bootstrap::LegacyLeader(urls) | Bootstrap::Join(urls) => urls.clone(),
         Bootstrap::LegacyFollower(url) => vec![url.clone()],

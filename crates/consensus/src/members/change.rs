@@ -92,8 +92,14 @@ impl Cluster {
         let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
         // A live member responds to one of the next heartbeats. A dead one must not delay a change
         // that is allowed without it.
-        let contact_deadline =
-            started + self.inner.raft.context().timing.heartbeat_interval.saturating_mul(3);
+        let contact_deadline = started
+            + self
+                .inner
+                .raft
+                .context()
+                .timing
+                .heartbeat_interval
+                .saturating_mul(3);
         loop {
             let status = self.inner.raft.status();
             // A leader that was removed continues for a moment, until another node takes over. It
@@ -104,7 +110,10 @@ impl Cluster {
             }
             // A member that responded a moment ago may be dead by now. So only responses to
             // messages that were sent since then count.
-            let statuses = self.inner.leadership.member_statuses(&status, started.elapsed());
+            let statuses = self
+                .inner
+                .leadership
+                .member_statuses(&status, started.elapsed());
             let plan = plan::plan(change, &statuses)?;
             let is_known = |member: &MemberStatus| member.liveness != Liveness::Suspect;
             let now = Instant::now();
@@ -136,7 +145,9 @@ impl Cluster {
     ) -> BoxFuture<'a, Result<AppliedChange, ChangeError>> {
         Box::pin(async move {
             let _guard = self.lock_membership(deadline).await?;
-            let changed = self.execute_change(change, is_forced, deadline, steps).await?;
+            let changed = self
+                .execute_change(change, is_forced, deadline, steps)
+                .await?;
             let change = &changed.plan.change;
             tracing::info!(event = "members_changed", %change, "the members changed");
             Ok(changed)
@@ -155,7 +166,10 @@ impl Cluster {
         if format < self.inner.raft.view().format() {
             return Err(ChangeError::OldRelease);
         }
-        let change = MembershipChange::Admit { name: member.name.clone(), node };
+        let change = MembershipChange::Admit {
+            name: member.name.clone(),
+            node,
+        };
         let steps = |plan: &ChangePlan| {
             vec![
                 ChangeMembers::RemoveNodes(ids(&plan.removed_learners)),
@@ -203,7 +217,10 @@ impl Cluster {
         let members = self.inner.raft.effective_membership();
         // A plan counts the majority of one set of voters.
         if is_joint(&members) {
-            return self.leave_joint_config(&members, deadline).await.map(|_| None);
+            return self
+                .leave_joint_config(&members, deadline)
+                .await
+                .map(|_| None);
         }
         let plan = self.plan_change(change, deadline).await?;
         if !plan.is_allowed(is_forced) {
@@ -228,12 +245,17 @@ impl Cluster {
         members: &StoredMembership,
         deadline: Instant,
     ) -> Result<Index, ChangeError> {
-        tracing::info!(event = "change_resumed", "finishing an earlier membership change");
+        tracing::info!(
+            event = "change_resumed",
+            "finishing an earlier membership change"
+        );
         let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-        self.propose_change(nothing, members, deadline).await.map_err(|error| match error {
-            ChangeError::Deposed => ChangeError::NotLeader,
-            _ => ChangeError::InProgress,
-        })
+        self.propose_change(nothing, members, deadline)
+            .await
+            .map_err(|error| match error {
+                ChangeError::Deposed => ChangeError::NotLeader,
+                _ => ChangeError::InProgress,
+            })
     }
 
     /// Waits until no other change is in progress. Until the guard is dropped, none starts.
@@ -252,7 +274,11 @@ impl Cluster {
         members: &StoredMembership,
         deadline: Instant,
     ) -> Result<Index, ChangeError> {
-        let changed = self.inner.raft.change_members(change, members, deadline).await;
+        let changed = self
+            .inner
+            .raft
+            .change_members(change, members, deadline)
+            .await;
         changed.map_err(|error| match error {
             ChangeMembersError::InProgress => ChangeError::InProgress,
             ChangeMembersError::Deposed => ChangeError::Deposed,
@@ -267,9 +293,12 @@ impl Cluster {
         if !is_joint(&members) || members.log_id().map(position) > committed {
             return;
         }
-        let Ok(_guard) = self.inner.change_lock.try_lock() else { return };
-        if let Err(error) =
-            self.leave_joint_config(&members, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT).await
+        let Ok(_guard) = self.inner.change_lock.try_lock() else {
+            return;
+        };
+        if let Err(error) = self
+            .leave_joint_config(&members, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
+            .await
         {
             tracing::warn!(event = "change_resumed", %error, "the change is not finished yet");
         }

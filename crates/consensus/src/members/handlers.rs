@@ -45,11 +45,16 @@ impl Cluster {
             return Err(Refusal::new(RefusalReason::WrongCluster, why));
         }
         let response = match request {
-            ControlRequest::Hello => ControlResponse { members: self.member_records(), ..base },
+            ControlRequest::Hello => ControlResponse {
+                members: self.member_records(),
+                ..base
+            },
             ControlRequest::Join { cluster_id, .. } => {
                 new_cluster::handle_repeated_join(identity, &cluster_id)?
             }
-            ControlRequest::Admit { raft_id, node, url, .. } => {
+            ControlRequest::Admit {
+                raft_id, node, url, ..
+            } => {
                 let malformed = |why| Refusal::new(RefusalReason::Malformed, why);
                 let name: NodeName = node.parse().map_err(malformed)?;
                 let url: NodeUrl = url.parse().map_err(malformed)?;
@@ -57,7 +62,8 @@ impl Cluster {
                     let why = format!("{raft_id} is not an id for a node that joins");
                     return Err(Refusal::new(RefusalReason::Malformed, why));
                 }
-                self.handle_admit(RaftId::new(raft_id), &name, &url, base).await
+                self.handle_admit(RaftId::new(raft_id), &name, &url, base)
+                    .await
             }
             ControlRequest::Promote { raft_id, .. } => {
                 self.handle_promote(RaftId::new(raft_id), base).await
@@ -65,32 +71,61 @@ impl Cluster {
             ControlRequest::TransferLeadership { raft_id, .. } => {
                 self.handle_transfer(RaftId::new(raft_id), base).await
             }
-            ControlRequest::CheckMembership { raft_id, joined_at, address: at, .. } => {
+            ControlRequest::CheckMembership {
+                raft_id,
+                joined_at,
+                address: at,
+                ..
+            } => {
                 let node = RaftId::new(raft_id);
                 let joined_at = Index::new(joined_at);
-                self.handle_membership_check(node, joined_at, at, base).await
+                self.handle_membership_check(node, joined_at, at, base)
+                    .await
             }
             ControlRequest::DiskSpace { cutoff, clock, .. } => {
-                self.inner.disks.handle_poll(Index::new(cutoff), clock, base)
+                self.inner
+                    .disks
+                    .handle_poll(Index::new(cutoff), clock, base)
             }
-            ControlRequest::RemainingLeases { term, from, .. } => {
-                ControlResponse { leases: remaining_leases(&self.inner.raft, term, from), ..base }
-            }
-            ControlRequest::Acknowledged { durability: report, .. } => {
+            ControlRequest::RemainingLeases { term, from, .. } => ControlResponse {
+                leases: remaining_leases(&self.inner.raft, term, from),
+                ..base
+            },
+            ControlRequest::Acknowledged {
+                durability: report, ..
+            } => {
                 self.handle_durability_report(&report).await;
-                ControlResponse { durability: Some(self.durability_report()), ..base }
+                ControlResponse {
+                    durability: Some(self.durability_report()),
+                    ..base
+                }
             }
-            ControlRequest::StateHash { index, .. } => {
-                ControlResponse { replica: self.replica_hash(Index::new(index)).await, ..base }
-            }
+            ControlRequest::StateHash { index, .. } => ControlResponse {
+                replica: self.replica_hash(Index::new(index)).await,
+                ..base
+            },
             ControlRequest::ReserveRejoin { raft_id, build, .. } => {
-                let retry_reason = self.reserve_rejoin(RaftId::new(raft_id), &build).await.err();
-                ControlResponse { retry_reason, ..base }
+                let retry_reason = self
+                    .reserve_rejoin(RaftId::new(raft_id), &build)
+                    .await
+                    .err();
+                ControlResponse {
+                    retry_reason,
+                    ..base
+                }
             }
-            ControlRequest::CheckRejoin { raft_id, term, index, .. } => {
+            ControlRequest::CheckRejoin {
+                raft_id,
+                term,
+                index,
+                ..
+            } => {
                 let node = RaftId::new(raft_id);
                 ControlResponse {
-                    retry_reason: self.check_quorum_without_node(node, term, index).await.err(),
+                    retry_reason: self
+                        .check_quorum_without_node(node, term, index)
+                        .await
+                        .err(),
                     leader: self.remote_leader_url(),
                     membership: Some(self.membership_status(node, Index::default())),
                     durability: Some(self.durability_report()),
@@ -127,18 +162,31 @@ impl Cluster {
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
         if self.membership_status(node, Index::new(u64::MAX)) != MembershipStatus::Member {
             if let Some(wait) = self.loopback_conflict(url) {
-                return ControlResponse { retry_reason: Some(wait), ..base };
+                return ControlResponse {
+                    retry_reason: Some(wait),
+                    ..base
+                };
             }
             let format = match self.probe_joining_node(name, url).await {
                 Ok(format) => format,
-                Err(wait) => return ControlResponse { retry_reason: Some(wait), ..base },
+                Err(wait) => {
+                    return ControlResponse {
+                        retry_reason: Some(wait),
+                        ..base
+                    };
+                }
             };
             let is_taken = |m: &&Arc<Member>| m.url == *url && m.name != *name;
             if let Some(other) = self.inner.raft.members().iter().find(is_taken) {
                 let url = &other.url;
                 let name = &other.name;
-                let wait = Some(format!("{url} is the address of {name}; remove {name} first"));
-                return ControlResponse { retry_reason: wait, ..base };
+                let wait = Some(format!(
+                    "{url} is the address of {name}; remove {name} first"
+                ));
+                return ControlResponse {
+                    retry_reason: wait,
+                    ..base
+                };
             }
             let member = MemberNode::new(name.clone(), url.clone());
             if let Err(error) = self.admit_learner(node, member, format, deadline).await {
@@ -155,15 +203,28 @@ impl Cluster {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let joined_at = self.inner.raft.committed_membership().log_id().map(|at| at.index);
-        ControlResponse { joined_at, members: self.member_records(), ..base }
+        let joined_at = self
+            .inner
+            .raft
+            .committed_membership()
+            .log_id()
+            .map(|at| at.index);
+        ControlResponse {
+            joined_at,
+            members: self.member_records(),
+            ..base
+        }
     }
 
     /// Why a node at `url` could not reach all members: one advertises a loopback address.
     fn loopback_conflict(&self, url: &NodeUrl) -> Option<String> {
         let members = self.inner.raft.members();
         let loopback = members.iter().find(|member| member.url.is_loopback());
-        let Member { name, url: member_url, .. } = &**loopback.filter(|_| !url.is_loopback())?;
+        let Member {
+            name,
+            url: member_url,
+            ..
+        } = &**loopback.filter(|_| !url.is_loopback())?;
         Some(format!(
             "the other members know {name} as {member_url}, which leads to their own machine; \
              start {name} again with --advertise and a URL that all nodes reach"
@@ -180,7 +241,10 @@ impl Cluster {
             Ok(there) if there.node == name.as_str() && there.cluster_id.is_none() => {
                 Ok(there.format())
             }
-            Ok(there) => Err(format!("{} responds at {url}, not {name}; {next}", there.node)),
+            Ok(there) => Err(format!(
+                "{} responds at {url}, not {name}; {next}",
+                there.node
+            )),
             Err(error) => Err(format!("no response from {url}: {error}; {next}")),
         }
     }
@@ -189,12 +253,17 @@ impl Cluster {
         let status = self.inner.raft.status();
         let Some(member) = status.member(node) else {
             let wait = Some("the leader does not know this node as a member".to_owned());
-            return ControlResponse { retry_reason: wait, ..base };
+            return ControlResponse {
+                retry_reason: wait,
+                ..base
+            };
         };
         if member.is_voter {
             return base;
         }
-        let change = MembershipChange::Promote { name: member.name.clone() };
+        let change = MembershipChange::Promote {
+            name: member.name.clone(),
+        };
         match self
             .change_membership(&change, false, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
             .await
@@ -213,7 +282,10 @@ impl Cluster {
             .await
         {
             Ok(_) | Err(TransferError::Timeout | TransferError::Reelected) => base,
-            Err(error) => ControlResponse { retry_reason: Some(error.to_string()), ..base },
+            Err(error) => ControlResponse {
+                retry_reason: Some(error.to_string()),
+                ..base
+            },
         }
     }
 
@@ -228,7 +300,9 @@ impl Cluster {
     /// The leader's URL, if another node leads.
     fn remote_leader_url(&self) -> Option<String> {
         let status = self.inner.raft.status();
-        let leader = status.leader().filter(|leader| leader.node != self.inner.identity.node);
+        let leader = status
+            .leader()
+            .filter(|leader| leader.node != self.inner.identity.node);
         leader.map(|leader| leader.url.to_string())
     }
 

@@ -71,7 +71,9 @@ impl Cluster {
             identity,
             advertised,
         };
-        Self { inner: Arc::new(inner) }
+        Self {
+            inner: Arc::new(inner),
+        }
     }
 
     /// Starts the tasks that maintain this node's membership.

@@ -67,18 +67,26 @@ pub struct ChangePlan {
 impl ChangePlan {
     /// Whether the change may be made. `is_forced`: the operator forces it.
     pub fn is_allowed(&self, is_forced: bool) -> bool {
-        self.objections.iter().all(|objection| is_forced && objection.may_be_forced)
+        self.objections
+            .iter()
+            .all(|objection| is_forced && objection.may_be_forced)
     }
 
     /// All objections in one text.
     pub fn refusal_reason(&self) -> String {
-        let reason: Vec<_> =
-            self.objections.iter().map(|objection| objection.reason.as_str()).collect();
+        let reason: Vec<_> = self
+            .objections
+            .iter()
+            .map(|objection| objection.reason.as_str())
+            .collect();
         reason.join("; ")
     }
 
     fn add_objection(&mut self, may_be_forced: bool, reason: impl Into<String>) {
-        self.objections.push(Objection { reason: reason.into(), may_be_forced });
+        self.objections.push(Objection {
+            reason: reason.into(),
+            may_be_forced,
+        });
     }
 }
 
@@ -131,10 +139,16 @@ fn find_by_name<'a>(
     members: &'a [MemberStatus],
     name: &NodeName,
 ) -> Result<Vec<&'a MemberStatus>, MemberNotFound> {
-    let found: Vec<_> = members.iter().filter(|member| member.name == *name).collect();
+    let found: Vec<_> = members
+        .iter()
+        .filter(|member| member.name == *name)
+        .collect();
     if found.is_empty() {
         let members: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
-        return Err(MemberNotFound { name: name.clone(), members: members.join(", ") });
+        return Err(MemberNotFound {
+            name: name.clone(),
+            members: members.join(", "),
+        });
     }
     Ok(found)
 }
@@ -147,7 +161,10 @@ impl ChangePlan {
         node: RaftId,
     ) -> Vec<MemberStatus> {
         let mut after = members.to_vec();
-        for other in members.iter().filter(|member| member.name == *name && member.node != node) {
+        for other in members
+            .iter()
+            .filter(|member| member.name == *name && member.node != node)
+        {
             if !other.is_dead() {
                 self.add_objection(
                     false,
@@ -200,7 +217,9 @@ impl ChangePlan {
     ) -> Result<Vec<MemberStatus>, MemberNotFound> {
         let found = find_by_name(members, name)?;
         if found.iter().any(|member| member.is_voter)
-            && found.iter().any(|member| !member.is_voter && !member.is_dead())
+            && found
+                .iter()
+                .any(|member| !member.is_voter && !member.is_dead())
         {
             let reason = format!(
                 "two members are called {name}: a voter that has lost its disk, and a learner that \
@@ -209,15 +228,23 @@ impl ChangePlan {
             self.add_objection(true, reason);
         }
         for member in found {
-            let removed =
-                if member.is_voter { &mut self.removed_voters } else { &mut self.removed_learners };
+            let removed = if member.is_voter {
+                &mut self.removed_voters
+            } else {
+                &mut self.removed_learners
+            };
             removed.insert(member.node);
             self.removes_leader |= member.is_leader;
         }
         if self.removes_leader {
-            self.notes.push(format!("{name} leads: it transfers leadership first"));
+            self.notes
+                .push(format!("{name} leads: it transfers leadership first"));
         }
-        Ok(members.iter().filter(|member| member.name != *name).cloned().collect())
+        Ok(members
+            .iter()
+            .filter(|member| member.name != *name)
+            .cloned()
+            .collect())
     }
 
     fn replace(
@@ -244,7 +271,8 @@ impl ChangePlan {
         };
         if voter.is_leader {
             self.removes_leader = true;
-            self.notes.push(format!("{old} leads: it transfers leadership first"));
+            self.notes
+                .push(format!("{old} leads: it transfers leadership first"));
         }
         self.removed_voters.insert(voter.node);
         self.check_caught_up(learner);
@@ -269,7 +297,9 @@ impl ChangePlan {
             self.add_objection(true, format!("the disk of {name} is full"));
         } else if !learner.is_ready_to_vote() {
             let entries = learner.lag_entries;
-            let size = learner.lag_bytes.map(|bytes| format!(" ({} MiB)", bytes >> 20));
+            let size = learner
+                .lag_bytes
+                .map(|bytes| format!(" ({} MiB)", bytes >> 20));
             let reason = format!(
                 "{name} lacks {entries} entries{}; it becomes a voter when it has caught up",
                 size.unwrap_or_default()
@@ -357,8 +387,11 @@ mod tests {
     }
 
     fn remove(who: &str, of: &str) -> ChangePlan {
-        plan(&MembershipChange::Remove { name: name(who) }, &MemberStatus::parse_shorthand_list(of))
-            .unwrap()
+        plan(
+            &MembershipChange::Remove { name: name(who) },
+            &MemberStatus::parse_shorthand_list(of),
+        )
+        .unwrap()
     }
 
     #[test]
@@ -370,7 +403,11 @@ mod tests {
             "it is not known whether n3 answers"
         );
         let risky = remove("n2", "n1* n2 n3!");
-        assert!(!risky.is_allowed(false) && risky.is_allowed(true), "{}", risky.refusal_reason());
+        assert!(
+            !risky.is_allowed(false) && risky.is_allowed(true),
+            "{}",
+            risky.refusal_reason()
+        );
         assert!(
             risky
                 .refusal_reason()
@@ -408,7 +445,10 @@ mod tests {
             &MemberStatus::parse_shorthand_list("n1* n2 n3"),
         )
         .unwrap_err();
-        assert_eq!(gone.to_string(), "there is no member called n9; the members are n1, n2, n3");
+        assert_eq!(
+            gone.to_string(),
+            "there is no member called n9; the members are n1, n2, n3"
+        );
     }
 
     #[test]
@@ -419,12 +459,18 @@ mod tests {
         assert!(ready.is_allowed(false), "{}", ready.refusal_reason());
         assert_eq!(ready.promoted, BTreeSet::from([RaftId::new(4)]));
         assert_eq!(ready.removed_voters, BTreeSet::from([RaftId::new(3)]));
-        assert_eq!((ready.after.voters.len(), ready.after.failure_tolerance()), (3, 1));
+        assert_eq!(
+            (ready.after.voters.len(), ready.after.failure_tolerance()),
+            (3, 1)
+        );
         let behind = [(Some(760 << 20), 0), (None, 0), (Some(100), 3)];
         for (bytes, seconds) in behind {
             statuses[3].lag_bytes = bytes;
             statuses[3].lag = Duration::from_secs(seconds);
-            assert!(!plan(&promote, &statuses).unwrap().is_allowed(false), "{bytes:?} {seconds}");
+            assert!(
+                !plan(&promote, &statuses).unwrap().is_allowed(false),
+                "{bytes:?} {seconds}"
+            );
         }
         let again = plan(&MembershipChange::Promote { name: name("n2") }, &statuses).unwrap();
         assert!(!again.is_allowed(true), "it votes already");
@@ -435,7 +481,9 @@ mod tests {
         let promote = MembershipChange::Promote { name: name("n3") };
         for of in ["n1* n2 n3 +n3", "n1* n2 n3? +n3", "n1 n2 n3* +n3"] {
             assert!(
-                !plan(&promote, &MemberStatus::parse_shorthand_list(of)).unwrap().is_allowed(true),
+                !plan(&promote, &MemberStatus::parse_shorthand_list(of))
+                    .unwrap()
+                    .is_allowed(true),
                 "{of}"
             );
         }
@@ -444,8 +492,15 @@ mod tests {
     #[test]
     fn a_lost_voter_is_not_removed_together_with_its_successor_by_accident() {
         let both = remove("n3", "n1* n2 n3! +n3");
-        assert!(!both.is_allowed(false) && both.is_allowed(true), "{}", both.refusal_reason());
-        assert!(remove("n3", "n1* n2 n3! +n3!").is_allowed(false), "both are gone");
+        assert!(
+            !both.is_allowed(false) && both.is_allowed(true),
+            "{}",
+            both.refusal_reason()
+        );
+        assert!(
+            remove("n3", "n1* n2 n3! +n3!").is_allowed(false),
+            "both are gone"
+        );
     }
 
     #[test]
@@ -457,7 +512,10 @@ mod tests {
         statuses[2].lag_entries -= 1;
         assert!(plan(&change, &statuses).unwrap().is_allowed(false));
         statuses[2].space_level = SpaceLevel::Reserve;
-        assert!(!plan(&change, &statuses).unwrap().is_allowed(false), "its disk is full");
+        assert!(
+            !plan(&change, &statuses).unwrap().is_allowed(false),
+            "its disk is full"
+        );
     }
 
     #[test]
@@ -472,14 +530,20 @@ mod tests {
     #[test]
     fn no_node_joins_under_the_name_of_a_live_member() {
         let admit = |of| {
-            let change = MembershipChange::Admit { name: name("n3"), node: RaftId::new(99) };
+            let change = MembershipChange::Admit {
+                name: name("n3"),
+                node: RaftId::new(99),
+            };
             plan(&change, &MemberStatus::parse_shorthand_list(of)).unwrap()
         };
         assert!(!admit("n1* n2 n3").is_allowed(true));
         assert!(!admit("n1* n2 n3?").is_allowed(true), "it may still answer");
         assert!(admit("n1* n2 n3!").is_allowed(false));
         let second_try = admit("n1* n2 n3! +n3!");
-        assert_eq!(second_try.removed_learners, BTreeSet::from([RaftId::new(4)]));
+        assert_eq!(
+            second_try.removed_learners,
+            BTreeSet::from([RaftId::new(4)])
+        );
         assert_eq!(second_try.after.learners, [name("n3")]);
     }
 
@@ -487,7 +551,10 @@ mod tests {
     fn a_learner_can_replace_a_voter_in_one_step_and_a_voter_cannot() {
         let replace = |old: &str, new: &str, of: &str| {
             plan(
-                &MembershipChange::Replace { old: name(old), new: name(new) },
+                &MembershipChange::Replace {
+                    old: name(old),
+                    new: name(new),
+                },
                 &MemberStatus::parse_shorthand_list(of),
             )
             .unwrap()
@@ -503,12 +570,24 @@ mod tests {
     #[test]
     fn plan_for_a_fourth_voter_recommends_an_odd_number() {
         let change = MembershipChange::Promote { name: name("n4") };
-        let four = plan(&change, &MemberStatus::parse_shorthand_list("n1* n2 n3 +n4")).unwrap();
+        let four = plan(
+            &change,
+            &MemberStatus::parse_shorthand_list("n1* n2 n3 +n4"),
+        )
+        .unwrap();
         assert!(four.is_allowed(false));
         assert_eq!(
-            (four.after.quorum, four.after.failure_tolerance(), four.before.failure_tolerance()),
+            (
+                four.after.quorum,
+                four.after.failure_tolerance(),
+                four.before.failure_tolerance()
+            ),
             (3, 1, 1)
         );
-        assert!(four.notes.iter().any(|note| note.contains("an odd number")), "{:?}", four.notes);
+        assert!(
+            four.notes.iter().any(|note| note.contains("an odd number")),
+            "{:?}",
+            four.notes
+        );
     }
 }

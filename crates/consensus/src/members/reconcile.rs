@@ -75,14 +75,21 @@ impl Cluster {
             }
             Ok::<(), StartError>(())
         };
-        self.inner.raft.context().tasks.spawn("membership", OnError::StopNode, task);
+        self.inner
+            .raft
+            .context()
+            .tasks
+            .spawn("membership", OnError::StopNode, task);
     }
 
     async fn reconcile_once(&self, reconciler: &mut Reconciler) {
         let status = self.inner.raft.status();
         let now = self.inner.raft.now();
         // A follower calls the others only in an election, when DNS may be down too.
-        let others = status.members.iter().filter(|it| it.node != self.inner.identity.node);
+        let others = status
+            .members
+            .iter()
+            .filter(|it| it.node != self.inner.identity.node);
         let urls: Vec<_> = others.map(|member| member.url.clone()).collect();
         self.inner.raft.context().transport.refresh_addresses(&urls);
         match status.role {
@@ -93,7 +100,11 @@ impl Cluster {
             Role::Learner => self.request_promotion(&status, reconciler).await,
             Role::Follower | Role::Candidate => {}
         }
-        let last_contact = self.inner.raft.last_leader_contact().unwrap_or(reconciler.started_at);
+        let last_contact = self
+            .inner
+            .raft
+            .last_leader_contact()
+            .unwrap_or(reconciler.started_at);
         let is_silent = now.saturating_sub(last_contact) >= self.inner.raft.leader_lease();
         // The first time is before this node can have asked for a vote: its data may be a copy of
         // another node's data.
@@ -117,9 +128,13 @@ impl Cluster {
     /// a moment ago. The leader decides.
     async fn request_promotion(&self, status: &Status, reconciler: &mut Reconciler) {
         let identity = &self.inner.identity;
-        let Some(leader) = status.leader() else { return };
+        let Some(leader) = status.leader() else {
+            return;
+        };
         let has = status.applied.map_or(0, |applied| applied.next().get());
-        let all = status.cluster_committed.map_or(0, |committed| committed.next().get());
+        let all = status
+            .cluster_committed
+            .map_or(0, |committed| committed.next().get());
         let now = self.inner.raft.now();
         let is_old = |at: Duration| now.saturating_sub(at) >= PROMOTION_LAG_MAX;
         let (target, set_at) = *reconciler.target.get_or_insert((all, now));
@@ -130,7 +145,9 @@ impl Cluster {
                 tracing::info!(event = "catching_up", has, of = all, percent, "catching up");
             }
         }
-        let wants = identity.joined.is_some_and(|joined| joined.join_as == JoinAs::Voter);
+        let wants = identity
+            .joined
+            .is_some_and(|joined| joined.join_as == JoinAs::Voter);
         if !wants || reconciler.is_promoted || has < target.max(1) {
             return;
         }
@@ -141,7 +158,9 @@ impl Cluster {
         match send_control_request(&*self.inner.raft.context().transport, &leader.url, &request)
             .await
         {
-            Ok(ControlResponse { retry_reason: None, .. }) => {
+            Ok(ControlResponse {
+                retry_reason: None, ..
+            }) => {
                 reconciler.is_promoted = true;
                 tracing::info!(event = "promoted", "this node votes from now on");
             }

@@ -32,7 +32,10 @@ impl Raft {
         let metrics = self.metrics();
         let durable_at = self.inner.followers.durable_at_lookup(committed.position);
         let has = |node| durable_at(node).is_some();
-        let voters = self.inner.memberships.committing_quorum(&metrics.membership_config, has);
+        let voters = self
+            .inner
+            .memberships
+            .committing_quorum(&metrics.membership_config, has);
         let ack = |member: &Arc<Member>| Ack {
             is_leader: member.node == self.inner.context.me.node,
             latency: durable_at(member.node)
@@ -52,10 +55,17 @@ impl Raft {
         }
         let status = self.status();
         let has = |node| self.inner.followers.durable_at(node, position).is_some();
-        let followers = status.members.iter().filter(|it| it.is_voter && it.node != me.node);
+        let followers = status
+            .members
+            .iter()
+            .filter(|it| it.is_voter && it.node != me.node);
         let count = followers.filter(|follower| has(follower.node)).count();
         let required = wanted.max(status.quorum).saturating_sub(1);
-        transcript.log(&Event::Confirmations { index: position.index, count, required });
+        transcript.log(&Event::Confirmations {
+            index: position.index,
+            count,
+            required,
+        });
     }
 
     /// Waits until `wanted` voters and `member` have the entry on disk, at most until `deadline`.
@@ -67,7 +77,12 @@ impl Raft {
         member: Option<RaftId>,
         deadline: Instant,
     ) -> bool {
-        let has = |node| self.inner.followers.durable_at(node, committed.position).is_some();
+        let has = |node| {
+            self.inner
+                .followers
+                .durable_at(node, committed.position)
+                .is_some()
+        };
         let mut changes = self.inner.followers.subscribe_to_acks();
         loop {
             changes.mark_unchanged();
@@ -90,7 +105,10 @@ impl Raft {
 
     /// The last index that a member is known to have acknowledged, whichever node led.
     pub fn last_acked_index_of(&self, node: RaftId) -> Option<Index> {
-        self.inner.followers.last_acked_entry_of(node).map(|upto| upto.index)
+        self.inner
+            .followers
+            .last_acked_entry_of(node)
+            .map(|upto| upto.index)
     }
 
     /// Records the members, and on a leader what they have acknowledged. Also saves this in the
@@ -100,7 +118,9 @@ impl Raft {
         {
             let metrics = self.metrics();
             if let (Some(has), Some(committed)) = (&metrics.replication, metrics.local_committed) {
-                let has = has.iter().filter_map(|(node, upto)| Some((*node, (*upto)?)));
+                let has = has
+                    .iter()
+                    .filter_map(|(node, upto)| Some((*node, (*upto)?)));
                 let committed = |upto: LogId| position(upto.min(committed));
                 followers.merge_acknowledged(
                     has.map(|(node, upto)| (RaftId::new(node), committed(upto))),
@@ -108,17 +128,26 @@ impl Raft {
             }
             let members = metrics.membership_config.membership();
             let me = self.inner.context.me.node;
-            let others = members.voter_ids().map(RaftId::new).filter(|node| *node != me);
+            let others = members
+                .voter_ids()
+                .map(RaftId::new)
+                .filter(|node| *node != me);
             followers.set_members(others.collect(), |node| {
                 node == me || members.get_node(&node.get()).is_some()
             });
         }
-        let Some(saved) = self.wal().saved_slot(Slot::Committed) else { return };
-        let Ok((committed, _)) = commit_hint::decode(saved.clone()) else { return };
+        let Some(saved) = self.wal().saved_slot(Slot::Committed) else {
+            return;
+        };
+        let Ok((committed, _)) = commit_hint::decode(saved.clone()) else {
+            return;
+        };
         let hint = commit_hint::encode(committed, &followers.last_acked_entries());
         if hint != saved {
             // The log writes this hint with the next entries, and may leave it out.
-            let _ = self.wal().save_slot(Slot::Committed, hint, Box::new(|_| ()));
+            let _ = self
+                .wal()
+                .save_slot(Slot::Committed, hint, Box::new(|_| ()));
         }
     }
 }

@@ -51,11 +51,18 @@ impl Raft {
         let is_current = |position: &Position| {
             position.term == term && membership.is_none_or(|id| id.index < position.index.get())
         };
-        let writes = writes.into_iter().filter(|(position, _)| is_current(position));
+        let writes = writes
+            .into_iter()
+            .filter(|(position, _)| is_current(position));
         let writes = writes.map(|(position, phases)| self.write_timeline(position, phases));
         // The membership may have changed meanwhile.
         let has_majority = |write: &WriteTimeline| {
-            write.acks.iter().filter(|(ack, _)| ack.latency.is_some()).count() >= write.quorum
+            write
+                .acks
+                .iter()
+                .filter(|(ack, _)| ack.latency.is_some())
+                .count()
+                >= write.quorum
         };
         Activity {
             writes: writes.filter(has_majority).collect(),
@@ -73,7 +80,9 @@ impl Raft {
             phases,
         });
         let with_sending = |ack: Ack| {
-            let sent = ack.latency.and(self.inner.followers.sent_at(ack.member.node, position));
+            let sent = ack
+                .latency
+                .and(self.inner.followers.sent_at(ack.member.node, position));
             (ack, sent.map(|at| at.saturating_sub(phases.proposed_at)))
         };
         WriteTimeline {

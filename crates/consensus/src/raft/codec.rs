@@ -84,7 +84,11 @@ pub(super) fn check_version(bytes: &mut Bytes) -> Result<()> {
 }
 
 pub(super) fn ensure_fully_consumed<T>(bytes: &Bytes, value: T) -> Result<T> {
-    if bytes.is_empty() { Ok(value) } else { Err(CodecError::Trailing(bytes.len())) }
+    if bytes.is_empty() {
+        Ok(value)
+    } else {
+        Err(CodecError::Trailing(bytes.len()))
+    }
 }
 
 pub(super) fn take_bytes(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
@@ -98,7 +102,10 @@ fn get_flag(bytes: &mut Bytes, what: &'static str) -> Result<bool> {
     match bytes.try_get_u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        found => Err(CodecError::InvalidValue { what, found: u64::from(found) }),
+        found => Err(CodecError::InvalidValue {
+            what,
+            found: u64::from(found),
+        }),
     }
 }
 
@@ -110,7 +117,10 @@ const INDEX_MAX: u64 = 1 << 56;
 pub(super) fn checked_term(term: u64) -> Result<u64> {
     match term {
         term if term < TERM_MAX => Ok(term),
-        found => Err(CodecError::InvalidValue { what: "a term", found }),
+        found => Err(CodecError::InvalidValue {
+            what: "a term",
+            found,
+        }),
     }
 }
 
@@ -124,7 +134,10 @@ fn get_vote(bytes: &mut Bytes) -> Result<Vote> {
     let term = checked_term(bytes.try_get_u64_le()?)?;
     let voted_for = bytes.try_get_u64_le()?;
     let committed = get_flag(bytes, "a vote's committed flag")?;
-    Ok(Vote { leader_id: LeaderId { term, voted_for }, committed })
+    Ok(Vote {
+        leader_id: LeaderId { term, voted_for },
+        committed,
+    })
 }
 
 pub(super) fn put_log_id(out: &mut BytesMut, id: LogId) {
@@ -139,7 +152,10 @@ pub(super) fn get_log_id(bytes: &mut Bytes) -> Result<LogId> {
 pub(super) fn checked_log_id(term: u64, index: u64) -> Result<LogId> {
     match index {
         index if index < INDEX_MAX => Ok(log_id(checked_term(term)?, index)),
-        found => Err(CodecError::InvalidValue { what: "an index", found }),
+        found => Err(CodecError::InvalidValue {
+            what: "an index",
+            found,
+        }),
     }
 }
 
@@ -156,7 +172,11 @@ fn put_optional_log_id(out: &mut BytesMut, id: Option<LogId>) {
 }
 
 fn get_optional_log_id(bytes: &mut Bytes) -> Result<Option<LogId>> {
-    if get_flag(bytes, "a position's flag")? { Ok(Some(get_log_id(bytes)?)) } else { Ok(None) }
+    if get_flag(bytes, "a position's flag")? {
+        Ok(Some(get_log_id(bytes)?))
+    } else {
+        Ok(None)
+    }
 }
 
 fn put_text(out: &mut BytesMut, text: Option<&str>) {
@@ -177,7 +197,9 @@ where
         return Ok(None);
     }
     let text = std::str::from_utf8(&text).map_err(|e| CodecError::Membership(e.to_string()))?;
-    text.parse().map(Some).map_err(|error: T::Err| CodecError::Membership(error.to_string()))
+    text.parse()
+        .map(Some)
+        .map_err(|error: T::Err| CodecError::Membership(error.to_string()))
 }
 
 fn put_membership(out: &mut BytesMut, membership: &Membership) {
@@ -194,7 +216,12 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
         out.put_u64_le(*id);
         put_text(out, Some(node.name.as_str()));
         put_text(out, Some(node.url.as_str()));
-        put_text(out, node.client_url.as_ref().map(bitacora_types::NodeUrl::as_str));
+        put_text(
+            out,
+            node.client_url
+                .as_ref()
+                .map(bitacora_types::NodeUrl::as_str),
+        );
     }
 }
 
@@ -214,7 +241,14 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership> {
         let name = get_text(bytes)?.ok_or_else(missing)?;
         let url = get_text(bytes)?.ok_or_else(missing)?;
         let client_url = get_text(bytes)?;
-        nodes.insert(id, MemberNode { name, url, client_url });
+        nodes.insert(
+            id,
+            MemberNode {
+                name,
+                url,
+                client_url,
+            },
+        );
     }
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
@@ -283,15 +317,28 @@ pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
             });
         }
     };
-    let stamp = (!bytes.is_empty()).then(|| get_stamp(&mut bytes)).transpose()?;
-    ensure_fully_consumed(&bytes, Entry { log_id, payload, stamp })
+    let stamp = (!bytes.is_empty())
+        .then(|| get_stamp(&mut bytes))
+        .transpose()?;
+    ensure_fully_consumed(
+        &bytes,
+        Entry {
+            log_id,
+            payload,
+            stamp,
+        },
+    )
 }
 
 fn get_stamp(bytes: &mut Bytes) -> Result<Box<Stamp>> {
     let wall_unix_ms = bytes.try_get_u64_le()?;
     let node = get_text(bytes)?.ok_or(CodecError::Truncated)?;
     let format = bytes.try_get_u8().ok().map(Format::supported).transpose()?;
-    Ok(Box::new(Stamp { node, wall_unix_ms, format }))
+    Ok(Box::new(Stamp {
+        node,
+        wall_unix_ms,
+        format,
+    }))
 }
 
 /// A vote as it is stored in the log.
@@ -335,7 +382,13 @@ pub(crate) fn decode_snapshot_meta(mut bytes: Bytes) -> Result<SnapshotMeta> {
     let membership_log_id = get_optional_log_id(&mut bytes)?;
     let membership = get_membership(&mut bytes)?;
     let last_membership = StoredMembership::new(membership_log_id, membership);
-    ensure_fully_consumed(&bytes, SnapshotMeta { last_log_id, last_membership })
+    ensure_fully_consumed(
+        &bytes,
+        SnapshotMeta {
+            last_log_id,
+            last_membership,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -357,7 +410,13 @@ mod tests {
     };
 
     fn vote(committed: bool) -> Vote {
-        Vote { leader_id: LeaderId { term: 3, voted_for: 2 }, committed }
+        Vote {
+            leader_id: LeaderId {
+                term: 3,
+                voted_for: 2,
+            },
+            committed,
+        }
     }
 
     fn membership() -> Membership {
@@ -370,12 +429,19 @@ mod tests {
     }
 
     fn entry(index: u64, payload: EntryPayload<Payload, Membership>) -> Entry {
-        Entry { log_id: log_id(3, index), payload, stamp: None }
+        Entry {
+            log_id: log_id(3, index),
+            payload,
+            stamp: None,
+        }
     }
 
     fn meta() -> SnapshotMeta {
         let last_membership = StoredMembership::new(Some(log_id(1, 0)), membership());
-        SnapshotMeta { last_log_id: Some(log_id(3, 9)), last_membership }
+        SnapshotMeta {
+            last_log_id: Some(log_id(3, 9)),
+            last_membership,
+        }
     }
 
     fn append() -> AppendEntriesRequest<TypeConfig> {
@@ -384,7 +450,10 @@ mod tests {
             prev_log_id: Some(log_id(2, 4)),
             entries: vec![
                 entry(5, EntryPayload::Blank),
-                entry(6, EntryPayload::Normal(Payload::from(Bytes::from_static(b"payload")))),
+                entry(
+                    6,
+                    EntryPayload::Normal(Payload::from(Bytes::from_static(b"payload"))),
+                ),
                 entry(7, EntryPayload::Membership(membership())),
             ],
             leader_commit: Some(log_id(2, 3)),
@@ -409,72 +478,131 @@ mod tests {
             last_log_id: Some(log_id(2, 7)),
             leadership_transfer_from: Some(vote(true)),
         };
-        let vote_response =
-            VoteResponse { vote: vote(false), vote_granted: true, last_log_id: Some(log_id(2, 7)) };
+        let vote_response = VoteResponse {
+            vote: vote(false),
+            vote_granted: true,
+            last_log_id: Some(log_id(2, 7)),
+        };
         let transfer = TransferLeaderRequest::new(vote(true), 1, Some(log_id(3, 9)));
         let higher = AppendResponse::HigherVote(vote(true));
         vec![
-            ("append", encode_append(&append(), Some(Duration::from_millis(20)))),
-            ("append_success", encode_append_response(&AppendResponse::Success)),
-            ("append_conflict", encode_append_response(&AppendResponse::Conflict)),
+            (
+                "append",
+                encode_append(&append(), Some(Duration::from_millis(20))),
+            ),
+            (
+                "append_success",
+                encode_append_response(&AppendResponse::Success),
+            ),
+            (
+                "append_conflict",
+                encode_append_response(&AppendResponse::Conflict),
+            ),
             ("append_higher_vote", encode_append_response(&higher)),
             ("vote_request", encode_vote_request(&vote_request)),
             ("vote_response", encode_vote_response(&vote_response)),
             ("transfer", encode_transfer_leader(&transfer)),
             ("snapshot_chunk", encode_chunk(&chunk())),
-            ("snapshot_answer", encode_chunk_response(&vote(true), ChunkResponse::Next(516))),
-            ("snapshot_decoding", encode_chunk_response(&vote(true), ChunkResponse::Decoding(300))),
+            (
+                "snapshot_answer",
+                encode_chunk_response(&vote(true), ChunkResponse::Next(516)),
+            ),
+            (
+                "snapshot_decoding",
+                encode_chunk_response(&vote(true), ChunkResponse::Decoding(300)),
+            ),
             ("log_id", encode_log_id(log_id(3, 9))),
             ("vote", encode_vote(&vote(true))),
         ]
     }
 
     fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+        bytes
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect::<Vec<_>>()
+            .concat()
     }
 
     #[test]
     fn messages_between_nodes_are_the_golden_bytes() {
-        let written: Vec<_> = messages().iter().map(|(n, b)| format!("{n} {}\n", hex(b))).collect();
+        let written: Vec<_> = messages()
+            .iter()
+            .map(|(n, b)| format!("{n} {}\n", hex(b)))
+            .collect();
         let golden = include_str!("../../../../tests/data/formats/messages.txt");
         assert_eq!(written.concat(), golden);
     }
 
     #[test]
     fn a_membership_with_addresses_for_clients_is_the_golden_bytes() {
-        let mut nodes: BTreeMap<u64, MemberNode> =
-            membership().nodes().map(|(id, node)| (*id, node.clone())).collect();
+        let mut nodes: BTreeMap<u64, MemberNode> = membership()
+            .nodes()
+            .map(|(id, node)| (*id, node.clone()))
+            .collect();
         nodes.get_mut(&2).unwrap().client_url = Some("http://public.example:80".parse().unwrap());
         let membership = Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
         let last_membership = StoredMembership::new(Some(log_id(1, 0)), membership.clone());
-        let meta = SnapshotMeta { last_log_id: Some(log_id(3, 9)), last_membership };
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id(3, 9)),
+            last_membership,
+        };
         let entry = entry(7, EntryPayload::Membership(membership));
-        let written = [("entry", encode_entry(&entry)), ("meta", encode_snapshot_meta(&meta))];
-        let lines: Vec<_> = written.iter().map(|(n, b)| format!("{n} {}\n", hex(b))).collect();
-        assert_eq!(lines.concat(), include_str!("../../../../tests/data/formats/membership.txt"));
+        let written = [
+            ("entry", encode_entry(&entry)),
+            ("meta", encode_snapshot_meta(&meta)),
+        ];
+        let lines: Vec<_> = written
+            .iter()
+            .map(|(n, b)| format!("{n} {}\n", hex(b)))
+            .collect();
+        assert_eq!(
+            lines.concat(),
+            include_str!("../../../../tests/data/formats/membership.txt")
+        );
         let [(_, of_entry), (_, of_meta)] = written;
         assert_eq!(decode_entry(of_entry.clone()), Ok(entry));
         assert_eq!(decode_snapshot_meta(of_meta), Ok(meta));
         for length in 0..of_entry.len() {
-            assert!(decode_entry(of_entry.slice(..length)).is_err(), "cut at {length}");
+            assert!(
+                decode_entry(of_entry.slice(..length)).is_err(),
+                "cut at {length}"
+            );
         }
-        let blank = [2, ENTRY_BLANK].into_iter().chain([0; 16]).collect::<Bytes>();
+        let blank = [2, ENTRY_BLANK]
+            .into_iter()
+            .chain([0; 16])
+            .collect::<Bytes>();
         assert_eq!(decode_entry(blank), Err(CodecError::Version { found: 2 }));
     }
 
     #[test]
     fn an_append_is_read_as_it_was_written() {
         let bytes = encode_append(&append(), Some(Duration::from_millis(20)));
-        let AppendMessage { request: read, quorum_age } = decode_append(bytes).unwrap();
+        let AppendMessage {
+            request: read,
+            quorum_age,
+        } = decode_append(bytes).unwrap();
         assert_eq!(read.entries, append().entries);
-        assert_eq!((read.vote, read.prev_log_id), (append().vote, append().prev_log_id));
+        assert_eq!(
+            (read.vote, read.prev_log_id),
+            (append().vote, append().prev_log_id)
+        );
         assert_eq!(
             (read.leader_commit, quorum_age),
             (append().leader_commit, Some(Duration::from_millis(20)))
         );
-        assert_eq!(decode_append(encode_append(&append(), None)).unwrap().quorum_age, None);
+        assert_eq!(
+            decode_append(encode_append(&append(), None))
+                .unwrap()
+                .quorum_age,
+            None
+        );
         assert_eq!(decode_chunk(encode_chunk(&chunk())).unwrap(), chunk());
-        assert_eq!(decode_snapshot_meta(encode_snapshot_meta(&meta())).unwrap(), meta());
+        assert_eq!(
+            decode_snapshot_meta(encode_snapshot_meta(&meta())).unwrap(),
+            meta()
+        );
     }
 
     #[test]
@@ -493,7 +621,11 @@ mod tests {
                 _ => decode_append_response(bytes).is_ok(),
             };
             let is_message = !matches!(name, "log_id" | "vote");
-            assert_eq!(is_valid([&bytes, FIELD_15].concat().into()), is_message, "{name}");
+            assert_eq!(
+                is_valid([&bytes, FIELD_15].concat().into()),
+                is_message,
+                "{name}"
+            );
             assert!(!is_valid(bytes.slice(..bytes.len() - 1)), "{name}");
             assert!(!is_valid(Bytes::new()), "{name}");
         }
@@ -502,7 +634,10 @@ mod tests {
     #[test]
     fn numbers_that_are_too_large_are_refused() {
         let term = |term| {
-            encode_vote(&Vote { leader_id: LeaderId { term, voted_for: 1 }, committed: false })
+            encode_vote(&Vote {
+                leader_id: LeaderId { term, voted_for: 1 },
+                committed: false,
+            })
         };
         assert!(decode_vote(term(TERM_MAX - 1)).is_ok());
         assert!(decode_vote(term(TERM_MAX)).is_err());
@@ -539,8 +674,13 @@ mod tests {
         let url = url.prop_map(|url| url.parse().unwrap());
         let client_url =
             "[a-z0-9]{1,9}".prop_map(|host| format!("http://{host}:1").parse().unwrap());
-        (name, url, proptest::option::of(client_url))
-            .prop_map(|(name, url, client_url)| MemberNode { name, url, client_url })
+        (name, url, proptest::option::of(client_url)).prop_map(|(name, url, client_url)| {
+            MemberNode {
+                name,
+                url,
+                client_url,
+            }
+        })
     }
 
     fn any_membership() -> impl Strategy<Value = Membership> {
@@ -548,7 +688,13 @@ mod tests {
         (nodes, vec(any::<u8>(), 1..3)).prop_map(|(nodes, chosen)| {
             let voters = |bits: &u8| {
                 let is_in = |(at, _): &(usize, u64)| *at == 0 || bits & (1 << at) != 0;
-                nodes.keys().copied().enumerate().filter(is_in).map(|(_, id)| id).collect()
+                nodes
+                    .keys()
+                    .copied()
+                    .enumerate()
+                    .filter(is_in)
+                    .map(|(_, id)| id)
+                    .collect()
             };
             let configs: Vec<BTreeSet<u64>> = chosen.iter().map(voters).collect();
             Membership::new(configs, nodes).unwrap()
@@ -568,7 +714,10 @@ mod tests {
         let position = || proptest::option::of(any_log_id());
         (position(), position(), any_membership()).prop_map(|(last_log_id, at, membership)| {
             let last_membership = StoredMembership::new(at, membership);
-            SnapshotMeta { last_log_id, last_membership }
+            SnapshotMeta {
+                last_log_id,
+                last_membership,
+            }
         })
     }
 

@@ -46,8 +46,16 @@ impl Entry {
             }
         };
         let wall_unix_ms = self.stamp.as_ref().map_or(0, |stamp| stamp.wall_unix_ms);
-        let format = self.stamp.as_ref().and_then(|stamp| stamp.format).unwrap_or_default();
-        Ok(EntryContent::Event { wall_unix_ms, action, format })
+        let format = self
+            .stamp
+            .as_ref()
+            .and_then(|stamp| stamp.format)
+            .unwrap_or_default();
+        Ok(EntryContent::Event {
+            wall_unix_ms,
+            action,
+            format,
+        })
     }
 }
 
@@ -62,7 +70,11 @@ impl RaftEntry for Entry {
     type Payload = EntryPayload<Payload, Membership>;
 
     fn new(log_id: LogId, payload: Self::Payload) -> Self {
-        Self { log_id, payload, stamp: None }
+        Self {
+            log_id,
+            payload,
+            stamp: None,
+        }
     }
 
     fn log_id_parts(&self) -> (&CommittedLeaderId, u64) {

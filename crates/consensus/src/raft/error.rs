@@ -74,10 +74,14 @@ impl StartError {
     /// corrupt.
     pub(super) fn from_snapshot_error(file: String, error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-                Self::Snapshot { file, why: error.to_string() }
-            }
-            io::ErrorKind::Unsupported => Self::NewerFormat { file, why: error.to_string() },
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Self::Snapshot {
+                file,
+                why: error.to_string(),
+            },
+            io::ErrorKind::Unsupported => Self::NewerFormat {
+                file,
+                why: error.to_string(),
+            },
             kind => Self::Io(io::Error::new(kind, format!("cannot read {file}: {error}"))),
         }
     }
@@ -190,7 +194,10 @@ mod tests {
     #[test]
     fn snapshot_io_error_is_not_reported_as_corruption() {
         let of = |error: io::Error| StartError::from_snapshot_error("x".to_owned(), &error);
-        assert!(matches!(of(io::Error::from_raw_os_error(5)), StartError::Io(_)));
+        assert!(matches!(
+            of(io::Error::from_raw_os_error(5)),
+            StartError::Io(_)
+        ));
         let corruption = io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match");
         assert!(matches!(of(corruption), StartError::Snapshot { .. }));
     }

@@ -27,11 +27,19 @@ pub(crate) fn check_round_trip<T, E>(
     decode: impl Fn(Bytes) -> Result<T, E>,
     encode: impl Fn(&T) -> Bytes,
 ) {
-    let Ok(read) = decode(bytes.clone()) else { return };
+    let Ok(read) = decode(bytes.clone()) else {
+        return;
+    };
     let written = encode(&read);
-    assert!(!is_strict || written == *bytes, "encoded in another way: {bytes:?}");
+    assert!(
+        !is_strict || written == *bytes,
+        "encoded in another way: {bytes:?}"
+    );
     let again = decode(written.clone()).map(|again| encode(&again));
-    assert!(again.is_ok_and(|again| again == written), "not decoded as it was encoded");
+    assert!(
+        again.is_ok_and(|again| again == written),
+        "not decoded as it was encoded"
+    );
 }
 
 /// Decodes and encodes a raft message. `kind` from 0 to 10 selects the kind of message.
@@ -67,13 +75,23 @@ pub(crate) fn check_message(kind: u8, body: &Bytes) {
             messages::encode_transfer_leader,
         ),
         5 => check_round_trip(body, false, messages::decode_chunk, messages::encode_chunk),
-        6 => check_round_trip(body, false, messages::decode_chunk_response, |(vote, progress)| {
-            messages::encode_chunk_response(vote, *progress)
+        6 => check_round_trip(
+            body,
+            false,
+            messages::decode_chunk_response,
+            |(vote, progress)| messages::encode_chunk_response(vote, *progress),
+        ),
+        7 => check_round_trip(body, true, codec::decode_log_id, |id| {
+            codec::encode_log_id(*id)
         }),
-        7 => check_round_trip(body, true, codec::decode_log_id, |id| codec::encode_log_id(*id)),
         8 => check_round_trip(body, true, codec::decode_vote, codec::encode_vote),
         9 => {
-            check_round_trip(body, false, codec::decode_snapshot_meta, codec::encode_snapshot_meta);
+            check_round_trip(
+                body,
+                false,
+                codec::decode_snapshot_meta,
+                codec::encode_snapshot_meta,
+            );
         }
         15 => check_round_trip(
             body,
@@ -94,16 +112,26 @@ pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
     let receiver = SnapshotReceiver::new(snapshots.clone());
     while !input.is_empty() {
         let message = Bytes::copy_from_slice(take_length_prefixed(&mut input));
-        let Ok(chunk) = messages::decode_chunk(message) else { continue };
+        let Ok(chunk) = messages::decode_chunk(message) else {
+            continue;
+        };
         let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk, true) else {
             continue;
         };
 
         let unlimited = bitacora_admission::ProcessMemory::new(0, || None);
-        let Ok(file) = file.into_decoded(&chunk.meta, &unlimited, &|_| Ok(())) else { continue };
-        assert!(file.install(&snapshots).is_ok(), "a decoded snapshot can be installed");
+        let Ok(file) = file.into_decoded(&chunk.meta, &unlimited, &|_| Ok(())) else {
+            continue;
+        };
+        assert!(
+            file.install(&snapshots).is_ok(),
+            "a decoded snapshot can be installed"
+        );
     }
     drop(receiver);
     let again = recover_on(Arc::new(disk), Path::new("data"));
-    assert!(again.is_ok(), "a node starts after it has received and installed snapshots");
+    assert!(
+        again.is_ok(),
+        "a node starts after it has received and installed snapshots"
+    );
 }

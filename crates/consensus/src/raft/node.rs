@@ -128,16 +128,29 @@ impl Raft {
             return Err(ProposeError::transferring_leadership());
         };
         let length = bytes.len() as u64;
-        let payload = Payload { bytes, trace: trace.map(Box::new) };
+        let payload = Payload {
+            bytes,
+            trace: trace.map(Box::new),
+        };
         let proposed_at = self.now();
         let (responder, decided) = ProgressResponder::complete_only();
         // Boxed: keeps the future of a waiting request small.
-        Box::pin(self.inner.openraft.client_write_ff(payload, Some(responder))).await?;
+        Box::pin(
+            self.inner
+                .openraft
+                .client_write_ff(payload, Some(responder)),
+        )
+        .await?;
         let gone = |_| ProposeError::Stopped("no response arrived".to_owned());
         let written = decided.await.map_err(gone)??;
         let position = position(written.log_id);
         let phases = self.record_phases(position, proposed_at);
-        Ok(CommittedProposal { position, outcome: written.data, phases, bytes: length })
+        Ok(CommittedProposal {
+            position,
+            outcome: written.data,
+            phases,
+            bytes: length,
+        })
     }
 
     /// The phases of a write that was just applied. Also records them.
@@ -157,12 +170,18 @@ impl Raft {
     /// Starts to wait for the outcome of a transaction that another node will propose with the kind
     /// [`bitacora_state::command::txn::TxnKind::Tagged`] and the tag of the result.
     pub fn capture_outcome(&self) -> OutcomeCapture {
-        self.inner.machine.captures().register(self.inner.context.os.random.next_u64())
+        self.inner
+            .machine
+            .captures()
+            .register(self.inner.context.os.random.next_u64())
     }
 
     /// The span of the batch that wrote an entry, if that span is not in the entry's own trace.
     pub fn batch_span(&self, committed: &CommittedProposal) -> Option<TraceContext> {
-        self.inner.context.spans.batch_span(committed.position.index)
+        self.inner
+            .context
+            .spans
+            .batch_span(committed.position.index)
     }
 
     /// The state of this node.
@@ -204,7 +223,11 @@ impl Raft {
     /// The status of this node.
     pub fn status(&self) -> Status {
         let mut status = self.inner.memberships.node_status(&self.metrics());
-        status.successor = self.inner.gate.successor().filter(|_| status.role == Role::Leader);
+        status.successor = self
+            .inner
+            .gate
+            .successor()
+            .filter(|_| status.role == Role::Leader);
         status
     }
 
@@ -232,7 +255,9 @@ impl Raft {
 
     /// The members, as this node knows them.
     pub fn members(&self) -> Members {
-        self.inner.memberships.members(&self.metrics().membership_config)
+        self.inner
+            .memberships
+            .members(&self.metrics().membership_config)
     }
 
     /// On the leader: the last index known to be in each member's log.
@@ -240,7 +265,9 @@ impl Raft {
         let metrics = self.metrics();
         let known = metrics.replication.iter().flatten();
         let known = known.filter_map(|(node, upto)| Some((*node, (*upto)?)));
-        known.map(|(node, upto)| (RaftId::new(node), Index::new(upto.index))).collect()
+        known
+            .map(|(node, upto)| (RaftId::new(node), Index::new(upto.index)))
+            .collect()
     }
 
     /// Time since this node's state was known to be up to date. `None`: not known.
@@ -255,12 +282,18 @@ impl Raft {
         let led = applied.filter(|at| status.voter_count() > 1 || leads && at.term == status.term);
         let led = led.and_then(|at| self.inner.followers.time_since_quorum_contact(at.term, now));
         let led = led.map(|age| now.saturating_sub(age));
-        self.inner.leader.freshness.staleness(status.applied, led, now)
+        self.inner
+            .leader
+            .freshness
+            .staleness(status.applied, led, now)
     }
 
     /// Time since this leader sent the newest message that `member` has acknowledged.
     pub(crate) fn since_last_contact(&self, member: RaftId) -> Option<Duration> {
-        let at = self.inner.followers.last_contact(member, self.status().term)?;
+        let at = self
+            .inner
+            .followers
+            .last_contact(member, self.status().term)?;
         Some(self.now().saturating_sub(at))
     }
 
@@ -272,8 +305,12 @@ impl Raft {
         predicate: impl Fn(&Status) -> bool,
     ) -> Status {
         // Some changes are not announced, for example the responses of a majority.
-        let pauses =
-            [POLL_INTERVAL_MIN, POLL_INTERVAL_MIN * 2, POLL_INTERVAL_MIN * 4, POLL_INTERVAL];
+        let pauses = [
+            POLL_INTERVAL_MIN,
+            POLL_INTERVAL_MIN * 2,
+            POLL_INTERVAL_MIN * 4,
+            POLL_INTERVAL,
+        ];
         self.poll_status(&pauses, deadline, predicate).await
     }
 
@@ -285,7 +322,12 @@ impl Raft {
         deadline: Instant,
         predicate: impl Fn(&Status) -> bool,
     ) -> Status {
-        self.poll_status(&[POLL_INTERVAL, FALLBACK_POLL_INTERVAL], deadline, predicate).await
+        self.poll_status(
+            &[POLL_INTERVAL, FALLBACK_POLL_INTERVAL],
+            deadline,
+            predicate,
+        )
+        .await
     }
 
     /// Polls after each of these pauses, and repeats the last one.
@@ -343,7 +385,10 @@ impl Raft {
 
     /// This node leads, and a majority last responded at `last_contact`: no heartbeat is due.
     pub(crate) fn record_quorum_contact(&self, now: Duration, last_contact: Option<Duration>) {
-        self.inner.leader.heartbeats.record_leading(now, last_contact);
+        self.inner
+            .leader
+            .heartbeats
+            .record_leading(now, last_contact);
     }
 
     /// Number of heartbeats that this node has received.
@@ -354,7 +399,10 @@ impl Raft {
     /// Heartbeats that are overdue and were not counted before.
     pub(crate) fn take_missed_heartbeats(&self, now: Duration) -> u64 {
         let interval = self.inner.context.timing.heartbeat_interval;
-        self.inner.leader.heartbeats.take_newly_missed(now, interval)
+        self.inner
+            .leader
+            .heartbeats
+            .take_newly_missed(now, interval)
     }
 
     /// Announces each change of term, role or leader.
@@ -380,8 +428,13 @@ impl Raft {
     /// The voters of the newest membership; two sets while the voters change.
     pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<RaftId>> {
         let metrics = self.metrics();
-        let sets = metrics.membership_config.membership().get_joint_config().iter();
-        sets.map(|voters| voters.iter().map(|voter| RaftId::new(*voter)).collect()).collect()
+        let sets = metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .iter();
+        sets.map(|voters| voters.iter().map(|voter| RaftId::new(*voter)).collect())
+            .collect()
     }
 
     /// Where the members are reached now.
@@ -405,12 +458,20 @@ impl Raft {
 
     /// Why requests to `leader` fail, if they do.
     pub fn call_error(&self, leader: RaftId) -> Option<String> {
-        lock(&self.inner.leader.call_error).clone().filter(|it| it.0 == leader).map(|it| it.1)
+        lock(&self.inner.leader.call_error)
+            .clone()
+            .filter(|it| it.0 == leader)
+            .map(|it| it.1)
     }
 
     /// How long the oldest entry that is not on this node's disk has been waiting for it.
     pub fn sync_pending(&self) -> Option<Duration> {
-        let since = self.inner.followers.appended.backlog_after(self.wal().synced_index()).since?;
+        let since = self
+            .inner
+            .followers
+            .appended
+            .backlog_after(self.wal().synced_index())
+            .since?;
         let (last, synced) = self.wal().last_and_synced();
         (last > synced).then(|| self.now().saturating_sub(since))
     }
@@ -489,13 +550,17 @@ impl Raft {
         write: impl FnOnce(&Storage) -> io::Result<T> + Send + 'static,
     ) -> io::Result<Option<T>> {
         let storage = self.storage().clone();
-        let written = self.context().tasks.spawn_blocking(name, move || write(&storage)).await;
+        let written = self
+            .context()
+            .tasks
+            .spawn_blocking(name, move || write(&storage))
+            .await;
         self.inner.machine.attach_tables();
         match written.map_err(io::Error::other)? {
             Err(error) if can_retry(&error) => Ok(None),
-            written => {
-                written.map(Some).inspect_err(|error| self.context().health.report_failure(error))
-            }
+            written => written
+                .map(Some)
+                .inspect_err(|error| self.context().health.report_failure(error)),
         }
     }
 
@@ -567,7 +632,11 @@ impl Raft {
             state.validate().map_err(|wrong| wrong.to_string())
         };
         // If there is no response, consensus has stopped, which `wait_for_failure` reports.
-        self.inner.openraft.with_raft_state(validate_state).await.unwrap_or(Ok(()))
+        self.inner
+            .openraft
+            .with_raft_state(validate_state)
+            .await
+            .unwrap_or(Ok(()))
     }
 
     /// Stops consensus on this node. The log stays open.

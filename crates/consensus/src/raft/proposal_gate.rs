@@ -88,7 +88,11 @@ mod tests {
         assert!(!gate.close(RaftId::new(3)), "only one hand-over at a time");
         assert!(gate.try_enter().is_none());
         assert_eq!(gate.successor(), Some(RaftId::new(2)));
-        assert_eq!(gate.in_flight.load(Ordering::SeqCst), 1, "a refused proposal does not count");
+        assert_eq!(
+            gate.in_flight.load(Ordering::SeqCst),
+            1,
+            "a refused proposal does not count"
+        );
         drop(first);
         assert_eq!(gate.in_flight.load(Ordering::SeqCst), 0);
         gate.open();

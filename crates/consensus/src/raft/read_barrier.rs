@@ -46,7 +46,11 @@ struct Rounds {
 impl Default for Rounds {
     fn default() -> Self {
         let permits = Semaphore::new(ROUNDS_MAX);
-        Self { next: Mutex::default(), in_flight: tokio::sync::Mutex::default(), permits }
+        Self {
+            next: Mutex::default(),
+            in_flight: tokio::sync::Mutex::default(),
+            permits,
+        }
     }
 }
 
@@ -64,12 +68,20 @@ impl ReadBarriers {
     {
         let start = || {
             let (result, round) = watch::channel(None);
-            tasks.spawn("read-barrier", OnError::Log, self.0.clone().run(confirm(), result));
+            tasks.spawn(
+                "read-barrier",
+                OnError::Log,
+                self.0.clone().run(confirm(), result),
+            );
             round
         };
         let mut round = lock(&self.0.next).get_or_insert_with(start).clone();
         async move {
-            let result = round.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+            let result = round
+                .wait_for(Option::is_some)
+                .await
+                .ok()
+                .and_then(|it| it.clone());
             result.unwrap_or_else(|| Err(BarrierError::Stopped("the node is stopping".to_owned())))
         }
     }
@@ -125,6 +137,10 @@ mod tests {
         rounds.wait_for(|rounds| *rounds == 2).await.unwrap();
         let responses = tokio::join!(third, fourth, join(), join());
         assert_eq!(responses, (Ok(INDEX), Ok(INDEX), Ok(INDEX), Ok(INDEX)));
-        assert_eq!(*rounds.borrow(), 3, "the last two arrived while it was in flight");
+        assert_eq!(
+            *rounds.borrow(),
+            3,
+            "the last two arrived while it was in flight"
+        );
     }
 }

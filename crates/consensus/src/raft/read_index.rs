@@ -27,10 +27,15 @@ impl Raft {
                 let barrier = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
                 let index = Index::new(barrier.read_log_id().index());
                 let ready = barrier.await_ready(&raft).await;
-                ready.map(|_| index).map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
+                ready
+                    .map(|_| index)
+                    .map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
             }
         };
-        self.inner.confirmations.join_next_round(&self.inner.context.tasks, confirm).await
+        self.inner
+            .confirmations
+            .join_next_round(&self.inner.context.tasks, confirm)
+            .await
     }
 
     /// Asks `leader` for an index that covers everything acknowledged anywhere before this call.
@@ -45,16 +50,24 @@ impl Raft {
             let leader = leader.clone();
             async move { raft.send_read_index_request(&leader).await }
         };
-        self.inner.read_index_requests.join_next_round(&self.inner.context.tasks, request).await
+        self.inner
+            .read_index_requests
+            .join_next_round(&self.inner.context.tasks, request)
+            .await
     }
 
     async fn send_read_index_request(&self, leader: &Member) -> BarrierResult {
         let context = self.context();
         let timeout = self.context().stall_timeout();
         let body = envelope::seal(context.me, leader.node, &[]);
-        let call = context.transport.call(&leader.url, Message::new(Rpc::ReadIndex, body), timeout);
+        let call = context
+            .transport
+            .call(&leader.url, Message::new(Rpc::ReadIndex, body), timeout);
         let is_replaced = |status: &Status| {
-            status.successor.or(status.leader).is_some_and(|current| current != leader.node)
+            status
+                .successor
+                .or(status.leader)
+                .is_some_and(|current| current != leader.node)
         };
         // Both branches are cancel-safe. A leader that hangs must not delay reads at the next one.
         let response = tokio::select! {
@@ -74,7 +87,9 @@ impl Raft {
         let result = if status.role != Role::Leader {
             Err(BarrierError::NotLeader)
         } else if status.is_leader_with_quorum(lease) {
-            timeout(lease, self.confirm_leadership()).await.unwrap_or(Err(BarrierError::NoQuorum))
+            timeout(lease, self.confirm_leadership())
+                .await
+                .unwrap_or(Err(BarrierError::NoQuorum))
         } else {
             Err(BarrierError::NoQuorum)
         };

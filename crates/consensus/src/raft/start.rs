@@ -105,11 +105,22 @@ impl Raft {
 /// Applies the entries that are known to be committed, as a stream. openraft would read 64 at a
 /// time, which may take a large part of a small node's memory.
 async fn replay(mut log: LogStorage, mut machine: StateMachine) -> io::Result<()> {
-    let next = machine.applied_state().await?.0.map_or(0, |applied| applied.index + 1);
-    let committed = log.read_committed().await?.filter(|committed| committed.index >= next);
-    let Some(committed) = committed else { return Ok(()) };
+    let next = machine
+        .applied_state()
+        .await?
+        .0
+        .map_or(0, |applied| applied.index + 1);
+    let committed = log
+        .read_committed()
+        .await?
+        .filter(|committed| committed.index >= next);
+    let Some(committed) = committed else {
+        return Ok(());
+    };
     let entries = log.entries_stream(next..=committed.index).await;
-    machine.apply(pin!(entries.map_ok(|entry| (entry, None)))).await
+    machine
+        .apply(pin!(entries.map_ok(|entry| (entry, None))))
+        .await
 }
 
 /// Reads the newest snapshot. That may take long, so it does not run on the runtime's thread.
@@ -168,5 +179,7 @@ fn openraft_config(context: &Context, can_campaign: bool) -> Result<openraft::Co
         backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         ..openraft::Config::default()
     };
-    config.validate().map_err(|error| StartError::Config(error.to_string()))
+    config
+        .validate()
+        .map_err(|error| StartError::Config(error.to_string()))
 }

@@ -34,12 +34,18 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type ChangeMembers = openraft::ChangeMembers<u64, MemberNode>;
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
-    LogId { leader_id: CommittedLeaderId::new(term), index }
+    LogId {
+        leader_id: CommittedLeaderId::new(term),
+        index,
+    }
 }
 
 /// The position of a log id, as the rest of the program uses it.
 pub(crate) fn position(id: LogId) -> Position {
-    Position { term: Term::new(id.leader_id.term), index: Index::new(id.index) }
+    Position {
+        term: Term::new(id.leader_id.term),
+        index: Index::new(id.index),
+    }
 }
 
 /// Whether an entry is a client's write.
@@ -88,7 +94,11 @@ pub struct MemberNode {
 impl MemberNode {
     /// A member that joins.
     pub fn new(name: NodeName, url: NodeUrl) -> Self {
-        Self { name, url, client_url: None }
+        Self {
+            name,
+            url,
+            client_url: None,
+        }
     }
 }
 
@@ -96,6 +106,9 @@ impl MemberNode {
 #[cfg(test)]
 impl Default for MemberNode {
     fn default() -> Self {
-        Self::new("member".parse().unwrap(), "http://member:1".parse().unwrap())
+        Self::new(
+            "member".parse().unwrap(),
+            "http://member:1".parse().unwrap(),
+        )
     }
 }

@@ -40,7 +40,13 @@ impl WritePhases {
         let appended_at = at(appended, proposed_at);
         let decided = at(replicated, appended_at);
         let logged_at = at(logged, appended_at).min(decided.max(appended_at));
-        Self { proposed_at, appended_at, logged_at, replicated_at: decided, applied_at }
+        Self {
+            proposed_at,
+            appended_at,
+            logged_at,
+            replicated_at: decided,
+            applied_at,
+        }
     }
 
     /// From the proposal until it was in the log.
@@ -111,7 +117,11 @@ mod tests {
     #[test]
     fn phases_follow_each_other_and_their_sum_is_the_whole_time() {
         assert_eq!(phases([Some(11), Some(13), Some(16)]), [1, 2, 3, 4]);
-        assert_eq!(phases([Some(11), Some(13), Some(13)]), [1, 2, 0, 7], "the only voter");
+        assert_eq!(
+            phases([Some(11), Some(13), Some(13)]),
+            [1, 2, 0, 7],
+            "the only voter"
+        );
     }
 
     #[test]

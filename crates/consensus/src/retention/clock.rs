@@ -30,7 +30,11 @@ pub(super) struct RetentionClock {
 impl RetentionClock {
     /// Continues at a time that was trusted before.
     pub(super) const fn new(trusted_unix_ms: u64, now: Reading) -> Self {
-        Self { trusted_unix_ms, last: now, steady_since: now.monotonic }
+        Self {
+            trusted_unix_ms,
+            last: now,
+            steady_since: now.monotonic,
+        }
     }
 
     pub(super) fn advance(&mut self, now: Reading) {
@@ -44,7 +48,8 @@ impl RetentionClock {
         self.trusted_unix_ms = if now.monotonic.saturating_sub(self.steady_since) >= TRUSTED_AFTER {
             now.wall_unix_ms
         } else {
-            now.wall_unix_ms.clamp(self.trusted_unix_ms, fastest_unix_ms)
+            now.wall_unix_ms
+                .clamp(self.trusted_unix_ms, fastest_unix_ms)
         };
     }
 
@@ -79,14 +84,23 @@ mod tests {
     const YEAR_MS: u64 = 365 * DAY_MS;
 
     fn started(trusted_unix_ms: u64, wall_unix_ms: u64) -> RetentionClock {
-        RetentionClock::new(trusted_unix_ms, Reading { monotonic: Duration::ZERO, wall_unix_ms })
+        RetentionClock::new(
+            trusted_unix_ms,
+            Reading {
+                monotonic: Duration::ZERO,
+                wall_unix_ms,
+            },
+        )
     }
 
     /// Runs with a wall clock that was at `origin_ms` at the start.
     fn run(clock: &mut RetentionClock, origin_ms: u64, minutes: u64) {
         for _ in 0..minutes {
             let monotonic = clock.last.monotonic + Duration::from_mins(1);
-            clock.advance(Reading { monotonic, wall_unix_ms: origin_ms + whole_ms(monotonic) });
+            clock.advance(Reading {
+                monotonic,
+                wall_unix_ms: origin_ms + whole_ms(monotonic),
+            });
         }
     }
 
@@ -105,9 +119,15 @@ mod tests {
     fn a_clock_that_was_behind_is_right_soon_after_its_correction() {
         let mut clock = started(START_MS, START_MS);
         run(&mut clock, 0, 1);
-        assert_eq!((clock.now_unix_ms(), clock.is_wall_behind()), (MINUTE_MS, true));
+        assert_eq!(
+            (clock.now_unix_ms(), clock.is_wall_behind()),
+            (MINUTE_MS, true)
+        );
         run(&mut clock, START_MS, 1);
-        assert_eq!((clock.now_unix_ms(), clock.is_wall_behind()), (clock.wall_unix_ms(), false));
+        assert_eq!(
+            (clock.now_unix_ms(), clock.is_wall_behind()),
+            (clock.wall_unix_ms(), false)
+        );
     }
 
     #[test]

@@ -98,14 +98,29 @@ impl RetentionTask {
         let context = consensus.raft.context();
         let disk = context.os.disk.clone();
         let dir = data_dir.clone();
-        let load = move || load_checksummed_line(&*disk, &dir, CLOCK_FILE).ok()??.parse().ok();
-        let saved_unix_ms: Option<u64> =
-            context.tasks.spawn_blocking("retention", load).await.map_err(io::Error::other)?;
+        let load = move || {
+            load_checksummed_line(&*disk, &dir, CLOCK_FILE)
+                .ok()??
+                .parse()
+                .ok()
+        };
+        let saved_unix_ms: Option<u64> = context
+            .tasks
+            .spawn_blocking("retention", load)
+            .await
+            .map_err(io::Error::other)?;
         let now = read_clocks(&consensus);
         let newest_unix_ms = consensus.raft.with_state(StateView::history_end_unix_ms);
         let first_unix_ms = now.wall_unix_ms.min(newest_unix_ms.unwrap_or(u64::MAX));
         let clock = RetentionClock::new(saved_unix_ms.unwrap_or(first_unix_ms), now);
-        Ok(Self { consensus, data_dir, clock, saved_unix_ms, is_late: false, leading: None })
+        Ok(Self {
+            consensus,
+            data_dir,
+            clock,
+            saved_unix_ms,
+            is_late: false,
+            leading: None,
+        })
     }
 
     async fn poll(&mut self) -> io::Result<()> {
@@ -119,8 +134,11 @@ impl RetentionTask {
             self.leading = None;
             return Ok(());
         }
-        let mut leading =
-            self.leading.take().filter(|it| it.term == status.term).unwrap_or(Leading {
+        let mut leading = self
+            .leading
+            .take()
+            .filter(|it| it.term == status.term)
+            .unwrap_or(Leading {
                 term: status.term,
                 since: self.consensus.raft.now(),
                 proposed: Index::default(),
@@ -131,7 +149,8 @@ impl RetentionTask {
             raft.storage().raise_cutoff(raft.unapplied_cutoff().await);
         }
         if !self.may_stop_a_member(&status, &leading) {
-            self.cut(&mut leading, self.majority_limits(&status, own)).await;
+            self.cut(&mut leading, self.majority_limits(&status, own))
+                .await;
         }
         self.leading = Some(leading);
         Ok(())
@@ -142,16 +161,24 @@ impl RetentionTask {
         let raft = &self.consensus.raft;
         let is_new_leader = raft.now() < leading.since + FIRST_REPORT_TIMEOUT;
         let may_be_outdated = |node| {
-            raft.followers().last_format(node).map_or(is_new_leader, |it| it < Format::RETENTION)
+            raft.followers()
+                .last_format(node)
+                .map_or(is_new_leader, |it| it < Format::RETENTION)
         };
-        let mut others = status.members.iter().filter(|it| it.node != raft.context().me.node);
+        let mut others = status
+            .members
+            .iter()
+            .filter(|it| it.node != raft.context().me.node);
         raft.with_state(StateView::format) < Format::RETENTION
             && others.any(|member| may_be_outdated(member.node))
     }
 
     /// Tells the operator once why records do not expire.
     fn warn_if_late(&mut self) {
-        let late_ms = self.clock.wall_unix_ms().saturating_sub(self.clock.now_unix_ms());
+        let late_ms = self
+            .clock
+            .wall_unix_ms()
+            .saturating_sub(self.clock.now_unix_ms());
         let is_late =
             late_ms > STEP_MAX_MS && self.consensus.raft.context().log.history_max_age.is_some();
         if is_late && !self.is_late {
@@ -167,7 +194,9 @@ impl RetentionTask {
 
     async fn save_clock(&mut self) -> io::Result<()> {
         let unix_ms = self.clock.trusted_unix_ms();
-        if self.saved_unix_ms.is_some_and(|saved| saved.abs_diff(unix_ms) < CLOCK_SAVE_INTERVAL_MS)
+        if self
+            .saved_unix_ms
+            .is_some_and(|saved| saved.abs_diff(unix_ms) < CLOCK_SAVE_INTERVAL_MS)
         {
             return Ok(());
         }
@@ -175,7 +204,11 @@ impl RetentionTask {
         let dir = self.data_dir.clone();
         let save = move |_: &Storage| {
             save_checksummed_line(&*disk, &dir, CLOCK_FILE, &unix_ms.to_string()).map_err(|error| {
-                if let IdentityError::Io(error) = error { error } else { io::Error::other(error) }
+                if let IdentityError::Io(error) = error {
+                    error
+                } else {
+                    io::Error::other(error)
+                }
             })
         };
         // On a full disk the older time stays, which only delays retention after a restart.
@@ -201,8 +234,16 @@ impl RetentionTask {
     fn majority_limits(&self, status: &Status, own: HistoryLimits) -> HistoryLimits {
         let raft = &self.consensus.raft;
         let limits = |node| {
-            let reported = || raft.followers().history_limits(node).unwrap_or(HistoryLimits::NONE);
-            if node == raft.context().me.node { own } else { reported() }
+            let reported = || {
+                raft.followers()
+                    .history_limits(node)
+                    .unwrap_or(HistoryLimits::NONE)
+            };
+            if node == raft.context().me.node {
+                own
+            } else {
+                reported()
+            }
         };
         let voters = status.members.iter().filter(|member| member.is_voter);
         let voters: Vec<_> = voters.map(|voter| limits(voter.node)).collect();
@@ -220,11 +261,17 @@ impl RetentionTask {
         } else {
             self.clock.wall_unix_ms().max(limits.now_unix_ms)
         };
-        let search = Search { limits, now_unix_ms, is_age_due };
+        let search = Search {
+            limits,
+            now_unix_ms,
+            is_age_due,
+        };
         let raft = self.consensus.raft.clone();
         let find = move || find_retention(&raft.view().blocking(), raft.storage(), &search);
         let tasks = &self.consensus.raft.context().tasks;
-        let Ok(found) = tasks.spawn_blocking("retention", find).await else { return };
+        let Ok(found) = tasks.spawn_blocking("retention", find).await else {
+            return;
+        };
         if let Some(retention) = found.filter(|it| it.cutoff.index > leading.proposed) {
             if !self.propose(retention).await {
                 return;
@@ -255,20 +302,31 @@ impl RetentionTask {
                 "the history has reached history_max_bytes: new records now replace the oldest ones"
             );
         }
-        !matches!(proposed, Ok(Err(ProposeError::NotProposed(_) | ProposeError::DiskFull(..))))
+        !matches!(
+            proposed,
+            Ok(Err(
+                ProposeError::NotProposed(_) | ProposeError::DiskFull(..)
+            ))
+        )
     }
 }
 
 fn read_clocks(consensus: &Consensus) -> Reading {
     let clock = &consensus.raft.context().os.clock;
-    Reading { monotonic: clock.monotonic(), wall_unix_ms: clock.wall_unix_ms() }
+    Reading {
+        monotonic: clock.monotonic(),
+        wall_unix_ms: clock.wall_unix_ms(),
+    }
 }
 
 /// The retention that removes more, if a limit is reached. Blocks.
 fn find_retention(view: &StateView, storage: &Storage, search: &Search) -> Option<Retention> {
     let size = cutoff_for_size(view, storage, search).map(|it| (it, HistoryLimit::Size));
     let age = cutoff_for_age(view, search).map(|it| (it, HistoryLimit::Age));
-    let (cutoff, limit) = size.into_iter().chain(age).max_by_key(|(cutoff, _)| cutoff.index)?;
+    let (cutoff, limit) = size
+        .into_iter()
+        .chain(age)
+        .max_by_key(|(cutoff, _)| cutoff.index)?;
     (cutoff.index > view.cutoff().index).then(|| view.retention(cutoff, limit))
 }
 

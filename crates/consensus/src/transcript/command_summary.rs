@@ -25,7 +25,11 @@ pub(super) fn describe_command(command: Option<&Command>, language: LogLanguage)
         Some(_) => ("internal command", "operación interna", Vec::new()),
         None => ("new term", "nuevo término", Vec::new()),
     };
-    let verb = if language == LogLanguage::Spanish { spanish } else { english };
+    let verb = if language == LogLanguage::Spanish {
+        spanish
+    } else {
+        english
+    };
     let named: Vec<_> = keys.iter().take(KEYS_MAX).map(|key| quoted(key)).collect();
     match keys.len().saturating_sub(KEYS_MAX) {
         0 => format!("{verb} {}", named.join(", ")).trim_end().to_owned(),
@@ -57,7 +61,10 @@ fn written_keys(txn: &Txn) -> Vec<&[u8]> {
 /// Escapes control characters: a key must not forge a line or control the terminal.
 fn quoted(key: &[u8]) -> String {
     let shown = String::from_utf8_lossy(key.get(..KEY_MAX_BYTES).unwrap_or(key));
-    format!("{shown:?}{}", if key.len() > KEY_MAX_BYTES { "…" } else { "" })
+    format!(
+        "{shown:?}{}",
+        if key.len() > KEY_MAX_BYTES { "…" } else { "" }
+    )
 }
 
 #[cfg(test)]
@@ -72,6 +79,12 @@ mod tests {
         let pair = |key: &str| (Key::new(key).unwrap(), Value::new(b"secret").unwrap());
         let pairs = ["año", "a\n\x1b[2J", &long, "d", "e"].map(pair).into();
         let text = describe_command(Some(&Command::put_all(pairs)), LogLanguage::Spanish);
-        assert_eq!(text, format!(r#"guardar "año", "a\n\u{{1b}}[2J", "{}"… (+2)"#, &long[..64]));
+        assert_eq!(
+            text,
+            format!(
+                r#"guardar "año", "a\n\u{{1b}}[2J", "{}"… (+2)"#,
+                &long[..64]
+            )
+        );
     }
 }

@@ -27,7 +27,11 @@ pub struct Peer<'a> {
 
 impl<'a> From<&'a Arc<Member>> for Peer<'a> {
     fn from(member: &'a Arc<Member>) -> Self {
-        Self { node: member.node, name: &member.name, url: &member.url }
+        Self {
+            node: member.node,
+            name: &member.name,
+            url: &member.url,
+        }
     }
 }
 
@@ -189,7 +193,9 @@ impl Event<'_> {
             Self::LeaderGone { .. } => "leader_gone",
             Self::LeaderLost { .. } => "leader_lost",
             Self::MajorityLost { .. } => "majority_lost",
-            Self::PeerLost { is_reminder: true, .. } => "peer_still_lost",
+            Self::PeerLost {
+                is_reminder: true, ..
+            } => "peer_still_lost",
             Self::PeerLost { .. } => "peer_lost",
             Self::PeerBack { .. } => "peer_back",
             Self::LeadershipTransfer(_) => "leadership_transfer",
@@ -207,7 +213,9 @@ impl Event<'_> {
             | Self::ReplicationFailed { peer, .. }
             | Self::VoteFailed { peer, .. }
             | Self::LeaderBack { peer, .. }
-            | Self::LeaderLost { last: Some(peer), .. }
+            | Self::LeaderLost {
+                last: Some(peer), ..
+            }
             | Self::PeerLost { peer, .. }
             | Self::PeerBack { peer, .. }
             | Self::LeadershipTransfer(peer) => (Some(peer.name), None),
@@ -342,17 +350,33 @@ impl Event<'_> {
 impl EventTotals {
     /// The numbers that are not 0, each with its label.
     fn list(self, labels: [&str; 6]) -> String {
-        let Self { writes, committed, failed, responses, errors, replicated } = self;
-        let all =
-            [writes, committed, failed, responses, errors, replicated].into_iter().zip(labels);
+        let Self {
+            writes,
+            committed,
+            failed,
+            responses,
+            errors,
+            replicated,
+        } = self;
+        let all = [writes, committed, failed, responses, errors, replicated]
+            .into_iter()
+            .zip(labels);
         let shown = all.filter(|(count, _)| *count > 0);
-        shown.map(|(count, label)| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
+        shown
+            .map(|(count, label)| format!("{count} {label}"))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
 fn entry(proposal: Option<&Bytes>, is_membership: bool, language: LogLanguage) -> String {
     if is_membership {
-        return if language == Spanish { "lista de miembros" } else { "membership" }.to_owned();
+        return if language == Spanish {
+            "lista de miembros"
+        } else {
+            "membership"
+        }
+        .to_owned();
     }
     match proposal.map(|bytes| decode_proposal(bytes)).transpose() {
         Ok(proposal) => describe_command(proposal.as_ref().map(|it| &it.command), language),
@@ -368,7 +392,11 @@ fn heartbeats(peers: &BTreeMap<NodeName, Heartbeats>, of: &str) -> String {
 fn in_spanish(error: &PeerError) -> String {
     match error {
         PeerError::Unreachable(why) => format!("no se pudo conectar: {why}"),
-        PeerError::Refused { status, code, detail } => format!("{status} {code}: {detail}"),
+        PeerError::Refused {
+            status,
+            code,
+            detail,
+        } => format!("{status} {code}: {detail}"),
         PeerError::Timeout(timeout) => format!("sin respuesta en {} ms", timeout.as_millis()),
         PeerError::Broken(why) => format!("conexión interrumpida: {why}"),
     }

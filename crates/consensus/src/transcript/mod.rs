@@ -50,7 +50,12 @@ impl Transcript {
     /// Creates a transcript that logs with `tracing`.
     pub fn new(language: LogLanguage) -> Self {
         let (writes, heartbeats, outages) = Default::default();
-        Self { language, writes, heartbeats, outages }
+        Self {
+            language,
+            writes,
+            heartbeats,
+            outages,
+        }
     }
 
     /// Whether single messages may be logged. If not, the caller need not prepare their events.
@@ -100,13 +105,23 @@ impl Transcript {
             counts.acknowledged += u64::from(error.is_none());
         }
         if let Some(error) = error {
-            let new = || Outage { since: now, warned_at: None, error: error.clone() };
-            lock(&self.outages).entry(peer.node).or_insert_with(new).error = error.clone();
+            let new = || Outage {
+                since: now,
+                warned_at: None,
+                error: error.clone(),
+            };
+            lock(&self.outages)
+                .entry(peer.node)
+                .or_insert_with(new)
+                .error = error.clone();
             return;
         }
         let ended = lock(&self.outages).remove(&peer.node);
         if let Some(outage) = ended.filter(|outage| outage.warned_at.is_some()) {
-            self.log(&Event::PeerBack { peer, after: now.saturating_sub(outage.since) });
+            self.log(&Event::PeerBack {
+                peer,
+                after: now.saturating_sub(outage.since),
+            });
         }
     }
 
@@ -136,15 +151,33 @@ impl Transcript {
         }
         let leader = status.leader;
         let sent = BTreeMap::new();
-        let next = HeartbeatCounts { since: now, leader, sent, received };
-        let HeartbeatCounts { sent, received: before, .. } = replace(&mut *heartbeats, next);
-        let Some(leader) = status.leader().filter(|_| is_same_leader) else { return };
+        let next = HeartbeatCounts {
+            since: now,
+            leader,
+            sent,
+            received,
+        };
+        let HeartbeatCounts {
+            sent,
+            received: before,
+            ..
+        } = replace(&mut *heartbeats, next);
+        let Some(leader) = status.leader().filter(|_| is_same_leader) else {
+            return;
+        };
         if !sent.is_empty() {
-            self.log(&Event::HeartbeatsSent { peers: &sent, period });
+            self.log(&Event::HeartbeatsSent {
+                peers: &sent,
+                period,
+            });
         } else if received > before {
             let leader = &leader.name;
             let count = received - before;
-            self.log(&Event::HeartbeatsReceived { leader, count, period });
+            self.log(&Event::HeartbeatsReceived {
+                leader,
+                count,
+                period,
+            });
         }
     }
 }
@@ -169,14 +202,21 @@ struct Outage {
 
 impl Outage {
     fn warning<'a>(&'a mut self, peer: Peer<'a>, now: Duration) -> Option<Event<'a>> {
-        let due = self.warned_at.map_or(self.since + LOST_AFTER, |at| at + REMINDER_INTERVAL);
+        let due = self
+            .warned_at
+            .map_or(self.since + LOST_AFTER, |at| at + REMINDER_INTERVAL);
         if now < due {
             return None;
         }
         let is_reminder = self.warned_at.replace(now).is_some();
         let error = &self.error;
         let since = now.saturating_sub(self.since);
-        Some(Event::PeerLost { peer, error, since, is_reminder })
+        Some(Event::PeerLost {
+            peer,
+            error,
+            since,
+            is_reminder,
+        })
     }
 }
 
@@ -214,7 +254,11 @@ impl Throttle {
         if now.saturating_sub(self.since) < SUMMARY_INTERVAL {
             return None;
         }
-        let next = Self { since: now, is_busy: self.events > LINES_MAX, ..Self::default() };
+        let next = Self {
+            since: now,
+            is_busy: self.events > LINES_MAX,
+            ..Self::default()
+        };
         Some(replace(self, next).omitted).filter(|it| *it != EventTotals::default())
     }
 }
@@ -231,8 +275,15 @@ mod tests {
     fn under_load_one_summary_per_second_replaces_the_lines_until_the_load_ends() {
         let mut throttle = Throttle::default();
         let mut second = |number, events| {
-            let logged = (0..events).filter(|_| throttle.admit(&Event::NotLeader(None))).count();
-            (logged as u64, throttle.end_interval(seconds(number)).map(|totals| totals.failed))
+            let logged = (0..events)
+                .filter(|_| throttle.admit(&Event::NotLeader(None)))
+                .count();
+            (
+                logged as u64,
+                throttle
+                    .end_interval(seconds(number))
+                    .map(|totals| totals.failed),
+            )
         };
         assert_eq!(second(1, LINES_MAX), (LINES_MAX, None));
         assert_eq!(second(2, 1000), (LINES_MAX, Some(1000 - LINES_MAX)));
@@ -245,11 +296,26 @@ mod tests {
     fn an_outage_has_one_warning_and_then_reminders() {
         let name = "node2".parse().unwrap();
         let url = "http://node2:5000".parse().unwrap();
-        let peer = Peer { node: RaftId::new(2), name: &name, url: &url };
+        let peer = Peer {
+            node: RaftId::new(2),
+            name: &name,
+            url: &url,
+        };
         let error = PeerError::Timeout(seconds(1));
-        let mut outage = Outage { since: seconds(0), warned_at: None, error };
+        let mut outage = Outage {
+            since: seconds(0),
+            warned_at: None,
+            error,
+        };
         let warning = |at| Some((at, outage.warning(peer, seconds(at))?.name()));
         let warnings: Vec<_> = (0..70).filter_map(warning).collect();
-        assert_eq!(warnings, [(1, "peer_lost"), (31, "peer_still_lost"), (61, "peer_still_lost")]);
+        assert_eq!(
+            warnings,
+            [
+                (1, "peer_lost"),
+                (31, "peer_still_lost"),
+                (61, "peer_still_lost")
+            ]
+        );
     }
 }

@@ -21,7 +21,15 @@ impl CampaignRequest {
         let value = Value::new(&self.value)?;
         let precondition = Precondition::None;
         let expiry = to_lease_id(self.lease).map_or(Expiry::Never, Expiry::WithLease);
-        Ok((key.clone(), Command::Put { key, value, precondition, expiry }))
+        Ok((
+            key.clone(),
+            Command::Put {
+                key,
+                value,
+                precondition,
+                expiry,
+            },
+        ))
     }
 }
 
@@ -36,7 +44,10 @@ pub fn dequeue_command(key: &Key, set_at: Index, ahead: Option<&(Key, IndexEntry
     let mut conditions = vec![has(key, Field::ModifyIndex, set_at)];
     conditions
         .extend(ahead.map(|(key, it)| has(key, Field::CreateIndex, it.metadata().create_index)));
-    Command::Txn(Txn { conditions, ..vec![TxnOp::Delete { keys: key.into() }].into() })
+    Command::Txn(Txn {
+        conditions,
+        ..vec![TxnOp::Delete { keys: key.into() }].into()
+    })
 }
 
 impl KeyValue {
@@ -52,7 +63,10 @@ impl KeyValue {
 impl LeaderKey {
     /// Changes the value of the key, if it is still queued.
     pub fn proclaim_txn(&self, value: Vec<u8>) -> TxnRequest {
-        conditional_txn(is_queued(&self.key, self.rev), put(self.key.clone(), value, self.lease))
+        conditional_txn(
+            is_queued(&self.key, self.rev),
+            put(self.key.clone(), value, self.lease),
+        )
     }
 
     /// Takes the key out of its queue, if it is still there.
@@ -65,19 +79,40 @@ fn is_queued(key: &[u8], created: i64) -> Compare {
     // No key is created at a negative revision, and 0 would stand for a missing one.
     let target = CompareTarget::Create.into();
     let create_revision = if created == 0 { -1 } else { created };
-    Compare { target, key: key.to_vec(), create_revision, ..Compare::default() }
+    Compare {
+        target,
+        key: key.to_vec(),
+        create_revision,
+        ..Compare::default()
+    }
 }
 
 fn conditional_txn(condition: Compare, operation: RequestOp) -> TxnRequest {
-    TxnRequest { compare: vec![condition], success: vec![operation], failure: Vec::new() }
+    TxnRequest {
+        compare: vec![condition],
+        success: vec![operation],
+        failure: Vec::new(),
+    }
 }
 
 fn put(key: Vec<u8>, value: Vec<u8>, lease: i64) -> RequestOp {
-    let put = PutRequest { key, value, lease, ..PutRequest::default() };
-    RequestOp { request: Some(RequestPut(put)) }
+    let put = PutRequest {
+        key,
+        value,
+        lease,
+        ..PutRequest::default()
+    };
+    RequestOp {
+        request: Some(RequestPut(put)),
+    }
 }
 
 fn delete(key: &[u8]) -> RequestOp {
-    let delete = DeleteRangeRequest { key: key.to_vec(), ..DeleteRangeRequest::default() };
-    RequestOp { request: Some(RequestDeleteRange(delete)) }
+    let delete = DeleteRangeRequest {
+        key: key.to_vec(),
+        ..DeleteRangeRequest::default()
+    };
+    RequestOp {
+        request: Some(RequestDeleteRange(delete)),
+    }
 }

@@ -27,8 +27,14 @@ pub fn key_range(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
     }
     Ok(match end {
         [] => KeyRange::single(key.to_vec()),
-        [0] => KeyRange { start: key.to_vec(), end: None },
-        end => KeyRange { start: key.to_vec(), end: Some(end.to_vec()) },
+        [0] => KeyRange {
+            start: key.to_vec(),
+            end: None,
+        },
+        end => KeyRange {
+            start: key.to_vec(),
+            end: Some(end.to_vec()),
+        },
     })
 }
 
@@ -39,12 +45,18 @@ pub fn to_i64(number: u64) -> i64 {
 
 /// The index of a revision in a request; `None` for 0 or less, which stands for now.
 pub fn revision_index(revision: i64) -> Option<Index> {
-    u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Index::new)
+    u64::try_from(revision)
+        .ok()
+        .filter(|revision| *revision > 0)
+        .map(Index::new)
 }
 
 /// A key with its metadata and its value.
 pub fn to_key_value(key: &Key, entry: &KeyEntry) -> KeyValue {
-    KeyValue { value: entry.value().as_bytes().to_vec(), ..without_value(key, entry.metadata()) }
+    KeyValue {
+        value: entry.value().as_bytes().to_vec(),
+        ..without_value(key, entry.metadata())
+    }
 }
 
 /// The length of a field with so many bytes in protobuf, if its number is below 16.
@@ -56,7 +68,11 @@ pub fn field_len(bytes: usize) -> usize {
 pub fn key_value_len(key: &Key, metadata: KeyMetadata, value_len: usize) -> usize {
     field_len(
         without_value(key, metadata).encoded_len()
-            + if value_len == 0 { 0 } else { field_len(value_len) },
+            + if value_len == 0 {
+                0
+            } else {
+                field_len(value_len)
+            },
     )
 }
 
@@ -90,7 +106,11 @@ pub struct Selection {
 impl Selection {
     /// The response without its header and its keys.
     pub fn head(&self) -> RangeResponse {
-        RangeResponse { more: self.more, count: self.count, ..RangeResponse::default() }
+        RangeResponse {
+            more: self.more,
+            count: self.count,
+            ..RangeResponse::default()
+        }
     }
 
     /// The response without its header.
@@ -102,7 +122,10 @@ impl Selection {
                 to_key_value(key, &values.load(key, entry)?)
             })
         });
-        Ok(RangeResponse { kvs: kvs.collect::<Result<_, _>>()?, ..self.head() })
+        Ok(RangeResponse {
+            kvs: kvs.collect::<Result<_, _>>()?,
+            ..self.head()
+        })
     }
 }
 
@@ -151,11 +174,16 @@ impl RangeRequest {
         keep_bytes: usize,
         mut check: impl FnMut(usize) -> Result<(), E>,
     ) -> Result<Selection, E> {
-        let limit =
-            usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let limit = usize::try_from(self.limit)
+            .ok()
+            .filter(|limit| *limit > 0)
+            .unwrap_or(usize::MAX);
         let is_sorted =
             self.sort_target() == SortTarget::Key && self.sort_order() != SortOrder::Descend;
-        let mut selection = Selection { keys_only: self.keys_only, ..Selection::default() };
+        let mut selection = Selection {
+            keys_only: self.keys_only,
+            ..Selection::default()
+        };
         let mut decoded_bytes = 0;
         let mut count = 0_u64;
         let mut matched = 0;
@@ -192,8 +220,14 @@ impl RangeRequest {
             }
         }
         self.keep_first(&mut items, limit);
-        let estimated_bytes = items.iter().map(|(key, entry, _)| self.item_bytes(key, entry)).sum();
-        let items = items.into_iter().map(|(key, entry, _)| (key, entry)).collect();
+        let estimated_bytes = items
+            .iter()
+            .map(|(key, entry, _)| self.item_bytes(key, entry))
+            .sum();
+        let items = items
+            .into_iter()
+            .map(|(key, entry, _)| (key, entry))
+            .collect();
         Ok(Selection {
             items,
             estimated_bytes,
@@ -205,9 +239,13 @@ impl RangeRequest {
 
     fn keep_first(&self, items: &mut Vec<Candidate>, limit: usize) {
         let descends = self.sort_order() == SortOrder::Descend;
-        items.sort_by(
-            |one, other| if descends { self.compare(other, one) } else { self.compare(one, other) },
-        );
+        items.sort_by(|one, other| {
+            if descends {
+                self.compare(other, one)
+            } else {
+                self.compare(one, other)
+            }
+        });
         items.truncate(limit);
     }
 
@@ -218,8 +256,15 @@ impl RangeRequest {
             let index = to_i64(index.get());
             index >= min && (max == 0 || index <= max)
         };
-        is_within(metadata.modify_index, self.min_mod_revision, self.max_mod_revision)
-            && is_within(metadata.create_index, self.min_create_revision, self.max_create_revision)
+        is_within(
+            metadata.modify_index,
+            self.min_mod_revision,
+            self.max_mod_revision,
+        ) && is_within(
+            metadata.create_index,
+            self.min_create_revision,
+            self.max_create_revision,
+        )
     }
 
     fn compare(&self, one: &Candidate, other: &Candidate) -> Ordering {
@@ -240,7 +285,10 @@ impl RangeRequest {
 
 /// The memory of its value, unless the index shares it.
 fn loaded_len((_, entry, loaded): &Candidate) -> usize {
-    loaded.as_ref().and(entry.reference()).map_or(0, |_| entry.stored_len())
+    loaded
+        .as_ref()
+        .and(entry.reference())
+        .map_or(0, |_| entry.stored_len())
 }
 
 /// The lease with this number; `None` for 0, which stands for none.
@@ -263,7 +311,12 @@ mod tests {
     fn entry(value: &str, [create, modify, version]: [u64; 3]) -> IndexEntry {
         let create_index = Index::new(create);
         let modify_index = Index::new(modify);
-        let metadata = KeyMetadata { create_index, modify_index, version, lease: None };
+        let metadata = KeyMetadata {
+            create_index,
+            modify_index,
+            version,
+            lease: None,
+        };
         IndexEntry::inline(Value::new(value).unwrap(), metadata)
     }
 
@@ -273,7 +326,13 @@ mod tests {
         all: &[(Key, IndexEntry)],
         keep_bytes: usize,
     ) -> Result<Selection, ReadError> {
-        let check = |bytes| if bytes < 2000 { Ok(()) } else { Err(ReadError::Removed) };
+        let check = |bytes| {
+            if bytes < 2000 {
+                Ok(())
+            } else {
+                Err(ReadError::Removed)
+            }
+        };
         request.select(
             all.iter().map(|(key, it)| Ok(borrowed((key, it)))),
             &Values::default(),
@@ -289,12 +348,24 @@ mod tests {
             ("c", entry("2", [5, 6, 2])),
         ];
         let all = all.map(|(key, entry)| (Key::new(key).unwrap(), entry));
-        let found =
-            select(request, &all, usize::MAX).unwrap().response(&Values::default()).unwrap();
+        let found = select(request, &all, usize::MAX)
+            .unwrap()
+            .response(&Values::default())
+            .unwrap();
         let measured = select(request, &all, 0).unwrap();
-        let kept: usize = measured.items.iter().map(|(key, it)| request.item_len(key, it)).sum();
-        assert_eq!(measured.head().encoded_len() + kept + measured.rest_len, found.encoded_len());
-        let keys = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
+        let kept: usize = measured
+            .items
+            .iter()
+            .map(|(key, it)| request.item_len(key, it))
+            .sum();
+        assert_eq!(
+            measured.head().encoded_len() + kept + measured.rest_len,
+            found.encoded_len()
+        );
+        let keys = found
+            .kvs
+            .iter()
+            .map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
         (keys.collect(), found.count, found.more)
     }
 
@@ -304,16 +375,31 @@ mod tests {
         let expected = |(keys, count, more): (&str, i64, bool)| (keys.to_owned(), count, more);
         assert_eq!(selection(&all), expected(("abc", 3, false)));
         assert_eq!(
-            selection(&RangeRequest { limit: 3, ..all.clone() }),
+            selection(&RangeRequest {
+                limit: 3,
+                ..all.clone()
+            }),
             expected(("abc", 3, false))
         );
-        assert_eq!(selection(&RangeRequest { limit: 2, ..all.clone() }), expected(("ab", 3, true)));
         assert_eq!(
-            selection(&RangeRequest { count_only: true, ..all.clone() }),
+            selection(&RangeRequest {
+                limit: 2,
+                ..all.clone()
+            }),
+            expected(("ab", 3, true))
+        );
+        assert_eq!(
+            selection(&RangeRequest {
+                count_only: true,
+                ..all.clone()
+            }),
             expected(("", 3, false))
         );
-        let descending =
-            RangeRequest { sort_order: SortOrder::Descend.into(), limit: 2, ..all.clone() };
+        let descending = RangeRequest {
+            sort_order: SortOrder::Descend.into(),
+            limit: 2,
+            ..all.clone()
+        };
         assert_eq!(selection(&descending), expected(("cb", 3, true)));
         for (sort_target, keys) in [
             (SortTarget::Value, "bca"),
@@ -322,36 +408,63 @@ mod tests {
             (SortTarget::Version, "bca"),
         ] {
             assert_eq!(
-                selection(&RangeRequest { sort_target: sort_target.into(), ..all.clone() }),
+                selection(&RangeRequest {
+                    sort_target: sort_target.into(),
+                    ..all.clone()
+                }),
                 expected((keys, 3, false))
             );
         }
-        let between = RangeRequest { min_mod_revision: 4, max_mod_revision: 8, ..all.clone() };
+        let between = RangeRequest {
+            min_mod_revision: 4,
+            max_mod_revision: 8,
+            ..all.clone()
+        };
         assert_eq!(selection(&between), expected(("c", 3, false)));
-        let old = RangeRequest { max_create_revision: 3, limit: 1, ..all };
+        let old = RangeRequest {
+            max_create_revision: 3,
+            limit: 1,
+            ..all
+        };
         assert_eq!(selection(&old), expected(("a", 3, true)));
     }
 
     #[test]
     fn a_sorted_range_with_a_limit_holds_few_keys_and_stops_at_an_error() {
         let key = |number: u64| Key::new(format!("{number:03}")).unwrap();
-        let all: Vec<_> = (0..1000).map(|it| (key(it), entry("", [1, it % 500, 1]))).collect();
+        let all: Vec<_> = (0..1000)
+            .map(|it| (key(it), entry("", [1, it % 500, 1])))
+            .collect();
         let sort_target = SortTarget::Mod.into();
         let sort_order = SortOrder::Descend.into();
-        let newest = RangeRequest { sort_target, sort_order, limit: 3, ..Default::default() };
+        let newest = RangeRequest {
+            sort_target,
+            sort_order,
+            limit: 3,
+            ..Default::default()
+        };
         let select = |request: &RangeRequest| {
             let found = select(request, &all, usize::MAX)?;
-            Ok(found.items.into_iter().map(|(key, _)| key.clone()).collect::<Vec<_>>())
+            Ok(found
+                .items
+                .into_iter()
+                .map(|(key, _)| key.clone())
+                .collect::<Vec<_>>())
         };
         assert_eq!(select(&newest), Ok([499, 999, 498].map(key).to_vec()));
-        assert_eq!(select(&RangeRequest { limit: 0, ..newest }), Err(ReadError::Removed));
+        assert_eq!(
+            select(&RangeRequest { limit: 0, ..newest }),
+            Err(ReadError::Removed)
+        );
     }
 
     #[test]
     fn range_end_can_select_one_key_or_be_unbounded() {
         assert_eq!(key_range(b"", b"x"), Err(EMPTY_KEY));
         let has = |key: &[u8], end: &[u8], one: &[u8]| {
-            key_range(key, end).unwrap().contains(&Key::new(one).unwrap())
+            key_range(key, end)
+                .unwrap()
+                .contains(&Key::new(one).unwrap())
         };
         assert!(has(b"a", b"", b"a") && !has(b"a", b"", b"a\0"));
         assert!(has(b"a", b"\0", b"\xff") && !has(b"b", b"\0", b"a"));

@@ -60,7 +60,11 @@ pub trait RangeReader {
 }
 
 fn next_scan<'a>(results: &mut Iter<'a, TxnOpResult>) -> Option<&'a KeySnapshot> {
-    if let Some(TxnOpResult::Scanned(keys)) = results.next() { Some(keys) } else { None }
+    if let Some(TxnOpResult::Scanned(keys)) = results.next() {
+        Some(keys)
+    } else {
+        None
+    }
 }
 
 /// Takes the result of the scan for `prev_kv`, if there is one.
@@ -78,13 +82,19 @@ fn previous_keys<R: RangeReader>(
 impl PutRequest {
     /// What it reads for `prev_kv`.
     pub fn previous_range(&self) -> Option<RangeRequest> {
-        self.prev_kv.then(|| RangeRequest { key: self.key.clone(), ..RangeRequest::default() })
+        self.prev_kv.then(|| RangeRequest {
+            key: self.key.clone(),
+            ..RangeRequest::default()
+        })
     }
 
     /// With `prev_kv`, the first op reads the key.
     fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let put = self.to_op()?;
-        let read = self.previous_range().map(|range| range.to_op()).transpose()?;
+        let read = self
+            .previous_range()
+            .map(|range| range.to_op())
+            .transpose()?;
         Ok(read.into_iter().chain([put]).collect())
     }
 
@@ -104,9 +114,17 @@ impl PutRequest {
         let lease = range::to_lease_id(self.lease);
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
-            TxnOp::Update { key, value, lease: (!self.ignore_lease).then_some(lease) }
+            TxnOp::Update {
+                key,
+                value,
+                lease: (!self.ignore_lease).then_some(lease),
+            }
         } else {
-            TxnOp::Put { key, value, expiry: lease.into() }
+            TxnOp::Put {
+                key,
+                value,
+                expiry: lease.into(),
+            }
         })
     }
 
@@ -119,9 +137,12 @@ impl PutRequest {
             return Ok(Command::Txn(self.to_ops()?.into()));
         }
         Ok(match self.to_op()? {
-            TxnOp::Put { key, value, expiry } => {
-                Command::Put { key, value, precondition: Precondition::None, expiry }
-            }
+            TxnOp::Put { key, value, expiry } => Command::Put {
+                key,
+                value,
+                precondition: Precondition::None,
+                expiry,
+            },
             update => Command::Txn(vec![update].into()),
         })
     }
@@ -134,7 +155,10 @@ impl PutRequest {
     ) -> Result<PutResponse, R::Error> {
         let prev_kv = previous_keys(self.prev_kv, results, reader)?.pop();
         results.next();
-        Ok(PutResponse { header: None, prev_kv })
+        Ok(PutResponse {
+            header: None,
+            prev_kv,
+        })
     }
 }
 
@@ -142,7 +166,11 @@ impl DeleteRangeRequest {
     /// What it reads for `prev_kv`.
     pub fn previous_range(&self) -> Option<RangeRequest> {
         let Self { key, range_end, .. } = Some(self).filter(|it| it.prev_kv)?.clone();
-        Some(RangeRequest { key, range_end, ..RangeRequest::default() })
+        Some(RangeRequest {
+            key,
+            range_end,
+            ..RangeRequest::default()
+        })
     }
 
     /// The command of a deletion. That of a single key needs no right to read.
@@ -153,7 +181,10 @@ impl DeleteRangeRequest {
         let is_single_key = self.range_end.is_empty() && !self.key.is_empty() && !self.prev_kv;
         if is_single_key {
             let key = Key::new(&self.key)?;
-            return Ok(Command::Delete { key, precondition: Precondition::None });
+            return Ok(Command::Delete {
+                key,
+                precondition: Precondition::None,
+            });
         }
         Ok(Command::Txn(self.to_ops()?.into()))
     }
@@ -176,7 +207,11 @@ impl DeleteRangeRequest {
             Some(TxnOpResult::Deleted { count }) => to_i64(*count),
             _ => 0,
         };
-        Ok(DeleteRangeResponse { header: None, deleted, prev_kvs })
+        Ok(DeleteRangeResponse {
+            header: None,
+            deleted,
+            prev_kvs,
+        })
     }
 }
 
@@ -198,7 +233,11 @@ impl TxnRequest {
     fn element_count(&self) -> usize {
         let inner = |operation: &RequestOp| operation.nested().map_or(1, Self::element_count);
         let operations = self.success.iter().chain(&self.failure);
-        operations.map(inner).sum::<usize>().saturating_add(self.compare.len()).saturating_add(1)
+        operations
+            .map(inner)
+            .sum::<usize>()
+            .saturating_add(self.compare.len())
+            .saturating_add(1)
     }
 
     /// A transaction that is inside `depth` others, and whose lists have at most `len_max`
@@ -209,7 +248,11 @@ impl TxnRequest {
                 "at most 8 transactions can be inside each other",
             ));
         }
-        let longest = self.compare.len().max(self.success.len()).max(self.failure.len());
+        let longest = self
+            .compare
+            .len()
+            .max(self.success.len())
+            .max(self.failure.len());
         let remaining = len_max.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
         let ops = |operations: &[RequestOp]| -> Result<Vec<TxnOp>, InvalidRequest> {
             let mut ops = Vec::new();
@@ -219,7 +262,11 @@ impl TxnRequest {
             Ok(ops)
         };
         Ok(Txn {
-            conditions: self.compare.iter().map(condition).collect::<Result<_, _>>()?,
+            conditions: self
+                .compare
+                .iter()
+                .map(condition)
+                .collect::<Result<_, _>>()?,
             then: ops(&self.success)?,
             otherwise: ops(&self.failure)?,
             ..Txn::default()
@@ -228,7 +275,10 @@ impl TxnRequest {
 
     /// Whether the transaction has only operations that read.
     pub fn is_read_only(&self) -> bool {
-        self.success.iter().chain(&self.failure).all(RequestOp::is_read_only)
+        self.success
+            .iter()
+            .chain(&self.failure)
+            .all(RequestOp::is_read_only)
     }
 
     /// All ranges that the response may have, in the order of the request.
@@ -252,18 +302,29 @@ impl TxnRequest {
         [mut now, after]: [i64; 2],
         reader: &mut R,
     ) -> Result<TxnResponse, R::Error> {
-        let operations = if txn_result.succeeded { &self.success } else { &self.failure };
+        let operations = if txn_result.succeeded {
+            &self.success
+        } else {
+            &self.failure
+        };
         let mut results = txn_result.results.iter();
         let responses = operations.iter().map(|one| {
             let next = one.revision(&results, [now, after]);
             let before = std::mem::replace(&mut now, next);
-            let header = Some(ResponseHeader { revision: now, ..ResponseHeader::default() });
+            let header = Some(ResponseHeader {
+                revision: now,
+                ..ResponseHeader::default()
+            });
             Ok(ResponseOp {
                 response: one.response(&mut results, header, [before, after], reader)?,
             })
         });
         let responses = responses.collect::<Result<_, _>>()?;
-        Ok(TxnResponse { header: None, succeeded: txn_result.succeeded, responses })
+        Ok(TxnResponse {
+            header: None,
+            succeeded: txn_result.succeeded,
+            responses,
+        })
     }
 }
 
@@ -287,14 +348,18 @@ impl RequestOp {
     }
 
     fn nested(&self) -> Option<&TxnRequest> {
-        if let Some(RequestTxn(txn)) = &self.request { Some(txn) } else { None }
+        if let Some(RequestTxn(txn)) = &self.request {
+            Some(txn)
+        } else {
+            None
+        }
     }
 
     fn to_ops(&self, remaining: usize, depth: u32) -> Result<Vec<TxnOp>, InvalidRequest> {
         match &self.request {
-            Some(RequestRange(range)) => {
-                Ok(Vec::from_iter(Some(range.to_op()?).filter(|_| range.revision <= 0)))
-            }
+            Some(RequestRange(range)) => Ok(Vec::from_iter(
+                Some(range.to_op()?).filter(|_| range.revision <= 0),
+            )),
             Some(RequestPut(put)) => put.to_ops(),
             Some(RequestDeleteRange(delete)) => delete.to_ops(),
             Some(RequestTxn(txn)) => {
@@ -313,7 +378,11 @@ impl RequestOp {
             Some(RequestTxn(_)) => 1,
             Some(RequestRange(_)) | None => 0,
         };
-        if results.clone().take(op_count).any(has_changed_a_key) { after } else { before }
+        if results.clone().take(op_count).any(has_changed_a_key) {
+            after
+        } else {
+            before
+        }
     }
 
     fn response<R: RangeReader>(
@@ -323,15 +392,25 @@ impl RequestOp {
         revisions: [i64; 2],
         reader: &mut R,
     ) -> Result<Option<Response>, R::Error> {
-        let Some(request) = &self.request else { return Ok(None) };
+        let Some(request) = &self.request else {
+            return Ok(None);
+        };
         Ok(Some(match request {
             RequestRange(range) => {
-                let scanned = if range.revision > 0 { None } else { next_scan(results) };
-                ResponseRange(RangeResponse { header, ..reader.read(range, scanned)? })
+                let scanned = if range.revision > 0 {
+                    None
+                } else {
+                    next_scan(results)
+                };
+                ResponseRange(RangeResponse {
+                    header,
+                    ..reader.read(range, scanned)?
+                })
             }
-            RequestPut(put) => {
-                ResponsePut(PutResponse { header, ..put.response(results, reader)? })
-            }
+            RequestPut(put) => ResponsePut(PutResponse {
+                header,
+                ..put.response(results, reader)?
+            }),
             RequestDeleteRange(delete) => {
                 let response = delete.response(results, reader)?;
                 ResponseDeleteRange(DeleteRangeResponse { header, ..response })
@@ -341,7 +420,10 @@ impl RequestOp {
                     Some(TxnOpResult::Txn(nested)) => txn.response(nested, revisions, reader)?,
                     _ => TxnResponse::default(),
                 };
-                ResponseTxn(TxnResponse { header: Some(ResponseHeader::default()), ..response })
+                ResponseTxn(TxnResponse {
+                    header: Some(ResponseHeader::default()),
+                    ..response
+                })
             }
         }))
     }
@@ -349,7 +431,9 @@ impl RequestOp {
 
 impl RangeRequest {
     fn to_op(&self) -> Result<TxnOp, InvalidRequest> {
-        Ok(TxnOp::Scan { keys: self.key_range()?.validated()? })
+        Ok(TxnOp::Scan {
+            keys: self.key_range()?.validated()?,
+        })
     }
 }
 
@@ -365,14 +449,22 @@ fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
         match CompareTarget::try_from(compare.target).map_err(|_| UNKNOWN_OPTION)? {
             CompareTarget::Value => {
                 let operand = Operand::Value(Value::new(&compare.value)?);
-                return Ok(Condition { keys, relation, operand });
+                return Ok(Condition {
+                    keys,
+                    relation,
+                    operand,
+                });
             }
             CompareTarget::Version => (Field::Version, compare.version),
             CompareTarget::Create => (Field::CreateIndex, compare.create_revision),
             CompareTarget::Mod => (Field::ModifyIndex, compare.mod_revision),
             CompareTarget::Lease => {
                 let operand = Operand::Number(Field::Lease, compare.lease.cast_unsigned());
-                return Ok(Condition { keys, relation, operand });
+                return Ok(Condition {
+                    keys,
+                    relation,
+                    operand,
+                });
             }
         };
     // No key has a negative number, or one that is as large as this.
@@ -382,7 +474,11 @@ fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
         (Err(_), Relation::Less) => (Relation::Equal, u64::MAX),
         (Err(_), relation) => (relation, u64::MAX),
     };
-    Ok(Condition { keys, relation, operand: Operand::Number(field, number) })
+    Ok(Condition {
+        keys,
+        relation,
+        operand: Operand::Number(field, number),
+    })
 }
 
 /// The keys that operations set and delete. A key may be set once, and not be deleted too. Like
@@ -391,7 +487,9 @@ fn check_duplicate_keys(
     operations: &[RequestOp],
 ) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), EtcdError> {
     let deleted = |operation: &RequestOp| {
-        let Some(RequestDeleteRange(delete)) = &operation.request else { return None };
+        let Some(RequestDeleteRange(delete)) = &operation.request else {
+            return None;
+        };
         range::key_range(&delete.key, &delete.range_end).ok()
     };
     let mut deletes: Vec<KeyRange> = operations.iter().filter_map(deleted).collect();
@@ -407,14 +505,19 @@ fn check_duplicate_keys(
         let (otherwise, other_deletes) = check_duplicate_keys(&txn.failure)?;
         // Only one of its branches runs.
         let nested_puts: BTreeSet<_> = then.into_iter().chain(otherwise).collect();
-        if nested_puts.iter().any(|key| puts.contains(key) || !is_free(key, &deletes)) {
+        if nested_puts
+            .iter()
+            .any(|key| puts.contains(key) || !is_free(key, &deletes))
+        {
             return Err(DUPLICATE_KEY);
         }
         puts.extend(nested_puts);
         deletes.extend(then_deletes.into_iter().chain(other_deletes));
     }
     for operation in operations {
-        let Some(RequestPut(put)) = &operation.request else { continue };
+        let Some(RequestPut(put)) = &operation.request else {
+            continue;
+        };
         if !is_free(&put.key, &deletes) || !puts.insert(&put.key) {
             return Err(DUPLICATE_KEY);
         }
@@ -466,8 +569,14 @@ mod tests {
         assert!(!is_free(&[inner(&[put(a)], &[]), put(a)]));
         assert!(!is_free(&[inner(&[put(a)], &[]), inner(&[], &[put(a)])]));
         assert!(is_free(&[inner(&[delete(a, "")], &[put(a)])]));
-        assert!(is_free(&[inner(&[put(a)], &[]), inner(&[delete(a, "")], &[])]));
-        assert!(!is_free(&[inner(&[delete(a, "")], &[]), inner(&[put(a)], &[])]));
+        assert!(is_free(&[
+            inner(&[put(a)], &[]),
+            inner(&[delete(a, "")], &[])
+        ]));
+        assert!(!is_free(&[
+            inner(&[delete(a, "")], &[]),
+            inner(&[put(a)], &[])
+        ]));
     }
 
     #[test]
@@ -480,7 +589,15 @@ mod tests {
         assert!(fits(27, 100).is_ok());
         assert_eq!(fits(28, 100), Err(TOO_MANY_OPERATIONS.into()));
         let deep = |depth: u32| (0..depth).fold(put("YQ=="), |inside, _| inner(&[inside], &[]));
-        assert!(request(&json!({"success": [deep(NESTING_MAX)]})).to_txn().is_ok());
-        assert!(request(&json!({"success": [deep(NESTING_MAX + 1)]})).to_txn().is_err());
+        assert!(
+            request(&json!({"success": [deep(NESTING_MAX)]}))
+                .to_txn()
+                .is_ok()
+        );
+        assert!(
+            request(&json!({"success": [deep(NESTING_MAX + 1)]}))
+                .to_txn()
+                .is_err()
+        );
     }
 }

@@ -41,19 +41,32 @@ impl<R: Read + Seek> Database<R> {
         let first = read_meta(&mut file, 0, length)?.ok_or(INVALID_HEADER)?;
         let page_size = first.page_size;
         let second = read_meta(&mut file, first.page_size, length)?;
-        let meta = second.filter(|it| it.transaction > first.transaction).unwrap_or(first);
-        let Meta { root, page_count, .. } = meta;
+        let meta = second
+            .filter(|it| it.transaction > first.transaction)
+            .unwrap_or(first);
+        let Meta {
+            root, page_count, ..
+        } = meta;
         if page_count > length / page_size {
             return Err(Error::Corrupt("it is truncated"));
         }
         let buckets = BTreeMap::new();
-        let mut database = Self { file, page_size, page_count, unread_pages: page_count, buckets };
+        let mut database = Self {
+            file,
+            page_size,
+            page_count,
+            unread_pages: page_count,
+            buckets,
+        };
         let mut buckets = BTreeMap::new();
         database.visit_tree(root, &mut |name, bucket| {
             buckets.insert(name.to_vec(), bucket.to_vec());
             Ok(())
         })?;
-        Ok(Self { buckets, ..database })
+        Ok(Self {
+            buckets,
+            ..database
+        })
     }
 
     /// Whether the bucket exists, and was not read yet.
@@ -67,7 +80,9 @@ impl<R: Read + Seek> Database<R> {
         name: &str,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let Some(bucket) = self.buckets.remove(name.as_bytes()) else { return Ok(()) };
+        let Some(bucket) = self.buckets.remove(name.as_bytes()) else {
+            return Ok(());
+        };
         match number::<8>(&bucket, 0)? {
             0 => visit_leaf(bucket.get(BUCKET_BYTES..).ok_or(INVALID_PAGE)?, &mut visit),
             root => self.visit_tree(root, &mut visit),
@@ -102,8 +117,12 @@ impl<R: Read + Seek> Database<R> {
             return Err(INVALID_PAGE);
         }
         self.unread_pages = self.unread_pages.checked_sub(count).ok_or(INVALID_PAGE)?;
-        page.resize(usize::try_from(count * self.page_size).map_err(|_| INVALID_PAGE)?, 0);
-        self.file.read_exact(page.get_mut(PAGE_HEADER_BYTES..).unwrap_or_default())?;
+        page.resize(
+            usize::try_from(count * self.page_size).map_err(|_| INVALID_PAGE)?,
+            0,
+        );
+        self.file
+            .read_exact(page.get_mut(PAGE_HEADER_BYTES..).unwrap_or_default())?;
         Ok(page)
     }
 }
@@ -149,7 +168,10 @@ fn visit_leaf(page: &[u8], visit: Visitor<'_>) -> Result<(), Error> {
         let key_len = field(8)?;
         let previous_end = end;
         end = start.saturating_add(key_len).saturating_add(field(12)?);
-        let data = page.get(start..end).filter(|_| start >= previous_end).ok_or(INVALID_PAGE)?;
+        let data = page
+            .get(start..end)
+            .filter(|_| start >= previous_end)
+            .ok_or(INVALID_PAGE)?;
         let (key, value) = data.split_at_checked(key_len).ok_or(INVALID_PAGE)?;
         visit(key, value)?;
     }
@@ -163,6 +185,12 @@ fn element_offsets(page: &[u8]) -> Result<impl DoubleEndedIterator<Item = usize>
 
 /// The number of `N` bytes at `offset`.
 fn number<const N: usize>(bytes: &[u8], offset: usize) -> Result<u64, Error> {
-    let field = bytes.get(offset..).and_then(<[u8]>::first_chunk::<N>).ok_or(INVALID_PAGE)?;
-    Ok(field.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    let field = bytes
+        .get(offset..)
+        .and_then(<[u8]>::first_chunk::<N>)
+        .ok_or(INVALID_PAGE)?;
+    Ok(field
+        .iter()
+        .rev()
+        .fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }

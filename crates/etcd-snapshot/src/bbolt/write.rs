@@ -44,7 +44,12 @@ fn record_bytes((key, value): &Record) -> usize {
 
 impl<W: Write> Writer<W> {
     pub(crate) const fn new(out: W, page_size: usize) -> Self {
-        Self { out, page_size, next_id: FREELIST_ID + 1, buckets: Vec::new() }
+        Self {
+            out,
+            page_size,
+            next_id: FREELIST_ID + 1,
+            buckets: Vec::new(),
+        }
     }
 
     /// Writes a bucket. Its keys must be in ascending order.
@@ -54,7 +59,8 @@ impl<W: Write> Writer<W> {
         records: impl IntoIterator<Item = Record>,
     ) -> io::Result<()> {
         let root = self.tree(records, 0)?;
-        self.buckets.push((name.into(), [root, 0].map(u64::to_le_bytes).concat()));
+        self.buckets
+            .push((name.into(), [root, 0].map(u64::to_le_bytes).concat()));
         Ok(())
     }
 
@@ -63,7 +69,11 @@ impl<W: Write> Writer<W> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort();
         let root = self.tree(buckets, BUCKET_ELEMENT)?;
-        Ok(Layout { page_size: self.page_size, page_count: self.next_id, root })
+        Ok(Layout {
+            page_size: self.page_size,
+            page_count: self.next_id,
+            root,
+        })
     }
 
     /// Returns the id of the root page. `flags` are those of the leaf elements.
@@ -74,7 +84,10 @@ impl<W: Write> Writer<W> {
         }
         let mut level = 0;
         loop {
-            let open = levels.get_mut(level).map(std::mem::take).unwrap_or_default();
+            let open = levels
+                .get_mut(level)
+                .map(std::mem::take)
+                .unwrap_or_default();
             let id = self.next_id;
             let child = self.page(&open.records, (level == 0).then_some(flags))?;
             level += 1;
@@ -93,7 +106,9 @@ impl<W: Write> Writer<W> {
         flags: u32,
     ) -> io::Result<()> {
         levels.resize_with(levels.len().max(level + 1), OpenPage::default);
-        let Some(open) = levels.get_mut(level) else { return Ok(()) };
+        let Some(open) = levels.get_mut(level) else {
+            return Ok(());
+        };
         open.bytes += record_bytes(&record);
         open.records.push(record);
         // bbolt panics if a branch has only one child. So the next page starts with two.
@@ -103,7 +118,10 @@ impl<W: Write> Writer<W> {
             return Ok(());
         }
         let records = open.records.split_off(open.records.len() - records_min);
-        let next = OpenPage { bytes: records.iter().map(record_bytes).sum(), records };
+        let next = OpenPage {
+            bytes: records.iter().map(record_bytes).sum(),
+            records,
+        };
         let full = std::mem::replace(open, next);
         let child = self.page(&full.records, (level == 0).then_some(flags))?;
         self.push(levels, level + 1, child, flags)
@@ -112,16 +130,23 @@ impl<W: Write> Writer<W> {
     /// Writes a leaf page with these flags of its elements, or else a branch page. Returns the
     /// record for its parent.
     fn page(&mut self, records: &[Record], leaf_flags: Option<u32>) -> io::Result<Record> {
-        let length =
-            |bytes: usize| u32::try_from(bytes).map(u32::to_le_bytes).map_err(io::Error::other);
+        let length = |bytes: usize| {
+            u32::try_from(bytes)
+                .map(u32::to_le_bytes)
+                .map_err(io::Error::other)
+        };
         let mut elements = Vec::new();
         let mut data = Vec::new();
         for (number, (key, value)) in records.iter().enumerate() {
             let offset = length((records.len() - number) * ELEMENT_BYTES + data.len())?;
             data.extend_from_slice(key);
             if let Some(flags) = leaf_flags {
-                let fields =
-                    [flags.to_le_bytes(), offset, length(key.len())?, length(value.len())?];
+                let fields = [
+                    flags.to_le_bytes(),
+                    offset,
+                    length(key.len())?,
+                    length(value.len())?,
+                ];
                 elements.extend_from_slice(fields.as_flattened());
                 data.extend_from_slice(value);
             } else {
@@ -130,10 +155,22 @@ impl<W: Write> Writer<W> {
             }
         }
         let id = self.next_id;
-        let kind = if leaf_flags.is_some() { LEAF_PAGE } else { BRANCH_PAGE };
-        let page = Page { id, kind, count: records.len(), body: [&elements, &data] };
+        let kind = if leaf_flags.is_some() {
+            LEAF_PAGE
+        } else {
+            BRANCH_PAGE
+        };
+        let page = Page {
+            id,
+            kind,
+            count: records.len(),
+            body: [&elements, &data],
+        };
         self.next_id += page.write(&mut self.out, self.page_size)?;
-        let first_key = records.first().map(|(key, _)| key.clone()).unwrap_or_default();
+        let first_key = records
+            .first()
+            .map(|(key, _)| key.clone())
+            .unwrap_or_default();
         Ok((first_key, id.to_le_bytes().into()))
     }
 }
@@ -152,8 +189,16 @@ impl Page<'_> {
         let pages = bytes.div_ceil(page_size);
         out.write_all(&self.id.to_le_bytes())?;
         out.write_all(&self.kind.to_le_bytes())?;
-        out.write_all(&u16::try_from(self.count).map_err(io::Error::other)?.to_le_bytes())?;
-        out.write_all(&u32::try_from(pages - 1).map_err(io::Error::other)?.to_le_bytes())?;
+        out.write_all(
+            &u16::try_from(self.count)
+                .map_err(io::Error::other)?
+                .to_le_bytes(),
+        )?;
+        out.write_all(
+            &u32::try_from(pages - 1)
+                .map_err(io::Error::other)?
+                .to_le_bytes(),
+        )?;
         self.body.iter().try_for_each(|part| out.write_all(part))?;
         out.write_all(&vec![0; pages * page_size - bytes])?;
         Ok(pages as u64)
@@ -164,12 +209,25 @@ impl Page<'_> {
 pub(crate) fn write_header(out: &mut impl Write, layout: Layout) -> io::Result<()> {
     let page_size = u32::try_from(layout.page_size).map_err(io::Error::other)?;
     for id in 0..FREELIST_ID {
-        let mut meta = [MAGIC, VERSION, page_size, 0].map(u32::to_le_bytes).concat();
+        let mut meta = [MAGIC, VERSION, page_size, 0]
+            .map(u32::to_le_bytes)
+            .concat();
         let numbers = [layout.root, 0, FREELIST_ID, layout.page_count, id];
         meta.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         let body = [&meta[..], &meta_checksum(&meta).to_le_bytes()];
-        Page { id, kind: META_PAGE, count: 0, body }.write(out, layout.page_size)?;
+        Page {
+            id,
+            kind: META_PAGE,
+            count: 0,
+            body,
+        }
+        .write(out, layout.page_size)?;
     }
-    let freelist = Page { id: FREELIST_ID, kind: FREELIST_PAGE, count: 0, body: [&[], &[]] };
+    let freelist = Page {
+        id: FREELIST_ID,
+        kind: FREELIST_PAGE,
+        count: 0,
+        body: [&[], &[]],
+    };
     freelist.write(out, layout.page_size).map(drop)
 }

@@ -32,8 +32,14 @@ pub enum TearPolicy {
 
 impl TearPolicy {
     /// All policies.
-    pub const ALL: [Self; 6] =
-        [Self::Nothing, Self::Prefix, Self::Sectors, Self::Zeroed, Self::Garbage, Self::Everything];
+    pub const ALL: [Self; 6] = [
+        Self::Nothing,
+        Self::Prefix,
+        Self::Sectors,
+        Self::Zeroed,
+        Self::Garbage,
+        Self::Everything,
+    ];
 }
 
 #[derive(Debug, Clone, Default)]
@@ -67,7 +73,10 @@ impl Inode {
     }
 
     pub(super) fn durable(bytes: Vec<u8>) -> Self {
-        Self { bytes, ..Self::default() }
+        Self {
+            bytes,
+            ..Self::default()
+        }
     }
 
     /// Whether the disk has the same bytes that programs see.
@@ -100,7 +109,11 @@ impl Inode {
     /// A failed sync: some of the pending sectors reach the disk, or none. Programs still see the
     /// others, but no later sync saves them.
     pub(super) fn fail_sync(&mut self, random: &mut StdRng) {
-        let tear = if random.random() { TearPolicy::Nothing } else { TearPolicy::Sectors };
+        let tear = if random.random() {
+            TearPolicy::Nothing
+        } else {
+            TearPolicy::Sectors
+        };
         self.on_disk = Some(tear_inode(self, tear, random));
         self.pending.clear();
     }
@@ -110,7 +123,12 @@ impl Inode {
         let file_length = self.bytes.len();
         let end = start.saturating_add(bytes.len()).min(file_length);
         let before = self.bytes.get(start..end).unwrap_or_default().to_vec();
-        self.pending.push(PendingWrite { offset: start, length: bytes.len(), before, file_length });
+        self.pending.push(PendingWrite {
+            offset: start,
+            length: bytes.len(),
+            before,
+            file_length,
+        });
         overlay(&mut self.bytes, offset, bytes);
     }
 
@@ -197,7 +215,9 @@ fn split_into_sectors(offset: u64, mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
     let mut at = offset;
     while !bytes.is_empty() {
         let length = SECTOR_BYTES.saturating_sub(at % SECTOR_BYTES);
-        let length = usize::try_from(length).unwrap_or(usize::MAX).min(bytes.len());
+        let length = usize::try_from(length)
+            .unwrap_or(usize::MAX)
+            .min(bytes.len());
         let (part, rest) = bytes.split_at(length);
         parts.push((at, part));
         at += length as u64;
@@ -269,7 +289,10 @@ impl DiskFile for MemFile {
         let inode = state.inode_mut(self.inode)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         inode.bytes.truncate(length);
-        inode.on_disk.iter_mut().for_each(|bytes| bytes.truncate(length));
+        inode
+            .on_disk
+            .iter_mut()
+            .for_each(|bytes| bytes.truncate(length));
         Ok(())
     }
 

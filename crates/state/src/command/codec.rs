@@ -58,7 +58,11 @@ const KIND_ANNOTATED: u8 = 21;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("the proposal ends inside its {what}: expected {expected} more bytes, found {found}")]
-    Truncated { what: &'static str, expected: usize, found: usize },
+    Truncated {
+        what: &'static str,
+        expected: usize,
+        found: usize,
+    },
     #[error("the log has {0}")]
     Format(#[from] UnsupportedFormat),
     #[error("unknown command kind {0}; a newer release may have written it")]
@@ -73,7 +77,10 @@ pub enum DecodeError {
     EmptyAnnotation,
     #[error("the proposal contains an index that is marked as absent")]
     InvalidIndex,
-    #[error("a transaction has more than {} others inside each other", super::txn::NESTING_MAX)]
+    #[error(
+        "a transaction has more than {} others inside each other",
+        super::txn::NESTING_MAX
+    )]
     TooDeep,
     #[error("{found} bytes are too few for {count} conditions or operations")]
     TooMany { count: u32, found: usize },
@@ -89,16 +96,31 @@ pub enum DecodeError {
 
 /// Encodes a proposal, in its [oldest format](Proposal::format). Allocates once.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
-    let Proposal { wall_unix_ms, origin, principal, annotation, command } = proposal;
-    let principal_len =
-        principal.as_ref().map_or(0, |principal| 10 + principal.name.as_str().len());
+    let Proposal {
+        wall_unix_ms,
+        origin,
+        principal,
+        annotation,
+        command,
+    } = proposal;
+    let principal_len = principal
+        .as_ref()
+        .map_or(0, |principal| 10 + principal.name.as_str().len());
     let author = annotation.author.as_ref().map_or("", PrincipalName::as_str);
     let message = annotation.message.as_ref().map_or("", Message::as_str);
     let head = 19 + origin.as_str().len() + principal_len + author.len() + message.len();
     let mut out = BytesMut::with_capacity(head + encoded_size_hint(command));
-    let kind = if principal.is_some() { KIND_WITH_PRINCIPAL } else { command_kind(command) };
+    let kind = if principal.is_some() {
+        KIND_WITH_PRINCIPAL
+    } else {
+        command_kind(command)
+    };
     out.put_u8(proposal.format().get());
-    out.put_u8(if annotation.is_empty() { kind } else { KIND_ANNOTATED });
+    out.put_u8(if annotation.is_empty() {
+        kind
+    } else {
+        KIND_ANNOTATED
+    });
     out.put_u64_le(*wall_unix_ms);
     put_text(&mut out, origin.as_str());
     if !annotation.is_empty() {
@@ -121,7 +143,10 @@ pub fn command_hash(command: &Command) -> u128 {
     out.put_u8(command_kind(command));
     match command {
         // The rest depends on the state when the request arrives, so it differs in a retry.
-        Command::Txn(Txn { kind: TxnKind::Undo(index), .. })
+        Command::Txn(Txn {
+            kind: TxnKind::Undo(index),
+            ..
+        })
         | Command::Discard(Cutoff { index, .. }) => out.put_u64_le(index.get()),
         _ => put_body(&mut out, command),
     }
@@ -130,7 +155,10 @@ pub fn command_hash(command: &Command) -> u128 {
 
 const fn command_kind(command: &Command) -> u8 {
     match command {
-        Command::Put { expiry: Expiry::Never, .. } => KIND_PUT,
+        Command::Put {
+            expiry: Expiry::Never,
+            ..
+        } => KIND_PUT,
         Command::Put { .. } => KIND_PUT_WITH_EXPIRY,
         Command::Delete { .. } => KIND_DELETE,
         Command::Txn(txn) => match txn.kind {
@@ -156,7 +184,12 @@ const fn command_kind(command: &Command) -> u8 {
 
 fn put_body(out: &mut BytesMut, command: &Command) {
     match command {
-        Command::Put { key, value, precondition, expiry } => {
+        Command::Put {
+            key,
+            value,
+            precondition,
+            expiry,
+        } => {
             let mut put_expiry = |lease, ttl_ms| {
                 txn::put_lease(out, lease);
                 out.put_u64_le(ttl_ms);
@@ -217,15 +250,27 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     let (principal, command) = match kind {
         KIND_WITH_PRINCIPAL => {
             let token = TokenId::new(input.u64("token id")?);
-            let principal = Principal { token, name: input.text("token name")? };
+            let principal = Principal {
+                token,
+                name: input.text("token name")?,
+            };
             let kind = input.u8("kind")?;
             (Some(principal), input.command(kind)?)
         }
         kind => (None, input.command(kind)?),
     };
-    let proposal = Proposal { wall_unix_ms, origin, principal, annotation, command };
+    let proposal = Proposal {
+        wall_unix_ms,
+        origin,
+        principal,
+        annotation,
+        command,
+    };
     if format != proposal.format() {
-        return Err(DecodeError::Unknown { what: "format for this command", found: format.get() });
+        return Err(DecodeError::Unknown {
+            what: "format for this command",
+            found: format.get(),
+        });
     }
     match input.0.len() {
         0 => Ok(proposal),
@@ -295,14 +340,22 @@ struct Decoder<'a>(&'a [u8]);
 
 impl<'a> Decoder<'a> {
     fn take(&mut self, what: &'static str, expected: usize) -> Result<&'a [u8], DecodeError> {
-        let truncated = DecodeError::Truncated { what, expected, found: self.0.len() };
+        let truncated = DecodeError::Truncated {
+            what,
+            expected,
+            found: self.0.len(),
+        };
         let (taken, rest) = self.0.split_at_checked(expected).ok_or(truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
     fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
-        let truncated = DecodeError::Truncated { what, expected: N, found: self.0.len() };
+        let truncated = DecodeError::Truncated {
+            what,
+            expected: N,
+            found: self.0.len(),
+        };
         let (array, rest) = self.0.split_first_chunk::<N>().ok_or(truncated)?;
         self.0 = rest;
         Ok(*array)
@@ -341,31 +394,42 @@ impl<'a> Decoder<'a> {
         let bytes = self.take(what, usize::from(length))?;
         // Invalid UTF-8 becomes replacement characters, which no name may contain.
         let text = String::from_utf8_lossy(bytes);
-        text.parse().map_err(|source| DecodeError::Invalid { what, source })
+        text.parse()
+            .map_err(|source| DecodeError::Invalid { what, source })
     }
 
     /// The body of any command.
     fn command(&mut self, kind: u8) -> Result<Command, DecodeError> {
         Ok(match kind {
-            KIND_UPGRADE => Command::Upgrade { format: self.format()? },
-            KIND_CANCEL => Command::Cancel { id: self.text("write id")? },
+            KIND_UPGRADE => Command::Upgrade {
+                format: self.format()?,
+            },
+            KIND_CANCEL => Command::Cancel {
+                id: self.text("write id")?,
+            },
             KIND_IDEMPOTENT => {
                 let id = self.text("write id")?;
                 let kind = self.u8("kind")?;
-                Command::Idempotent { id, command: Box::new(self.body(kind)?) }
+                Command::Idempotent {
+                    id,
+                    command: Box::new(self.body(kind)?),
+                }
             }
             KIND_CREATE_TOKEN => Command::Token(TokenChange::Create(self.read_new_token()?)),
             KIND_RENEW_TOKEN => Command::Token(self.read_token_renewal()?),
             KIND_ROTATE_TOKEN => Command::Token(self.read_token_rotation()?),
-            KIND_REVOKE_TOKEN => {
-                Command::Token(TokenChange::Revoke { name: self.text("token name")? })
-            }
+            KIND_REVOKE_TOKEN => Command::Token(TokenChange::Revoke {
+                name: self.text("token name")?,
+            }),
             KIND_DECLARE_TOKEN => Command::Token(self.read_token_declaration()?),
             KIND_EXPIRE_TOKEN => Command::Token(self.read_token_expiration()?),
             KIND_RETENTION => {
                 let bytes: [u8; Retention::BYTES] = self.array("retention")?;
                 let [found, ..] = bytes;
-                let unknown = DecodeError::Unknown { what: "limit of the history", found };
+                let unknown = DecodeError::Unknown {
+                    what: "limit of the history",
+                    found,
+                };
                 Command::Retention(Retention::from_bytes(&bytes).ok_or(unknown)?)
             }
             kind => self.body(kind)?,
@@ -375,8 +439,14 @@ impl<'a> Decoder<'a> {
     /// The body of a command that can have an id.
     fn body(&mut self, kind: u8) -> Result<Command, DecodeError> {
         Ok(match kind {
-            KIND_WRITE => Command::Txn(Txn { kind: TxnKind::Write, ..self.txn(0)? }),
-            KIND_DELETE => Command::Delete { precondition: self.precondition()?, key: self.key()? },
+            KIND_WRITE => Command::Txn(Txn {
+                kind: TxnKind::Write,
+                ..self.txn(0)?
+            }),
+            KIND_DELETE => Command::Delete {
+                precondition: self.precondition()?,
+                key: self.key()?,
+            },
             KIND_PUT => self.put(Expiry::Never)?,
             KIND_PUT_WITH_EXPIRY => {
                 let expiry = match (self.lease_or_none()?, self.u64("ttl")?) {
@@ -386,7 +456,10 @@ impl<'a> Decoder<'a> {
                 };
                 self.put(expiry)?
             }
-            KIND_BATCH => Command::Txn(Txn { kind: TxnKind::Batch, ..self.txn(0)? }),
+            KIND_BATCH => Command::Txn(Txn {
+                kind: TxnKind::Batch,
+                ..self.txn(0)?
+            }),
             KIND_TXN => Command::Txn(self.txn(0)?),
             KIND_DISCARD => Command::Discard(Cutoff {
                 index: Index::new(self.u64("index")?),
@@ -394,11 +467,17 @@ impl<'a> Decoder<'a> {
             }),
             KIND_UNDO => {
                 let kind = TxnKind::Undo(Index::new(self.u64("index")?));
-                Command::Txn(Txn { kind, ..self.txn(0)? })
+                Command::Txn(Txn {
+                    kind,
+                    ..self.txn(0)?
+                })
             }
             KIND_TAGGED_TXN => {
                 let kind = TxnKind::Tagged(self.u64("tag")?);
-                Command::Txn(Txn { kind, ..self.txn(0)? })
+                Command::Txn(Txn {
+                    kind,
+                    ..self.txn(0)?
+                })
             }
             unknown => return Err(DecodeError::UnknownKind(unknown)),
         })
@@ -407,17 +486,28 @@ impl<'a> Decoder<'a> {
     fn put(&mut self, expiry: Expiry) -> Result<Command, DecodeError> {
         let precondition = self.precondition()?;
         let key = self.key()?;
-        Ok(Command::Put { key, value: self.value()?, precondition, expiry })
+        Ok(Command::Put {
+            key,
+            value: self.value()?,
+            precondition,
+            expiry,
+        })
     }
 
     fn key(&mut self) -> Result<Key, DecodeError> {
         let length = usize::from(u16::from_le_bytes(self.array("key's length")?));
         let key = Key::new(self.take("key", length)?);
-        key.map_err(|source| DecodeError::Invalid { what: "key", source })
+        key.map_err(|source| DecodeError::Invalid {
+            what: "key",
+            source,
+        })
     }
 
     fn value(&mut self) -> Result<Value, DecodeError> {
-        let invalid = |source| DecodeError::Invalid { what: "value", source };
+        let invalid = |source| DecodeError::Invalid {
+            what: "value",
+            source,
+        };
         let length = u32::from_le_bytes(self.array("value's length")?);
         let content_type_len = match length & HAS_CONTENT_TYPE {
             0 => 0,
@@ -427,7 +517,10 @@ impl<'a> Decoder<'a> {
             },
         };
         let length = usize::try_from(length & !HAS_CONTENT_TYPE).unwrap_or(usize::MAX);
-        let both = self.take("value", length.saturating_add(usize::from(content_type_len)))?;
+        let both = self.take(
+            "value",
+            length.saturating_add(usize::from(content_type_len)),
+        )?;
         Value::from_stored_bytes(both, content_type_len.into()).map_err(invalid)
     }
 
@@ -437,7 +530,10 @@ impl<'a> Decoder<'a> {
         let count = usize::try_from(written).unwrap_or(usize::MAX);
         let found = self.0.len();
         if count > found / min_bytes {
-            return Err(DecodeError::TooMany { count: written, found });
+            return Err(DecodeError::TooMany {
+                count: written,
+                found,
+            });
         }
         Ok(count)
     }
@@ -447,7 +543,9 @@ impl<'a> Decoder<'a> {
             0 => Ok(Precondition::None),
             1 => Ok(Precondition::Absent),
             2 => Ok(Precondition::Present),
-            3 => Ok(Precondition::ModifiedAt(Index::new(self.u64("expected index")?))),
+            3 => Ok(Precondition::ModifiedAt(Index::new(
+                self.u64("expected index")?,
+            ))),
             unknown => Err(DecodeError::UnknownPrecondition(unknown)),
         }
     }

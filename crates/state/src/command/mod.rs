@@ -68,7 +68,11 @@ impl Annotation {
 
     /// The oldest format that has it.
     pub const fn format(&self) -> Format {
-        if self.is_empty() { Format::OLDEST } else { Format::ANNOTATIONS }
+        if self.is_empty() {
+            Format::OLDEST
+        } else {
+            Format::ANNOTATIONS
+        }
     }
 }
 
@@ -160,8 +164,15 @@ impl Retention {
             2 => HistoryLimit::Age,
             _ => return None,
         };
-        let cutoff = Cutoff { index: Index::new(input.get_u64_le()), unix_ms: input.get_u64_le() };
-        Some(Self { cutoff, changes_end: Index::new(input.get_u64_le()), limit })
+        let cutoff = Cutoff {
+            index: Index::new(input.get_u64_le()),
+            unix_ms: input.get_u64_le(),
+        };
+        Some(Self {
+            cutoff,
+            changes_end: Index::new(input.get_u64_le()),
+            limit,
+        })
     }
 }
 
@@ -193,21 +204,40 @@ impl StateGrowth {
     /// The growth of a key with a lease.
     fn leased(value: &Value) -> Self {
         let is_small = value.as_bytes().len() <= LOCK_VALUE_MAX_BYTES;
-        if is_small { Self::Leased } else { Self::Permanent }
+        if is_small {
+            Self::Leased
+        } else {
+            Self::Permanent
+        }
     }
 }
 
 impl Command {
     /// Sets all keys atomically. If a key is repeated, its last value wins.
     pub fn put_all(pairs: Vec<(Key, Value)>) -> Self {
-        let then =
-            pairs.into_iter().map(|(key, value)| TxnOp::Put { key, value, expiry: Expiry::Never });
-        Self::Txn(Txn { kind: TxnKind::Write, then: then.collect(), ..Txn::default() })
+        let then = pairs.into_iter().map(|(key, value)| TxnOp::Put {
+            key,
+            value,
+            expiry: Expiry::Never,
+        });
+        Self::Txn(Txn {
+            kind: TxnKind::Write,
+            then: then.collect(),
+            ..Txn::default()
+        })
     }
 
     /// The format that the cluster must have before this command is proposed.
     pub fn format(&self) -> Format {
-        let has_ttl = |op: &TxnOp| matches!(op, TxnOp::Put { expiry: Expiry::After { .. }, .. });
+        let has_ttl = |op: &TxnOp| {
+            matches!(
+                op,
+                TxnOp::Put {
+                    expiry: Expiry::After { .. },
+                    ..
+                }
+            )
+        };
         match self {
             Self::Idempotent { command, .. } => command.format(),
             Self::Txn(txn) if txn.has_op(has_ttl) => Format::TTL_IN_TXN,
@@ -229,7 +259,10 @@ impl Command {
         let Some(id) = id else { return self };
         match self {
             Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) | Self::Discard(_) => {
-                Self::Idempotent { id, command: Box::new(self) }
+                Self::Idempotent {
+                    id,
+                    command: Box::new(self),
+                }
             }
             Self::Idempotent { .. }
             | Self::Cancel { .. }
@@ -253,7 +286,10 @@ impl Command {
     /// How much space it may need.
     pub fn growth(&self) -> StateGrowth {
         match self.without_write_id() {
-            Self::Put { expiry: Expiry::Never, .. }
+            Self::Put {
+                expiry: Expiry::Never,
+                ..
+            }
             | Self::Idempotent { .. }
             | Self::Token(
                 TokenChange::Create(_) | TokenChange::Rotate { .. } | TokenChange::Declare { .. },
@@ -285,7 +321,10 @@ impl Command {
 
     /// Whether it only removes history. A full disk does not refuse it.
     pub fn raises_cutoff(&self) -> bool {
-        matches!(self.without_write_id(), Self::Discard(_) | Self::Retention(_))
+        matches!(
+            self.without_write_id(),
+            Self::Discard(_) | Self::Retention(_)
+        )
     }
 
     /// Whether its outcome may have values.

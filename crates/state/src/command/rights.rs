@@ -59,7 +59,11 @@ impl Command {
     /// Why a token with these rights does not allow the command. The state also checks the keys of
     /// the leases in [`Command::used_leases`].
     pub fn denial_reason(&self, rights: &Rights) -> Option<Denied> {
-        if rights.admin { None } else { Authorizer(rights).check_command(self).err() }
+        if rights.admin {
+            None
+        } else {
+            Authorizer(rights).check_command(self).err()
+        }
     }
 
     /// Whether rights to keys never allow the command. A new command needs `admin` by default.
@@ -74,7 +78,10 @@ impl Command {
     pub fn used_leases(&self) -> BTreeSet<LeaseId> {
         let mut leases = BTreeSet::new();
         match self.without_write_id() {
-            Self::Put { expiry: Expiry::WithLease(lease), .. } => leases.extend([*lease]),
+            Self::Put {
+                expiry: Expiry::WithLease(lease),
+                ..
+            } => leases.extend([*lease]),
             Self::Txn(txn) => collect_leases(txn, &mut leases),
             _ => {}
         }
@@ -86,8 +93,14 @@ fn collect_leases(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
     for op in txn.then.iter().chain(&txn.otherwise) {
         match op {
             TxnOp::Revoke { lease, .. }
-            | TxnOp::Put { expiry: Expiry::WithLease(lease), .. }
-            | TxnOp::Update { lease: Some(Some(lease)), .. } => {
+            | TxnOp::Put {
+                expiry: Expiry::WithLease(lease),
+                ..
+            }
+            | TxnOp::Update {
+                lease: Some(Some(lease)),
+                ..
+            } => {
                 leases.insert(*lease);
             }
             TxnOp::Txn(txn) | TxnOp::Branch(txn) => collect_leases(txn, leases),
@@ -112,7 +125,14 @@ struct Authorizer<'a>(&'a Rights);
 impl Authorizer<'_> {
     fn check(&self, right: Right, keys: &KeyRange) -> Result<(), Denied> {
         let is_allowed = keys.is_allowed(right, self.0);
-        if is_allowed { Ok(()) } else { Err(Denied::Keys { right, keys: keys.clone() }) }
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Denied::Keys {
+                right,
+                keys: keys.clone(),
+            })
+        }
     }
 
     fn check_read_write(&self, keys: &KeyRange) -> Result<(), Denied> {
@@ -122,9 +142,10 @@ impl Authorizer<'_> {
 
     fn check_command(&self, command: &Command) -> Result<(), Denied> {
         match command.without_write_id() {
-            Command::Put { key, precondition, .. } | Command::Delete { key, precondition } => {
-                self.check_change(key, *precondition)
+            Command::Put {
+                key, precondition, ..
             }
+            | Command::Delete { key, precondition } => self.check_change(key, *precondition),
             // A transaction without operations would still become an entry of the log.
             Command::Txn(_) if self.0.read.is_empty() && self.0.write.is_empty() => {
                 Err(Denied::NoWriteRight)
@@ -145,18 +166,27 @@ impl Authorizer<'_> {
     }
 
     fn check_any_write(&self) -> Result<(), Denied> {
-        if self.0.write.is_empty() { Err(Denied::NoWriteRight) } else { Ok(()) }
+        if self.0.write.is_empty() {
+            Err(Denied::NoWriteRight)
+        } else {
+            Ok(())
+        }
     }
 
     fn check_txn(&self, txn: &Txn) -> Result<(), Denied> {
-        txn.conditions.iter().try_for_each(|condition| self.check(Right::Read, &condition.keys))?;
-        txn.then.iter().chain(&txn.otherwise).try_for_each(|op| match (txn.kind, op) {
-            (TxnKind::Write | TxnKind::Batch, TxnOp::Put { key, .. }) => {
-                self.check(Right::Write, &key.into())
-            }
-            (TxnKind::Batch, TxnOp::Delete { keys }) => self.check(Right::Write, keys),
-            _ => self.check_op(op),
-        })
+        txn.conditions
+            .iter()
+            .try_for_each(|condition| self.check(Right::Read, &condition.keys))?;
+        txn.then
+            .iter()
+            .chain(&txn.otherwise)
+            .try_for_each(|op| match (txn.kind, op) {
+                (TxnKind::Write | TxnKind::Batch, TxnOp::Put { key, .. }) => {
+                    self.check(Right::Write, &key.into())
+                }
+                (TxnKind::Batch, TxnOp::Delete { keys }) => self.check(Right::Write, keys),
+                _ => self.check_op(op),
+            })
     }
 
     fn check_op(&self, op: &TxnOp) -> Result<(), Denied> {
@@ -192,7 +222,12 @@ mod tests {
         let prefix = |text: &&str| Prefix::from(text.as_bytes());
         let read = read.iter().map(prefix);
         let write = write.iter().map(prefix);
-        Rights { read: read.collect(), write: write.collect(), metrics: true, admin: false }
+        Rights {
+            read: read.collect(),
+            write: write.collect(),
+            metrics: true,
+            admin: false,
+        }
     }
 
     fn put(precondition: Precondition) -> Command {
@@ -219,32 +254,110 @@ mod tests {
             relation: Relation::Greater,
             operand: Operand::Number(Field::Version, 0),
         };
-        let batch =
-            Txn { kind: TxnKind::Batch, ..vec![TxnOp::Delete { keys: (&one).into() }].into() };
-        let get = Txn { otherwise: vec![TxnOp::Get { key: one.clone() }], ..Txn::default() };
-        let update = TxnOp::Update { key: one.clone(), value: None, lease: None };
+        let batch = Txn {
+            kind: TxnKind::Batch,
+            ..vec![TxnOp::Delete {
+                keys: (&one).into(),
+            }]
+            .into()
+        };
+        let get = Txn {
+            otherwise: vec![TxnOp::Get { key: one.clone() }],
+            ..Txn::default()
+        };
+        let update = TxnOp::Update {
+            key: one.clone(),
+            value: None,
+            lease: None,
+        };
         // Each command, and whether it needs the right to read and to write.
         let table = [
-            (Command::put_all(vec![(one.clone(), value.clone())]), false, true),
+            (
+                Command::put_all(vec![(one.clone(), value.clone())]),
+                false,
+                true,
+            ),
             (put(Precondition::None), false, true),
             (put(Precondition::Absent), true, true),
-            (put(Precondition::None).with_write_id("id".parse().ok()), false, true),
-            (Command::Cancel { id: "id".parse().unwrap() }, false, true),
-            (Command::Delete { key: one.clone(), precondition: Precondition::Present }, true, true),
+            (
+                put(Precondition::None).with_write_id("id".parse().ok()),
+                false,
+                true,
+            ),
+            (
+                Command::Cancel {
+                    id: "id".parse().unwrap(),
+                },
+                false,
+                true,
+            ),
+            (
+                Command::Delete {
+                    key: one.clone(),
+                    precondition: Precondition::Present,
+                },
+                true,
+                true,
+            ),
             (Command::Txn(batch), false, true),
-            (Command::Txn(Txn { conditions: vec![exists], ..Txn::default() }), true, false),
+            (
+                Command::Txn(Txn {
+                    conditions: vec![exists],
+                    ..Txn::default()
+                }),
+                true,
+                false,
+            ),
             (then(TxnOp::Get { key: one.clone() }), true, false),
-            (then(TxnOp::List { keys: all.clone(), limit: 1 }), true, false),
-            (then(TxnOp::Put { key: one.clone(), value, expiry: Expiry::Never }), true, true),
-            (then(TxnOp::Add { key: one, amount: 1 }), true, true),
+            (
+                then(TxnOp::List {
+                    keys: all.clone(),
+                    limit: 1,
+                }),
+                true,
+                false,
+            ),
+            (
+                then(TxnOp::Put {
+                    key: one.clone(),
+                    value,
+                    expiry: Expiry::Never,
+                }),
+                true,
+                true,
+            ),
+            (
+                then(TxnOp::Add {
+                    key: one,
+                    amount: 1,
+                }),
+                true,
+                true,
+            ),
             (then(TxnOp::Delete { keys: all }), true, true),
-            (then(TxnOp::Grant { lease: None, ttl_ms: 1 }), false, true),
-            (then(TxnOp::Revoke { lease, granted: None }), false, true),
+            (
+                then(TxnOp::Grant {
+                    lease: None,
+                    ttl_ms: 1,
+                }),
+                false,
+                true,
+            ),
+            (
+                then(TxnOp::Revoke {
+                    lease,
+                    granted: None,
+                }),
+                false,
+                true,
+            ),
             (then(TxnOp::Txn(get.clone())), true, false),
             (then(TxnOp::Branch(get)), true, false),
             (then(update), true, true),
         ];
-        let compact = then(TxnOp::Compact { before: Index::new(1) });
+        let compact = then(TxnOp::Compact {
+            before: Index::new(1),
+        });
         assert!(compact.denial_reason(&rights(&["a/"], &["a/"])).is_some());
         assert_eq!(compact.denial_reason(&rights(&[], &[""])), None);
         for (command, reads, writes) in table {
@@ -263,33 +376,53 @@ mod tests {
 
     #[test]
     fn only_an_administrator_changes_tokens() {
-        let end = TokenChange::Expire { id: TokenId::new(7), expires_unix_ms: 0 };
+        let end = TokenChange::Expire {
+            id: TokenId::new(7),
+            expires_unix_ms: 0,
+        };
         let command = Command::Token(end);
-        assert_eq!(command.denial_reason(&rights(&[""], &[""])), Some(Denied::NotAdmin));
+        assert_eq!(
+            command.denial_reason(&rights(&[""], &[""])),
+            Some(Denied::NotAdmin)
+        );
         assert_eq!(command.denial_reason(&Rights::ADMIN), None);
     }
 
     #[test]
     fn a_refusal_names_the_right_and_the_keys() {
         let message = |command: Command| {
-            command.denial_reason(&rights(&["a/"], &["b"])).map(|denied| denied.to_string())
+            command
+                .denial_reason(&rights(&["a/"], &["b"]))
+                .map(|denied| denied.to_string())
         };
         let list = |start: &str, end: Option<&str>| {
-            let keys = KeyRange { start: start.into(), end: end.map(Vec::from) };
+            let keys = KeyRange {
+                start: start.into(),
+                end: end.map(Vec::from),
+            };
             message(then(TxnOp::List { keys, limit: 1 })).unwrap()
         };
         let write = message(put(Precondition::None)).unwrap();
-        assert_eq!(write, r#"the token has no right to write the key "a/1"; use one that has it"#);
+        assert_eq!(
+            write,
+            r#"the token has no right to write the key "a/1"; use one that has it"#
+        );
         for (start, end, keys) in [
             ("", None, "all keys"),
             ("b", Some("c"), r#"all keys that begin with "b""#),
             ("a/", Some("a1"), r#"all keys from "a/" to "a1""#),
             ("a/", None, r#"all keys from "a/" on"#),
         ] {
-            assert!(list(start, end).contains(&format!("no right to read {keys};")), "{start}");
+            assert!(
+                list(start, end).contains(&format!("no right to read {keys};")),
+                "{start}"
+            );
         }
         assert_eq!(
-            message(then(TxnOp::List { keys: KeyRange::prefix("a/b".into()), limit: 1 })),
+            message(then(TxnOp::List {
+                keys: KeyRange::prefix("a/b".into()),
+                limit: 1
+            })),
             None
         );
     }
@@ -297,8 +430,11 @@ mod tests {
     #[test]
     fn a_range_is_within_a_prefix_if_all_its_keys_are() {
         let is_within = |start: &[u8], end: Option<&[u8]>, prefix: &[u8]| {
-            KeyRange { start: start.to_vec(), end: end.map(<[u8]>::to_vec) }
-                .is_within_prefix(prefix)
+            KeyRange {
+                start: start.to_vec(),
+                end: end.map(<[u8]>::to_vec),
+            }
+            .is_within_prefix(prefix)
         };
         assert!(is_within(b"", None, b""));
         assert!(is_within(b"a/", Some(b"a0"), b"a/"));

@@ -65,7 +65,10 @@ pub struct TokenExpiry {
 
 impl TokenExpiry {
     /// The expiry of a declared token, until another one replaces it.
-    pub const NEVER: Self = Self { ttl_ms: 0, unix_ms: u64::MAX };
+    pub const NEVER: Self = Self {
+        ttl_ms: 0,
+        unix_ms: u64::MAX,
+    };
 }
 
 /// A token that does not exist yet.
@@ -86,7 +89,13 @@ impl NewToken {
     /// The rights of the client certificates with this name, as a token that has no text.
     pub fn for_certificate(name: PrincipalName, rights: Rights) -> Self {
         let [id, _] = certificate_token_ids(&name);
-        Self { id, name, hash: [0; 32], rights, expiry: TokenExpiry::NEVER }
+        Self {
+            id,
+            name,
+            hash: [0; 32],
+            rights,
+            expiry: TokenExpiry::NEVER,
+        }
     }
 }
 

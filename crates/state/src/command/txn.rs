@@ -70,17 +70,24 @@ impl Txn {
 
     /// Whether it changes nothing, whichever conditions hold.
     pub fn is_read_only(&self) -> bool {
-        !self
-            .has_op(|op| !matches!(op, TxnOp::Get { .. } | TxnOp::List { .. } | TxnOp::Scan { .. }))
+        !self.has_op(|op| {
+            !matches!(
+                op,
+                TxnOp::Get { .. } | TxnOp::List { .. } | TxnOp::Scan { .. }
+            )
+        })
     }
 
     /// How much space it may need.
     pub(super) fn growth(&self) -> StateGrowth {
         let growth = |op: &TxnOp| match op {
             // An update without a value stores a copy of the old one.
-            TxnOp::Put { expiry: Expiry::Never, .. } | TxnOp::Add { .. } | TxnOp::Update { .. } => {
-                StateGrowth::Permanent
+            TxnOp::Put {
+                expiry: Expiry::Never,
+                ..
             }
+            | TxnOp::Add { .. }
+            | TxnOp::Update { .. } => StateGrowth::Permanent,
             TxnOp::Put { value, .. } => StateGrowth::leased(value),
             TxnOp::Grant { .. } => StateGrowth::Leased,
             TxnOp::Delete { .. }
@@ -91,7 +98,12 @@ impl Txn {
             | TxnOp::Compact { .. } => StateGrowth::None,
             TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.growth(),
         };
-        self.then.iter().chain(&self.otherwise).map(growth).max().unwrap_or_default()
+        self.then
+            .iter()
+            .chain(&self.otherwise)
+            .map(growth)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Adds the single keys that either branch sets or removes.
@@ -114,7 +126,10 @@ impl Txn {
 /// These operations, without a condition.
 impl From<Vec<TxnOp>> for Txn {
     fn from(then: Vec<TxnOp>) -> Self {
-        Self { then, ..Self::default() }
+        Self {
+            then,
+            ..Self::default()
+        }
     }
 }
 
@@ -247,7 +262,10 @@ pub struct KeyRange {
 impl KeyRange {
     /// All keys.
     pub const fn all() -> Self {
-        Self { start: Vec::new(), end: None }
+        Self {
+            start: Vec::new(),
+            end: None,
+        }
     }
 
     /// The keys that begin with `prefix`.
@@ -256,14 +274,23 @@ impl KeyRange {
         while end.last() == Some(&u8::MAX) {
             end.pop();
         }
-        let is_bounded = end.last_mut().map(|last| *last = last.saturating_add(1)).is_some();
-        Self { start: prefix, end: is_bounded.then_some(end) }
+        let is_bounded = end
+            .last_mut()
+            .map(|last| *last = last.saturating_add(1))
+            .is_some();
+        Self {
+            start: prefix,
+            end: is_bounded.then_some(end),
+        }
     }
 
     /// The range of one key.
     pub fn single(key: Vec<u8>) -> Self {
         let end = key.iter().copied().chain([0]).collect();
-        Self { start: key, end: Some(end) }
+        Self {
+            start: key,
+            end: Some(end),
+        }
     }
 
     /// The part of the range from `start` on, and before `end`.
@@ -315,8 +342,14 @@ impl KeyRange {
     pub fn bounds(&self) -> impl RangeBounds<[u8]> {
         use std::ops::Bound::{Excluded, Included, Unbounded};
         // A map refuses bounds in the wrong order.
-        let end = self.end.as_deref().map(|end| end.max(self.start.as_slice()));
-        (Included(self.start.as_slice()), end.map_or(Unbounded, Excluded))
+        let end = self
+            .end
+            .as_deref()
+            .map(|end| end.max(self.start.as_slice()));
+        (
+            Included(self.start.as_slice()),
+            end.map_or(Unbounded, Excluded),
+        )
     }
 }
 

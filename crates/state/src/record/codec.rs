@@ -22,7 +22,9 @@ impl HistoryItem {
         let Some(key) = self.key() else { return };
         put_key_len(out, key);
         out.put_slice(key.as_bytes());
-        let Some(change) = self.as_change() else { return };
+        let Some(change) = self.as_change() else {
+            return;
+        };
         out.put_u8(u8::from(change.before.is_some()) | u8::from(change.after.is_some()) << 1);
         out.put_u64_le(change.before_ttl_ms);
         for entry in change.entries() {
@@ -46,7 +48,10 @@ impl HistoryItem {
         let before_ttl_ms = input.try_get_u64_le().ok()?;
         let mut entry = || {
             let header = EntryHeader::decode(&mut input)?;
-            Some(with_digest(&key, header.with_content(input.split_off(..header.content_len())?)?))
+            Some(with_digest(
+                &key,
+                header.with_content(input.split_off(..header.content_len())?)?,
+            ))
         };
         let (before, after) = match parts {
             1 => (Some(entry()?), None),
@@ -55,7 +60,14 @@ impl HistoryItem {
             _ => return None,
         };
         let index = header.position.index;
-        let change = KeyChange { index, header, key, before, before_ttl_ms, after };
+        let change = KeyChange {
+            index,
+            header,
+            key,
+            before,
+            before_ttl_ms,
+            after,
+        };
         input.is_empty().then_some(Self::Change(change))
     }
 }
@@ -132,7 +144,11 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
         Action::Read => out.put_u8(6),
         Action::Cancel => out.put_u8(7),
         Action::Upgrade(format) => out.put_slice(&[8, format.get()]),
-        Action::Token { action, name, rights } => {
+        Action::Token {
+            action,
+            name,
+            rights,
+        } => {
             out.put_u8(if rights.is_some() { 14 } else { 9 });
             put_text(out, Some(action.as_str()));
             put_text(out, name.as_ref().map(PrincipalName::as_str));
@@ -182,16 +198,25 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
         kind @ (9 | 14) => Action::Token {
             action: get_one_of(input, TokenAction::ALL, TokenAction::as_str)?,
             name: get_optional(input).ok()?,
-            rights: if kind == 14 { Some(Arc::new(get_rights(input).ok()?)) } else { None },
+            rights: if kind == 14 {
+                Some(Arc::new(get_rights(input).ok()?))
+            } else {
+                None
+            },
         },
         10 => Action::Leader(get_optional(input).ok()?),
-        11 => Action::Membership { voters: get_names(input)?, learners: get_names(input)? },
+        11 => Action::Membership {
+            voters: get_names(input)?,
+            learners: get_names(input)?,
+        },
         12 => Action::Discard(get_index(input)?),
         13 => Action::Retention {
             first: get_index(input)?,
             limit: get_one_of(input, HistoryLimit::ALL, HistoryLimit::as_str)?,
         },
-        15 => Action::Restore { last: get_index(input)? },
+        15 => Action::Restore {
+            last: get_index(input)?,
+        },
         _ => return None,
     })
 }
@@ -210,11 +235,15 @@ fn get_text<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
 
 fn get_optional<T: FromStr>(input: &mut &[u8]) -> Result<Option<T>, ()> {
     let text = get_text(input).ok_or(())?;
-    (!text.is_empty()).then(|| text.parse().map_err(drop)).transpose()
+    (!text.is_empty())
+        .then(|| text.parse().map_err(drop))
+        .transpose()
 }
 
 fn get_names(input: &mut &[u8]) -> Option<Vec<NodeName>> {
-    std::iter::from_fn(|| get_optional(input).transpose()).collect::<Result<_, _>>().ok()
+    std::iter::from_fn(|| get_optional(input).transpose())
+        .collect::<Result<_, _>>()
+        .ok()
 }
 
 fn get_one_of<T: Copy>(input: &mut &[u8], all: &[T], name: fn(T) -> &'static str) -> Option<T> {

@@ -59,7 +59,10 @@ fn decode_state(
         is_new.then(|| view.writes.insert(owner, id, record))
     })?;
     input.leases(applied, |id, lease| _ = view.leases.grant(id, lease))?;
-    view.leases.is_consistent().then_some(()).ok_or(INVALID_LEASE)?;
+    view.leases
+        .is_consistent()
+        .then_some(())
+        .ok_or(INVALID_LEASE)?;
     input.tokens_and_hash(&mut view, 0)?;
     input.finish().map(|()| (State { current: view }, extra))
 }
@@ -99,7 +102,16 @@ pub fn verify(reader: impl Read, form: Form) -> Result<(Summary, Vec<u8>), Snaps
 
     input.finish()?;
     let hash = view.hash().with_digests(sum);
-    Ok((Summary { applied, keys, key_value_bytes, hash, frontier: view.frontier() }, extra))
+    Ok((
+        Summary {
+            applied,
+            keys,
+            key_value_bytes,
+            hash,
+            frontier: view.frontier(),
+        },
+        extra,
+    ))
 }
 
 struct Decoder<'a, R> {
@@ -117,8 +129,17 @@ impl<'a, R: Read> Decoder<'a, R> {
         reader: R,
         sink: Option<&'a mut dyn ValueSink>,
     ) -> Result<(Self, StateView, Vec<u8>), SnapshotError> {
-        let form = if sink.is_some() { Form::Backup } else { Form::Checkpoint };
-        let mut input = Self { sink, reader, crc: 0, buffer: Vec::new() };
+        let form = if sink.is_some() {
+            Form::Backup
+        } else {
+            Form::Checkpoint
+        };
+        let mut input = Self {
+            sink,
+            reader,
+            crc: 0,
+            buffer: Vec::new(),
+        };
         if input.array::<8>("header")? != form.magic() {
             return Err(SnapshotError::NotASnapshot);
         }
@@ -167,10 +188,19 @@ impl<'a, R: Read> Decoder<'a, R> {
         {
             return Err(SnapshotError::Corrupt("its counters are not valid"));
         }
-        view.changes = ChangeHistory::new(Frontier { sequence, value_id, index }, changes_end);
+        view.changes = ChangeHistory::new(
+            Frontier {
+                sequence,
+                value_id,
+                index,
+            },
+            changes_end,
+        );
         view.values.first_id = value_id;
         if self.array::<16>("state hash")? != view.hash().with_digests(omitted).to_bytes() {
-            return Err(SnapshotError::Corrupt("its entries do not match its state hash"));
+            return Err(SnapshotError::Corrupt(
+                "its entries do not match its state hash",
+            ));
         }
         Ok(())
     }
@@ -209,7 +239,11 @@ impl<'a, R: Read> Decoder<'a, R> {
             let start = self.buffer.len();
             let end = start.saturating_add(usize::try_from(next).unwrap_or_default());
             self.buffer.resize(end, 0);
-            read_exact(&mut self.reader, self.buffer.get_mut(start..).unwrap_or_default(), what)?;
+            read_exact(
+                &mut self.reader,
+                self.buffer.get_mut(start..).unwrap_or_default(),
+                what,
+            )?;
             left = left.saturating_sub(next);
         }
         self.crc = crc32c::crc32c_append(self.crc, &self.buffer);
@@ -221,7 +255,12 @@ impl<'a, R: Read> Decoder<'a, R> {
     fn unsupported_or_corrupt(mut self, unsupported: SnapshotError) -> SnapshotError {
         let mut end = Vec::new();
         loop {
-            match self.reader.by_ref().take(PREALLOCATE_MAX_BYTES).read_to_end(&mut end) {
+            match self
+                .reader
+                .by_ref()
+                .take(PREALLOCATE_MAX_BYTES)
+                .read_to_end(&mut end)
+            {
                 Err(error) => return SnapshotError::Read(error),
                 Ok(0) if end == self.crc.to_le_bytes() => return unsupported,
                 Ok(0) => return SnapshotError::Corrupt("its version is not valid"),
@@ -241,7 +280,9 @@ impl<'a, R: Read> Decoder<'a, R> {
         match (flag, term.get(), index.get()) {
             (1, _, _) => Ok(Some(Position { term, index })),
             (0, 0, 0) => Ok(None),
-            _ => Err(SnapshotError::Corrupt("its position in the log is not valid")),
+            _ => Err(SnapshotError::Corrupt(
+                "its position in the log is not valid",
+            )),
         }
     }
 
@@ -254,7 +295,11 @@ impl<'a, R: Read> Decoder<'a, R> {
         let applied = map.applied();
         join(
             // The map is complete when the sender is dropped.
-            &mut || read = sender.take().map_or(Ok(()), |to| self.send_entries(applied, &to)),
+            &mut || {
+                read = sender
+                    .take()
+                    .map_or(Ok(()), |to| self.send_entries(applied, &to))
+            },
             &mut move || insert_ascending(map, groups.iter().flatten()),
         );
         read
@@ -299,7 +344,9 @@ impl<'a, R: Read> Decoder<'a, R> {
                 return Err(INVALID_ENTRY);
             }
             if last.as_slice() >= key.as_bytes() {
-                return Err(SnapshotError::Corrupt("its keys are not in ascending order"));
+                return Err(SnapshotError::Corrupt(
+                    "its keys are not in ascending order",
+                ));
             }
             last.clear();
             last.extend_from_slice(key.as_bytes());
@@ -327,12 +374,20 @@ impl<'a, R: Read> Decoder<'a, R> {
             let [length] = self.array("write")?;
             let id = self.bytes(u64::from(length), "write")?;
             let id = String::from_utf8_lossy(id).parse::<WriteId>();
-            let id = id.map_err(|source| SnapshotError::Invalid { what: "write id", source })?;
+            let id = id.map_err(|source| SnapshotError::Invalid {
+                what: "write id",
+                source,
+            })?;
             let length = u32::from_le_bytes(self.array("write")?);
             let outcome: Box<[u8]> = self.bytes(u64::from(length), "outcome")?.into();
             let is_in_order = last < Some((owner, position.index)) && Some(position) <= applied;
             let is_valid = is_in_order && decode_outcome(&outcome).is_ok();
-            let record = WriteRecord { position, wall_unix_ms, command_hash, outcome };
+            let record = WriteRecord {
+                position,
+                wall_unix_ms,
+                command_hash,
+                outcome,
+            };
             if !is_valid || visit(owner, id, record).is_none() {
                 return Err(SnapshotError::Corrupt("a write with an id is not valid"));
             }
@@ -355,7 +410,16 @@ impl<'a, R: Read> Decoder<'a, R> {
             let [flag] = self.array("lease")?;
             let is_past = applied.is_some_and(|applied| granted <= applied.index);
             let id = id.filter(|_| is_past && flag <= 1).ok_or(INVALID_LEASE)?;
-            visit(id, Lease { ttl_ms, granted, is_implicit: flag == 1, key_count: 0, owner });
+            visit(
+                id,
+                Lease {
+                    ttl_ms,
+                    granted,
+                    is_implicit: flag == 1,
+                    key_count: 0,
+                    owner,
+                },
+            );
             last = Some(id);
         }
         Ok(())
@@ -370,8 +434,12 @@ impl<'a, R: Read> Decoder<'a, R> {
             let created = Index::new(self.u64("token")?);
             let length = u32::from_le_bytes(self.array("token")?);
             let token = decode_token(self.bytes(u64::from(length), "token")?);
-            let token = token.ok().filter(|token| last < Some((token.name.clone(), created)));
-            let token = token.filter(|_| Some(created) <= applied).ok_or_else(invalid)?;
+            let token = token
+                .ok()
+                .filter(|token| last < Some((token.name.clone(), created)));
+            let token = token
+                .filter(|_| Some(created) <= applied)
+                .ok_or_else(invalid)?;
             last = Some((token.name.clone(), created));
             if tokens.create(created, token) != TokenOutcome::Applied {
                 return Err(invalid());
@@ -384,7 +452,9 @@ impl<'a, R: Read> Decoder<'a, R> {
         for _ in 0..self.u64("tombstones")? {
             let id = TokenId::new(self.u64("tombstone")?);
             if tokens.tombstones.get_max() >= Some(&id) || tokens.by_id.contains_key(&id) {
-                return Err(SnapshotError::Corrupt("the tombstone of a token is not valid"));
+                return Err(SnapshotError::Corrupt(
+                    "the tombstone of a token is not valid",
+                ));
             }
             tokens.add_tombstone(id);
         }
@@ -398,7 +468,9 @@ impl<'a, R: Read> Decoder<'a, R> {
             let lost = Index::new(self.u64("restore")?)..Index::new(self.u64("restore")?);
             let is_in_order = ranges.last().is_none_or(|earlier| earlier.end < lost.start);
             if !is_in_order || lost.start > lost.end || lost.end >= next {
-                return Err(SnapshotError::Corrupt("the indexes of a restore are not valid"));
+                return Err(SnapshotError::Corrupt(
+                    "the indexes of a restore are not valid",
+                ));
             }
             ranges.push(lost);
         }
@@ -411,15 +483,29 @@ impl<'a, R: Read> Decoder<'a, R> {
         let [low, high, header @ ..] = self.array::<ENTRY_FIXED>("entry")?;
         let header = EntryHeader::decode(&mut header.as_slice()).ok_or(INVALID_ENTRY)?;
         let key = self.bytes(u16::from_le_bytes([low, high]).into(), "key")?;
-        let key = Key::new(key).map_err(|source| SnapshotError::Invalid { what: "key", source })?;
-        let length = if self.sink.is_some() { header.stored_len() } else { header.content_len() };
+        let key = Key::new(key).map_err(|source| SnapshotError::Invalid {
+            what: "key",
+            source,
+        })?;
+        let length = if self.sink.is_some() {
+            header.stored_len()
+        } else {
+            header.content_len()
+        };
         self.bytes(length as u64, "value")?;
         let Some(sink) = &mut self.sink else {
             return Ok((key, header.with_content(&self.buffer).ok_or(INVALID_ENTRY)?));
         };
         let value = Value::from_stored_bytes(&self.buffer, header.content_type_len.into())
-            .map_err(|source| SnapshotError::Invalid { what: "value", source })?;
-        Ok((key, sink.index_entry(value, header.metadata).map_err(SnapshotError::Store)?))
+            .map_err(|source| SnapshotError::Invalid {
+                what: "value",
+                source,
+            })?;
+        Ok((
+            key,
+            sink.index_entry(value, header.metadata)
+                .map_err(SnapshotError::Store)?,
+        ))
     }
 }
 
@@ -453,10 +539,12 @@ fn read_exact(
     buffer: &mut [u8],
     what: &'static str,
 ) -> Result<(), SnapshotError> {
-    reader.read_exact(buffer).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => SnapshotError::Truncated(what),
-        _ => SnapshotError::Read(error),
-    })
+    reader
+        .read_exact(buffer)
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => SnapshotError::Truncated(what),
+            _ => SnapshotError::Read(error),
+        })
 }
 
 /// A [`JoinFn`] without a second thread.

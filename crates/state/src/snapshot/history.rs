@@ -62,7 +62,11 @@ impl History {
         let earlier_changes_end = view.history_start().min(start);
         let mut view = view.blocking();
         view.changes.keep_only_unflushed_items();
-        Self { view, start, earlier_changes_end }
+        Self {
+            view,
+            start,
+            earlier_changes_end,
+        }
     }
 
     /// The index of the oldest record.
@@ -75,24 +79,36 @@ impl History {
         let mut encoder = Encoder {
             view: &self.view,
             first_wanted: self.start,
-            phase: Phase::First { earlier_changes_end: self.earlier_changes_end },
+            phase: Phase::First {
+                earlier_changes_end: self.earlier_changes_end,
+            },
             included: BTreeSet::new(),
         };
-        self.items().flat_map(move |(sequence, item)| encoder.encode(sequence, item))
+        self.items()
+            .flat_map(move |(sequence, item)| encoder.encode(sequence, item))
     }
 
     /// An error skips the rest of its table.
     fn items(&self) -> impl Iterator<Item = (Sequence, Result<Cow<'_, HistoryItem>, ReadError>)> {
         let tables = self.view.values.tables.as_deref().into_iter();
         let stored = tables.flat_map(move |tables| {
-            let spans = tables.history().iter().filter(move |span| self.start < span.indexes.end);
+            let spans = tables
+                .history()
+                .iter()
+                .filter(move |span| self.start < span.indexes.end);
             spans.flat_map(move |span| {
-                let items = tables.items(span.sequences.start).take_while_inclusive(Result::is_ok);
+                let items = tables
+                    .items(span.sequences.start)
+                    .take_while_inclusive(Result::is_ok);
                 span.sequences.clone().zip(items.map_ok(Cow::Owned))
             })
         });
         let first_unflushed = self.view.changes.flushed;
-        let unflushed = self.view.unflushed_items(first_unflushed).map(Cow::Borrowed).map(Ok);
+        let unflushed = self
+            .view
+            .unflushed_items(first_unflushed)
+            .map(Cow::Borrowed)
+            .map(Ok);
         stored.chain((first_unflushed..).zip(unflushed))
     }
 }
@@ -131,7 +147,9 @@ impl Encoder<'_> {
             return self.damage();
         };
         match std::mem::replace(&mut self.phase, Phase::Started) {
-            Phase::First { earlier_changes_end } => {
+            Phase::First {
+                earlier_changes_end,
+            } => {
                 parts.push(start_part(sequence, earlier_changes_end));
             }
             Phase::Damaged => parts.push(start_part(sequence, item.index())),
@@ -151,7 +169,9 @@ impl Encoder<'_> {
     /// The values of an item that the decoder lacks. `None` if the item or a value is damaged.
     fn values(&mut self, item: &HistoryItem) -> Option<Vec<Vec<u8>>> {
         item.check().ok()?;
-        let Some(change) = item.as_change() else { return Some(Vec::new()) };
+        let Some(change) = item.as_change() else {
+            return Some(Vec::new());
+        };
         let current = self.view.get(&change.key).and_then(IndexEntry::reference);
         let mut missing = Vec::new();
         for entry in change.entries() {
@@ -166,7 +186,12 @@ impl Encoder<'_> {
         if let Some(replaced) = change.before.as_ref().and_then(IndexEntry::reference) {
             self.included.remove(&replaced.id);
         }
-        Some(missing.iter().map(|(id, entry)| value_part(*id, entry.value())).collect())
+        Some(
+            missing
+                .iter()
+                .map(|(id, entry)| value_part(*id, entry.value()))
+                .collect(),
+        )
     }
 }
 
@@ -213,7 +238,14 @@ impl<'a> HistoryDecoder<'a> {
     /// `keys` is the result of [`super::import`] with the same sink, and `end` its frontier.
     pub fn new(keys: Option<&'a StateView>, end: Frontier, sink: &'a mut dyn HistorySink) -> Self {
         let summary = HistorySummary::default();
-        Self { keys, sink, end, values: BTreeMap::new(), next: None, summary }
+        Self {
+            keys,
+            sink,
+            end,
+            values: BTreeMap::new(),
+            next: None,
+            summary,
+        }
     }
 
     /// # Errors
@@ -229,7 +261,10 @@ impl<'a> HistoryDecoder<'a> {
             Some((&DAMAGE, [])) => {
                 self.sink.clear_history();
                 self.next = None;
-                self.summary = HistorySummary { is_damaged: true, ..HistorySummary::default() };
+                self.summary = HistorySummary {
+                    is_damaged: true,
+                    ..HistorySummary::default()
+                };
                 Ok(())
             }
             _ => Err(INVALID),
@@ -241,14 +276,24 @@ impl<'a> HistoryDecoder<'a> {
     pub fn finish(self) -> Result<HistorySummary, SnapshotError> {
         let is_at_end =
             |next: HistoryStart| next.sequence == self.end.sequence && next.index == self.end.index;
-        if self.next.is_none_or(is_at_end) { Ok(self.summary) } else { Err(INVALID) }
+        if self.next.is_none_or(is_at_end) {
+            Ok(self.summary)
+        } else {
+            Err(INVALID)
+        }
     }
 
     fn add_value(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         let (id, value) = decode_value(bytes).ok_or(INVALID)?;
         let described = reference(0, &value).ok_or(INVALID)?;
         let stored_id = self.sink.store(&value).map_err(SnapshotError::Store)?;
-        self.values.insert(id, ValueRef { id: stored_id, ..described });
+        self.values.insert(
+            id,
+            ValueRef {
+                id: stored_id,
+                ..described
+            },
+        );
         Ok(())
     }
 
@@ -284,7 +329,9 @@ impl<'a> HistoryDecoder<'a> {
 
     /// The same entry, with the id that its value has in the sink.
     fn resolve(&self, key: &Key, entry: &IndexEntry) -> Option<IndexEntry> {
-        let Some(wanted) = entry.reference() else { return Some(entry.clone()) };
+        let Some(wanted) = entry.reference() else {
+            return Some(entry.clone());
+        };
         let found = match (self.values.get(&wanted.id), self.keys) {
             (Some(included), _) => *included,
             (None, Some(keys)) => keys
@@ -293,7 +340,11 @@ impl<'a> HistoryDecoder<'a> {
                 .reference()?,
             (None, None) => wanted,
         };
-        let is_same = found == ValueRef { id: found.id, ..wanted };
+        let is_same = found
+            == ValueRef {
+                id: found.id,
+                ..wanted
+            };
         is_same.then(|| with_digest(key, IndexEntry::referring_to(found, entry.metadata())))
     }
 }
@@ -302,12 +353,19 @@ impl<'a> HistoryDecoder<'a> {
 fn decode_start(mut bytes: &[u8]) -> Option<HistoryStart> {
     let sequence = bytes.try_get_u64_le().ok()?;
     let earlier_changes_end = Index::new(bytes.try_get_u64_le().ok()?);
-    let start = HistoryStart { sequence, index: Index::default(), earlier_changes_end };
+    let start = HistoryStart {
+        sequence,
+        index: Index::default(),
+        earlier_changes_end,
+    };
     bytes.is_empty().then_some(start)
 }
 
 fn decode_value(mut bytes: &[u8]) -> Option<(u64, Value)> {
     let id = bytes.try_get_u64_le().ok()?;
     let content_type_len = bytes.try_get_u8().ok()?;
-    Some((id, Value::from_stored_bytes(bytes, content_type_len.into()).ok()?))
+    Some((
+        id,
+        Value::from_stored_bytes(bytes, content_type_len.into()).ok()?,
+    ))
 }

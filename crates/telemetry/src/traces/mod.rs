@@ -97,7 +97,13 @@ impl Traces {
         random: Random,
     ) -> Self {
         let wall_offset_ns = AtomicU64::new(0);
-        Self(Some(Arc::new(Tracer { clock, wall_offset_ns, random, sampler, spans })))
+        Self(Some(Arc::new(Tracer {
+            clock,
+            wall_offset_ns,
+            random,
+            sampler,
+            spans,
+        })))
     }
 
     /// Whether spans can be recorded at all.
@@ -109,8 +115,14 @@ impl Traces {
     /// recorded.
     pub fn exemplar(&self, context: Option<TraceContext>) -> Option<Exemplar> {
         let (tracer, context) = self.0.as_ref().zip(context)?;
-        let unix = tracer.clock.monotonic().saturating_add(tracer.wall_offset());
-        context.is_sampled.then_some(Exemplar { trace: context.trace, unix })
+        let unix = tracer
+            .clock
+            .monotonic()
+            .saturating_add(tracer.wall_offset());
+        context.is_sampled.then_some(Exemplar {
+            trace: context.trace,
+            unix,
+        })
     }
 
     /// Whether to record a received request. `incoming` is the trace context that its sender sent.
@@ -131,7 +143,9 @@ impl Traces {
         started: Option<Duration>,
     ) -> Span {
         let parent = parent.filter(|parent| parent.is_sampled);
-        let Some((tracer, parent)) = self.0.as_ref().zip(parent) else { return Span::none() };
+        let Some((tracer, parent)) = self.0.as_ref().zip(parent) else {
+            return Span::none();
+        };
         let parent = crate::context::to_span_context(parent, kind == Kind::Server);
         let mut span = tracer.spans.span_builder(name).with_kind(kind);
         span.start_time = started.map(|at| tracer.to_system_time(at));
@@ -184,7 +198,11 @@ mod tests {
     use super::*;
 
     fn incoming(is_sampled: bool) -> TraceContext {
-        TraceContext { trace: TraceId::from(5), span: 9, is_sampled }
+        TraceContext {
+            trace: TraceId::from(5),
+            span: 9,
+            is_sampled,
+        }
     }
 
     #[test]
@@ -197,10 +215,21 @@ mod tests {
         traces.end_span_at(&batch, at(5));
         drop(message);
         let spans = collector.take();
-        let [batch, message] = &spans[..] else { panic!("{spans:?}") };
-        assert_eq!((message.context.trace, message.parent), (TraceId::from(5), incoming(true)));
-        assert_eq!((batch.context.trace, batch.parent), (TraceId::from(5), message.context));
-        assert_eq!(batch.attributes, vec![KeyValue::new("bitacora.raft.first_index", 7)]);
+        let [batch, message] = &spans[..] else {
+            panic!("{spans:?}")
+        };
+        assert_eq!(
+            (message.context.trace, message.parent),
+            (TraceId::from(5), incoming(true))
+        );
+        assert_eq!(
+            (batch.context.trace, batch.parent),
+            (TraceId::from(5), message.context)
+        );
+        assert_eq!(
+            batch.attributes,
+            vec![KeyValue::new("bitacora.raft.first_index", 7)]
+        );
         assert_eq!((batch.started, batch.ended), (at(2), at(5)));
     }
 

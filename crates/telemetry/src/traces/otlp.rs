@@ -59,20 +59,33 @@ impl Exporter {
         };
         let waiting = AtomicUsize::new(0);
         let is_failing = AtomicBool::new(false);
-        let queue =
-            Arc::new(Queue { waiting, capacity: settings.queue_spans, is_failing, metrics });
+        let queue = Arc::new(Queue {
+            waiting,
+            capacity: settings.queue_spans,
+            is_failing,
+            metrics,
+        });
         let config = BatchConfigBuilder::default()
             .with_max_queue_size(settings.queue_spans)
             .with_max_export_batch_size(settings.batch_spans)
             .with_scheduled_delay(settings.delay);
-        let exporter = SpanCounting { inner, queue: queue.clone() };
+        let exporter = SpanCounting {
+            inner,
+            queue: queue.clone(),
+        };
         let inner = BatchSpanProcessor::new(exporter, config.build());
         let provider = SdkTracerProvider::builder()
             // Sampling happens earlier: an unsampled request has no span.
             .with_sampler(Sampler::AlwaysOn)
             .with_resource(resource(node))
-            .with_span_processor(SpanCounting { inner, queue: queue.clone() });
-        Ok(Self { provider: provider.build(), queue })
+            .with_span_processor(SpanCounting {
+                inner,
+                queue: queue.clone(),
+            });
+        Ok(Self {
+            provider: provider.build(),
+            queue,
+        })
     }
 
     /// Creates the spans of this node.
@@ -99,9 +112,16 @@ impl Exporter {
 /// The HTTP client for a machine without CA certificates, such as a container that has only this
 /// binary: the library's own client does not start there. It reaches collectors without TLS.
 fn client_without_roots() -> Option<Client> {
-    let build = || Client::builder().tls_certs_only([]).timeout(SEND_TIMEOUT).build();
+    let build = || {
+        Client::builder()
+            .tls_certs_only([])
+            .timeout(SEND_TIMEOUT)
+            .build()
+    };
     // This client must not be created on a thread that runs tasks.
-    let thread = std::thread::Builder::new().name("traces-client".to_owned()).spawn(build);
+    let thread = std::thread::Builder::new()
+        .name("traces-client".to_owned())
+        .spawn(build);
     thread.ok()?.join().ok()?.ok()
 }
 
@@ -142,7 +162,9 @@ impl SpanProcessor for SpanCounting<BatchSpanProcessor> {
 /// version.
 fn resource(node: &NodeName) -> Resource {
     let from_env = Resource::builder().build();
-    let service = from_env.get(&Key::from_static_str("service.name")).map(|name| name.to_string());
+    let service = from_env
+        .get(&Key::from_static_str("service.name"))
+        .map(|name| name.to_string());
     let is_named = service.is_some_and(|name| !name.starts_with("unknown_service"));
     let mut all = Resource::builder()
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))

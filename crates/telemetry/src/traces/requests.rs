@@ -29,12 +29,15 @@ pub(super) fn layer(tracer: SdkTracer) -> RequestLayer {
     let filter = dynamic_filter_fn(move |span, context| {
         is_ours(span) && (span.target() == ROOT_TARGET || context.lookup_current().is_some())
     });
-    let filter =
-        filter
-            .with_callsite_filter(move |it| {
-                if is_ours(it) { Interest::sometimes() } else { Interest::never() }
-            })
-            .with_max_level_hint(LevelFilter::INFO);
+    let filter = filter
+        .with_callsite_filter(move |it| {
+            if is_ours(it) {
+                Interest::sometimes()
+            } else {
+                Interest::never()
+            }
+        })
+        .with_max_level_hint(LevelFilter::INFO);
     tracing_opentelemetry::layer()
         .with_tracer(tracer)
         .with_location(false)
@@ -86,19 +89,29 @@ pub(crate) mod tests {
     #[test]
     fn a_function_with_the_attribute_has_a_span_where_a_recorded_request_calls_it() {
         let (layer, collector) = collecting_layer();
-        let client = TraceContext { trace: TraceId::from(5), span: 9, is_sampled: true };
+        let client = TraceContext {
+            trace: TraceId::from(5),
+            span: 9,
+            is_sampled: true,
+        };
         tracing::subscriber::with_default(Registry::default().with(layer), || {
             assert_eq!(work(), None);
             assert_eq!(
                 request_span("GET /v1/kv", Some(client)).in_scope(work),
                 Some(TraceId::from(5))
             );
-            assert_ne!(request_span("GET /v1/kv", None).in_scope(work), Some(TraceId::from(5)));
+            assert_ne!(
+                request_span("GET /v1/kv", None).in_scope(work),
+                Some(TraceId::from(5))
+            );
             assert_eq!(work(), None);
         });
         let spans = collector.take();
         let names: Vec<_> = spans.iter().map(|span| span.name.as_str()).collect();
         assert_eq!(names, ["work", "GET /v1/kv", "work", "GET /v1/kv"]);
-        assert_eq!((spans[0].parent, spans[1].parent), (spans[1].context, client));
+        assert_eq!(
+            (spans[0].parent, spans[1].parent),
+            (spans[1].context, client)
+        );
     }
 }

@@ -13,8 +13,14 @@ use opentelemetry_sdk::trace::{Sampler as SdkSampler, SamplingDecision, ShouldSa
 
 use crate::context::TraceContext;
 
-const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
-const PROTOCOLS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
+const ENDPOINTS: [&str; 2] = [
+    "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+    "OTEL_EXPORTER_OTLP_ENDPOINT",
+];
+const PROTOCOLS: [&str; 2] = [
+    "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL",
+    "OTEL_EXPORTER_OTLP_PROTOCOL",
+];
 const PROTOCOL: &str = "http/protobuf";
 /// Maximum number of spans that wait for the exporter: minimum, default and maximum of the option.
 /// The library allocates the memory for them at the start.
@@ -53,7 +59,10 @@ pub struct Sampler {
 
 impl Default for Sampler {
     fn default() -> Self {
-        Self { is_parent_based: true, ratio: 1.0 }
+        Self {
+            is_parent_based: true,
+            ratio: 1.0,
+        }
     }
 }
 
@@ -66,7 +75,9 @@ impl Settings {
         let arg = get("OTEL_TRACES_SAMPLER_ARG");
         let sampler = sampler(name.as_deref(), arg.as_deref(), &mut warnings);
         let mut number = |name: &str, (min, default, max): (usize, usize, usize)| {
-            let Some(text) = get(name) else { return default };
+            let Some(text) = get(name) else {
+                return default;
+            };
             match text.trim().parse::<usize>() {
                 Ok(number) if (min..=max).contains(&number) => number,
                 _ => {
@@ -103,7 +114,14 @@ impl Settings {
             );
             is_enabled = false;
         }
-        Self { is_enabled, sampler, queue_spans, batch_spans, delay, warnings }
+        Self {
+            is_enabled,
+            sampler,
+            queue_spans,
+            batch_spans,
+            delay,
+            warnings,
+        }
     }
 }
 
@@ -133,7 +151,10 @@ fn sampler(name: Option<&str>, arg: Option<&str>, warnings: &mut Vec<String>) ->
             return Sampler::default();
         }
     };
-    Sampler { is_parent_based: root.is_some(), ratio }
+    Sampler {
+        is_parent_based: root.is_some(),
+        ratio,
+    }
 }
 
 impl Sampler {
@@ -173,7 +194,11 @@ mod tests {
         assert!(!read(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "  ")]).is_enabled);
         assert!(!read(&[ON, ("OTEL_SDK_DISABLED", "TRUE")]).is_enabled);
         assert!(!read(&[ON, ("OTEL_TRACES_EXPORTER", "none")]).is_enabled);
-        assert!(read(&[ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")]).warnings.is_empty());
+        assert!(
+            read(&[ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")])
+                .warnings
+                .is_empty()
+        );
     }
 
     #[test]
@@ -184,12 +209,26 @@ mod tests {
         ] {
             let settings = read(&variables);
             assert!(!settings.is_enabled);
-            assert!(settings.warnings[0].starts_with("traces are off"), "{settings:?}");
+            assert!(
+                settings.warnings[0].starts_with("traces are off"),
+                "{settings:?}"
+            );
         }
-        for (name, arg) in [("traceidratio", "2"), ("traceidratio", "x"), ("jaeger_remote", "1")] {
-            let variables = [ON, ("OTEL_TRACES_SAMPLER", name), ("OTEL_TRACES_SAMPLER_ARG", arg)];
+        for (name, arg) in [
+            ("traceidratio", "2"),
+            ("traceidratio", "x"),
+            ("jaeger_remote", "1"),
+        ] {
+            let variables = [
+                ON,
+                ("OTEL_TRACES_SAMPLER", name),
+                ("OTEL_TRACES_SAMPLER_ARG", arg),
+            ];
             let settings = read(&variables);
-            assert!(settings.is_enabled && settings.warnings.len() == 1, "{settings:?}");
+            assert!(
+                settings.is_enabled && settings.warnings.len() == 1,
+                "{settings:?}"
+            );
             assert!(settings.sampler.is_sampled(None, TraceId::from(1)));
         }
     }
@@ -215,8 +254,13 @@ mod tests {
 
     #[test]
     fn the_standard_samplers_decide_as_they_are_named() {
-        let parent =
-            |is_sampled| Some(TraceContext { trace: TraceId::from(1), span: 1, is_sampled });
+        let parent = |is_sampled| {
+            Some(TraceContext {
+                trace: TraceId::from(1),
+                span: 1,
+                is_sampled,
+            })
+        };
         for (name, arg, alone, sampled, unsampled) in [
             ("always_on", "", true, true, true),
             ("always_off", "", false, false, false),
@@ -226,8 +270,11 @@ mod tests {
             ("traceidratio", "1", true, true, true),
             ("parentbased_traceidratio", "0", false, true, false),
         ] {
-            let sampler =
-                read(&[("OTEL_TRACES_SAMPLER", name), ("OTEL_TRACES_SAMPLER_ARG", arg)]).sampler;
+            let sampler = read(&[
+                ("OTEL_TRACES_SAMPLER", name),
+                ("OTEL_TRACES_SAMPLER_ARG", arg),
+            ])
+            .sampler;
             let decisions = [None, parent(true), parent(false)];
             let decisions =
                 decisions.map(|incoming| sampler.is_sampled(incoming, TraceId::from(1)));
@@ -237,10 +284,15 @@ mod tests {
 
     #[test]
     fn a_ratio_records_about_that_share_of_traces() {
-        let sampler = Sampler { is_parent_based: true, ratio: 0.01 };
+        let sampler = Sampler {
+            is_parent_based: true,
+            ratio: 0.01,
+        };
         let random = bitacora_os::random::Random::from_seed(3);
         let trace = || TraceId::from_bytes(random.next_bytes16());
-        let recorded = (0..100_000).filter(|_| sampler.is_sampled(None, trace())).count();
+        let recorded = (0..100_000)
+            .filter(|_| sampler.is_sampled(None, trace()))
+            .count();
         assert!((800..1200).contains(&recorded), "{recorded}");
     }
 }

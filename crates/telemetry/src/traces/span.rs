@@ -41,7 +41,11 @@ impl Span {
 
     /// The recorded span behind a `tracing` span.
     pub fn from_tracing(span: &tracing::Span) -> Self {
-        if span.is_none() { Self::none() } else { Self(span.context()) }
+        if span.is_none() {
+            Self::none()
+        } else {
+            Self(span.context())
+        }
     }
 
     /// Whether the span is recorded. If not, expensive attributes need not be computed.
@@ -51,13 +55,16 @@ impl Span {
 
     /// The trace and the id of this span; `None` if it is not recorded.
     pub fn context(&self) -> Option<TraceContext> {
-        self.is_recorded().then(|| crate::context::from_span_context(self.0.span().span_context()))
+        self.is_recorded()
+            .then(|| crate::context::from_span_context(self.0.span().span_context()))
     }
 
     /// Adds an attribute.
     pub fn set_attribute(&self, name: &'static str, value: impl Into<Value>) {
         if self.is_recorded() {
-            self.0.span().set_attribute(KeyValue::new(name, value.into().0));
+            self.0
+                .span()
+                .set_attribute(KeyValue::new(name, value.into().0));
         }
     }
 
@@ -70,7 +77,9 @@ impl Span {
 
     /// Adds another span for which this operation is done too.
     pub fn add_link(&self, other: TraceContext) {
-        self.0.span().add_link(crate::context::to_span_context(other, true), Vec::new());
+        self.0
+            .span()
+            .add_link(crate::context::to_span_context(other, true), Vec::new());
     }
 
     /// Marks the operation as failed.

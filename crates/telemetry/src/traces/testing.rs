@@ -84,5 +84,8 @@ impl SpanProcessor for SpanCollector {
 pub fn collecting_traces(sampler: Sampler) -> (Traces, SpanCollector) {
     let collector = SpanCollector::default();
     let clock = Arc::new(ManualClock::default());
-    (Traces::with_tracer(collector.tracer(), sampler, clock, Random::from_seed(7)), collector)
+    (
+        Traces::with_tracer(collector.tracer(), sampler, clock, Random::from_seed(7)),
+        collector,
+    )
 }

@@ -76,7 +76,12 @@ pub(super) struct Register<'a> {
 impl<'a> Register<'a> {
     /// `numbers` are the operations on the key.
     pub(super) fn new(writes: &'a WriteMap<'a>, key: &'a str, numbers: &BTreeSet<usize>) -> Self {
-        let mut register = Self { writes, key, steps: Vec::new(), unobserved: Vec::new() };
+        let mut register = Self {
+            writes,
+            key,
+            steps: Vec::new(),
+            unobserved: Vec::new(),
+        };
         let first_observed = register.first_observed(numbers);
         for number in numbers {
             register.add_operation(*number, first_observed.get(number).copied());
@@ -88,22 +93,34 @@ impl<'a> Register<'a> {
         let constraints = register.steps.iter().map(|step| step.constraint);
         let constraints =
             constraints.chain(register.unobserved.iter().map(|group| group.constraint));
-        let constraints: Vec<Constraint> =
-            constraints.filter(|constraint| *constraint != Constraint::Anything).collect();
-        register
-            .unobserved
-            .retain(|group| constraints.iter().any(|constraint| constraint.holds(group.effect)));
+        let constraints: Vec<Constraint> = constraints
+            .filter(|constraint| *constraint != Constraint::Anything)
+            .collect();
+        register.unobserved.retain(|group| {
+            constraints
+                .iter()
+                .any(|constraint| constraint.holds(group.effect))
+        });
         register
     }
 
     /// The writes that other operations saw, and when the first of these returned.
     fn first_observed(&self, numbers: &BTreeSet<usize>) -> HashMap<usize, u64> {
         let mut first_observed = HashMap::new();
-        for operation in numbers.iter().filter_map(|number| self.writes.operations.get(*number)) {
-            let by_value =
-                operation.found_value().and_then(|found| self.writes.writer(&found.value));
-            let by_value = by_value.filter(|(_, key)| *key == self.key).map(|(number, _)| number);
-            let named = match (&operation.outcome, operation.change().map(Change::condition)) {
+        for operation in numbers
+            .iter()
+            .filter_map(|number| self.writes.operations.get(*number))
+        {
+            let by_value = operation
+                .found_value()
+                .and_then(|found| self.writes.writer(&found.value));
+            let by_value = by_value
+                .filter(|(_, key)| *key == self.key)
+                .map(|(number, _)| number);
+            let named = match (
+                &operation.outcome,
+                operation.change().map(Change::condition),
+            ) {
                 (Outcome::PreconditionFailed { actual }, _) => *actual,
                 (Outcome::Changed { .. }, Some(Condition::ModifiedAt(index))) => Some(index),
                 _ => None,
@@ -118,8 +135,12 @@ impl<'a> Register<'a> {
 
     /// Adds an operation. `observed_ns` is the time by which another operation had seen it.
     fn add_operation(&mut self, number: usize, observed_ns: Option<u64>) {
-        let Some(operation) = self.writes.operations.get(number) else { return };
-        let Some(constraint) = self.constraint(operation) else { return };
+        let Some(operation) = self.writes.operations.get(number) else {
+            return;
+        };
+        let Some(constraint) = self.constraint(operation) else {
+            return;
+        };
         let call = operation.call_ns;
         let due = match operation.outcome {
             Outcome::Unknown => observed_ns,
@@ -130,13 +151,22 @@ impl<'a> Register<'a> {
                 // A delete of a key that does not exist changes nothing, so it is treated like a
                 // read.
                 let effect = effect.filter(|effect| constraint != Constraint::Exactly(*effect));
-                self.steps.push(Step { number, call, due: due.max(call), constraint, effect });
+                self.steps.push(Step {
+                    number,
+                    call,
+                    due: due.max(call),
+                    constraint,
+                    effect,
+                });
             }
             (None, Some(effect)) => {
                 // Its index may be known, because an operation saw another key that it has set.
                 let has_index = self.writes.position(number).is_some();
-                let effect =
-                    if effect == State::Absent || has_index { effect } else { State::Unobserved };
+                let effect = if effect == State::Absent || has_index {
+                    effect
+                } else {
+                    State::Unobserved
+                };
                 let is_equivalent = |group: &&mut UnobservedWrites| {
                     (group.constraint, group.effect) == (constraint, effect)
                 };
@@ -172,7 +202,9 @@ impl<'a> Register<'a> {
                 }
             }
             Outcome::PreconditionFailed { actual: None } => Constraint::Exactly(State::Absent),
-            Outcome::PreconditionFailed { actual: Some(index) } => self.index_constraint(*index),
+            Outcome::PreconditionFailed {
+                actual: Some(index),
+            } => self.index_constraint(*index),
             Outcome::Read { found, .. } => match (operation.read_key()?, found) {
                 ((_, Consistency::Stale), _) => return None,
                 (_, None) => Constraint::Exactly(State::Absent),
@@ -197,8 +229,9 @@ impl<'a> Register<'a> {
     /// that no operation saw.
     fn index_constraint(&self, index: u64) -> Constraint {
         let number = self.writes.operation_at(index);
-        number
-            .map_or(Constraint::Exactly(State::Unobserved), |number| self.write_constraint(number))
+        number.map_or(Constraint::Exactly(State::Unobserved), |number| {
+            self.write_constraint(number)
+        })
     }
 
     fn write_constraint(&self, number: usize) -> Constraint {
@@ -211,10 +244,16 @@ impl<'a> Register<'a> {
     /// What the register holds after the operation, if the operation happened or may have happened.
     fn effect(&self, number: usize) -> Option<State> {
         let operation = self.writes.operations.get(number)?;
-        if !matches!(operation.outcome, Outcome::Changed { .. } | Outcome::Unknown) {
+        if !matches!(
+            operation.outcome,
+            Outcome::Changed { .. } | Outcome::Unknown
+        ) {
             return None;
         }
-        let (_, value) = operation.change()?.effects().find(|(key, _)| *key == self.key)?;
+        let (_, value) = operation
+            .change()?
+            .effects()
+            .find(|(key, _)| *key == self.key)?;
         Some(value.map_or(State::Absent, |_| State::WrittenBy(number)))
     }
 }

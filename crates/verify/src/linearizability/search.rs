@@ -99,7 +99,12 @@ impl<'a> Search<'a> {
                 let moves = self.moves(&next);
                 self.moves.extend(moves.into_iter().rev());
             }
-            let Some(Move { from, unobserved, step }) = self.moves.pop() else {
+            let Some(Move {
+                from,
+                unobserved,
+                step,
+            }) = self.moves.pop()
+            else {
                 return SearchResult::Violated(self.violation());
             };
             self.backtrack_to(from);
@@ -128,7 +133,10 @@ impl<'a> Search<'a> {
 
     /// The remaining steps that were called before any remaining step was due.
     fn candidates(&self) -> Candidates {
-        let mut next = Candidates { steps: Vec::new(), deadline: u64::MAX };
+        let mut next = Candidates {
+            steps: Vec::new(),
+            deadline: u64::MAX,
+        };
         for step in &self.remaining {
             if step.call > next.deadline {
                 break;
@@ -161,7 +169,10 @@ impl<'a> Search<'a> {
     fn may_overwrite(&self, own: Constraint) -> bool {
         let sees_it = usize::from(own == Constraint::Exactly(self.state));
         !matches!(self.state, State::WrittenBy(_))
-            || self.pending_reads.get(&self.state).is_none_or(|wanted| *wanted <= sees_it)
+            || self
+                .pending_reads
+                .get(&self.state)
+                .is_none_or(|wanted| *wanted <= sees_it)
     }
 
     /// Finds the chains of unknown writes that extend the given one and satisfy the step.
@@ -174,7 +185,11 @@ impl<'a> Search<'a> {
     ) {
         let state = chain.last().map_or(self.state, |group| group.effect);
         if !chain.is_empty() && step.constraint.holds(state) {
-            moves.push(Move { from: self.trail.len(), unobserved: chain.clone(), step });
+            moves.push(Move {
+                from: self.trail.len(),
+                unobserved: chain.clone(),
+                step,
+            });
             return;
         }
         if chain.len() == UNOBSERVED_CHAIN_MAX {
@@ -234,20 +249,34 @@ impl<'a> Search<'a> {
     }
 
     fn record_furthest(&mut self, next: &[Step]) {
-        let done = self.register.steps.len().saturating_sub(self.remaining.len());
+        let done = self
+            .register
+            .steps
+            .len()
+            .saturating_sub(self.remaining.len());
         if done <= self.furthest.done && !self.furthest.next.is_empty() {
             return;
         }
-        let steps = self.trail.iter().rev().filter_map(|(entry, _)| match entry {
-            TrailEntry::Step(step) => Some(step.number),
-            TrailEntry::Unobserved(_) => None,
-        });
+        let steps = self
+            .trail
+            .iter()
+            .rev()
+            .filter_map(|(entry, _)| match entry {
+                TrailEntry::Step(step) => Some(step.number),
+                TrailEntry::Unobserved(_) => None,
+            });
         let mut before: Vec<usize> = steps.take(REPORTED_STEPS_MAX).collect();
         before.reverse();
         let state = self.state;
         let pending_reader = self.pending_reader();
         let next = next.to_vec();
-        self.furthest = FurthestPoint { done, before, state, pending_reader, next };
+        self.furthest = FurthestPoint {
+            done,
+            before,
+            state,
+            pending_reader,
+            next,
+        };
     }
 
     /// A step that must still see the current state.
@@ -263,7 +292,13 @@ impl<'a> Search<'a> {
 
     /// Explains why the search is stuck at the furthest point.
     fn violation(&self) -> Violation {
-        let FurthestPoint { done, before, state, pending_reader, next } = &self.furthest;
+        let FurthestPoint {
+            done,
+            before,
+            state,
+            pending_reader,
+            next,
+        } = &self.furthest;
         let mut involved = before.clone();
         let reported = next.iter().take(REPORTED_CANDIDATES_MAX);
         involved.extend(reported.clone().map(|step| step.number));
@@ -293,7 +328,10 @@ impl<'a> Search<'a> {
                 format!("#{number} fits, but then no order is possible")
             }
             (Constraint::Exactly(wanted), _) => {
-                format!("#{number} says that the key {}", self.describe_state(wanted))
+                format!(
+                    "#{number} says that the key {}",
+                    self.describe_state(wanted)
+                )
             }
             (Constraint::Present, _) => format!("#{number} says that the key existed"),
             (Constraint::Anything | Constraint::Impossible, _) => {
@@ -311,7 +349,9 @@ impl<'a> Search<'a> {
         let operation = self.register.writes.operations.get(number);
         let change = operation.and_then(Operation::change).into_iter();
         let mut effects = change.flat_map(Change::effects);
-        let value = effects.find(|(key, _)| *key == self.register.key).and_then(|(_, value)| value);
+        let value = effects
+            .find(|(key, _)| *key == self.register.key)
+            .and_then(|(_, value)| value);
         format!("had the value {}", printable(value.unwrap_or_default()))
     }
 }

@@ -31,7 +31,15 @@ impl<'a> State<'a> {
             if let Some(value) = value {
                 let created = before.map_or(index, |before| before.created);
                 let version = before.map_or(0, |before| before.version).saturating_add(1);
-                self.0.insert(key, KeyState { value, modified: index, created, version });
+                self.0.insert(
+                    key,
+                    KeyState {
+                        value,
+                        modified: index,
+                        created,
+                        version,
+                    },
+                );
             }
         }
     }
@@ -60,7 +68,9 @@ pub(super) fn check(
         let number = by_index.get(index);
         let operation = number.and_then(|number| history.operations.get(*number));
         // An entry that belongs to an operation, but has no change, is a delete of a missing key.
-        let Some(change) = entry.change.as_ref().or_else(|| operation?.change()) else { continue };
+        let Some(change) = entry.change.as_ref().or_else(|| operation?.change()) else {
+            continue;
+        };
         let key = change.effects().next().map_or("", |(key, _)| key);
         let before = state.modified(key);
         let changed = entry.change.is_some() || before.is_none();
@@ -81,23 +91,34 @@ pub(super) fn check(
             continue;
         }
         let message = format!("data was read at index {index}, but the log ends at {last}");
-        let read = if let Checkpoint::Read(number, ..) = checkpoint { Some(number) } else { None };
+        let read = if let Checkpoint::Read(number, ..) = checkpoint {
+            Some(number)
+        } else {
+            None
+        };
         out.push(Violation::new(Rule::Replay, read, message));
     }
 }
 
 /// Reads and scans, ordered by their index.
 fn checkpoints(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
-    let reads = history.operations.iter().enumerate().filter_map(|(number, operation)| {
-        let (key, _) = operation.read_key()?;
-        match &operation.outcome {
-            Outcome::Read { index, found } => {
-                Some((*index, Checkpoint::Read(number, key, found.as_ref())))
+    let reads = history
+        .operations
+        .iter()
+        .enumerate()
+        .filter_map(|(number, operation)| {
+            let (key, _) = operation.read_key()?;
+            match &operation.outcome {
+                Outcome::Read { index, found } => {
+                    Some((*index, Checkpoint::Read(number, key, found.as_ref())))
+                }
+                _ => None,
             }
-            _ => None,
-        }
-    });
-    let scans = history.scans.iter().map(|scan| (scan.index, Checkpoint::Scan(scan)));
+        });
+    let scans = history
+        .scans
+        .iter()
+        .map(|scan| (scan.index, Checkpoint::Scan(scan)));
     let mut checkpoints: Vec<_> = reads.chain(scans).collect();
     checkpoints.sort_by_key(|(index, _)| *index);
     checkpoints
@@ -109,9 +130,14 @@ fn outcome_mismatch(operation: &Operation, changed: bool, before: Option<u64>) -
         Outcome::Changed { .. } if !changed => {
             Some("the delete was acknowledged, but its record has no change".to_owned())
         }
-        Outcome::Changed { existed: Some(existed), .. } if *existed != before.is_some() => {
+        Outcome::Changed {
+            existed: Some(existed),
+            ..
+        } if *existed != before.is_some() => {
             let was = if *existed { "existed" } else { "did not exist" };
-            Some(format!("the response says that the key {was}, but the log says otherwise"))
+            Some(format!(
+                "the response says that the key {was}, but the log says otherwise"
+            ))
         }
         _ if changed && !operation.change()?.condition().holds(before) => {
             Some("the change was applied, but its condition did not hold".to_owned())
@@ -130,11 +156,16 @@ fn compare(
         Checkpoint::Read(number, key, found) => {
             coverage.reads += 1;
             let stored = state.0.get(key);
-            let read = found.map(|VersionedValue { value, modify_index }| KeyState {
-                value,
-                modified: *modify_index,
-                ..stored.copied().unwrap_or_default()
-            });
+            let read = found.map(
+                |VersionedValue {
+                     value,
+                     modify_index,
+                 }| KeyState {
+                    value,
+                    modified: *modify_index,
+                    ..stored.copied().unwrap_or_default()
+                },
+            );
             if read.as_ref() != stored {
                 let read = describe_key(read.as_ref());
                 let stored = describe_key(stored);
@@ -152,10 +183,20 @@ fn compare(
 fn describe_key(stored: Option<&KeyState<'_>>) -> String {
     match stored {
         None => "nothing".to_owned(),
-        Some(KeyState { value, modified, version: 0, .. }) => {
+        Some(KeyState {
+            value,
+            modified,
+            version: 0,
+            ..
+        }) => {
             format!("{}, changed at {modified}", printable(value))
         }
-        Some(KeyState { value, modified, created, version }) => {
+        Some(KeyState {
+            value,
+            modified,
+            created,
+            version,
+        }) => {
             let value = printable(value);
             format!("{value}, changed at {modified}, created at {created}, version {version}")
         }
@@ -165,7 +206,14 @@ fn describe_key(stored: Option<&KeyState<'_>>) -> String {
 /// The first key of a scan that differs from the log.
 fn scan_mismatch(state: &State<'_>, scan: &Scan) -> Option<Violation> {
     let mut scanned: HashMap<&str, KeyState<'_>> = HashMap::new();
-    for ScannedKey { key, value, modify_index, create_index, version } in &scan.items {
+    for ScannedKey {
+        key,
+        value,
+        modify_index,
+        create_index,
+        version,
+    } in &scan.items
+    {
         let log = state.0.get(key.as_str()).copied().unwrap_or_default();
         let stored = KeyState {
             value,
@@ -177,7 +225,9 @@ fn scan_mismatch(state: &State<'_>, scan: &Scan) -> Option<Violation> {
     }
     let mut keys: Vec<&str> = scanned.keys().chain(state.0.keys()).copied().collect();
     keys.sort_unstable();
-    let key = keys.into_iter().find(|key| scanned.get(key) != state.0.get(key))?;
+    let key = keys
+        .into_iter()
+        .find(|key| scanned.get(key) != state.0.get(key))?;
     let message = format!(
         "at index {} {} has {}, but the log says {}",
         scan.index,

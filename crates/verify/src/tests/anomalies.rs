@@ -8,12 +8,22 @@ fn with_log(mut history: History, entries: &[(u64, Option<Action>)]) -> History 
             Action::Change(change) => change,
             Action::Get { .. } => panic!("a log has no reads"),
         });
-        Entry { index: *index, term: 1, change }
+        Entry {
+            index: *index,
+            term: 1,
+            change,
+        }
     };
     let entries: Vec<Entry> = entries.iter().map(entry).collect();
     history.head.log_from = Some(0);
-    history.logs.push(NodeLog { node: "node1".into(), entries: entries.clone() });
-    history.logs.push(NodeLog { node: "node2".into(), entries });
+    history.logs.push(NodeLog {
+        node: "node1".into(),
+        entries: entries.clone(),
+    });
+    history.logs.push(NodeLog {
+        node: "node2".into(),
+        entries,
+    });
     history
 }
 
@@ -31,13 +41,20 @@ fn a_stale_read_breaks_even_if_the_store_lies_about_its_index() {
     assert_violates(&liar, Rule::RealTime);
     // If the client asks for a stale read, it is allowed.
     let stale = (stale_get(), read_value(1, "a", 1));
-    assert_holds(&sequential(&[(put("a"), acked(1)), (put("b"), acked(2)), stale]));
+    assert_holds(&sequential(&[
+        (put("a"), acked(1)),
+        (put("b"), acked(2)),
+        stale,
+    ]));
 }
 
 #[test]
 fn operations_that_overlap_may_come_in_either_order() {
-    let mut history =
-        sequential(&[(put("a"), acked(2)), (put("b"), acked(1)), (get(), read_value(2, "a", 2))]);
+    let mut history = sequential(&[
+        (put("a"), acked(2)),
+        (put("b"), acked(1)),
+        (get(), read_value(2, "a", 2)),
+    ]);
     assert_violates(&history, Rule::RealTime);
     history.operations[1].call_ns = 5;
     assert_holds(&history);
@@ -70,10 +87,22 @@ fn an_unknown_write_may_land_late_or_never_but_not_twice() {
         steps.extend(reads.map(|read| (get(), read)));
         sequential(&steps)
     };
-    assert_holds(&lost([read_value(1, "a", 1), read_value(1, "a", 1), read_value(2, "u", 2)]));
-    assert_holds(&lost([read_value(1, "a", 1), read_value(1, "a", 1), read_value(1, "a", 1)]));
+    assert_holds(&lost([
+        read_value(1, "a", 1),
+        read_value(1, "a", 1),
+        read_value(2, "u", 2),
+    ]));
+    assert_holds(&lost([
+        read_value(1, "a", 1),
+        read_value(1, "a", 1),
+        read_value(1, "a", 1),
+    ]));
     // The value was there, then not, then there again.
-    let back = lost([read_value(2, "u", 2), read_value(2, "a", 1), read_value(3, "u", 3)]);
+    let back = lost([
+        read_value(2, "u", 2),
+        read_value(2, "a", 1),
+        read_value(3, "u", 3),
+    ]);
     assert!(!is_linearizable(&back));
     assert_violates(&back, Rule::Duplicate);
     // The write happened, was overwritten, and happened again.
@@ -94,7 +123,14 @@ fn an_unknown_delete_explains_that_a_key_is_gone_but_only_once() {
         (delete(), Outcome::Unknown),
         (get(), read_value(1, "a", 1)),
         (get(), read_absent(2)),
-        (put("b"), Outcome::Changed { index: 3, term: 1, existed: Some(false) }),
+        (
+            put("b"),
+            Outcome::Changed {
+                index: 3,
+                term: 1,
+                existed: Some(false),
+            },
+        ),
     ];
     assert_holds(&sequential(&steps));
     let mut without = steps.clone();
@@ -103,12 +139,19 @@ fn an_unknown_delete_explains_that_a_key_is_gone_but_only_once() {
     assert!(!is_linearizable(&sequential(&without)));
     let mut again = steps;
     again.push((get(), read_absent(4)));
-    assert!(!is_linearizable(&sequential(&again)), "one delete, two disappearances");
+    assert!(
+        !is_linearizable(&sequential(&again)),
+        "one delete, two disappearances"
+    );
 }
 
 #[test]
 fn an_unobserved_write_can_explain_a_response() {
-    let existed = |existed| Outcome::Changed { index: 2, term: 1, existed: Some(existed) };
+    let existed = |existed| Outcome::Changed {
+        index: 2,
+        term: 1,
+        existed: Some(existed),
+    };
     let history = sequential(&[(put("u"), Outcome::Unknown), (put("b"), existed(true))]);
     assert_holds(&history);
     let never = sequential(&[(put("u"), Outcome::NotApplied), (put("b"), existed(true))]);
@@ -135,8 +178,10 @@ fn a_value_that_nobody_wrote_is_a_phantom() {
         Rule::Phantom,
     );
     let mut elsewhere = sequential(&[(put("a"), acked(1)), (get(), read_value(1, "a", 1))]);
-    elsewhere.operations[1].action =
-        Action::Get { key: "other".into(), consistency: Consistency::Stale };
+    elsewhere.operations[1].action = Action::Get {
+        key: "other".into(),
+        consistency: Consistency::Stale,
+    };
     assert_violates(&elsewhere, Rule::Phantom);
 }
 
@@ -165,7 +210,11 @@ fn even_a_stale_read_cannot_see_a_future_write() {
 #[test]
 fn a_stale_read_matches_the_state_at_its_index() {
     let steps = |read: Outcome| {
-        sequential(&[(put("a"), acked(1)), (put("b"), acked(3)), (stale_get(), read)])
+        sequential(&[
+            (put("a"), acked(1)),
+            (put("b"), acked(3)),
+            (stale_get(), read),
+        ])
     };
     assert_holds(&steps(read_value(2, "a", 1)));
     assert_violates(&steps(read_value(3, "a", 1)), Rule::ReadAtIndex);
@@ -181,7 +230,11 @@ fn one_index_belongs_to_one_write_and_terms_grow() {
     assert_violates(&history, Rule::Duplicate);
     history.operations[1].outcome = acked(2);
     assert_holds(&history);
-    history.operations[0].outcome = Outcome::Changed { index: 1, term: 2, existed: None };
+    history.operations[0].outcome = Outcome::Changed {
+        index: 1,
+        term: 2,
+        existed: None,
+    };
     assert_violates(&history, Rule::Term);
 }
 
@@ -201,20 +254,37 @@ fn two_conditional_writes_do_not_both_replace_the_same_version() {
 #[test]
 fn preconditions_must_match_the_prior_state() {
     let absent = |index| (put_if("b", Condition::Absent), acked(index));
-    assert_violates(&sequential(&[(put("a"), acked(1)), absent(2)]), Rule::Precondition);
-    assert_holds(&sequential(&[(put("a"), acked(1)), (delete(), acked(2)), absent(3)]));
+    assert_violates(
+        &sequential(&[(put("a"), acked(1)), absent(2)]),
+        Rule::Precondition,
+    );
+    assert_holds(&sequential(&[
+        (put("a"), acked(1)),
+        (delete(), acked(2)),
+        absent(3),
+    ]));
     let present = (put_if("b", Condition::Present), acked(2));
     assert_violates(
         &sequential(&[(put("a"), acked(0)), (delete(), acked(1)), present]),
         Rule::Precondition,
     );
-    let deleted = Outcome::Changed { index: 2, term: 1, existed: Some(false) };
-    assert_violates(&sequential(&[(put("a"), acked(1)), (delete(), deleted)]), Rule::Precondition);
+    let deleted = Outcome::Changed {
+        index: 2,
+        term: 1,
+        existed: Some(false),
+    };
+    assert_violates(
+        &sequential(&[(put("a"), acked(1)), (delete(), deleted)]),
+        Rule::Precondition,
+    );
 }
 
 #[test]
 fn a_malformed_history_is_rejected() {
-    assert_violates(&sequential(&[(put("a"), acked(1)), (put("a"), acked(2))]), Rule::Flaw);
+    assert_violates(
+        &sequential(&[(put("a"), acked(1)), (put("a"), acked(2))]),
+        Rule::Flaw,
+    );
     let mut history = sequential(&[(put("a"), acked(1))]);
     history.operations[0].call_ns = 11;
     assert_violates(&history, Rule::Flaw);
@@ -230,23 +300,35 @@ fn an_inconclusive_search_does_not_pass() {
     let mut history = History::default();
     for client in 0..30 {
         let value = client.to_string();
-        history.operations.push(operation(client, (0, 1_000), put(&value), acked(client)));
+        history
+            .operations
+            .push(operation(client, (0, 1_000), put(&value), acked(client)));
     }
     // Thirty writes at the same time, and then a response that none of them explains.
-    history.operations.push(operation(99, (2_000, 2_001), get(), read_absent(40)));
+    history
+        .operations
+        .push(operation(99, (2_000, 2_001), get(), read_absent(40)));
     let verdict = check_with_step_limit(&history, 1_000);
     assert_eq!(verdict.keys_given_up, ["k"]);
     assert!(verdict.to_string().contains("NOT PROVEN"), "{verdict}");
     history.operations.pop();
     assert_holds(&history);
-    let undecided = Verdict { violations: Vec::new(), ..verdict };
+    let undecided = Verdict {
+        violations: Vec::new(),
+        ..verdict
+    };
     assert!(!undecided.holds());
 }
 
 #[test]
 fn an_acknowledged_write_is_in_the_log_once_where_it_was_acknowledged() {
-    let history =
-        || sequential(&[(put("a"), acked(0)), (put("b"), acked(2)), (delete(), acked(3))]);
+    let history = || {
+        sequential(&[
+            (put("a"), acked(0)),
+            (put("b"), acked(2)),
+            (delete(), acked(3)),
+        ])
+    };
     let a = Some(put("a"));
     let b = Some(put("b"));
     let d = Some(delete());
@@ -258,15 +340,31 @@ fn an_acknowledged_write_is_in_the_log_once_where_it_was_acknowledged() {
     assert_violates(&log(&[a.clone(), None, None, d.clone()]), Rule::Lost);
     assert_violates(&log(&[a.clone(), None, b.clone()]), Rule::Lost);
     assert_violates(&log(&[a.clone(), b.clone(), None, d.clone()]), Rule::Lost);
-    assert_violates(&log(&[a.clone(), None, b.clone(), d.clone(), b.clone()]), Rule::Duplicate);
-    assert_violates(&log(&[a.clone(), None, b.clone(), d.clone(), d.clone()]), Rule::Duplicate);
+    assert_violates(
+        &log(&[a.clone(), None, b.clone(), d.clone(), b.clone()]),
+        Rule::Duplicate,
+    );
+    assert_violates(
+        &log(&[a.clone(), None, b.clone(), d.clone(), d.clone()]),
+        Rule::Duplicate,
+    );
     let phantom = Some(put("x"));
-    assert_violates(&log(&[a.clone(), None, b.clone(), d.clone(), phantom]), Rule::Phantom);
+    assert_violates(
+        &log(&[a.clone(), None, b.clone(), d.clone(), phantom]),
+        Rule::Phantom,
+    );
     let key = "other".into();
     let value = "b".into();
     let condition = Condition::None;
-    let elsewhere = Some(Action::Change(Change::Put { key, value, condition }));
-    assert_violates(&log(&[a.clone(), None, elsewhere, d.clone()]), Rule::Phantom);
+    let elsewhere = Some(Action::Change(Change::Put {
+        key,
+        value,
+        condition,
+    }));
+    assert_violates(
+        &log(&[a.clone(), None, elsewhere, d.clone()]),
+        Rule::Phantom,
+    );
     let mut in_another_term = log(&[a, None, b, d]);
     for log in &mut in_another_term.logs {
         log.entries[2].term = 2;
@@ -291,13 +389,20 @@ fn an_unknown_write_is_in_the_log_once_or_not_at_all() {
 #[test]
 fn logs_have_no_gap_and_are_equal_where_they_overlap() {
     let log = |two: &[(u64, u64)]| {
-        let entry = |(index, term): &(u64, u64)| Entry { index: *index, term: *term, change: None };
+        let entry = |(index, term): &(u64, u64)| Entry {
+            index: *index,
+            term: *term,
+            change: None,
+        };
         let node = |node: &str, entries: &[(u64, u64)]| NodeLog {
             node: node.into(),
             entries: entries.iter().map(entry).collect(),
         };
         let logs = vec![node("node1", &[(0, 1), (1, 1), (2, 2)]), node("node2", two)];
-        History { logs, ..History::default() }
+        History {
+            logs,
+            ..History::default()
+        }
     };
     assert_holds(&log(&[(1, 1), (2, 2), (3, 2)]));
     assert_violates(&log(&[(0, 1), (2, 2)]), Rule::LogShape);
@@ -325,9 +430,16 @@ fn the_replay_decides_what_the_operations_leave_open() {
     let history = |reads: &[Outcome]| {
         let mut steps = vec![(put("u"), Outcome::Unknown), (put("v"), Outcome::Unknown)];
         steps.extend(reads.iter().map(|read| (stale_get(), read.clone())));
-        with_log(sequential(&steps), &[(0, None), (1, Some(put("u"))), (2, Some(put("v")))])
+        with_log(
+            sequential(&steps),
+            &[(0, None), (1, Some(put("u"))), (2, Some(put("v")))],
+        )
     };
-    assert_holds(&history(&[read_value(1, "u", 1), read_value(2, "v", 2), read_absent(0)]));
+    assert_holds(&history(&[
+        read_value(1, "u", 1),
+        read_value(2, "v", 2),
+        read_absent(0),
+    ]));
     assert_violates(&history(&[read_value(2, "u", 1)]), Rule::Replay);
     assert_violates(&history(&[read_absent(2)]), Rule::Replay);
     assert_violates(&history(&[read_absent(3)]), Rule::Replay);
@@ -335,8 +447,18 @@ fn the_replay_decides_what_the_operations_leave_open() {
         let mut history = history(&[]);
         let key = "k".into();
         let value = value.into();
-        let item = ScannedKey { key, value, modify_index: 2, create_index, version };
-        history.scans.push(Scan { node: "node2".into(), index: 2, items: vec![item] });
+        let item = ScannedKey {
+            key,
+            value,
+            modify_index: 2,
+            create_index,
+            version,
+        };
+        history.scans.push(Scan {
+            node: "node2".into(),
+            index: 2,
+            items: vec![item],
+        });
         history
     };
     assert_holds(&scanned("v", None, None));
@@ -350,8 +472,15 @@ fn the_replay_decides_what_the_operations_leave_open() {
 fn a_change_is_in_the_log_only_if_its_precondition_held() {
     let swap = put_if("b", Condition::ModifiedAt(0));
     let history = |outcome: Outcome, between: Option<Action>| {
-        let steps = [(put("a"), acked(0)), (put("u"), Outcome::Unknown), (swap.clone(), outcome)];
-        with_log(sequential(&steps), &[(0, Some(put("a"))), (1, between), (2, Some(swap.clone()))])
+        let steps = [
+            (put("a"), acked(0)),
+            (put("u"), Outcome::Unknown),
+            (swap.clone(), outcome),
+        ];
+        with_log(
+            sequential(&steps),
+            &[(0, Some(put("a"))), (1, between), (2, Some(swap.clone()))],
+        )
     };
     let failed = Outcome::PreconditionFailed { actual: Some(1) };
     assert_holds(&history(acked(2), None));
@@ -362,7 +491,11 @@ fn a_change_is_in_the_log_only_if_its_precondition_held() {
 #[test]
 fn a_log_that_was_trimmed_is_not_replayed_and_the_verdict_says_so() {
     let mut history = with_log(
-        sequential(&[(put("a"), acked(0)), (put("b"), acked(1)), (get(), read_value(1, "b", 1))]),
+        sequential(&[
+            (put("a"), acked(0)),
+            (put("b"), acked(1)),
+            (get(), read_value(1, "b", 1)),
+        ]),
         &[(0, Some(put("a"))), (1, Some(put("b")))],
     );
     // In the second round, nothing is left of the log.
@@ -372,24 +505,48 @@ fn a_log_that_was_trimmed_is_not_replayed_and_the_verdict_says_so() {
         }
         assert_holds(&history);
         let verdict = verdict(&history);
-        assert_eq!((verdict.log.replayed, verdict.log.trimmed), (false, trimmed));
+        assert_eq!(
+            (verdict.log.replayed, verdict.log.trimmed),
+            (false, trimmed)
+        );
         assert!(verdict.to_string().contains("replayed  not"), "{verdict}");
     }
 }
 
 #[test]
 fn an_unknown_write_of_several_keys_may_be_named_by_one_and_needed_by_another() {
-    let pairs = vec![("k".to_owned(), "u1".to_owned()), ("m".to_owned(), "u2".to_owned())];
-    let m = Action::Get { key: "m".into(), consistency: Consistency::Linearizable };
+    let pairs = vec![
+        ("k".to_owned(), "u1".to_owned()),
+        ("m".to_owned(), "u2".to_owned()),
+    ];
+    let m = Action::Get {
+        key: "m".into(),
+        consistency: Consistency::Linearizable,
+    };
     let condition = Condition::ModifiedAt(5);
-    let delete = Action::Change(Change::Delete { key: "k".into(), condition });
+    let delete = Action::Change(Change::Delete {
+        key: "k".into(),
+        condition,
+    });
     let history = |deleted: Outcome| {
         sequential(&[
             (put("a"), acked(1)),
-            (Action::Change(Change::Write { pairs: pairs.clone() }), Outcome::Unknown),
+            (
+                Action::Change(Change::Write {
+                    pairs: pairs.clone(),
+                }),
+                Outcome::Unknown,
+            ),
             (m.clone(), read_value(5, "u2", 5)),
             (delete.clone(), deleted),
-            (put("c"), Outcome::Changed { index: 7, term: 1, existed: Some(false) }),
+            (
+                put("c"),
+                Outcome::Changed {
+                    index: 7,
+                    term: 1,
+                    existed: Some(false),
+                },
+            ),
         ])
     };
     assert_holds(&history(Outcome::Unknown));
@@ -398,19 +555,37 @@ fn an_unknown_write_of_several_keys_may_be_named_by_one_and_needed_by_another() 
 
 #[test]
 fn multi_key_writes_are_checked_per_key_and_for_atomicity() {
-    let pairs =
-        |a: &str, b: &str| vec![("k".to_owned(), a.to_owned()), ("m".to_owned(), b.to_owned())];
+    let pairs = |a: &str, b: &str| {
+        vec![
+            ("k".to_owned(), a.to_owned()),
+            ("m".to_owned(), b.to_owned()),
+        ]
+    };
     let write = |a, b| Action::Change(Change::Write { pairs: pairs(a, b) });
     let read_m = |outcome| {
-        (Action::Get { key: "m".into(), consistency: Consistency::Linearizable }, outcome)
+        (
+            Action::Get {
+                key: "m".into(),
+                consistency: Consistency::Linearizable,
+            },
+            outcome,
+        )
     };
-    let steps =
-        |last| sequential(&[(write("a1", "b1"), acked(0)), (write("a2", "b2"), acked(1)), last]);
+    let steps = |last| {
+        sequential(&[
+            (write("a1", "b1"), acked(0)),
+            (write("a2", "b2"), acked(1)),
+            last,
+        ])
+    };
     assert_holds(&steps((get(), read_value(1, "a2", 1))));
     assert!(!is_linearizable(&steps(read_m(read_value(1, "b1", 0)))));
     // The second entry has values of both writes.
     let mixed = with_log(
-        sequential(&[(write("a1", "b1"), acked(0)), (write("a2", "b2"), Outcome::Unknown)]),
+        sequential(&[
+            (write("a1", "b1"), acked(0)),
+            (write("a2", "b2"), Outcome::Unknown),
+        ]),
         &[(0, Some(write("a1", "b1"))), (1, Some(write("a2", "b1")))],
     );
     assert_violates(&mixed, Rule::Phantom);

@@ -32,10 +32,17 @@ impl<'a> BruteForce<'a> {
         }
         for operation in operations {
             if let Some(found) = operation.found_value() {
-                by_index.entry(found.modify_index).or_insert(writers[found.value.as_str()]);
+                by_index
+                    .entry(found.modify_index)
+                    .or_insert(writers[found.value.as_str()]);
             }
         }
-        Self { operations, by_index, writers, visited: HashSet::new() }
+        Self {
+            operations,
+            by_index,
+            writers,
+            visited: HashSet::new(),
+        }
     }
 
     fn is_version(&self, index: u64, state: Option<usize>) -> bool {
@@ -62,15 +69,19 @@ impl<'a> BruteForce<'a> {
             Change::Delete { .. } => None,
             _ => Some(number),
         };
-        let condition = operation.change().map_or(Condition::None, Change::condition);
+        let condition = operation
+            .change()
+            .map_or(Condition::None, Change::condition);
         let fits = match &operation.outcome {
-            Outcome::Read { found: Some(found), .. } => {
-                state == Some(self.writers[found.value.as_str()])
-            }
+            Outcome::Read {
+                found: Some(found), ..
+            } => state == Some(self.writers[found.value.as_str()]),
             Outcome::Read { found: None, .. } | Outcome::PreconditionFailed { actual: None } => {
                 state.is_none()
             }
-            Outcome::PreconditionFailed { actual: Some(index) } => self.is_version(*index, state),
+            Outcome::PreconditionFailed {
+                actual: Some(index),
+            } => self.is_version(*index, state),
             Outcome::Changed { existed, .. } => {
                 let existed = existed.filter(|_| condition.is_none());
                 self.holds(condition, state) && existed.is_none_or(|was| was == state.is_some())
@@ -78,14 +89,18 @@ impl<'a> BruteForce<'a> {
             Outcome::Unknown => self.holds(condition, state),
             Outcome::NotApplied => false,
         };
-        let changes = matches!(operation.outcome, Outcome::Changed { .. } | Outcome::Unknown);
+        let changes = matches!(
+            operation.outcome,
+            Outcome::Changed { .. } | Outcome::Unknown
+        );
         (fits, if changes { changed() } else { state })
     }
 
     fn is_required(&self, number: usize) -> bool {
         let operation = &self.operations[number];
-        let is_stale =
-            operation.read_key().is_some_and(|(_, consistency)| consistency == Consistency::Stale);
+        let is_stale = operation
+            .read_key()
+            .is_some_and(|(_, consistency)| consistency == Consistency::Stale);
         !is_stale && !matches!(operation.outcome, Outcome::NotApplied | Outcome::Unknown)
     }
 
@@ -95,13 +110,19 @@ impl<'a> BruteForce<'a> {
         }
         let is_left = |number: &usize| done & (1 << number) == 0;
         let left: Vec<usize> = (0..self.operations.len()).filter(is_left).collect();
-        let required: Vec<usize> =
-            left.iter().copied().filter(|number| self.is_required(*number)).collect();
+        let required: Vec<usize> = left
+            .iter()
+            .copied()
+            .filter(|number| self.is_required(*number))
+            .collect();
         if required.is_empty() {
             return true;
         }
-        let deadline =
-            required.iter().map(|number| self.operations[*number].return_ns).min().unwrap();
+        let deadline = required
+            .iter()
+            .map(|number| self.operations[*number].return_ns)
+            .min()
+            .unwrap();
         for number in left {
             let operation = &self.operations[number];
             let is_unknown = operation.outcome == Outcome::Unknown && operation.change().is_some();
@@ -124,7 +145,9 @@ fn falsify(history: &mut History, number: usize, choice: usize) {
         .iter()
         .enumerate()
         .filter_map(|(at, operation)| {
-            let Some(Change::Put { value, .. }) = operation.change() else { return None };
+            let Some(Change::Put { value, .. }) = operation.change() else {
+                return None;
+            };
             match operation.outcome {
                 Outcome::Changed { index, .. } => Some((value.clone(), index)),
                 Outcome::Unknown => Some((value.clone(), 1_000 + at as u64)),
@@ -135,7 +158,10 @@ fn falsify(history: &mut History, number: usize, choice: usize) {
     let pick = puts.get(choice % (puts.len() + 1)).cloned();
     match &mut history.operations[number].outcome {
         Outcome::Read { found, .. } => {
-            *found = pick.map(|(value, modify_index)| VersionedValue { value, modify_index });
+            *found = pick.map(|(value, modify_index)| VersionedValue {
+                value,
+                modify_index,
+            });
         }
         Outcome::PreconditionFailed { actual } => *actual = pick.map(|(_, index)| index),
         Outcome::Changed { existed, .. } => *existed = [None, Some(true), Some(false)][choice % 3],
@@ -148,8 +174,21 @@ fn step() -> impl Strategy<Value = Step> {
     (0..3_u8, any::<u8>(), 0..8_u8, when, any::<u8>()).prop_map(
         |(client, kind, outcome, (gap, duration, point), pick)| {
             // One register, and no stale reads: the search learns from them which writes happened.
-            let kind = if [7, 8].contains(&(kind % 12)) { 9 } else { kind };
-            Step { client, key: 0, kind, outcome, gap, duration, point, pick }
+            let kind = if [7, 8].contains(&(kind % 12)) {
+                9
+            } else {
+                kind
+            };
+            Step {
+                client,
+                key: 0,
+                kind,
+                outcome,
+                gap,
+                duration,
+                point,
+                pick,
+            }
         },
     )
 }

@@ -38,7 +38,10 @@ fn value_at(versions: Option<&Versions>, index: u64) -> Option<VersionedValue> {
     let versions = versions?;
     let end = versions.partition_point(|(changed, _)| *changed <= index);
     let (modify_index, value) = versions.get(end.checked_sub(1)?)?;
-    Some(VersionedValue { value: value.clone()?, modify_index: *modify_index })
+    Some(VersionedValue {
+        value: value.clone()?,
+        modify_index: *modify_index,
+    })
 }
 
 impl ModelStore {
@@ -69,22 +72,44 @@ impl ModelStore {
         let value = format!("v{}", self.next_value);
         let none = Condition::None;
         match step.kind % 12 {
-            0..=2 => Action::Change(Change::Put { key, value, condition: none }),
+            0..=2 => Action::Change(Change::Put {
+                key,
+                value,
+                condition: none,
+            }),
             3 | 4 => {
                 let condition = self.condition(&key, step);
-                Action::Change(Change::Put { key, value, condition })
+                Action::Change(Change::Put {
+                    key,
+                    value,
+                    condition,
+                })
             }
-            5 => Action::Change(Change::Delete { key, condition: none }),
+            5 => Action::Change(Change::Delete {
+                key,
+                condition: none,
+            }),
             6 => {
                 let condition = self.condition(&key, step);
                 Action::Change(Change::Delete { key, condition })
             }
             7 => {
-                let other = (format!("k{}", step.key + 1), format!("w{}", self.next_value));
-                Action::Change(Change::Write { pairs: vec![(key, value), other] })
+                let other = (
+                    format!("k{}", step.key + 1),
+                    format!("w{}", self.next_value),
+                );
+                Action::Change(Change::Write {
+                    pairs: vec![(key, value), other],
+                })
             }
-            8 => Action::Get { key, consistency: Consistency::Stale },
-            _ => Action::Get { key, consistency: Consistency::Linearizable },
+            8 => Action::Get {
+                key,
+                consistency: Consistency::Stale,
+            },
+            _ => Action::Get {
+                key,
+                consistency: Consistency::Linearizable,
+            },
         }
     }
 
@@ -99,7 +124,9 @@ impl ModelStore {
                     Consistency::Stale => newest.saturating_sub(back),
                     Consistency::Linearizable => newest,
                 };
-                let found = self.last_index().and_then(|_| value_at(self.keys.get(key), index));
+                let found = self
+                    .last_index()
+                    .and_then(|_| value_at(self.keys.get(key), index));
                 return Outcome::Read { index, found };
             }
         };
@@ -115,7 +142,11 @@ impl ModelStore {
         let first = change.effects().next().unwrap().0.to_owned();
         let before = self.current_value(&first).map(|found| found.modify_index);
         let holds = change.condition().holds(before);
-        self.entries.push(Entry { index, term: self.term, change: holds.then(|| change.clone()) });
+        self.entries.push(Entry {
+            index,
+            term: self.term,
+            change: holds.then(|| change.clone()),
+        });
         if !holds {
             return Outcome::PreconditionFailed { actual: before };
         }
@@ -125,16 +156,32 @@ impl ModelStore {
         }
         let is_write = matches!(change, Change::Write { .. });
         let existed = (!is_write && !step.pick.is_multiple_of(3)).then_some(before.is_some());
-        Outcome::Changed { index, term: self.term, existed }
+        Outcome::Changed {
+            index,
+            term: self.term,
+            existed,
+        }
     }
 
     fn scan(&self, node: &str, index: u64) -> Scan {
         let item = |(key, versions): (&String, &Versions)| {
-            let VersionedValue { value, modify_index } = value_at(Some(versions), index)?;
-            Some(ScannedKey { key: key.clone(), value, modify_index, ..ScannedKey::default() })
+            let VersionedValue {
+                value,
+                modify_index,
+            } = value_at(Some(versions), index)?;
+            Some(ScannedKey {
+                key: key.clone(),
+                value,
+                modify_index,
+                ..ScannedKey::default()
+            })
         };
         let items = self.keys.iter().filter_map(item).collect();
-        Scan { node: node.to_owned(), index, items }
+        Scan {
+            node: node.to_owned(),
+            index,
+            items,
+        }
     }
 }
 
@@ -154,8 +201,15 @@ pub(super) fn generate_history(steps: &[Step]) -> History {
         planned.push((point, number, call, returned));
     }
     planned.sort_unstable();
-    let mut store = ModelStore { term: 1, ..ModelStore::default() };
-    store.entries.push(Entry { index: 0, term: 1, change: None });
+    let mut store = ModelStore {
+        term: 1,
+        ..ModelStore::default()
+    };
+    store.entries.push(Entry {
+        index: 0,
+        term: 1,
+        change: None,
+    });
     let mut history = History::default();
     for (_, number, call, returned) in planned {
         let step = steps[number];
@@ -170,13 +224,25 @@ pub(super) fn generate_history(steps: &[Step]) -> History {
             _ => store.execute(&action, step),
         };
         let client = u64::from(step.client);
-        history.operations.push(operation(client, (call, returned), action, outcome));
+        history
+            .operations
+            .push(operation(client, (call, returned), action, outcome));
     }
     let last = store.last_index().unwrap();
     history.head.log_from = Some(0);
     history.scans = vec![store.scan("node1", last), store.scan("node2", last / 2)];
-    let half = store.entries.get(..=usize::try_from(last / 2).unwrap()).unwrap().to_vec();
-    history.logs.push(NodeLog { node: "node1".into(), entries: store.entries });
-    history.logs.push(NodeLog { node: "node2".into(), entries: half });
+    let half = store
+        .entries
+        .get(..=usize::try_from(last / 2).unwrap())
+        .unwrap()
+        .to_vec();
+    history.logs.push(NodeLog {
+        node: "node1".into(),
+        entries: store.entries,
+    });
+    history.logs.push(NodeLog {
+        node: "node2".into(),
+        entries: half,
+    });
     history
 }

@@ -32,7 +32,12 @@ fn acknowledged(history: &History) -> Vec<(usize, u64)> {
         Outcome::Changed { index, .. } => Some((number, index)),
         _ => None,
     };
-    history.operations.iter().enumerate().filter_map(index).collect()
+    history
+        .operations
+        .iter()
+        .enumerate()
+        .filter_map(index)
+        .collect()
 }
 
 /// If `mutate` can put its error into the history, the verdict must not hold.
@@ -49,8 +54,20 @@ fn stale_read(history: &mut History) -> Option<()> {
     let operations = &history.operations;
     let key_of = |number: usize| operations[number].keys().next().unwrap().to_owned();
     let sets = |number: usize| {
-        matches!(operations[number].action, Action::Change(Change::Put { .. }))
-            .then(|| operations[number].change().unwrap().effects().next().unwrap().1.unwrap())
+        matches!(
+            operations[number].action,
+            Action::Change(Change::Put { .. })
+        )
+        .then(|| {
+            operations[number]
+                .change()
+                .unwrap()
+                .effects()
+                .next()
+                .unwrap()
+                .1
+                .unwrap()
+        })
     };
     let acknowledged = acknowledged(history);
     let (read, old, old_index) = (0..operations.len()).find_map(|read| {
@@ -72,17 +89,29 @@ fn stale_read(history: &mut History) -> Option<()> {
         })
     })?;
     let value = sets(old).unwrap().to_owned();
-    let found = Some(VersionedValue { value, modify_index: old_index });
-    history.operations[read].outcome = Outcome::Read { index: old_index, found };
-    assert!(!is_linearizable(history), "the search alone must find it: {read} reads {old}");
+    let found = Some(VersionedValue {
+        value,
+        modify_index: old_index,
+    });
+    history.operations[read].outcome = Outcome::Read {
+        index: old_index,
+        found,
+    };
+    assert!(
+        !is_linearizable(history),
+        "the search alone must find it: {read} reads {old}"
+    );
     Some(())
 }
 
 fn unwritten_value(history: &mut History) -> Option<()> {
-    let reads = history.operations.iter_mut().find_map(|one| match &mut one.outcome {
-        Outcome::Read { found, .. } => found.as_mut(),
-        _ => None,
-    });
+    let reads = history
+        .operations
+        .iter_mut()
+        .find_map(|one| match &mut one.outcome {
+            Outcome::Read { found, .. } => found.as_mut(),
+            _ => None,
+        });
     reads?.value.push('x');
     assert!(!has_no_phantom(history));
     Some(())
@@ -90,7 +119,10 @@ fn unwritten_value(history: &mut History) -> Option<()> {
 
 /// The search does not order stale reads, so this looks for a violation of another check.
 fn has_no_phantom(history: &History) -> bool {
-    !verdict(history).violations.iter().any(|violation| violation.rule == Rule::Phantom)
+    !verdict(history)
+        .violations
+        .iter()
+        .any(|violation| violation.rule == Rule::Phantom)
 }
 
 fn lost_write(history: &mut History) -> Option<()> {
@@ -98,17 +130,32 @@ fn lost_write(history: &mut History) -> Option<()> {
     // A delete of a missing key has no change in its record either.
     let operation = &history.operations[number];
     let is_delete = matches!(operation.change(), Some(Change::Delete { .. }));
-    if is_delete && !matches!(operation.outcome, Outcome::Changed { existed: Some(true), .. }) {
+    if is_delete
+        && !matches!(
+            operation.outcome,
+            Outcome::Changed {
+                existed: Some(true),
+                ..
+            }
+        )
+    {
         return None;
     }
     for log in &mut history.logs {
-        log.entries.iter_mut().filter(|entry| entry.index == index).for_each(|e| e.change = None);
+        log.entries
+            .iter_mut()
+            .filter(|entry| entry.index == index)
+            .for_each(|e| e.change = None);
     }
     Some(())
 }
 
 fn duplicate_entry(history: &mut History) -> Option<()> {
-    let mut entry = history.logs[0].entries.iter().find(|entry| entry.change.is_some())?.clone();
+    let mut entry = history.logs[0]
+        .entries
+        .iter()
+        .find(|entry| entry.change.is_some())?
+        .clone();
     entry.index = history.logs[0].entries.len() as u64;
     entry.term = u64::MAX;
     let is_delete = matches!(entry.change, Some(Change::Delete { .. }));
@@ -134,7 +181,10 @@ fn swapped_indexes(history: &mut History) -> Option<()> {
 fn denied_write(history: &mut History) -> Option<()> {
     let (number, _) = *acknowledged(history).last()?;
     history.operations[number].outcome = Outcome::NotApplied;
-    let is_delete = matches!(history.operations[number].change(), Some(Change::Delete { .. }));
+    let is_delete = matches!(
+        history.operations[number].change(),
+        Some(Change::Delete { .. })
+    );
     (!is_delete).then_some(())
 }
 
@@ -172,8 +222,9 @@ proptest! {
 fn contended_key_history(clients: u8, operations: usize, unknown: u64, seed: u64) -> History {
     let mut state = seed;
     let mut draw = |below: u64| {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         u8::try_from((state >> 33) % below).unwrap()
     };
     let mut steps = Vec::new();
@@ -206,9 +257,13 @@ fn a_thousand_operations_of_five_clients_on_a_key_are_ordered_in_few_steps() {
             let history = contended_key_history(clients, operations, unknown, seed);
             let (writes, _) = WriteMap::build(&history.operations);
             let findings = linearizability::check(&writes, 20_000);
-            let is_ordered =
-                findings.values().all(|finding| *finding == SearchResult::Linearizable);
-            assert!(is_ordered, "{clients} clients, {unknown} % unknown, seed {seed}");
+            let is_ordered = findings
+                .values()
+                .all(|finding| *finding == SearchResult::Linearizable);
+            assert!(
+                is_ordered,
+                "{clients} clients, {unknown} % unknown, seed {seed}"
+            );
         }
     }
 }

@@ -47,7 +47,10 @@ fn check_image(
     let bytes = image.all_file_contents();
     let again = open(image)?;
     if again.recovered.torn.is_some() || again.recovered.seal_finished {
-        return Err(format!("the second recovery still repairs: {:?}", again.recovered));
+        return Err(format!(
+            "the second recovery still repairs: {:?}",
+            again.recovered
+        ));
     }
     if again.state().map_err(|e| e.to_string())? != state || image.all_file_contents() != bytes {
         return Err("the second recovery differs from the first".to_owned());
@@ -55,7 +58,11 @@ fn check_image(
     drop(again);
     // W10: the state that recovery returned survives a power loss.
     let after_power_loss = image.after_crash(TearPolicy::Nothing, 0);
-    if open(&after_power_loss)?.state().map_err(|e| e.to_string())? != state {
+    if open(&after_power_loss)?
+        .state()
+        .map_err(|e| e.to_string())?
+        != state
+    {
         return Err("a power loss after recovery loses what it has shown".to_owned());
     }
     check_accepts_appends(image, workload, state)
@@ -65,7 +72,10 @@ fn check_image(
 fn check_accepts_appends(disk: &MemDisk, workload: &Workload, state: State) -> Result<(), String> {
     let mut rig = TestLog::open(disk, &workload.options).map_err(|e| e.to_string())?;
     let bounds = rig.handle.bounds();
-    let next = bounds.last.or(bounds.purged).map_or(Index::new(5), Index::next);
+    let next = bounds
+        .last
+        .or(bounds.purged)
+        .map_or(Index::new(5), Index::next);
     let mut wanted = state;
     for (step, length) in [30_usize, 90, 700].into_iter().enumerate() {
         let payload = Bytes::from(vec![b'+'; length]);
@@ -97,7 +107,9 @@ fn check_crash_during_recovery(
         let disk = image();
         disk.crash_at_call(call);
         if TestLog::open(&disk, &workload.options).is_ok() {
-            return Err(format!("recovery did not notice the crash at its call {call}"));
+            return Err(format!(
+                "recovery did not notice the crash at its call {call}"
+            ));
         }
         let tear = TearPolicy::ALL[usize::try_from(call).unwrap() % TearPolicy::ALL.len()];
         let left = disk.after_crash(tear, call);
@@ -123,7 +135,9 @@ fn check_failing_recovery(
         let disk = image();
         disk.fail_at_call(call);
         if TestLog::open(&disk, &workload.options).is_ok() {
-            return Err(format!("recovery did not notice that its call {call} failed"));
+            return Err(format!(
+                "recovery did not notice that its call {call} failed"
+            ));
         }
         let restarted = disk.after_crash(TearPolicy::Everything, 0);
         let checked = check_image(&restarted, workload, run, count);
@@ -140,8 +154,14 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
         let disk = MemDisk::new();
         prepare(&disk);
         let whole = run(&disk, &workload);
-        assert!(whole.is_complete, "workload {seed} does not run without a crash");
-        assert_eq!(whole.not_completed_once, 0, "w4 every request is completed once");
+        assert!(
+            whole.is_complete,
+            "workload {seed} does not run without a crash"
+        );
+        assert_eq!(
+            whole.not_completed_once, 0,
+            "w4 every request is completed once"
+        );
         for call in 0..disk.mutating_call_count() {
             let run_with = |inject: fn(&MemDisk, u64)| {
                 let disk = MemDisk::new();
@@ -149,7 +169,10 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
                 inject(&disk, call);
                 let run = run(&disk, &workload);
                 assert!(!run.is_complete);
-                assert_eq!(run.not_completed_once, 0, "w4 every request is completed once");
+                assert_eq!(
+                    run.not_completed_once, 0,
+                    "w4 every request is completed once"
+                );
                 (disk, run)
             };
             let (failed, run) = run_with(MemDisk::fail_at_call);
@@ -160,7 +183,9 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
                 result = check_failing_recovery(&image, &workload, &run, &mut count);
             }
             if let Err(reason) = result {
-                count.violations.push(format!("seed {seed} call {call} fails: {reason}"));
+                count
+                    .violations
+                    .push(format!("seed {seed} call {call} fails: {reason}"));
             }
             let (crashed, run) = run_with(MemDisk::crash_at_call);
             for (number, tear) in TearPolicy::ALL.into_iter().enumerate() {
@@ -172,7 +197,9 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
                     result = check_crash_during_recovery(&image, &workload, &run, &mut count);
                 }
                 if let Err(reason) = result {
-                    count.violations.push(format!("seed {seed} call {call} {tear:?}: {reason}"));
+                    count
+                        .violations
+                        .push(format!("seed {seed} call {call} {tear:?}: {reason}"));
                 }
             }
         }
@@ -183,24 +210,39 @@ fn enumerate(seeds: std::ops::Range<u64>, prepare: impl Fn(&MemDisk)) -> Stats {
 /// Runs one half of the workloads.
 fn check(half: u64) {
     let runs_all = std::env::var_os("BITACORA_TEST_ALL_WORKLOADS").is_some();
-    let half_of_them = if runs_all { ALL_WORKLOADS / 2 } else { WORKLOADS / 2 };
+    let half_of_them = if runs_all {
+        ALL_WORKLOADS / 2
+    } else {
+        WORKLOADS / 2
+    };
     let count = enumerate(half * half_of_them..(half + 1) * half_of_them, |_| ());
     println!(
         "{} crash points, {} in recovery, {} failed calls, {} torn tails, {} seals finished",
         count.crashes, count.double_crashes, count.failures, count.torn, count.seals_finished
     );
     let some: Vec<_> = count.violations.iter().take(3).collect();
-    assert!(some.is_empty(), "{} violations, such as {some:#?}", count.violations.len());
+    assert!(
+        some.is_empty(),
+        "{} violations, such as {some:#?}",
+        count.violations.len()
+    );
     // All workloads together must cover the promised 10,000 crashes, and every kind of crash must
     // occur.
     let required = |of_all: u64| of_all * half_of_them / ALL_WORKLOADS;
-    assert!(count.crashes >= required(10_000), "only {} crash points", count.crashes);
+    assert!(
+        count.crashes >= required(10_000),
+        "only {} crash points",
+        count.crashes
+    );
     assert!(
         count.double_crashes >= required(10_000),
         "only {} double crashes",
         count.double_crashes
     );
-    assert!(count.torn >= required(1_000) && count.seals_finished >= required(100), "{count:?}");
+    assert!(
+        count.torn >= required(1_000) && count.seals_finished >= required(100),
+        "{count:?}"
+    );
 }
 
 #[test]
@@ -220,7 +262,10 @@ fn an_acknowledgement_before_the_sync_is_caught() {
     let count = enumerate(0..2, MemDisk::ignore_syncs);
     let share = count.violations.len() as u64 * 100 / count.crashes;
     println!("{share} % of {} crash points show the lie", count.crashes);
-    assert!(share >= 20, "only {share} % of the crash points show a sync that does nothing");
+    assert!(
+        share >= 20,
+        "only {share} % of the crash points show a sync that does nothing"
+    );
 }
 
 #[test]
@@ -228,20 +273,34 @@ fn a_vote_that_was_acknowledged_survives_the_purge_of_its_segment() {
     let disk = MemDisk::new();
     let options = support::options(8192);
     let mut rig = TestLog::open(&disk, &options).unwrap();
-    rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"term 4"), ignore()).unwrap();
+    rig.handle
+        .save_slot(Slot::Vote, Bytes::from_static(b"term 4"), ignore())
+        .unwrap();
     for index in 0..20 {
         let payload = Bytes::from(vec![7; 1000]);
-        rig.handle.append(Index::new(index), vec![payload], ignore()).unwrap();
+        rig.handle
+            .append(Index::new(index), vec![payload], ignore())
+            .unwrap();
         rig.process();
     }
-    rig.handle.purge(Index::new(17), Bytes::from_static(b"17"), ignore()).unwrap();
+    rig.handle
+        .purge(Index::new(17), Bytes::from_static(b"17"), ignore())
+        .unwrap();
     rig.process();
     drop(rig);
     let image = disk.after_crash(TearPolicy::Nothing, 0);
-    assert!(!image.all_file_contents().contains_key(&support::segment_path(1)), "it is purged");
+    assert!(
+        !image
+            .all_file_contents()
+            .contains_key(&support::segment_path(1)),
+        "it is purged"
+    );
     let rig = TestLog::open(&image, &options).unwrap();
     assert_eq!(rig.handle.saved_slot(Slot::Vote).unwrap(), "term 4");
-    assert_eq!(rig.handle.purge_frontier(), Some((Index::new(17), Bytes::from_static(b"17"))));
+    assert_eq!(
+        rig.handle.purge_frontier(),
+        Some((Index::new(17), Bytes::from_static(b"17")))
+    );
     assert_eq!(rig.state().unwrap().entries.len(), 2);
 }
 
@@ -251,10 +310,16 @@ fn a_vote_that_was_acknowledged_survives_the_purge_of_its_segment() {
 fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash() {
     let options = support::options(8192);
     let fill = |disk: &MemDisk| {
-        let Ok(mut rig) = TestLog::open(disk, &options) else { return };
+        let Ok(mut rig) = TestLog::open(disk, &options) else {
+            return;
+        };
         for index in 0..8 {
             let payload = Bytes::from(vec![7; 1000]);
-            if rig.handle.append(Index::new(index), vec![payload], ignore()).is_err() {
+            if rig
+                .handle
+                .append(Index::new(index), vec![payload], ignore())
+                .is_err()
+            {
                 return;
             }
             rig.process();
@@ -266,7 +331,9 @@ fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash(
         let long = Bytes::from(vec![8; 20_000]);
         rig.handle.append(next, vec![long], ignore()).ok()?;
         rig.process();
-        rig.handle.purge(next, Bytes::from_static(b"note"), ignore()).ok()?;
+        rig.handle
+            .purge(next, Bytes::from_static(b"note"), ignore())
+            .ok()?;
         rig.process();
         rig.handle.purge_frontier().filter(|_| !disk.has_crashed())
     };

@@ -31,9 +31,13 @@ fn after_one_failed_call_everyone_gets_its_cause_and_nothing_is_written_w3() {
         let mut submitted = 0;
         for index in 0..8 {
             let payload = vec![Bytes::from(vec![1; 1500])];
-            let before = rig.handle.append(Index::new(index), payload, note(&results));
+            let before = rig
+                .handle
+                .append(Index::new(index), payload, note(&results));
             submitted += 1;
-            let after = rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"v"), note(&results));
+            let after = rig
+                .handle
+                .save_slot(Slot::Vote, Bytes::from_static(b"v"), note(&results));
             submitted += 1;
             assert_eq!(before.is_err(), after.is_err());
             rig.process();
@@ -76,7 +80,10 @@ fn after_a_failed_call_and_a_power_loss_nothing_acknowledged_is_gone() {
             let run = run(&disk, &workload);
             assert_eq!(run.not_completed_once, 0);
             let left = disk.after_crash(TearPolicy::Sectors, call);
-            let state = TestLog::open(&left, &workload.options).unwrap().state().unwrap();
+            let state = TestLog::open(&left, &workload.options)
+                .unwrap()
+                .state()
+                .unwrap();
             check_allowed(&state, &workload, &run).unwrap();
         }
     }
@@ -89,11 +96,17 @@ fn what_a_failed_sync_has_lost_is_written_again_before_a_restart_counts_it() {
         let disk = MemDisk::new();
         let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
         for index in 0..round {
-            rig.handle.append(Index::new(index), entry("durable"), ignore()).unwrap();
+            rig.handle
+                .append(Index::new(index), entry("durable"), ignore())
+                .unwrap();
             rig.process();
         }
-        rig.handle.save_slot(Slot::Vote, Bytes::from_static(b"term 4"), ignore()).unwrap();
-        rig.handle.append(Index::new(round), entry("in memory"), ignore()).unwrap();
+        rig.handle
+            .save_slot(Slot::Vote, Bytes::from_static(b"term 4"), ignore())
+            .unwrap();
+        rig.handle
+            .append(Index::new(round), entry("in memory"), ignore())
+            .unwrap();
         // The sync after the write of these records fails.
         disk.fail_at_call(disk.mutating_call_count() + 1);
         rig.process();
@@ -104,12 +117,27 @@ fn what_a_failed_sync_has_lost_is_written_again_before_a_restart_counts_it() {
 
         // The process restarts, but the machine does not. Then the power fails.
         let disk = disk.after_crash(TearPolicy::Everything, 0);
-        let shown = TestLog::open(&disk, &options(8192)).unwrap().state().unwrap();
-        assert_eq!((shown.entries.len() as u64, shown.vote.is_some()), (round + 1, true));
+        let shown = TestLog::open(&disk, &options(8192))
+            .unwrap()
+            .state()
+            .unwrap();
+        assert_eq!(
+            (shown.entries.len() as u64, shown.vote.is_some()),
+            (round + 1, true)
+        );
         let disk = disk.after_crash(TearPolicy::Nothing, 0);
-        assert_eq!(TestLog::open(&disk, &options(8192)).unwrap().state().unwrap(), shown);
+        assert_eq!(
+            TestLog::open(&disk, &options(8192))
+                .unwrap()
+                .state()
+                .unwrap(),
+            shown
+        );
     }
-    assert!(lost > 3, "only {lost} of the failed syncs have lost anything");
+    assert!(
+        lost > 3,
+        "only {lost} of the failed syncs have lost anything"
+    );
 }
 
 /// Fills and purges a log. Returns how many files the log keeps for reuse.
@@ -119,17 +147,24 @@ fn spares_after_a_purge(has_space: bool) -> (MemDisk, TestLog, usize) {
     rig.handle.allow_many_spares(has_space).unwrap();
     for index in 0..100 {
         let entry = vec![Bytes::from(vec![3; 500])];
-        rig.handle.append(Index::new(index), entry, ignore()).unwrap();
+        rig.handle
+            .append(Index::new(index), entry, ignore())
+            .unwrap();
         rig.process();
     }
-    rig.handle.purge(Index::new(99), Bytes::new(), ignore()).unwrap();
+    rig.handle
+        .purge(Index::new(99), Bytes::new(), ignore())
+        .unwrap();
     rig.process();
     let spares = spares(&disk);
     (disk, rig, spares)
 }
 
 fn spares(disk: &MemDisk) -> usize {
-    disk.all_file_contents().keys().filter(|path| path.to_string_lossy().contains("spare")).count()
+    disk.all_file_contents()
+        .keys()
+        .filter(|path| path.to_string_lossy().contains("spare"))
+        .count()
 }
 
 #[test]
@@ -138,7 +173,10 @@ fn purged_files_are_kept_as_spares_unless_the_disk_is_low_on_space() {
     assert_eq!(kept, 8, "more are not");
     assert!(rig.handle.allow_many_spares(false).unwrap());
     assert_eq!(spares(&disk), 2);
-    assert!(!rig.handle.allow_many_spares(false).unwrap(), "there is nothing more to give");
+    assert!(
+        !rig.handle.allow_many_spares(false).unwrap(),
+        "there is nothing more to give"
+    );
     assert_eq!(spares_after_a_purge(false).2, 2);
 }
 
@@ -158,7 +196,9 @@ fn stale_bytes_of_a_recycled_file_are_never_recovered() {
         index - 1
     };
     let last = fill(&mut rig, 30);
-    rig.handle.purge(Index::new(last - 1), Bytes::new(), ignore()).unwrap();
+    rig.handle
+        .purge(Index::new(last - 1), Bytes::new(), ignore())
+        .unwrap();
     rig.process();
     assert_eq!(spares(&disk), 4, "the purged files are kept");
     fill(&mut rig, 7);
@@ -172,7 +212,10 @@ fn stale_bytes_of_a_recycled_file_are_never_recovered() {
     let stale = bytes.windows(4).filter(|window| window == b"BTCH").count();
     drop(rig);
     let rig = TestLog::open(&disk, &options(8192)).unwrap();
-    assert_eq!(rig.recovered.torn, None, "the end is known though {stale} batches lie there");
+    assert_eq!(
+        rig.recovered.torn, None,
+        "the end is known though {stale} batches lie there"
+    );
     assert_eq!(rig.state().unwrap(), wanted);
     // A valid batch of another segment does not come back either, even at the end of this segment
     // and at the batch's own offset.
@@ -184,14 +227,22 @@ fn stale_bytes_of_a_recycled_file_are_never_recovered() {
     let at = usize::try_from(active.used_bytes).unwrap();
     bytes[at..].copy_from_slice(&other[at..]);
     disk.put(&newest.unwrap(), &bytes);
-    assert_eq!(TestLog::open(&disk, &options(8192)).unwrap().state().unwrap(), wanted);
+    assert_eq!(
+        TestLog::open(&disk, &options(8192))
+            .unwrap()
+            .state()
+            .unwrap(),
+        wanted
+    );
 }
 
 #[test]
 fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again() {
     let disk = MemDisk::new();
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
-    rig.handle.append(Index::new(0), entry("kept"), ignore()).unwrap();
+    rig.handle
+        .append(Index::new(0), entry("kept"), ignore())
+        .unwrap();
     rig.process();
     let used = |disk: &MemDisk| {
         bitacora_wal::inspect(disk, Path::new(DIR), None)
@@ -202,16 +253,22 @@ fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again(
             .used_bytes
     };
     let cut_at = used(&disk);
-    rig.handle.save_slot(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
+    rig.handle
+        .save_slot(Slot::Committed, Bytes::from_static(b"hint"), ignore())
+        .unwrap();
     rig.process();
     // The hint is not synced. A crash may corrupt the hint and still keep the batch after it.
-    rig.handle.append(Index::new(1), entry("never acknowledged"), ignore()).unwrap();
+    rig.handle
+        .append(Index::new(1), entry("never acknowledged"), ignore())
+        .unwrap();
     rig.process();
     let image = disk.after_crash(TearPolicy::Everything, 0);
     image.flip_bits(&segment_path(1), cut_at + 50, 1).unwrap();
     let mut rig = TestLog::open(&image, &options(8192)).unwrap();
     assert_eq!(rig.recovered.torn.unwrap().offset, cut_at);
-    rig.handle.save_slot(Slot::Committed, Bytes::from_static(b"hint"), ignore()).unwrap();
+    rig.handle
+        .save_slot(Slot::Committed, Bytes::from_static(b"hint"), ignore())
+        .unwrap();
     rig.process();
     drop(rig);
     let rig = TestLog::open(&image, &options(8192)).unwrap();
@@ -223,15 +280,27 @@ fn a_batch_behind_a_cut_does_not_come_back_when_the_cut_bytes_are_written_again(
 fn a_gap_and_an_oversized_entry_are_refused_before_anything_is_queued() {
     let disk = MemDisk::new();
     let rig = TestLog::open(&disk, &options(8192)).unwrap();
-    rig.handle.append(Index::new(4), entry("any first index"), ignore()).unwrap();
+    rig.handle
+        .append(Index::new(4), entry("any first index"), ignore())
+        .unwrap();
     let results = Arc::new(Mutex::new(Vec::new()));
-    let gap = rig.handle.append(Index::new(6), entry("x"), note(&results)).unwrap_err();
+    let gap = rig
+        .handle
+        .append(Index::new(6), entry("x"), note(&results))
+        .unwrap_err();
     assert!(matches!(gap, WalError::Gap { expected, .. } if expected == Index::new(5)));
     let most = usize::try_from(bitacora_wal::ENTRY_MAX_BYTES).unwrap();
     let giant = vec![Bytes::from(vec![0; most + 1])];
-    let giant = rig.handle.append(Index::new(5), giant, note(&results)).unwrap_err();
+    let giant = rig
+        .handle
+        .append(Index::new(5), giant, note(&results))
+        .unwrap_err();
     assert!(matches!(giant, WalError::TooLarge { .. }));
-    assert_eq!(results.lock().unwrap().len(), 2, "w4 refused requests are completed too");
+    assert_eq!(
+        results.lock().unwrap().len(),
+        2,
+        "w4 refused requests are completed too"
+    );
     assert_eq!(rig.handle.bounds().last, Some(Index::new(4)));
 }
 
@@ -241,10 +310,17 @@ fn an_entry_that_is_longer_than_a_file_gets_one_of_its_own() {
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     // First an entry that is longer than a file, while the log is still blank. Later all lengths
     // near the size of a file.
-    let lengths = [100_000, 10, 3000, 3000, 9000].into_iter().chain((2300..4200).step_by(8));
+    let lengths = [100_000, 10, 3000, 3000, 9000]
+        .into_iter()
+        .chain((2300..4200).step_by(8));
     for (index, length) in lengths.enumerate() {
-        let entry = vec![Bytes::from(vec![u8::try_from(index % 251).unwrap(); length])];
-        rig.handle.append(Index::new(index as u64), entry, ignore()).unwrap();
+        let entry = vec![Bytes::from(vec![
+            u8::try_from(index % 251).unwrap();
+            length
+        ])];
+        rig.handle
+            .append(Index::new(index as u64), entry, ignore())
+            .unwrap();
         rig.process();
     }
     let wanted = rig.state().unwrap();
@@ -257,7 +333,10 @@ fn an_entry_that_is_longer_than_a_file_gets_one_of_its_own() {
     rig.handle.purge(last, Bytes::new(), ignore()).unwrap();
     rig.process();
     let longer = lengths().filter(|length| *length != 8192).count();
-    assert!(longer <= 1, "only the newest is left: longer files are not used again");
+    assert!(
+        longer <= 1,
+        "only the newest is left: longer files are not used again"
+    );
 }
 
 #[test]
@@ -270,23 +349,38 @@ fn a_request_that_a_full_queue_refuses_is_not_visible_w8() {
     }
     let disk = Arc::new(MemDisk::new());
     let clock = Arc::new(ManualClock::default());
-    let opened =
-        bitacora_wal::open(disk, clock, Path::new(DIR), &options(8192), Arc::new(NoopObserver))
-            .unwrap();
+    let opened = bitacora_wal::open(
+        disk,
+        clock,
+        Path::new(DIR),
+        &options(8192),
+        Arc::new(NoopObserver),
+    )
+    .unwrap();
     let handle = opened.log.handle(Arc::new(FullQueue));
     let results = Arc::new(Mutex::new(Vec::new()));
-    let refused = handle.append(Index::new(0), entry("x"), note(&results)).unwrap_err();
+    let refused = handle
+        .append(Index::new(0), entry("x"), note(&results))
+        .unwrap_err();
     assert!(matches!(refused, WalError::QueueFull));
-    assert!(matches!(results.lock().unwrap()[..], [Err(WalError::QueueFull)]));
+    assert!(matches!(
+        results.lock().unwrap()[..],
+        [Err(WalError::QueueFull)]
+    ));
     assert_eq!(handle.bounds(), bitacora_wal::Bounds::default());
 }
 
 #[test]
 fn entries_stay_in_memory_until_they_are_durable_and_are_then_read_from_the_file_w7() {
     let disk = MemDisk::new();
-    let no_cache = bitacora_wal::Options { cache_bytes: 0, ..options(8192) };
+    let no_cache = bitacora_wal::Options {
+        cache_bytes: 0,
+        ..options(8192)
+    };
     let mut rig = TestLog::open(&disk, &no_cache).unwrap();
-    rig.handle.append(Index::new(0), entry("one"), ignore()).unwrap();
+    rig.handle
+        .append(Index::new(0), entry("one"), ignore())
+        .unwrap();
     assert!(rig.handle.is_cached(Index::new(0)));
     assert_eq!(rig.handle.synced_index(), None);
     rig.process();
@@ -295,23 +389,38 @@ fn entries_stay_in_memory_until_they_are_durable_and_are_then_read_from_the_file
     // The truncation is not written yet. The log must still not return the old entry as the new
     // one.
     rig.handle.truncate_after(None, ignore()).unwrap();
-    rig.handle.append(Index::new(0), entry("new"), ignore()).unwrap();
+    rig.handle
+        .append(Index::new(0), entry("new"), ignore())
+        .unwrap();
     assert_eq!(rig.handle.synced_index(), None);
-    assert_eq!(rig.handle.read(Index::new(0), Index::new(1), 9).unwrap(), entry("new"));
+    assert_eq!(
+        rig.handle.read(Index::new(0), Index::new(1), 9).unwrap(),
+        entry("new")
+    );
     rig.process();
-    assert_eq!(rig.handle.read(Index::new(0), Index::new(1), 9).unwrap(), entry("new"));
+    assert_eq!(
+        rig.handle.read(Index::new(0), Index::new(1), 9).unwrap(),
+        entry("new")
+    );
 }
 
 #[test]
 fn a_read_that_starts_in_the_file_returns_no_truncated_entries() {
     let disk = MemDisk::new();
-    let no_cache = bitacora_wal::Options { cache_bytes: 0, ..options(8192) };
+    let no_cache = bitacora_wal::Options {
+        cache_bytes: 0,
+        ..options(8192)
+    };
     let mut rig = TestLog::open(&disk, &no_cache).unwrap();
     let old = vec![Bytes::from_static(b"kept"), Bytes::from_static(b"old")];
     rig.handle.append(Index::new(0), old, ignore()).unwrap();
     rig.process();
-    rig.handle.truncate_after(Some(Index::new(0)), ignore()).unwrap();
-    rig.handle.append(Index::new(1), entry("new"), ignore()).unwrap();
+    rig.handle
+        .truncate_after(Some(Index::new(0)), ignore())
+        .unwrap();
+    rig.handle
+        .append(Index::new(1), entry("new"), ignore())
+        .unwrap();
     let read = rig.handle.read(Index::new(0), Index::new(2), 1000).unwrap();
     assert_eq!(read, ["kept", "new"]);
 }
@@ -322,15 +431,23 @@ fn a_log_that_began_late_and_was_emptied_opens_after_its_oldest_segment_is_gone(
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     for index in 7..11 {
         let payload = vec![Bytes::from(vec![1; 1000])];
-        rig.handle.append(Index::new(index), payload, ignore()).unwrap();
+        rig.handle
+            .append(Index::new(index), payload, ignore())
+            .unwrap();
     }
     rig.process();
     // Truncate before the first entry. The log is then empty and accepts any index again.
-    rig.handle.truncate_after(Some(Index::new(3)), ignore()).unwrap();
+    rig.handle
+        .truncate_after(Some(Index::new(3)), ignore())
+        .unwrap();
     let payloads = [entry("seven"), entry("eight")].concat();
-    rig.handle.append(Index::new(7), payloads, ignore()).unwrap();
+    rig.handle
+        .append(Index::new(7), payloads, ignore())
+        .unwrap();
     rig.process();
-    rig.handle.purge(Index::new(7), Bytes::new(), ignore()).unwrap();
+    rig.handle
+        .purge(Index::new(7), Bytes::new(), ignore())
+        .unwrap();
     rig.process();
     assert!(disk.file_content(&segment_path(1)).is_err(), "it is purged");
     let wanted = rig.state().unwrap();
@@ -371,12 +488,23 @@ fn the_threads_write_what_four_callers_append_and_a_reopen_finds_it() {
     assert!((0..2000).all(|_| receiver.recv().unwrap()));
     assert_eq!(handle.synced_index(), Some(Index::new(1999)));
     thread.close().unwrap();
-    let refused = handle.append(Index::new(2000), entry("late"), ignore()).unwrap_err();
+    let refused = handle
+        .append(Index::new(2000), entry("late"), ignore())
+        .unwrap_err();
     assert!(matches!(refused, WalError::Closed), "{refused}");
     let opened = open();
-    assert_eq!((opened.recovered.entries, opened.recovered.torn), (2000, None));
+    assert_eq!(
+        (opened.recovered.entries, opened.recovered.torn),
+        (2000, None)
+    );
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
-    assert_eq!(handle.read(Index::new(1500), Index::new(1502), 5000).unwrap().len(), 2);
+    assert_eq!(
+        handle
+            .read(Index::new(1500), Index::new(1502), 5000)
+            .unwrap()
+            .len(),
+        2
+    );
     thread.close().unwrap();
 }
 
@@ -385,16 +513,31 @@ fn work_that_is_queued_when_the_log_is_dropped_is_finished() {
     let home = tempfile::tempdir().unwrap();
     let disk = Arc::new(SystemDisk);
     let clock = Arc::new(SystemClock::new());
-    let opened =
-        bitacora_wal::open(disk, clock, home.path(), &options(1 << 20), Arc::new(NoopObserver))
-            .unwrap();
+    let opened = bitacora_wal::open(
+        disk,
+        clock,
+        home.path(),
+        &options(1 << 20),
+        Arc::new(NoopObserver),
+    )
+    .unwrap();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
     let results = Arc::new(Mutex::new(Vec::new()));
     for index in 0..50 {
-        handle.append(Index::new(index), entry("queued"), note(&results)).unwrap();
+        handle
+            .append(Index::new(index), entry("queued"), note(&results))
+            .unwrap();
     }
     drop(thread);
-    assert_eq!(results.lock().unwrap().iter().filter(|result| result.is_ok()).count(), 50);
+    assert_eq!(
+        results
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|result| result.is_ok())
+            .count(),
+        50
+    );
 }
 
 /// Appends entries of 2 KB until the log needs its second segment. Returns the result of each
@@ -402,7 +545,13 @@ fn work_that_is_queued_when_the_log_is_dropped_is_finished() {
 fn fill_a_segment(handle: &bitacora_wal::Handle) -> Arc<Mutex<Vec<Result<(), WalError>>>> {
     let results = Arc::new(Mutex::new(Vec::new()));
     for index in 0..8 {
-        handle.append(Index::new(index), vec![Bytes::from(vec![1; 2000])], note(&results)).unwrap();
+        handle
+            .append(
+                Index::new(index),
+                vec![Bytes::from(vec![1; 2000])],
+                note(&results),
+            )
+            .unwrap();
     }
     results
 }
@@ -438,8 +587,14 @@ fn open_on_a_small_disk() -> (MemDisk, Arc<SpaceWaitObserver>, bitacora_wal::Ope
     let observer = Arc::new(SpaceWaitObserver::default());
     let files = Arc::new(disk.clone());
     let clock = Arc::new(SystemClock::new());
-    let opened =
-        bitacora_wal::open(files, clock, Path::new(DIR), &options(8192), observer.clone()).unwrap();
+    let opened = bitacora_wal::open(
+        files,
+        clock,
+        Path::new(DIR),
+        &options(8192),
+        observer.clone(),
+    )
+    .unwrap();
     (disk, observer, opened)
 }
 
@@ -448,10 +603,19 @@ fn a_log_without_space_for_its_next_segment_waits_and_resumes() {
     let (disk, observer, opened) = open_on_a_small_disk();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
     let results = fill_a_segment(&handle);
-    wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
-    assert!(results.lock().unwrap().iter().all(Result::is_ok), "nothing has failed");
+    wait_until("it waits", || {
+        observer.0.load(std::sync::atomic::Ordering::SeqCst)
+    });
+    assert!(
+        results.lock().unwrap().iter().all(Result::is_ok),
+        "nothing has failed"
+    );
     assert!(results.lock().unwrap().len() < 8, "and not all is durable");
-    assert_eq!(disk.used_bytes(), 8192, "no half of a segment takes the space that is left");
+    assert_eq!(
+        disk.used_bytes(),
+        8192,
+        "no half of a segment takes the space that is left"
+    );
     assert!(
         handle.preallocated_bytes() < 2000,
         "{} bytes are preallocated",
@@ -478,14 +642,24 @@ fn a_log_that_waits_for_space_can_be_stopped_without_loss() {
     let (disk, observer, opened) = open_on_a_small_disk();
     let (handle, thread) = spawn(opened, Limits::default()).unwrap();
     let results = fill_a_segment(&handle);
-    wait_until("it waits", || observer.0.load(std::sync::atomic::Ordering::SeqCst));
+    wait_until("it waits", || {
+        observer.0.load(std::sync::atomic::Ordering::SeqCst)
+    });
     thread.stop_waiting_for_space();
     wait_until("all are completed", || results.lock().unwrap().len() == 8);
     assert!(thread.close().unwrap_err().is_disk_full());
-    let acknowledged = results.lock().unwrap().iter().filter(|response| response.is_ok()).count();
+    let acknowledged = results
+        .lock()
+        .unwrap()
+        .iter()
+        .filter(|response| response.is_ok())
+        .count();
     let rig = TestLog::open(&disk, &options(8192)).unwrap();
     let kept = rig.handle.bounds().last.map_or(0, |last| last.next().get());
-    assert!(kept >= acknowledged as u64, "{acknowledged} were acknowledged, {kept} are there");
+    assert!(
+        kept >= acknowledged as u64,
+        "{acknowledged} were acknowledged, {kept} are there"
+    );
 }
 
 #[test]

@@ -21,15 +21,25 @@ fn sample() -> (MemDisk, State) {
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
     let handle = rig.handle.clone();
     let bytes = Bytes::from_static;
-    handle.save_slot(Slot::Vote, bytes(b"a vote"), ignore()).unwrap();
+    handle
+        .save_slot(Slot::Vote, bytes(b"a vote"), ignore())
+        .unwrap();
     let payloads = vec![bytes(b"zero"), bytes(b"one"), bytes(b""), bytes(b"three")];
     handle.append(Index::new(0), payloads, ignore()).unwrap();
     rig.process();
-    handle.truncate_after(Some(Index::new(2)), ignore()).unwrap();
-    handle.append(Index::new(3), vec![bytes(b"three again")], ignore()).unwrap();
-    handle.save_slot(Slot::Committed, bytes(b"a hint"), ignore()).unwrap();
+    handle
+        .truncate_after(Some(Index::new(2)), ignore())
+        .unwrap();
+    handle
+        .append(Index::new(3), vec![bytes(b"three again")], ignore())
+        .unwrap();
+    handle
+        .save_slot(Slot::Committed, bytes(b"a hint"), ignore())
+        .unwrap();
     rig.process();
-    handle.purge(Index::new(0), bytes(b"a note"), ignore()).unwrap();
+    handle
+        .purge(Index::new(0), bytes(b"a note"), ignore())
+        .unwrap();
     rig.process();
     let state = rig.state().unwrap();
     rig.writer.close().unwrap();

@@ -13,15 +13,25 @@ fn submit(rig: &TestLog, op: &Op) {
     let handle = &rig.handle;
     match op {
         Op::Append(first, payloads) => {
-            handle.append(Index::new(*first), payloads.clone(), ignore()).unwrap();
+            handle
+                .append(Index::new(*first), payloads.clone(), ignore())
+                .unwrap();
         }
         Op::TruncateAfter(after) => {
-            handle.truncate_after(after.map(Index::new), ignore()).unwrap();
+            handle
+                .truncate_after(after.map(Index::new), ignore())
+                .unwrap();
         }
-        Op::Vote(bytes) => handle.save_slot(Slot::Vote, bytes.clone(), ignore()).unwrap(),
-        Op::Committed(bytes) => handle.save_slot(Slot::Committed, bytes.clone(), ignore()).unwrap(),
+        Op::Vote(bytes) => handle
+            .save_slot(Slot::Vote, bytes.clone(), ignore())
+            .unwrap(),
+        Op::Committed(bytes) => handle
+            .save_slot(Slot::Committed, bytes.clone(), ignore())
+            .unwrap(),
         Op::Purge(upto, note) => {
-            handle.purge(Index::new(*upto), note.clone(), ignore()).unwrap();
+            handle
+                .purge(Index::new(*upto), note.clone(), ignore())
+                .unwrap();
         }
         Op::Process | Op::Idle | Op::Reopen => {}
     }
@@ -31,8 +41,14 @@ fn submit(rig: &TestLog, op: &Op) {
 fn check_reads(rig: &TestLog, model: &Model) {
     for (index, payload) in &model.entries {
         for limit in [0, 100, 5000] {
-            let read = rig.handle.read(Index::new(*index), Index::new(index + 4), limit).unwrap();
-            let wanted = model.entries.range(index..&(index + 4)).map(|(_, payload)| payload);
+            let read = rig
+                .handle
+                .read(Index::new(*index), Index::new(index + 4), limit)
+                .unwrap();
+            let wanted = model
+                .entries
+                .range(index..&(index + 4))
+                .map(|(_, payload)| payload);
             assert!(!read.is_empty() && wanted.clone().zip(&read).all(|(a, b)| a == b));
             let bytes: usize = read.iter().map(bytes::Bytes::len).sum();
             assert!(read.len() == 1 || bytes as u64 <= limit);
@@ -45,7 +61,11 @@ fn check_reads(rig: &TestLog, model: &Model) {
         }
     }
     if let Some((upto, _)) = &model.purged {
-        assert!(rig.handle.read(Index::new(*upto), Index::new(upto + 1), 1).is_err());
+        assert!(
+            rig.handle
+                .read(Index::new(*upto), Index::new(upto + 1), 1)
+                .is_err()
+        );
     }
     let after = Index::new(model.next().unwrap_or(0) + 1);
     assert!(rig.handle.read(after, after.next(), 1).unwrap().is_empty());
@@ -63,7 +83,14 @@ fn a_truncation_below_the_purge_frontier_leaves_a_usable_log() {
         Op::Append(16, payloads(3)),
     ];
     let mut model = Model::default();
-    let mut rig = TestLog::open(&disk, &Options { cache_bytes: 0, ..options.clone() }).unwrap();
+    let mut rig = TestLog::open(
+        &disk,
+        &Options {
+            cache_bytes: 0,
+            ..options.clone()
+        },
+    )
+    .unwrap();
     for op in &steps {
         submit(&rig, op);
         rig.process();
@@ -71,7 +98,10 @@ fn a_truncation_below_the_purge_frontier_leaves_a_usable_log() {
         assert_eq!(rig.state().unwrap(), model.state(), "{op:?}");
     }
     rig.writer.close().unwrap();
-    assert_eq!(TestLog::open(&disk, &options).unwrap().state().unwrap(), model.state());
+    assert_eq!(
+        TestLog::open(&disk, &options).unwrap().state().unwrap(),
+        model.state()
+    );
 }
 
 proptest! {

@@ -59,7 +59,12 @@ impl TestLog {
             bitacora_wal::open(disk, clock, Path::new(DIR), options, Arc::new(NoopObserver))?;
         let queue = Arc::new(ManualQueue::default());
         let handle = opened.log.handle(queue.clone());
-        Ok(Self { handle, writer: opened.writer, recovered: opened.recovered, queue })
+        Ok(Self {
+            handle,
+            writer: opened.writer,
+            recovered: opened.recovered,
+            queue,
+        })
     }
 
     pub fn process(&mut self) {
@@ -82,7 +87,10 @@ impl TestLog {
             }
         }
         Ok(State {
-            purged: self.handle.purge_frontier().map(|(upto, note)| (upto.get(), note)),
+            purged: self
+                .handle
+                .purge_frontier()
+                .map(|(upto, note)| (upto.get(), note)),
             first: bounds.first.map(Index::get),
             entries,
             vote: self.handle.saved_slot(Slot::Vote),
@@ -126,7 +134,8 @@ pub struct Model {
 impl Model {
     pub fn next(&self) -> Option<u64> {
         let last = self.entries.keys().next_back().copied();
-        last.max(self.purged.as_ref().map(|(upto, _)| *upto)).map(|last| last + 1)
+        last.max(self.purged.as_ref().map(|(upto, _)| *upto))
+            .map(|last| last + 1)
     }
 
     /// Applies a step. Returns one state for each record, because a crash may come between the
@@ -193,7 +202,12 @@ impl Workload {
             ops.push(op);
         }
         let size = [8, 12, 16][random.random_range(0..3)] * 1024;
-        Self { options: options(size), ops, states, after }
+        Self {
+            options: options(size),
+            ops,
+            states,
+            after,
+        }
     }
 }
 
@@ -218,7 +232,9 @@ fn next_op(random: &mut StdRng, model: &Model, start: u64, step: usize) -> Op {
         0..=36 => {
             let first = model.next().unwrap_or(start);
             let count = random.random_range(1..6);
-            let payloads = (first..first + count).map(|at| payload(random, step, at)).collect();
+            let payloads = (first..first + count)
+                .map(|at| payload(random, step, at))
+                .collect();
             Op::Append(first, payloads)
         }
         37..=41 => match last {
@@ -238,7 +254,10 @@ fn next_op(random: &mut StdRng, model: &Model, start: u64, step: usize) -> Op {
             }
             _ => Op::Vote(text("vote")),
         },
-        63 => Op::Purge(last.unwrap_or(start) + random.random_range(0..4), text("far purge")),
+        63 => Op::Purge(
+            last.unwrap_or(start) + random.random_range(0..4),
+            text("far purge"),
+        ),
         64..=93 => Op::Process,
         94..=97 => Op::Idle,
         _ => Op::Reopen,
@@ -267,15 +286,30 @@ pub fn run(disk: &MemDisk, workload: &Workload) -> RunResult {
         requests += 1;
         let responses = responses.clone();
         Box::new(move |result| {
-            responses.lock().unwrap().entry(op).or_default().push(result.is_ok());
+            responses
+                .lock()
+                .unwrap()
+                .entry(op)
+                .or_default()
+                .push(result.is_ok());
         })
     });
     let responses = responses.lock().unwrap();
     let durable = |op: &usize| !matches!(workload.ops[*op], Op::Committed(_));
-    let good = responses.iter().filter(|(op, results)| durable(op) && **results == [true]);
+    let good = responses
+        .iter()
+        .filter(|(op, results)| durable(op) && **results == [true]);
     let acknowledged = good.map(|(op, _)| workload.after[*op]).max().unwrap_or(0);
-    let once = responses.values().filter(|results| results.len() == 1).count();
-    RunResult { acknowledged, submitted, is_complete, not_completed_once: requests - once }
+    let once = responses
+        .values()
+        .filter(|results| results.len() == 1)
+        .count();
+    RunResult {
+        acknowledged,
+        submitted,
+        is_complete,
+        not_completed_once: requests - once,
+    }
 }
 
 fn drive(disk: &MemDisk, workload: &Workload, mut done: impl FnMut(usize) -> Callback) -> bool {
@@ -327,7 +361,9 @@ pub fn check_allowed(state: &State, workload: &Workload, run: &RunResult) -> Res
     let known = workload.states.iter().position(|known| known == state);
     let from = run.acknowledged;
     let to = run.submitted;
-    Err(format!("states {from}..={to} are allowed, found number {known:?}: {state:?}"))
+    Err(format!(
+        "states {from}..={to} are allowed, found number {known:?}: {state:?}"
+    ))
 }
 
 /// A callback that records the result.

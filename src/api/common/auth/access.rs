@@ -66,8 +66,13 @@ impl Access {
     /// The access of a request. On a node that requires tokens, an unauthenticated request may do
     /// nothing.
     pub(crate) fn from_extensions(app: &App, extensions: &Extensions) -> Self {
-        let fallback =
-            || if app.auth.requires_auth() { Self::Anonymous } else { Self::AuthDisabled };
+        let fallback = || {
+            if app.auth.requires_auth() {
+                Self::Anonymous
+            } else {
+                Self::AuthDisabled
+            }
+        };
         extensions.get().cloned().unwrap_or_else(fallback)
     }
 
@@ -105,9 +110,11 @@ impl Access {
             Self::AuthDisabled | Self::Admin(_) | Self::Node(_) | Self::Certificate(_) => Ok(()),
             Self::Anonymous => Err(unauthenticated_error("this request needs a token")),
             Self::Token(_, token) if keys.is_allowed(right, &token.rights) => Ok(()),
-            Self::Token(..) => {
-                Err(StoreError::PermissionDenied(Denied::Keys { right, keys: keys.clone() }).into())
-            }
+            Self::Token(..) => Err(StoreError::PermissionDenied(Denied::Keys {
+                right,
+                keys: keys.clone(),
+            })
+            .into()),
         }
     }
 
@@ -135,7 +142,11 @@ impl Access {
                 }
             }
         };
-        if is_valid { Ok(()) } else { Err(StoreError::PermissionDenied(Denied::ExpiredOrRevoked)) }
+        if is_valid {
+            Ok(())
+        } else {
+            Err(StoreError::PermissionDenied(Denied::ExpiredOrRevoked))
+        }
     }
 
     /// Waits until [`Self::revalidate`] fails, for a request that has no deadline.
@@ -163,11 +174,16 @@ impl Access {
         &self,
         mut lease: LeaseReport,
     ) -> Result<LeaseReport, StoreError> {
-        let Self::Token(_, token) = self else { return Ok(lease) };
+        let Self::Token(_, token) = self else {
+            return Ok(lease);
+        };
         let may_read = |keys: &KeyRange| keys.is_allowed(Right::Read, &token.rights);
         if lease.owner != Owner::from(&token.name) && !may_read(&KeyRange::all()) {
             let keys = KeyRange::all();
-            return Err(StoreError::PermissionDenied(Denied::Keys { right: Right::Read, keys }));
+            return Err(StoreError::PermissionDenied(Denied::Keys {
+                right: Right::Read,
+                keys,
+            }));
         }
         lease.keys.retain(|key| may_read(&key.into()));
         Ok(lease)
@@ -176,7 +192,10 @@ impl Access {
     /// Whether the client may see a part of a record.
     pub(crate) fn may_see(&self, item: &HistoryItem) -> bool {
         let header = item.header();
-        let needs_admin = matches!(header.action, Action::Token { .. } | Action::Membership { .. });
+        let needs_admin = matches!(
+            header.action,
+            Action::Token { .. } | Action::Membership { .. }
+        );
         let token = match self {
             Self::AuthDisabled | Self::Admin(_) | Self::Node(_) => return true,
             Self::Anonymous => return false,
@@ -184,7 +203,13 @@ impl Access {
             Self::Token(_, token) if token.rights.admin => return true,
             Self::Token(_, token) => token,
         };
-        let may_read = |key: &[u8]| token.rights.read.iter().any(|prefix| key.starts_with(prefix));
+        let may_read = |key: &[u8]| {
+            token
+                .rights
+                .read
+                .iter()
+                .any(|prefix| key.starts_with(prefix))
+        };
         match (item.key(), &header.action) {
             (Some(key), _) => may_read(key.as_bytes()),
             (
@@ -239,7 +264,9 @@ pub(crate) struct RequestedKeys<T>(pub(crate) T);
 impl RequestedKeys<Key> {
     /// The key, if the client may read it.
     pub(crate) fn authorize_read(self, access: &Access) -> Result<Key, ApiError> {
-        access.check_keys(Right::Read, &KeyRange::from(&self.0)).map(|()| self.0)
+        access
+            .check_keys(Right::Read, &KeyRange::from(&self.0))
+            .map(|()| self.0)
     }
 
     /// The key, for a command: the store checks all commands.
@@ -261,7 +288,11 @@ impl RequestedKeys<KeyRange> {
             return Ok(None);
         }
         if let Access::Token(_, token) = access
-            && token.rights.read.iter().any(|it| self.0.overlaps(&KeyRange::prefix(it.to_vec())))
+            && token
+                .rights
+                .read
+                .iter()
+                .any(|it| self.0.overlaps(&KeyRange::prefix(it.to_vec())))
         {
             return Ok(Some(self.0));
         }

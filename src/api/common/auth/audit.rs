@@ -37,7 +37,14 @@ impl AuditLog {
     pub(crate) fn log_refusal(&self, method: &Method, route: &str, token: Option<&str>, why: &str) {
         if self.refusals.admit_line() {
             let method = format!("{:.METHOD_MAX_CHARS$}", method.as_str());
-            tracing::warn!(event = "refused", method, route, token, why, "a request was refused");
+            tracing::warn!(
+                event = "refused",
+                method,
+                route,
+                token,
+                why,
+                "a request was refused"
+            );
         }
     }
 
@@ -74,7 +81,12 @@ impl AuditLog {
         if is_all && self.downloads.admit_line() {
             let name = access.principal().map(|principal| principal.name);
             let token = name.as_ref().map(PrincipalName::as_str);
-            tracing::info!(event = "download", request, token, "a client reads all keys");
+            tracing::info!(
+                event = "download",
+                request,
+                token,
+                "a client reads all keys"
+            );
         }
     }
 }
@@ -82,7 +94,9 @@ impl AuditLog {
 /// The error that a handler has returned, in either API.
 pub(crate) fn response_error(response: &Response) -> Option<&ApiError> {
     let extensions = response.extensions();
-    extensions.get().or_else(|| extensions.get().map(|EncodedError(error)| error))
+    extensions
+        .get()
+        .or_else(|| extensions.get().map(|EncodedError(error)| error))
 }
 
 /// The start of the current second, and the number of its lines.

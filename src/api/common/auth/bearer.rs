@@ -27,17 +27,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Parses the token in the `Authorization` header, if there is one.
 pub(crate) fn parse_authorization(headers: &HeaderMap) -> Result<Option<TokenText>, ApiError> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
-    let Some(credentials) = all.next() else { return Ok(None) };
+    let Some(credentials) = all.next() else {
+        return Ok(None);
+    };
     let credentials = credentials.to_str().ok().map(str::trim);
     // Clients of etcd send only the token.
-    let words = credentials
-        .map(|credentials| credentials.split_once(' ').unwrap_or(("Bearer", credentials)));
+    let words = credentials.map(|credentials| {
+        credentials
+            .split_once(' ')
+            .unwrap_or(("Bearer", credentials))
+    });
     let text = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
     match text {
         Some((_, text)) if all.next().is_none() => TokenText::parse(text.trim())
             .map(Some)
             .map_err(|reason| unauthenticated_error(&reason.to_string())),
-        _ => Err(unauthenticated_error("expected one header Authorization with the scheme Bearer")),
+        _ => Err(unauthenticated_error(
+            "expected one header Authorization with the scheme Bearer",
+        )),
     }
 }
 
@@ -56,11 +63,15 @@ pub(crate) async fn resolve_access(
     permission: Permission,
     credentials: Result<Option<TokenText>, ApiError>,
 ) -> Result<Access, ApiError> {
-    let Some(text) = credentials? else { return Ok(Access::Anonymous) };
+    let Some(text) = credentials? else {
+        return Ok(Access::Anonymous);
+    };
     let id = TokenId::new(text.id());
     let deadline = catch_up_deadline(permission);
     if id == TokenId::ADMIN {
-        return find_admin_key(&app.auth, &text).map(Access::Admin).ok_or_else(invalid_token_error);
+        return find_admin_key(&app.auth, &text)
+            .map(Access::Admin)
+            .ok_or_else(invalid_token_error);
     }
     if permission != Permission::Public && app.store.token(id).is_none() {
         // It may be new. Every client can send wrong tokens, but their barriers share one message.
@@ -72,7 +83,9 @@ pub(crate) async fn resolve_access(
         found => found,
     };
     let token = wait_for_token(app, permission, find, deadline).await?;
-    token.map(|token| Access::Token(id, token)).ok_or_else(invalid_token_error)
+    token
+        .map(|token| Access::Token(id, token))
+        .ok_or_else(invalid_token_error)
 }
 
 /// The name of the valid token of a request to a node that requires none, if a record can show it.
@@ -84,9 +97,16 @@ pub(crate) async fn find_optional_token(app: &App, text: &TokenText) -> Option<P
     } else {
         if app.store.token(id).is_none() {
             let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-            app.store.read_barrier(Consistency::Linearizable, deadline).await.ok()?;
+            app.store
+                .read_barrier(Consistency::Linearizable, deadline)
+                .await
+                .ok()?;
         }
-        app.store.token(id).filter(|token| text.matches_hash(&token.hash))?.name.clone()
+        app.store
+            .token(id)
+            .filter(|token| text.matches_hash(&token.hash))?
+            .name
+            .clone()
     };
     (app.store.with_state(StateView::format) >= Format::ANNOTATIONS).then_some(name)
 }
@@ -99,15 +119,22 @@ pub(crate) async fn resolve_certificate(
     name: PrincipalName,
 ) -> Result<Access, ApiError> {
     let find = || app.store.find_certificate(&name);
-    Ok(match wait_for_token(app, permission, find, catch_up_deadline(permission)).await? {
-        Some(token) => Access::Token(TokenId::CERTIFICATE, token),
-        None => Access::Certificate(name),
-    })
+    Ok(
+        match wait_for_token(app, permission, find, catch_up_deadline(permission)).await? {
+            Some(token) => Access::Token(TokenId::CERTIFICATE, token),
+            None => Access::Certificate(name),
+        },
+    )
 }
 
 fn catch_up_deadline(permission: Permission) -> Instant {
     let may_wait = permission != Permission::Public;
-    Instant::now() + if may_wait { CATCH_UP_TIMEOUT } else { Duration::ZERO }
+    Instant::now()
+        + if may_wait {
+            CATCH_UP_TIMEOUT
+        } else {
+            Duration::ZERO
+        }
 }
 
 /// Waits until the token is absent, or a state that is recent enough has it.

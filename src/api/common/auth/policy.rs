@@ -25,7 +25,11 @@ impl ConnectionTrust {
     pub(crate) fn from_plain_stream(stream: &TcpStream) -> io::Result<Self> {
         let ends = [stream.peer_addr()?, stream.local_addr()?];
         let is_local = ends.iter().all(|end| end.ip().to_canonical().is_loopback());
-        Ok(if is_local { Self::Private } else { Self::Plaintext })
+        Ok(if is_local {
+            Self::Private
+        } else {
+            Self::Plaintext
+        })
     }
 
     /// If this node no longer trusts the key of another node, that node counts as a client.
@@ -52,13 +56,23 @@ impl AuthPolicy {
     pub fn new(config: &Config, keyring: Option<Keyring>) -> Self {
         let hosts = config.node.hosts().collect();
         let has_client_ca = config.security.client_ca.is_some();
-        Self { keyring, insecure: config.security.insecure, has_client_ca, hosts }
+        Self {
+            keyring,
+            insecure: config.security.insecure,
+            has_client_ca,
+            hosts,
+        }
     }
 
     /// A policy without authentication or host names.
     #[cfg(test)]
     pub(crate) fn disabled() -> Self {
-        Self { keyring: None, insecure: InsecureMode::Off, has_client_ca: false, hosts: Vec::new() }
+        Self {
+            keyring: None,
+            insecure: InsecureMode::Off,
+            has_client_ca: false,
+            hosts: Vec::new(),
+        }
     }
 
     /// The keys of this node.
@@ -68,7 +82,9 @@ impl AuthPolicy {
 
     /// Whether this node trusts a key now.
     pub(crate) fn trusts_key(&self, key: KeyId) -> bool {
-        self.keyring.as_ref().is_some_and(|keyring| keyring.current_tls().trusts(key))
+        self.keyring
+            .as_ref()
+            .is_some_and(|keyring| keyring.current_tls().trusts(key))
     }
 
     /// Whether a client needs TLS and a token.
@@ -79,7 +95,11 @@ impl AuthPolicy {
     /// The URL at which clients reach a node.
     pub(crate) fn client_url(&self, node: &NodeUrl) -> String {
         let needs_tls = self.has_client_ca || !node.is_loopback();
-        if self.requires_auth() && needs_tls { node.with_tls() } else { node.to_string() }
+        if self.requires_auth() && needs_tls {
+            node.with_tls()
+        } else {
+            node.to_string()
+        }
     }
 
     /// Whether the sender of a request may act as a node.
@@ -91,7 +111,9 @@ impl AuthPolicy {
 
     /// Whether the request was safe from eavesdropping.
     pub(crate) fn is_private_connection(extensions: &Extensions) -> bool {
-        extensions.get().is_some_and(|trust: &ConnectionTrust| *trust != ConnectionTrust::Plaintext)
+        extensions
+            .get()
+            .is_some_and(|trust: &ConnectionTrust| *trust != ConnectionTrust::Plaintext)
     }
 
     /// Whether this is a name of this node, or one that nobody can register in the DNS of the
@@ -102,9 +124,15 @@ impl AuthPolicy {
         let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
         let last = host.rsplit_once('.').map(|(_, last)| last);
         is_address
-            || last
-                .is_none_or(|last| LOCAL_SUFFIXES.iter().any(|end| last.eq_ignore_ascii_case(end)))
-            || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
+            || last.is_none_or(|last| {
+                LOCAL_SUFFIXES
+                    .iter()
+                    .any(|end| last.eq_ignore_ascii_case(end))
+            })
+            || self
+                .hosts
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(host))
     }
 }
 
@@ -144,9 +172,13 @@ mod tests {
         ] {
             assert!(ours.is_allowed_host(host), "{host}");
         }
-        for host in
-            ["evil.example", "evil.example.", "127.0.0.1.nip.io", "example.com", "notlocal.x"]
-        {
+        for host in [
+            "evil.example",
+            "evil.example.",
+            "127.0.0.1.nip.io",
+            "example.com",
+            "notlocal.x",
+        ] {
             assert!(!ours.is_allowed_host(host), "{host}");
         }
         assert!(!policy("http://n1:5000").is_allowed_host("db.example.com"));

@@ -116,15 +116,21 @@ impl From<RequiredAcks> for Acks {
 
 impl From<Result<Receipt, ApiError>> for WriteResult {
     fn from(result: Result<Receipt, ApiError>) -> Self {
-        let failed =
-            |error: ApiError| Self { error: Some(error.to_problem_json()), ..Self::default() };
+        let failed = |error: ApiError| Self {
+            error: Some(error.to_problem_json()),
+            ..Self::default()
+        };
         result.map_or_else(failed, Into::into)
     }
 }
 
 impl From<Receipt> for WriteResult {
     fn from(receipt: Receipt) -> Self {
-        let ack = |VoterAck { name, is_leader, latency }| Ack {
+        let ack = |VoterAck {
+                       name,
+                       is_leader,
+                       latency,
+                   }| Ack {
             name: name.to_string(),
             is_leader,
             latency_ns: latency.map(|it| u64::try_from(it.as_nanos()).unwrap_or(u64::MAX)),
@@ -151,9 +157,17 @@ impl WriteResult {
         }
         let term = Term::new(self.term);
         let index = Index::new(self.index);
-        let ack = |Ack { name, is_leader, latency_ns }: &Ack| {
+        let ack = |Ack {
+                       name,
+                       is_leader,
+                       latency_ns,
+                   }: &Ack| {
             let latency = latency_ns.map(Duration::from_nanos);
-            Some(VoterAck { name: name.parse().ok()?, is_leader: *is_leader, latency })
+            Some(VoterAck {
+                name: name.parse().ok()?,
+                is_leader: *is_leader,
+                latency,
+            })
         };
         Some(Ok(Receipt {
             position: (self.index > 0).then_some(Position { term, index })?,
@@ -178,10 +192,17 @@ mod tests {
     fn receipt() -> Receipt {
         let latency = Some(Duration::from_nanos(1_234_567));
         Receipt {
-            position: Position { term: Term::new(2), index: Index::new(9) },
+            position: Position {
+                term: Term::new(2),
+                index: Index::new(9),
+            },
             outcome: Outcome::Deleted { previous: None },
             is_duplicate: true,
-            acks: vec![VoterAck { name: "node1".parse().unwrap(), is_leader: true, latency }],
+            acks: vec![VoterAck {
+                name: "node1".parse().unwrap(),
+                is_leader: true,
+                latency,
+            }],
             quorum: 1,
             trace: None,
             revision: Index::new(7),
@@ -195,9 +216,14 @@ mod tests {
 
     #[test]
     fn receipts_and_errors_arrive_unchanged() {
-        assert_eq!(transmit(receipt()).into_receipt(None).unwrap().unwrap(), receipt());
+        assert_eq!(
+            transmit(receipt()).into_receipt(None).unwrap().unwrap(),
+            receipt()
+        );
         for error in [
-            StoreError::AcksMissing { receipt: Box::new(receipt()) },
+            StoreError::AcksMissing {
+                receipt: Box::new(receipt()),
+            },
             StoreError::PreconditionFailed { actual: None },
             StoreError::StateFull { max: 5 },
         ] {

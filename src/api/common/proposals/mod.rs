@@ -44,12 +44,16 @@ pub(super) async fn send(
     let write = encode_write(app, command, options);
     let leader_name = leader.name.clone();
     let result = exchange(app, leader, (write, is_batched), options).await?;
-    let receipt = result.into_receipt(options.trace.map(|it| it.trace)).ok_or_else(invalid)?;
+    let receipt = result
+        .into_receipt(options.trace.map(|it| it.trace))
+        .ok_or_else(invalid)?;
     let receipt = receipt.map_err(|error| match error.code() {
         // An older release cannot decode the proposal.
-        ErrorCode::BadPeerMessage => {
-            StoreError::NotUpgraded { old: vec![leader_name], unknown: Vec::new() }.into()
+        ErrorCode::BadPeerMessage => StoreError::NotUpgraded {
+            old: vec![leader_name],
+            unknown: Vec::new(),
         }
+        .into(),
         _ => error,
     })?;
     match (&receipt.outcome, capture) {
@@ -67,7 +71,10 @@ fn tag_if_scanning(app: &App, command: &Command) -> (Command, Option<OutcomeCapt
         Command::Txn(txn) if txn.has_op(|op| matches!(op, TxnOp::Scan { .. })) => {
             let capture = app.store.capture_outcome();
             (
-                Command::Txn(Txn { kind: TxnKind::Tagged(capture.tag()), ..txn.clone() }),
+                Command::Txn(Txn {
+                    kind: TxnKind::Tagged(capture.tag()),
+                    ..txn.clone()
+                }),
                 Some(capture),
             )
         }
@@ -96,11 +103,19 @@ fn has_small_result(command: &Command) -> bool {
 }
 
 fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
-    let proposal =
-        app.store.build_proposal(options.principal.clone(), options.annotation.clone(), command);
+    let proposal = app.store.build_proposal(
+        options.principal.clone(),
+        options.annotation.clone(),
+        command,
+    );
     let proposal = encode_proposal(&proposal);
     let durable_on = options.durable_on.map(bitacora_types::RaftId::get);
-    Write { proposal, acks: options.acks.map(Into::into), durable_on, ..Write::default() }
+    Write {
+        proposal,
+        acks: options.acks.map(Into::into),
+        durable_on,
+        ..Write::default()
+    }
 }
 
 /// Sends a write, together with others if `is_batched`, and waits for its result.
@@ -113,14 +128,27 @@ async fn exchange(
     app: &App,
     leader: Arc<Member>,
     (write, is_batched): (Write, bool),
-    WriteOptions { budget, trace, deadline, .. }: &WriteOptions,
+    WriteOptions {
+        budget,
+        trace,
+        deadline,
+        ..
+    }: &WriteOptions,
 ) -> Result<WriteResult, SendError> {
-    let encoded = messages::encode(&[Write { traceparent: forward::traceparent(*trace), ..write }]);
+    let encoded = messages::encode(&[Write {
+        traceparent: forward::traceparent(*trace),
+        ..write
+    }]);
     let timeout_ms = shared_timeout_ms(*deadline);
     let started = Instant::now();
     let is_batched = is_batched && encoded.len() <= BATCHED_MAX_BYTES;
     let (result, response) = oneshot::channel();
-    let pending = PendingWrite { encoded, budget: budget.clone(), deadline: *deadline, result };
+    let pending = PendingWrite {
+        encoded,
+        budget: budget.clone(),
+        deadline: *deadline,
+        result,
+    };
     if is_batched {
         enqueue(app, leader, timeout_ms, pending);
     } else {
@@ -128,7 +156,9 @@ async fn exchange(
     }
     let result = match timeout_at(*deadline, response).await {
         Ok(Ok(result)) => result,
-        Ok(Err(_)) => Err(SendError::Peer(PeerError::Broken("this node is stopping".to_owned()))),
+        Ok(Err(_)) => Err(SendError::Peer(PeerError::Broken(
+            "this node is stopping".to_owned(),
+        ))),
         Err(_) => Err(SendError::Peer(PeerError::Timeout(started.elapsed()))),
     };
     result.inspect_err(SendError::annotate_span)
@@ -144,7 +174,12 @@ fn shared_timeout_ms(deadline: Instant) -> u64 {
 fn enqueue(app: &App, leader: Arc<Member>, timeout_ms: u64, write: PendingWrite) {
     let tenant = write.budget.tenant().clone();
     let class = write.budget.class();
-    let key = QueueKey { leader: leader.node, tenant, class, timeout_ms };
+    let key = QueueKey {
+        leader: leader.node,
+        tenant,
+        class,
+        timeout_ms,
+    };
     if !app.caches.outbox.push(key.clone(), write) {
         return;
     }
@@ -168,10 +203,15 @@ async fn send_all(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<P
 
 /// Sends one request, and gives each write its result. Ends early if nobody waits any more.
 async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<PendingWrite>) {
-    let Some(last) = writes.iter().max_by_key(|write| write.deadline) else { return };
+    let Some(last) = writes.iter().max_by_key(|write| write.deadline) else {
+        return;
+    };
     let budget = last.budget.clone();
     let deadline = last.deadline;
-    let parts: Vec<_> = writes.iter_mut().map(|it| std::mem::take(&mut it.encoded)).collect();
+    let parts: Vec<_> = writes
+        .iter_mut()
+        .map(|it| std::mem::take(&mut it.encoded))
+        .collect();
     let request = HttpRequest {
         method: Method::POST,
         path_and_query: format!("{PROPOSE_PATH}?timeout={timeout_ms}ms"),
@@ -182,9 +222,13 @@ async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec
     let sending = async {
         let response = forward::send_as_tenant(app, leader, (request, &budget), deadline).await?;
         if response.status != StatusCode::OK {
-            return Err(ApiError::from_problem_json(&response.body).ok_or_else(invalid)?.into());
+            return Err(ApiError::from_problem_json(&response.body)
+                .ok_or_else(invalid)?
+                .into());
         }
-        messages::decode(response.body).filter(|it| it.len() == count).ok_or_else(invalid)
+        messages::decode(response.body)
+            .filter(|it| it.len() == count)
+            .ok_or_else(invalid)
     };
     let abandoned = async {
         for write in &mut writes {
@@ -199,12 +243,19 @@ async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec
     };
     match results {
         Ok(results) => {
-            writes.into_iter().zip(results).for_each(|(to, it)| drop(to.result.send(Ok(it))));
+            writes
+                .into_iter()
+                .zip(results)
+                .for_each(|(to, it)| drop(to.result.send(Ok(it))));
         }
-        Err(error) => writes.into_iter().for_each(|to| drop(to.result.send(Err(error.clone())))),
+        Err(error) => writes
+            .into_iter()
+            .for_each(|to| drop(to.result.send(Err(error.clone())))),
     }
 }
 
 fn invalid() -> SendError {
-    SendError::Peer(PeerError::Broken("the results of the writes cannot be decoded".to_owned()))
+    SendError::Peer(PeerError::Broken(
+        "the results of the writes cannot be decoded".to_owned(),
+    ))
 }

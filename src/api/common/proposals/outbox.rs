@@ -70,9 +70,13 @@ impl<T> Outbox<T> {
     pub(super) async fn flush<F: Future>(&self, key: &QueueKey, send: impl FnOnce(Vec<T>) -> F) {
         // First, other requests that have already arrived can join.
         tokio::task::yield_now().await;
-        let Some(in_flight) = lock(&self.0).get(key).map(|it| it.in_flight.clone()) else { return };
+        let Some(in_flight) = lock(&self.0).get(key).map(|it| it.in_flight.clone()) else {
+            return;
+        };
         let permit = timeout(BATCH_WAIT_MAX, in_flight.acquire_owned()).await;
-        let batch = lock(&self.0).get_mut(key).map(|queue| std::mem::take(&mut queue.waiting));
+        let batch = lock(&self.0)
+            .get_mut(key)
+            .map(|queue| std::mem::take(&mut queue.waiting));
         send(batch.unwrap_or_default()).await;
         drop(permit);
         let is_idle =
@@ -107,8 +111,12 @@ mod tests {
             assert!(outbox.push(one.clone(), 4));
         };
         outbox.flush(&one, late).await;
-        outbox.flush(&one, async |batch| assert_eq!(batch, [4])).await;
-        outbox.flush(&other, async |batch| assert_eq!(batch, [2])).await;
+        outbox
+            .flush(&one, async |batch| assert_eq!(batch, [4]))
+            .await;
+        outbox
+            .flush(&other, async |batch| assert_eq!(batch, [2]))
+            .await;
         assert!(lock(&outbox.0).is_empty());
     }
 }

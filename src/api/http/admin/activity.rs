@@ -50,7 +50,14 @@ fn local_activity(app: &App) -> Activity {
     }
 }
 
-fn recent_write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline) -> RecentWrite {
+fn recent_write(
+    WriteTimeline {
+        position,
+        phases,
+        acks,
+        quorum,
+    }: &WriteTimeline,
+) -> RecentWrite {
     let after = |at: Duration| rounded_ms(at.saturating_sub(phases.proposed_at));
     let ack = |(ack, sent): &(Ack, Option<Duration>)| api::Ack {
         sent_ms: sent.map(rounded_ms),
@@ -66,8 +73,18 @@ fn recent_write(WriteTimeline { position, phases, acks, quorum }: &WriteTimeline
     }
 }
 
-fn recent_sync(LogSync { first, last, elapsed }: &LogSync) -> RecentSync {
-    RecentSync { first_index: first.get(), last_index: last.get(), ms: rounded_ms(*elapsed) }
+fn recent_sync(
+    LogSync {
+        first,
+        last,
+        elapsed,
+    }: &LogSync,
+) -> RecentSync {
+    RecentSync {
+        first_index: first.get(),
+        last_index: last.get(),
+        ms: rounded_ms(*elapsed),
+    }
 }
 
 fn recent_vote(record: &VoteRecord) -> RecentVote {
@@ -87,7 +104,9 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         tokio::time::timeout(CACHE_LOCK_TIMEOUT, app.caches.activity.clone().lock_owned()).await;
     let what = "too many clients wait for the activity of the members";
     let mut cache = cache.map_err(|_| StoreError::Overloaded { what })?;
-    if let Some((_, text)) = cache.as_ref().filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TTL)
+    if let Some((_, text)) = cache
+        .as_ref()
+        .filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TTL)
     {
         return Ok(response::json_response(text.clone()));
     }
@@ -99,14 +118,19 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         let nodes = join_all(members.iter().map(|member| member_activity(&app, member))).await;
         let text = Bytes::from(serde_json::to_vec(&Activities {
             served_by: app.node_info.name.to_string(),
-            origins: web_ui::member_origins(&app).iter().map(ToString::to_string).collect(),
+            origins: web_ui::member_origins(&app)
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             nodes,
         })?);
         *cache = Some((Instant::now(), text.clone()));
         let _ = sender.send(text);
         Ok::<(), serde_json::Error>(())
     });
-    Ok(response::json_response(receiver.await.map_err(|_| StoreError::ShuttingDown)?))
+    Ok(response::json_response(
+        receiver.await.map_err(|_| StoreError::ShuttingDown)?,
+    ))
 }
 
 async fn member_activity(app: &App, member: &Member) -> MemberActivity {

@@ -23,7 +23,14 @@ pub(crate) const BACKUP_PARAMS: &[Param] = &[params::CONSISTENCY, params::TIMEOU
 
 /// `GET /v1/backup`.
 pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
-    let Context { app, access, budget, mut params, deadline, .. } = context;
+    let Context {
+        app,
+        access,
+        budget,
+        mut params,
+        deadline,
+        ..
+    } = context;
     let consistency = params.consistency()?;
     let transfer = Transfer::admit(&app, &access, &budget).await?;
     if consistency != Consistency::Stale {
@@ -31,8 +38,11 @@ pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
         read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;
     }
     let is_admin = access.check(Permission::Admin).is_ok();
-    let backup =
-        app.store.backup(if is_admin { Content::KeysAndHistory } else { Content::Keys })?;
+    let backup = app.store.backup(if is_admin {
+        Content::KeysAndHistory
+    } else {
+        Content::Keys
+    })?;
     let length = backup.encoded_len();
     let head = backup.header.clone();
     let chunks = transfer.start(
@@ -51,7 +61,10 @@ pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
     let flag = |is_set| HeaderValue::from_static(if is_set { "true" } else { "false" });
     headers.insert("bitacora-current", flag(head.current));
     headers.insert("bitacora-history", flag(head.has_history()));
-    let name = format!("attachment; filename=\"{}-{}.bitacora\"", head.node, head.index);
+    let name = format!(
+        "attachment; filename=\"{}-{}.bitacora\"",
+        head.node, head.index
+    );
     if let Ok(name) = HeaderValue::from_str(&name) {
         headers.insert(header::CONTENT_DISPOSITION, name);
     }

@@ -69,12 +69,23 @@ pub(crate) fn root(app: Option<&App>) -> axum::Json<Root> {
             leader: leader(app, &status),
         }
     });
-    let link = |path: &str| (path.rsplit('/').next().unwrap_or(path).to_owned(), path.into());
-    axum::Json(Root { name: "bitacora", node, links: Map::from_iter(ROOT_LINKS.map(link)) })
+    let link = |path: &str| {
+        (
+            path.rsplit('/').next().unwrap_or(path).to_owned(),
+            path.into(),
+        )
+    };
+    axum::Json(Root {
+        name: "bitacora",
+        node,
+        links: Map::from_iter(ROOT_LINKS.map(link)),
+    })
 }
 
 fn leader(app: &App, status: &Status) -> Option<String> {
-    app.store.current_leader(status).map(|leader| leader.name.to_string())
+    app.store
+        .current_leader(status)
+        .map(|leader| leader.name.to_string())
 }
 
 /// `GET /heartbeat`: the status of this node.
@@ -94,7 +105,10 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
         state_hash: Some(state_hash),
         pid: app.node_info.pid,
         uptime_ms: app.node_info.uptime_ms(),
-        faults: app.fault_injector.as_ref().map(FaultInjector::active_faults),
+        faults: app
+            .fault_injector
+            .as_ref()
+            .map(FaultInjector::active_faults),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk: Some(DiskStatus {
             free_bytes: disk.free,
@@ -111,7 +125,12 @@ pub(crate) async fn cluster(
     State(app): State<App>,
     head: Parts,
 ) -> Result<Served<axum::Json<Cluster>>, ApiError> {
-    let Context { head, deadline, may_forward, .. } = Context::new(&app, head, LEADER_TIMEOUT)?;
+    let Context {
+        head,
+        deadline,
+        may_forward,
+        ..
+    } = Context::new(&app, head, LEADER_TIMEOUT)?;
     if let Some(view) = forward::get_from_leader(&app, &head, deadline, may_forward).await {
         return Ok(Served::Forwarded(view));
     }
@@ -125,10 +144,16 @@ pub(super) fn local_view(app: &App) -> Cluster {
     // Only a leader with a majority has current data. The data of another node may be old.
     let is_confirmed = seen.is_some() && app.store.readiness().is_ok();
     let writable = is_confirmed && !app.store.is_state_full();
-    let health = seen.as_ref().filter(|_| writable).map(|seen| ClusterHealth::from_members(seen));
+    let health = seen
+        .as_ref()
+        .filter(|_| writable)
+        .map(|seen| ClusterHealth::from_members(seen));
     let find_status = |member: &Member| seen.iter().flatten().find(|seen| seen.node == member.node);
-    let members: Vec<_> =
-        status.members.iter().map(|one| member(app, one, find_status(one))).collect();
+    let members: Vec<_> = status
+        .members
+        .iter()
+        .map(|one| member(app, one, find_status(one)))
+        .collect();
     Cluster {
         cluster_id: app.store.identity().cluster.to_string(),
         leader: leader(app, &status),
@@ -146,7 +171,10 @@ pub(super) fn local_view(app: &App) -> Cluster {
 
 fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterMember {
     // A node knows only its own faults. Other members show theirs in `GET /heartbeat`.
-    let injector = app.fault_injector.as_ref().filter(|_| member.name == app.node_info.name);
+    let injector = app
+        .fault_injector
+        .as_ref()
+        .filter(|_| member.name == app.node_info.name);
     ClusterMember {
         name: member.name.to_string(),
         raft_id: member.node.get(),
@@ -158,7 +186,9 @@ fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterM
         match_index: status.and_then(|status| status.matched).map(Index::get),
         lag_entries: status.and_then(MemberStatus::known_lag_entries),
         catch_up: status.and_then(|status| status.catch_up),
-        last_ack_ms: status.and_then(|status| status.since_last_contact).map(whole_ms),
+        last_ack_ms: status
+            .and_then(|status| status.since_last_contact)
+            .map(whole_ms),
         snapshot: app.store.snapshot_progress(member),
         faults: injector.map(FaultInjector::active_faults),
     }

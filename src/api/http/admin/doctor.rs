@@ -85,7 +85,9 @@ pub(super) fn local_report(app: &App) -> Report {
         disk_free_bytes: space.map(|space| space.free),
         disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
-        backup_interval_ms: backups.as_ref().map(|_| whole_ms(app.config.backups.interval)),
+        backup_interval_ms: backups
+            .as_ref()
+            .map(|_| whole_ms(app.config.backups.interval)),
         backup_index: backups.as_ref().and_then(|it| it.saved).map(Index::get),
         backup_lag_ms: backups.as_ref().and_then(|it| it.lag).map(whole_ms),
         backup_warning: backups.as_ref().and_then(|it| it.warning.clone()),
@@ -116,7 +118,10 @@ pub(super) fn local_report(app: &App) -> Report {
             election_timeout_min_ms: whole_ms(timing.election_timeout_min),
             leader_options: app.config.leader_decided_options(),
         }),
-        faults: app.fault_injector.as_ref().map(FaultInjector::describe_active),
+        faults: app
+            .fault_injector
+            .as_ref()
+            .map(FaultInjector::describe_active),
         security: Some(security(app)),
     }
 }
@@ -130,12 +135,22 @@ fn security(app: &App) -> Security {
         name: token.name.to_string(),
         remaining_ms: token.expiry.unix_ms.saturating_sub(now_ms),
     };
-    let Expiries { tls_cert, client_ca } =
-        app.auth.keyring().map(Keyring::expiries).unwrap_or_default();
+    let Expiries {
+        tls_cert,
+        client_ca,
+    } = app
+        .auth
+        .keyring()
+        .map(Keyring::expiries)
+        .unwrap_or_default();
     Security {
         tls_cert_expires_unix_ms: tls_cert.map(whole_ms),
         client_ca_expires_unix_ms: client_ca.map(whole_ms),
-        reload_errors: app.auth.keyring().map(Keyring::reload_errors).unwrap_or_default(),
+        reload_errors: app
+            .auth
+            .keyring()
+            .map(Keyring::reload_errors)
+            .unwrap_or_default(),
         credential_errors: app
             .store
             .credential_errors()
@@ -144,8 +159,16 @@ fn security(app: &App) -> Security {
             .collect(),
         insecure: app.config.security.insecure.as_str().to_owned(),
         keys: keys.iter().map(|key| key.id().to_string()).collect(),
-        retired_key: app.auth.keyring().and_then(Keyring::retired_key).map(|it| it.to_string()),
-        expiring_tokens: expiring.iter().take(TOKENS_REPORTED_MAX).map(describe).collect(),
+        retired_key: app
+            .auth
+            .keyring()
+            .and_then(Keyring::retired_key)
+            .map(|it| it.to_string()),
+        expiring_tokens: expiring
+            .iter()
+            .take(TOKENS_REPORTED_MAX)
+            .map(describe)
+            .collect(),
     }
 }
 
@@ -155,16 +178,24 @@ pub(crate) async fn doctor(
     State(app): State<App>,
     head: Parts,
 ) -> Result<Served<axum::Json<Diagnosis>>, ApiError> {
-    let Context { head, deadline, may_forward, .. } = Context::new(&app, head, DOCTOR_TIMEOUT)?;
+    let Context {
+        head,
+        deadline,
+        may_forward,
+        ..
+    } = Context::new(&app, head, DOCTOR_TIMEOUT)?;
     // The time that is left must be enough to query the members from this node.
     let remaining = deadline.saturating_duration_since(Instant::now());
-    let forward_deadline =
-        deadline.checked_sub(MEMBER_TIMEOUT.min(remaining / 2)).unwrap_or(deadline);
+    let forward_deadline = deadline
+        .checked_sub(MEMBER_TIMEOUT.min(remaining / 2))
+        .unwrap_or(deadline);
     if let Some(view) = forward::get_from_leader(&app, &head, forward_deadline, may_forward).await {
         return Ok(Served::Forwarded(view));
     }
     let remaining = deadline.saturating_duration_since(Instant::now());
-    Ok(Served::Local(axum::Json(diagnose_cluster(&app, remaining).await)))
+    Ok(Served::Local(axum::Json(
+        diagnose_cluster(&app, remaining).await,
+    )))
 }
 
 /// Queries all members. An unresponsive one takes at most three quarters of the time, so that the
@@ -174,10 +205,16 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     let budget = remaining / 4 * 3;
     let timeout = MEMBER_TIMEOUT.min(budget);
     let members = app.store.status().members;
-    let mut reports =
-        join_all(members.iter().map(|member| collect_report(app, member, timeout))).await;
+    let mut reports = join_all(
+        members
+            .iter()
+            .map(|member| collect_report(app, member, timeout)),
+    )
+    .await;
     let cluster = app.store.identity().cluster.to_string();
-    let responding = reports.iter().filter(|one| one.verified_report(&cluster).is_some());
+    let responding = reports
+        .iter()
+        .filter(|one| one.verified_report(&cluster).is_some());
     let responding: Vec<_> = responding.map(|one| one.member.node).collect();
     let seen = wait_for_acks(app, &responding, started, ACK_TIMEOUT.min(budget)).await;
     for member_report in &mut reports {
@@ -186,7 +223,9 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     }
     // The reports took time, so the current status is judged.
     let status = app.store.status();
-    let leader = status.leader().filter(|_| app.store.check_in_sync().is_ok());
+    let leader = status
+        .leader()
+        .filter(|_| app.store.check_in_sync().is_ok());
     let found = match reports.as_slice() {
         [] => doctor::not_bootstrapped(&app.store.no_leader_reason()),
         reports => doctor::diagnose(&cluster, leader.map(|leader| &leader.name), reports),
@@ -200,7 +239,10 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
         writable: found.accepts_writes,
         fault_tolerance: found.fault_tolerance,
         findings: found.findings,
-        nodes: reports.iter().map(|one| diagnosed_member(app, one, &cluster)).collect(),
+        nodes: reports
+            .iter()
+            .map(|one| diagnosed_member(app, one, &cluster))
+            .collect(),
     }
 }
 
@@ -216,7 +258,9 @@ async fn wait_for_acks(
     let deadline = started + timeout;
     let has_acked = |seen: &MemberStatus| seen.is_alive() && seen.matched.is_some();
     loop {
-        let seen = app.store.member_statuses(&app.store.status(), started.elapsed())?;
+        let seen = app
+            .store
+            .member_statuses(&app.store.status(), started.elapsed())?;
         let mut expected = seen.iter().filter(|seen| responding.contains(&seen.node));
         if expected.all(has_acked) || Instant::now() >= deadline {
             return app.store.check_in_sync().is_ok().then_some(seen);
@@ -236,14 +280,20 @@ async fn collect_report(app: &App, member: &Arc<Member>, timeout: Duration) -> M
     let round_trip = sent_at.elapsed();
     let ours = app.store.wall_unix_ms();
     let half = u64::try_from(round_trip.as_millis() / 2).unwrap_or_default();
-    let theirs = report.as_ref().ok().and_then(|received| received.clock_unix_ms);
+    let theirs = report
+        .as_ref()
+        .ok()
+        .and_then(|received| received.clock_unix_ms);
     let ahead = |theirs: u64| theirs.saturating_add(half).checked_signed_diff(ours);
     let member = member.clone();
     let clock_ahead_ms = theirs.and_then(ahead);
     let is_foreign = |error: &String| {
-        [bitacora_peer::SECRET_MISMATCH_MESSAGE, bitacora_peer::NO_SECRET_MESSAGE]
-            .iter()
-            .any(|it| error.contains(it))
+        [
+            bitacora_peer::SECRET_MISMATCH_MESSAGE,
+            bitacora_peer::NO_SECRET_MESSAGE,
+        ]
+        .iter()
+        .any(|it| error.contains(it))
     };
     let has_other_secret = report.as_ref().is_err_and(is_foreign);
     MemberReport {
@@ -281,7 +331,10 @@ async fn http_get(
         headers: HeaderMap::new(),
         body: Bytes::new(),
     };
-    app.proxy.send(url, request, timeout).await.map_err(|error| error.to_string())
+    app.proxy
+        .send(url, request, timeout)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// The document in the response of a member, or why there is none.
@@ -293,7 +346,10 @@ pub(crate) fn parse_member_response<T: DeserializeOwned>(
     }
     let text = String::from_utf8_lossy(&response.body);
     let problem: Json = serde_json::from_str(&text).unwrap_or_default();
-    let detail = problem.get("detail").and_then(Json::as_str).unwrap_or("no reason given");
+    let detail = problem
+        .get("detail")
+        .and_then(Json::as_str)
+        .unwrap_or("no reason given");
     Err(format!("status {}: {detail}", response.status))
 }
 
@@ -309,7 +365,11 @@ fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> D
     let url = &member.client_url;
     DiagnosedMember {
         name: member.name.to_string(),
-        url: if app.auth.requires_auth() { url.with_tls() } else { url.to_string() },
+        url: if app.auth.requires_auth() {
+            url.with_tls()
+        } else {
+            url.to_string()
+        },
         role: member_role(member),
         reachable: is_present,
         replicating: seen.map(MemberStatus::is_alive),

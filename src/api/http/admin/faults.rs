@@ -36,7 +36,11 @@ use crate::store::{ErrorCode, Member, WriteOutcome};
 const PATH: &str = "/v1/faults";
 /// Parameters of all requests.
 pub(crate) const FAULT_PARAMS: &[Param] = &[
-    Param::new("node", ParamKind::Text("Name", None), "The member; default: this node."),
+    Param::new(
+        "node",
+        ParamKind::Text("Name", None),
+        "The member; default: this node.",
+    ),
     params::TIMEOUT,
 ];
 /// Limits and default of a fault's duration.
@@ -58,7 +62,12 @@ const DROPPED_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 impl FaultInjector {
     /// Creates an injector for these faults.
     pub fn new(faults: Faults, metrics: FaultMetrics, clock: Arc<dyn Clock>) -> Self {
-        Self { link_faults: LinkFaults::new(Some(faults.clone())), faults, metrics, clock }
+        Self {
+            link_faults: LinkFaults::new(Some(faults.clone())),
+            faults,
+            metrics,
+            clock,
+        }
     }
 
     /// The active faults, as JSON.
@@ -80,7 +89,9 @@ impl FaultInjector {
     pub(crate) fn update_metrics(&self) {
         let active = self.faults.active();
         for kind in TimedFault::ALL {
-            let is_on = active.iter().any(|one| one.effect.kind().as_str() == kind.as_str());
+            let is_on = active
+                .iter()
+                .any(|one| one.effect.kind().as_str() == kind.as_str());
             self.metrics.active.set(*kind, u64::from(is_on));
         }
     }
@@ -100,9 +111,17 @@ async fn forward_to_member(
     context: &mut Context,
     body: Bytes,
 ) -> Result<Option<Response>, ApiError> {
-    let Context { app, head, params, deadline, .. } = context;
+    let Context {
+        app,
+        head,
+        params,
+        deadline,
+        ..
+    } = context;
     injector(app)?;
-    let name = params.text("node")?.filter(|name| name != app.node_info.name.as_str());
+    let name = params
+        .text("node")?
+        .filter(|name| name != app.node_info.name.as_str());
     let Some(name) = name else { return Ok(None) };
     let members = app.store.status().members;
     // A node that has lost its disk is a voter under its old id, and runs as a learner.
@@ -116,7 +135,11 @@ async fn forward_to_member(
         forward::send_to_member(app, member, (head.method.clone(), PATH, body), remaining).await;
     let response = response.map_err(|error| {
         let is_unsent = matches!(error, PeerError::Unreachable(_));
-        let outcome = if is_unsent { WriteOutcome::NotApplied } else { WriteOutcome::Unknown };
+        let outcome = if is_unsent {
+            WriteOutcome::NotApplied
+        } else {
+            WriteOutcome::Unknown
+        };
         let detail = format!("{name} does not respond: {error}; check that it is running");
         ApiError::new(ErrorCode::Timeout, detail).with_outcome(outcome)
     })?;
@@ -132,7 +155,12 @@ pub(crate) async fn list(mut context: Context) -> Result<Served<Json<FaultList>>
     let injector = injector(&context.app)?;
     let name = app.node_info.name.to_string();
     let active = injector.active_faults();
-    Ok(Served::Local(Json(FaultList { node: name, injected: None, healed: None, active })))
+    Ok(Served::Local(Json(FaultList {
+        node: name,
+        injected: None,
+        healed: None,
+        active,
+    })))
 }
 
 /// `DELETE /v1/faults`: ends all faults.
@@ -166,10 +194,15 @@ pub(crate) async fn inject(
     let mut peers = app.store.status().members.to_vec();
     peers.retain(|member| member.name != app.node_info.name);
     let (effect, fault_duration) = parse_fault(&body, &peers)?;
-    let injected =
-        to_fault_json(&ActiveFault { effect: effect.clone(), remaining: fault_duration });
+    let injected = to_fault_json(&ActiveFault {
+        effect: effect.clone(),
+        remaining: fault_duration,
+    });
     tracing::warn!(event = "fault_begins", fault = %to_json(&injected), "injecting a fault");
-    injector.metrics.start.set_unix_ms(injector.clock.wall_unix_ms());
+    injector
+        .metrics
+        .start
+        .set_unix_ms(injector.clock.wall_unix_ms());
     start_fault(app, injector, effect, fault_duration);
     let name = app.node_info.name.to_string();
     let active = injector.active_faults();
@@ -186,7 +219,11 @@ fn start_fault(app: &App, injector: &FaultInjector, effect: Effect, fault_durati
     let faults = injector.faults.clone();
     let kind = effect.kind();
     let stop = app.tasks.stop_token();
-    let until_pause = if kind == FaultKind::Pause { RESPONSE_GRACE } else { Duration::ZERO };
+    let until_pause = if kind == FaultKind::Pause {
+        RESPONSE_GRACE
+    } else {
+        Duration::ZERO
+    };
     let number = faults.inject(effect, fault_duration.saturating_add(until_pause));
     app.tasks.spawn("fault", OnError::Log, async move {
         match kind {
@@ -233,9 +270,16 @@ pub(crate) async fn serve_with_faults<F: Future<Output = Response>>(
         injector.faults.panic_if_injected(PanicSite::Request);
         injector.faults.panic_if_injected(PanicSite::Lock);
     }
-    let Some(from) = request.headers().get(FORWARDED_BY) else { return handler(request).await };
+    let Some(from) = request.headers().get(FORWARDED_BY) else {
+        return handler(request).await;
+    };
     let from = from.to_str().unwrap_or_default().to_owned();
-    let lost = || ApiError::new(ErrorCode::NotReady, "an injected fault dropped this request");
+    let lost = || {
+        ApiError::new(
+            ErrorCode::NotReady,
+            "an injected fault dropped this request",
+        )
+    };
     let exchange = injector.link_faults.exchange_with_faults(
         MessageDirection::In,
         PeerRef::Name(&from),
@@ -248,7 +292,9 @@ pub(crate) async fn serve_with_faults<F: Future<Output = Response>>(
 fn to_fault_json(ActiveFault { effect, remaining }: &ActiveFault) -> Fault {
     Fault {
         kind: effect.kind().as_str().to_owned(),
-        peer: effect.link().and_then(|link| Some(link.peer.as_ref()?.name.to_string())),
+        peer: effect
+            .link()
+            .and_then(|link| Some(link.peer.as_ref()?.name.to_string())),
         direction: effect.link().map(|link| link.direction.as_str().to_owned()),
         delay_ms: effect.delay().map(whole_ms),
         percent: effect.drop_percent(),
@@ -263,7 +309,10 @@ pub(crate) fn parse_fault(
     peers: &[Arc<Member>],
 ) -> Result<(Effect, Duration), ApiError> {
     let kind = *one_of("kind", &request.kind, FaultKind::ALL, |it| it.as_str())?;
-    let peer = request.peer.as_ref().map(|name| one_of("peer", name, peers, |it| it.name.as_str()));
+    let peer = request
+        .peer
+        .as_ref()
+        .map(|name| one_of("peer", name, peers, |it| it.name.as_str()));
     let peer = peer.transpose()?.map(|it| FaultPeer {
         name: it.name.clone(),
         node: it.node,
@@ -277,7 +326,10 @@ pub(crate) fn parse_fault(
     let site = request.r#in.as_deref().unwrap_or("request");
     let delay = duration("delay", request.delay.as_deref(), &DELAY_RANGE)?.unwrap_or(DELAY_DEFAULT);
     let percent @ 1..=100 = request.percent.unwrap_or(PERCENT_DEFAULT) else {
-        return Err(bad_fault("percent", "expected a whole number from 1 to 100"));
+        return Err(bad_fault(
+            "percent",
+            "expected a whole number from 1 to 100",
+        ));
     };
     let effect = match kind {
         FaultKind::Disconnect => Effect::Disconnect(link),
@@ -298,13 +350,25 @@ pub(crate) fn parse_fault(
 fn refuse_unused_fields(request: &NewFault, effect: &Effect) -> Result<(), ApiError> {
     for (field, is_unused) in [
         ("delay", request.delay.is_some() && effect.delay().is_none()),
-        ("percent", request.percent.is_some() && effect.drop_percent().is_none()),
+        (
+            "percent",
+            request.percent.is_some() && effect.drop_percent().is_none(),
+        ),
         ("peer", request.peer.is_some() && effect.link().is_none()),
-        ("direction", request.direction.is_some() && effect.link().is_none()),
-        ("in", request.r#in.is_some() && effect.panic_site().is_none()),
+        (
+            "direction",
+            request.direction.is_some() && effect.link().is_none(),
+        ),
+        (
+            "in",
+            request.r#in.is_some() && effect.panic_site().is_none(),
+        ),
     ] {
         if is_unused {
-            return Err(bad_fault(field, &format!("not possible for {}", request.kind)));
+            return Err(bad_fault(
+                field,
+                &format!("not possible for {}", request.kind),
+            ));
         }
     }
     Ok(())
@@ -321,8 +385,15 @@ fn one_of<'a, T>(
     name: fn(&T) -> &str,
 ) -> Result<&'a T, ApiError> {
     let names: Vec<_> = all.iter().map(name).collect();
-    let unknown = || bad_fault(field, &format!("expected one of {names:?}, found {found:?}"));
-    all.iter().find(|value| name(value) == found).ok_or_else(unknown)
+    let unknown = || {
+        bad_fault(
+            field,
+            &format!("expected one of {names:?}, found {found:?}"),
+        )
+    };
+    all.iter()
+        .find(|value| name(value) == found)
+        .ok_or_else(unknown)
 }
 
 fn duration(
@@ -334,10 +405,18 @@ fn duration(
     let invalid = || {
         bad_fault(
             field,
-            &format!("expected {:?} to {:?}, found {found:?}", limits.start(), limits.end()),
+            &format!(
+                "expected {:?} to {:?}, found {found:?}",
+                limits.start(),
+                limits.end()
+            ),
         )
     };
-    parse_duration(found).ok().filter(|it| limits.contains(it)).map(Some).ok_or_else(invalid)
+    parse_duration(found)
+        .ok()
+        .filter(|it| limits.contains(it))
+        .map(Some)
+        .ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -359,7 +438,10 @@ mod tests {
     }
 
     fn read(body: Value) -> Result<(Effect, Duration), ApiError> {
-        parse_fault(&serde_json::from_value(body).unwrap(), &[member(2), member(3)])
+        parse_fault(
+            &serde_json::from_value(body).unwrap(),
+            &[member(2), member(3)],
+        )
     }
 
     fn problems(body: Value) -> String {
@@ -370,7 +452,10 @@ mod tests {
 
     #[test]
     fn only_kind_is_required() {
-        let both = Link { peer: None, direction: Direction::Both };
+        let both = Link {
+            peer: None,
+            direction: Direction::Both,
+        };
         let ten = Duration::from_secs(10);
         let expected = [
             ("disconnect", Effect::Disconnect(both.clone())),
@@ -382,7 +467,11 @@ mod tests {
             ("panic", Effect::Panic(PanicSite::Request)),
         ];
         for (kind, effect) in expected {
-            assert_eq!(read(json!({ "kind": kind })).unwrap(), (effect, ten), "{kind}");
+            assert_eq!(
+                read(json!({ "kind": kind })).unwrap(),
+                (effect, ten),
+                "{kind}"
+            );
         }
     }
 
@@ -391,7 +480,10 @@ mod tests {
         let spec = json!({ "kind": "drop", "for": "2s", "percent": 5, "peer": "node3",
             "direction": "in" });
         let (effect, fault_duration) = read(spec).unwrap();
-        assert_eq!((effect.drop_percent(), fault_duration), (Some(5), Duration::from_secs(2)));
+        assert_eq!(
+            (effect.drop_percent(), fault_duration),
+            (Some(5), Duration::from_secs(2))
+        );
         let link = effect.link().unwrap();
         assert_eq!(link.peer.as_ref().unwrap().node, RaftId::new(3));
         assert_eq!(link.direction, Direction::In);
@@ -410,7 +502,10 @@ mod tests {
         ] {
             let mut body = json!({"kind": "drop"});
             body[field] = wrong;
-            assert!(problems(body).starts_with(&format!("{field}: expected")), "{field}");
+            assert!(
+                problems(body).starts_with(&format!("{field}: expected")),
+                "{field}"
+            );
         }
     }
 

@@ -47,7 +47,10 @@ pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Respo
         };
     let deadline = Instant::now() + app.config.limits.request_timeout;
     let budget = request_budget(&head.extensions);
-    let rendered = app.store.run_blocking(&budget, deadline, move |_| render(&metrics)).await?;
+    let rendered = app
+        .store
+        .run_blocking(&budget, deadline, move |_| render(&metrics))
+        .await?;
     let media = HeaderValue::from_static(media);
     Ok(([(header::CONTENT_TYPE, media)], rendered).into_response())
 }

@@ -25,8 +25,16 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Parameters of all changes.
 pub(crate) const CHANGE_PARAMS: &[Param] = &[
     params::timeout("10s"),
-    Param::new("dry_run", ParamKind::Flag(false), "Only reports what would change."),
-    Param::new("force", ParamKind::Flag(false), "Allows a change that stops writes."),
+    Param::new(
+        "dry_run",
+        ParamKind::Flag(false),
+        "Only reports what would change.",
+    ),
+    Param::new(
+        "force",
+        ParamKind::Flag(false),
+        "Allows a change that stops writes.",
+    ),
     params::FORWARD,
 ];
 
@@ -49,17 +57,30 @@ impl FromRequest<App> for ChangeRequest {
             is_dry_run: context.params.flag("dry_run", false)?,
             is_forced: context.params.flag("force", false)?,
         };
-        Ok(Self { context, body, mode })
+        Ok(Self {
+            context,
+            body,
+            mode,
+        })
     }
 }
 
 impl ChangeRequest {
     async fn submit(self, change: MembershipChange) -> Result<Served<Json<Plan>>, ApiError> {
-        let Self { context, body, mode } = self;
+        let Self {
+            context,
+            body,
+            mode,
+        } = self;
         let request = (&context.to_forward(body), &context.access);
         let served = membership::change(&context.app, request, &change, mode).await?;
         served.try_map(|(plan, index)| {
-            Ok(Json(plan::to_json(&plan, mode.is_dry_run, mode.is_forced, index)))
+            Ok(Json(plan::to_json(
+                &plan,
+                mode.is_dry_run,
+                mode.is_forced,
+                index,
+            )))
         })
     }
 }
@@ -86,12 +107,21 @@ pub(crate) async fn replace(
     request: ChangeRequest,
 ) -> Result<Served<Json<Plan>>, ApiError> {
     let Replacement { with } = parse_json_object(&request.body, r#"{"with":"node4"}"#)?;
-    request.submit(MembershipChange::Replace { old: name, new: with.parse()? }).await
+    request
+        .submit(MembershipChange::Replace {
+            old: name,
+            new: with.parse()?,
+        })
+        .await
 }
 
 /// `POST /v1/cluster/transfer`.
 pub(crate) async fn transfer_leadership(
-    ChangeRequest { context, body, mode }: ChangeRequest,
+    ChangeRequest {
+        context,
+        body,
+        mode,
+    }: ChangeRequest,
 ) -> Result<Response, ApiError> {
     let TransferRequest { to } = parse_optional_json(&body, r#"{"to":"node2"}"#)?;
     let to: Option<NodeName> = to.map(|name| name.parse()).transpose()?;
@@ -100,9 +130,15 @@ pub(crate) async fn transfer_leadership(
     if let Served::Forwarded(response) = forward::forward_unless_leader(app, &request).await? {
         return Ok(response);
     }
-    let target = to.as_ref().map(|to| find_voter(&app.store.status(), to)).transpose()?;
+    let target = to
+        .as_ref()
+        .map(|to| find_voter(&app.store.status(), to))
+        .transpose()?;
     if mode.is_dry_run {
-        let plan = app.store.plan_leadership_transfer(target).map_err(|_| StoreError::NoLeader)?;
+        let plan = app
+            .store
+            .plan_leadership_transfer(target)
+            .map_err(|_| StoreError::NoLeader)?;
         return Ok(Json(plan::to_json(&plan, true, mode.is_forced, None)).into_response());
     }
     let leader = match to {
@@ -121,7 +157,11 @@ pub(crate) async fn transfer_leadership(
 }
 
 fn find_voter(status: &Status, to: &NodeName) -> Result<RaftId, ApiError> {
-    let mut named = status.members.iter().filter(|member| member.name == *to).peekable();
+    let mut named = status
+        .members
+        .iter()
+        .filter(|member| member.name == *to)
+        .peekable();
     if named.peek().is_none() {
         let names: Vec<_> = status.members.iter().map(|m| m.name.as_str()).collect();
         let names = names.join(", ");

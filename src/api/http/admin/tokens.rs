@@ -53,13 +53,18 @@ pub(crate) async fn create(
     let (new, text) = build(app, &body)?;
     let command = Command::Token(TokenChange::Create(new.clone()));
     let write = || app.store.write(&command, &options);
-    forward::serve_or_forward(app, &context.to_forward(body), write).await?.try_map(|done| {
-        let Outcome::Token(outcome) = done.outcome else {
-            return Err(ApiError::new(ErrorCode::Internal, "the token has an unexpected outcome"));
-        };
-        check_outcome(outcome, &new.name)?;
-        Ok(Json(created(&new, &text, done.position.index.get())))
-    })
+    forward::serve_or_forward(app, &context.to_forward(body), write)
+        .await?
+        .try_map(|done| {
+            let Outcome::Token(outcome) = done.outcome else {
+                return Err(ApiError::new(
+                    ErrorCode::Internal,
+                    "the token has an unexpected outcome",
+                ));
+            };
+            check_outcome(outcome, &new.name)?;
+            Ok(Json(created(&new, &text, done.position.index.get())))
+        })
 }
 
 fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiError> {
@@ -80,17 +85,32 @@ fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiE
 
 fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
     let details = token_json(new.name.as_str(), &new.rights, Some(new.expiry.unix_ms));
-    CreatedToken { details, token: text.as_str().to_owned(), index }
+    CreatedToken {
+        details,
+        token: text.as_str().to_owned(),
+        index,
+    }
 }
 
 fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
-    let api::NewToken { name, read, write, metrics, admin, ttl } =
-        parse_json_object(body, example)?;
+    let api::NewToken {
+        name,
+        read,
+        write,
+        metrics,
+        admin,
+        ttl,
+    } = parse_json_object(body, example)?;
     let prefixes = |written: Vec<TokenPrefix>| -> Result<Vec<Prefix>, ApiError> {
         written.into_iter().map(parse_prefix).collect()
     };
-    let rights = Rights { read: prefixes(read)?, write: prefixes(write)?, metrics, admin };
+    let rights = Rights {
+        read: prefixes(read)?,
+        write: prefixes(write)?,
+        metrics,
+        admin,
+    };
     if rights == Rights::default() {
         let detail = format!("the token would have no right; give it one, as in {example}");
         return Err(ApiError::new(ErrorCode::BadJson, detail));
@@ -100,11 +120,17 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
         return Err(ApiError::new(ErrorCode::BadParameter, detail));
     }
     let ttl_ms = parse_ttl_ms(ttl)?.unwrap_or(whole_ms(TTL_DEFAULT));
-    Ok(generate(&app.store, name.parse()?, rights.validated()?, ttl_ms)?)
+    Ok(generate(
+        &app.store,
+        name.parse()?,
+        rights.validated()?,
+        ttl_ms,
+    )?)
 }
 
 fn parse_ttl_ms(ttl: Option<String>) -> Result<Option<u64>, ApiError> {
-    ttl.map(|ttl| params::check_ttl(parse_duration(&ttl)?)).transpose()
+    ttl.map(|ttl| params::check_ttl(parse_duration(&ttl)?))
+        .transpose()
 }
 
 fn generate(
@@ -114,12 +140,22 @@ fn generate(
     ttl_ms: u64,
 ) -> Result<(NewToken, TokenText), StoreError> {
     let id = store.new_lease_id().get();
-    let text =
-        TokenText::generate(id).map_err(|why| StoreError::Internal { reason: why.to_string() })?;
+    let text = TokenText::generate(id).map_err(|why| StoreError::Internal {
+        reason: why.to_string(),
+    })?;
     let id = TokenId::new(id);
     let hash = text.hash();
     let expiry = store.token_expiry(ttl_ms);
-    Ok((NewToken { id, name: name.into(), hash, rights, expiry }, text))
+    Ok((
+        NewToken {
+            id,
+            name: name.into(),
+            hash,
+            rights,
+            expiry,
+        },
+        text,
+    ))
 }
 
 fn to_token_json(token: &Token) -> api::Token {
@@ -132,17 +168,25 @@ fn to_token_json(token: &Token) -> api::Token {
 /// `GET /v1/tokens`.
 pub(crate) async fn list(context: Context) -> Result<Served<Json<Tokens>>, ApiError> {
     let find = |store: &Store| {
-        Ok(Tokens { tokens: store.tokens().iter().map(|it| to_token_json(it)).collect() })
+        Ok(Tokens {
+            tokens: store.tokens().iter().map(|it| to_token_json(it)).collect(),
+        })
     };
     context.read_on_leader(find).await
 }
 
 /// `GET /v1/token`.
 pub(crate) async fn current_token(access: Access) -> Json<api::Token> {
-    let admin = api::Token { admin: true, ..api::Token::default() };
+    let admin = api::Token {
+        admin: true,
+        ..api::Token::default()
+    };
     Json(match access {
         Access::Token(_, token) => to_token_json(&token),
-        Access::Admin(_) => api::Token { name: Some(TokenName::admin().to_string()), ..admin },
+        Access::Admin(_) => api::Token {
+            name: Some(TokenName::admin().to_string()),
+            ..admin
+        },
         Access::Certificate(name) => token_json(name.as_str(), &Rights::of_certificate(), None),
         Access::AuthDisabled | Access::Anonymous | Access::Node(_) => admin,
     })
@@ -158,7 +202,12 @@ pub(crate) async fn revoke(
         Ok((TokenChange::Revoke { name: name.clone() }, ()))
     };
     let served = change(request, &name, plan).await?;
-    served.try_map(|((), index)| Ok(Json(RevokedToken { name: name.to_string(), index })))
+    served.try_map(|((), index)| {
+        Ok(Json(RevokedToken {
+            name: name.to_string(),
+            index,
+        }))
+    })
 }
 
 /// `POST /v1/tokens/{name}/renew`.
@@ -171,7 +220,10 @@ pub(crate) async fn renew(
     let plan = |store: &Store| {
         let (id, token) = store.issued_token(&name)?;
         let expiry = store.token_expiry(ttl_ms.unwrap_or(token.expiry.ttl_ms));
-        let details = to_token_json(&Token { expiry, ..Token::clone(&token) });
+        let details = to_token_json(&Token {
+            expiry,
+            ..Token::clone(&token)
+        });
         Ok((TokenChange::Renew { id, expiry }, details))
     };
     let served = change(request, &name, plan).await?;
@@ -191,7 +243,14 @@ pub(crate) async fn rotate(
         let ttl_ms = ttl_ms.unwrap_or(token.expiry.ttl_ms);
         let (new, text) = generate(store, name.clone(), token.rights.clone(), ttl_ms)?;
         let old_expiry = store.token_expiry(whole_ms(grace));
-        Ok((TokenChange::Rotate { old, old_expiry, new: Box::new(new.clone()) }, (new, text)))
+        Ok((
+            TokenChange::Rotate {
+                old,
+                old_expiry,
+                new: Box::new(new.clone()),
+            },
+            (new, text),
+        ))
     };
     let served = change(request, &name, plan).await?;
     served.try_map(|((new, text), index)| Ok(Json(created(&new, &text, index))))
@@ -205,14 +264,21 @@ async fn change<T>(
 ) -> Result<Served<(T, u64)>, ApiError> {
     let why = "not possible here: if the response is lost, GET /v1/tokens shows whether the token \
                has changed";
-    let Context { app, head, access, deadline, .. } = &context;
+    let Context {
+        app,
+        head,
+        access,
+        deadline,
+        ..
+    } = &context;
     params::refuse_idempotency_key(&head.headers, why)?;
     let annotation = annotation(head)?;
     let propose = || async {
         app.store.confirm_leadership(*deadline).await?;
         let (change, planned) = plan(&app.store)?;
         let changed =
-            app.store.change_token(change, access.principal(), annotation.clone(), *deadline);
+            app.store
+                .change_token(change, access.principal(), annotation.clone(), *deadline);
         Ok((changed.await?, planned))
     };
     let served = forward::serve_or_forward(app, &context.to_forward(body), propose).await?;

@@ -63,7 +63,10 @@ impl Framing {
     }
 
     pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
-        Frame::data(self.event_frame("error", None, &ApiError::from(error).into_inline()).into())
+        Frame::data(
+            self.event_frame("error", None, &ApiError::from(error).into_inline())
+                .into(),
+        )
     }
 
     pub(crate) const fn content_type(self) -> HeaderValue {
@@ -77,19 +80,32 @@ impl Framing {
 /// The last index up to which the only subscription has no unread changes. `None` while this node
 /// is behind its client, which may have seen later entries at another node.
 pub(crate) fn read_upto(store: &Store, subscriber: &Subscriber) -> Option<Index> {
-    subscriber.position(0).filter(|position| *position <= store.next_index())?.previous()
+    subscriber
+        .position(0)
+        .filter(|position| *position <= store.next_index())?
+        .previous()
 }
 
 /// Takes [`MAX_STALENESS`].
 pub(crate) fn take_max_staleness(params: &mut Params) -> Result<Duration, ApiError> {
-    Ok(params.duration(MAX_STALENESS.name)?.unwrap_or(MAX_STALENESS_DEFAULT))
+    Ok(params
+        .duration(MAX_STALENESS.name)?
+        .unwrap_or(MAX_STALENESS_DEFAULT))
 }
 
 /// The index after `Last-Event-ID`, which a client sends when it reconnects to an event stream.
 pub(crate) fn resume_index(headers: &HeaderMap) -> Result<Option<Index>, ApiError> {
-    let Some(last) = headers.get("last-event-id") else { return Ok(None) };
+    let Some(last) = headers.get("last-event-id") else {
+        return Ok(None);
+    };
     let index = last.to_str().ok().and_then(|last| last.parse().ok());
-    let invalid =
-        || ApiError::new(ErrorCode::BadParameter, "Last-Event-ID must be the index of an entry");
-    index.map(|index| Some(Index::new(index).next())).ok_or_else(invalid)
+    let invalid = || {
+        ApiError::new(
+            ErrorCode::BadParameter,
+            "Last-Event-ID must be the index of an entry",
+        )
+    };
+    index
+        .map(|index| Some(Index::new(index).next()))
+        .ok_or_else(invalid)
 }

@@ -74,9 +74,17 @@ pub(crate) const LIST_PARAMS: &[Param] = &[
     params::PREFIX,
     params::START,
     params::END,
-    Param::new("cursor", ParamKind::Text("Text", None), "The `next_cursor` of the previous page."),
+    Param::new(
+        "cursor",
+        ParamKind::Text("Text", None),
+        "The `next_cursor` of the previous page.",
+    ),
     params::LIMIT,
-    Param::new("keys_only", ParamKind::Flag(false), "Leaves the values out."),
+    Param::new(
+        "keys_only",
+        ParamKind::Flag(false),
+        "Leaves the values out.",
+    ),
     Param::new(
         "folders",
         ParamKind::Flag(false),
@@ -127,7 +135,13 @@ impl ReadOptions {
             Some(Moment::Index(index)) => (Some(index), None),
             Some(time) => (None, Some(time)),
         };
-        Ok(Self { consistency, max_staleness, min_index, at, at_time })
+        Ok(Self {
+            consistency,
+            max_staleness,
+            min_index,
+            at,
+            at_time,
+        })
     }
 }
 
@@ -147,8 +161,14 @@ pub(crate) async fn get(
 ) -> Response {
     let mut response = async { value(key?, context?).await }.await.into_response();
     let headers = response.headers_mut();
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
+    headers.insert(
+        header::CONTENT_SECURITY_POLICY,
+        HeaderValue::from_static("sandbox"),
+    );
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
     response
 }
@@ -167,13 +187,24 @@ async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response
     let read = match options.at {
         None => app.store.get(&key, options.consistency),
         at => {
-            let query = ListQuery { keys: (&key).into(), limit: 1, folders_after: None, at };
+            let query = ListQuery {
+                keys: (&key).into(),
+                limit: 1,
+                folders_after: None,
+                at,
+            };
             let read = Box::pin(read_page(&context, query, options.consistency)).await?;
             read.map(|page| page.items.into_iter().next().map(|(_, entry)| entry))
         }
     };
     let Some(entry) = &read.value else {
-        record_read(app, options.consistency, ReadResult::NotFound, trace_context(head), started);
+        record_read(
+            app,
+            options.consistency,
+            ReadResult::NotFound,
+            trace_context(head),
+            started,
+        );
         let mut missing = ApiError::from(StoreError::KeyNotFound).into_response();
         set_freshness_headers(missing.headers_mut(), &read, options.consistency);
         return Ok(missing);
@@ -183,14 +214,29 @@ async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response
     let mut response = if params::matches_if_none_match(&head.headers, index) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        let loaded = app.store.load(&context.budget, context.deadline, (key, entry.clone())).await;
+        let loaded = app
+            .store
+            .load(&context.budget, context.deadline, (key, entry.clone()))
+            .await;
         let failed = |_: &_| {
-            record_read(app, options.consistency, ReadResult::Error, trace_context(head), started);
+            record_read(
+                app,
+                options.consistency,
+                ReadResult::Error,
+                trace_context(head),
+                started,
+            );
         };
         let (_, entry) = loaded.inspect_err(failed)?;
         response::ok_response(entry.value().to_bytes(), content_type(entry.value()))
     };
-    record_read(app, options.consistency, ReadResult::Ok, trace_context(head), started);
+    record_read(
+        app,
+        options.consistency,
+        ReadResult::Ok,
+        trace_context(head),
+        started,
+    );
     response::set_etag(response.headers_mut(), index.get());
     set_freshness_headers(response.headers_mut(), &read, options.consistency);
     Ok(response)
@@ -208,7 +254,9 @@ fn content_type(value: &Value) -> HeaderValue {
 /// without this header, until the key exists. At most for `wait=`. Returns how long that took. Then
 /// the key is read as always, so the response is as fresh as the client asks for.
 async fn long_poll(
-    Context { app, head, budget, .. }: &Context,
+    Context {
+        app, head, budget, ..
+    }: &Context,
     key: &Key,
     max_wait: Duration,
 ) -> Result<Duration, ApiError> {
@@ -235,7 +283,10 @@ async fn long_poll(
     let changed = async {
         if let Some(known) = known {
             // This node may not have the version yet that the client has read at another node.
-            store.wait_until_applied(known, started + max_wait).await.ok()?;
+            store
+                .wait_until_applied(known, started + max_wait)
+                .await
+                .ok()?;
         }
         loop {
             let subscriber = store.subscribe(KeyRange::from(key), store.next_index());
@@ -269,13 +320,28 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
     let has_folders = params.flag("folders", false)?;
     let Context { app, head, .. } = &context;
     if !keys_only && !has_folders {
-        app.caches.audit.log_if_download("list", &context.access, &keys);
+        app.caches
+            .audit
+            .log_if_download("list", &context.access, &keys);
     }
     let is_ndjson = !has_folders && params::accepts(&head.headers, "application/x-ndjson");
-    let ReadOptions { consistency, at, .. } = wait_until_fresh(&context, options).await?;
-    let query = ListQuery { keys, limit, folders_after: has_folders.then_some(prefix_len), at };
+    let ReadOptions {
+        consistency, at, ..
+    } = wait_until_fresh(&context, options).await?;
+    let query = ListQuery {
+        keys,
+        limit,
+        folders_after: has_folders.then_some(prefix_len),
+        at,
+    };
     let read = read_page(&context, query, consistency).await?;
-    record_read(app, consistency, ReadResult::Ok, trace_context(head), started);
+    record_read(
+        app,
+        consistency,
+        ReadResult::Ok,
+        trace_context(head),
+        started,
+    );
     let read = Arc::new(read);
     let revision = read.value.revision;
     let is_unmodified =
@@ -283,20 +349,33 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
     let mut response = if is_unmodified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        let format = PageFormat { is_ndjson, keys_only, has_folders };
+        let format = PageFormat {
+            is_ndjson,
+            keys_only,
+            has_folders,
+        };
         list_response(&context, read.clone(), format).await?
     };
     // Weak, because the response also has the last applied index.
     let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
-    response.headers_mut().extend(tag.map(|tag| (header::ETAG, tag)));
+    response
+        .headers_mut()
+        .extend(tag.map(|tag| (header::ETAG, tag)));
     // One URL has two forms, and caches must not mix them.
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
+    response
+        .headers_mut()
+        .insert(header::VARY, HeaderValue::from_static("accept"));
     set_freshness_headers(response.headers_mut(), &read, consistency);
     Ok(response)
 }
 
 async fn list_response(
-    Context { app, budget, deadline, .. }: &Context,
+    Context {
+        app,
+        budget,
+        deadline,
+        ..
+    }: &Context,
     read: Arc<ReadOutput<ListPage>>,
     format: PageFormat,
 ) -> Result<Response, ApiError> {
@@ -318,8 +397,9 @@ async fn list_response(
         let _permit = budget.acquire(bytes)?;
         read::encode_blocking(app, budget, *deadline, move |store, budget| {
             let items = load(store)?;
-            let values =
-                items.iter().filter_map(|it| it.value.as_ref().or(it.value_base64.as_ref()));
+            let values = items
+                .iter()
+                .filter_map(|it| it.value.as_ref().or(it.value_base64.as_ref()));
             let _text = budget.acquire(values.map(|it| fields::json_len(it.as_bytes())).sum())?;
             Ok(encode(items))
         })
@@ -327,7 +407,11 @@ async fn list_response(
     } else {
         encode(app.store.run_cached_first(budget, *deadline, load).await?).into()
     };
-    let media = if ndjson { "application/x-ndjson" } else { "application/json" };
+    let media = if ndjson {
+        "application/x-ndjson"
+    } else {
+        "application/json"
+    };
     let mut response = text.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
@@ -346,7 +430,11 @@ fn page_items(store: &Store, page: &ListPage, keys_only: bool) -> Result<Vec<Ite
             .map(|(key, it)| fields::metadata_item(key, it.metadata()))
             .collect());
     }
-    Ok(store.try_load(&page.items)?.iter().map(|(key, entry)| item(key, entry)).collect())
+    Ok(store
+        .try_load(&page.items)?
+        .iter()
+        .map(|(key, entry)| item(key, entry))
+        .collect())
 }
 
 fn encode_json(
@@ -355,12 +443,23 @@ fn encode_json(
     format: PageFormat,
     cluster: ClusterId,
 ) -> String {
-    let ListPage { ttls_ms, implicit_leases, folders, .. } = &read.value;
+    let ListPage {
+        ttls_ms,
+        implicit_leases,
+        folders,
+        ..
+    } = &read.value;
 
-    let ttls = ttls_ms.iter().map(|(lease, ttl_ms)| (lease.to_string(), *ttl_ms));
+    let ttls = ttls_ms
+        .iter()
+        .map(|(lease, ttl_ms)| (lease.to_string(), *ttl_ms));
     let folders = folders.iter().map(|(prefix, count)| {
         let (prefix, prefix_base64) = fields::text_or_base64(prefix);
-        Folder { prefix, prefix_base64, count: *count }
+        Folder {
+            prefix,
+            prefix_base64,
+            count: *count,
+        }
     });
     to_json(&Page {
         items,
@@ -382,7 +481,10 @@ pub(crate) async fn wait_until_fresh(
     let app = &context.app;
     // Also if the client disconnects.
     let failed = OnDrop::new(|| {
-        app.metrics.api.reads.increment(read::metric_label(options.consistency), ReadResult::Error);
+        app.metrics
+            .api
+            .reads
+            .increment(read::metric_label(options.consistency), ReadResult::Error);
     });
     let consistency = ensure_fresh(context, options).await?;
     // The token may have become invalid before this node was up to date.
@@ -393,7 +495,11 @@ pub(crate) async fn wait_until_fresh(
         Some(time) => Some(Box::pin(time.index_at(context)).await?),
     };
     failed.disarm();
-    Ok(ReadOptions { consistency, at, ..options })
+    Ok(ReadOptions {
+        consistency,
+        at,
+        ..options
+    })
 }
 
 /// A stale read becomes linearizable if the state is too old.
@@ -438,7 +544,12 @@ async fn wait_for_index(
 
 /// Lists keys; on another thread if that may scan many more keys than it returns.
 async fn read_page(
-    Context { app, budget, deadline, .. }: &Context,
+    Context {
+        app,
+        budget,
+        deadline,
+        ..
+    }: &Context,
     query: ListQuery,
     consistency: Consistency,
 ) -> Result<ReadOutput<ListPage>, StoreError> {

@@ -39,12 +39,17 @@ pub(crate) async fn history(
     let key = key.authorize_read(&context.access)?;
     let options = get::ReadOptions::take(&mut context)?;
     let limit = context.params.limit()?;
-    let before = context.params.number("before", 0, u64::MAX)?.map(Index::new);
+    let before = context
+        .params
+        .number("before", 0, u64::MAX)?
+        .map(Index::new);
     get::wait_until_fresh(&context, options).await?;
     let read = move |store: &Store, budget: &Budget| {
         let history = store.history(&key, before, limit)?;
         let changes = store.try_load(&history.changes)?;
-        let values = changes.iter().flat_map(|it| it.before.iter().chain(&it.after));
+        let values = changes
+            .iter()
+            .flat_map(|it| it.before.iter().chain(&it.after));
         let _permit = budget.acquire(values.map(|it| json_len(it.value().as_bytes())).sum())?;
         Ok(to_json(&History {
             changes: changes.iter().map(entry).collect(),
@@ -52,13 +57,25 @@ pub(crate) async fn history(
             complete_from: history.complete_from.get(),
         }))
     };
-    let Context { app, budget, deadline, .. } = context;
-    Ok(response::json_response(read::encode_blocking(&app, &budget, deadline, read).await?))
+    let Context {
+        app,
+        budget,
+        deadline,
+        ..
+    } = context;
+    Ok(response::json_response(
+        read::encode_blocking(&app, &budget, deadline, read).await?,
+    ))
 }
 
 fn entry(change: &KeyChange<KeyEntry>) -> api::KeyChange {
     let index = Some(change.index.get());
     let time_ms = Some(change.header.wall_unix_ms);
     let author = Some(change.header.author.as_str().to_owned());
-    api::KeyChange { index, time_ms, author, ..change_json(change, item) }
+    api::KeyChange {
+        index,
+        time_ms,
+        author,
+        ..change_json(change, item)
+    }
 }

@@ -38,13 +38,21 @@ pub(crate) async fn grant(mut write: WriteRequest) -> Result<Written, ApiError> 
     let NewLease { ttl, lease } = parse_json_object(&write.body, r#"{"ttl":"10s"}"#)?;
     let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
     let lease = lease.map(|lease| lease.parse()).transpose()?;
-    let written = write.submit(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into())).await?;
-    let Some(&TxnOpResult::Granted { lease }) = only_result(&written) else { return Ok(written) };
+    let written = write
+        .submit(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into()))
+        .await?;
+    let Some(&TxnOpResult::Granted { lease }) = only_result(&written) else {
+        return Ok(written);
+    };
     // The first response was lost, and the lease may have expired since then.
     if written.receipt.is_duplicate && has_ended(write.context, lease).await {
         return Err(StoreError::NoSuchLease(lease).into());
     }
-    Ok(Written { lease: Some(lease), is_minimal: false, ..written })
+    Ok(Written {
+        lease: Some(lease),
+        is_minimal: false,
+        ..written
+    })
 }
 
 /// `DELETE /v1/leases/{id}`.
@@ -52,25 +60,45 @@ pub(crate) async fn revoke(
     PathParam(lease): PathParam<LeaseId>,
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
-    let written =
-        write.submit(Command::Txn(vec![TxnOp::Revoke { lease, granted: None }].into())).await?;
+    let written = write
+        .submit(Command::Txn(
+            vec![TxnOp::Revoke {
+                lease,
+                granted: None,
+            }]
+            .into(),
+        ))
+        .await?;
     if let Some(TxnOpResult::Revoked { keys: None }) = only_result(&written) {
         return Err(StoreError::NoSuchLease(lease).into());
     }
-    Ok(Written { is_minimal: false, ..written })
+    Ok(Written {
+        is_minimal: false,
+        ..written
+    })
 }
 
 fn only_result(written: &Written) -> Option<&TxnOpResult> {
-    if let Outcome::Txn(txn) = &written.receipt.outcome { txn.results.first() } else { None }
+    if let Outcome::Txn(txn) = &written.receipt.outcome {
+        txn.results.first()
+    } else {
+        None
+    }
 }
 
 /// Sends a keep-alive for the client of `context`. True if the leader says that the lease has
 /// ended.
 async fn has_ended(mut context: Context, lease: LeaseId) -> bool {
-    context.head.uri = format!("{LEASES_PREFIX}{lease}/keepalive").parse().unwrap_or_default();
+    context.head.uri = format!("{LEASES_PREFIX}{lease}/keepalive")
+        .parse()
+        .unwrap_or_default();
     context.deadline = Instant::now() + context.app.config.limits.request_timeout;
     context.may_forward = true;
-    keep_alive(PathParam(lease), context).await.into_response().status() == StatusCode::NOT_FOUND
+    keep_alive(PathParam(lease), context)
+        .await
+        .into_response()
+        .status()
+        == StatusCode::NOT_FOUND
 }
 
 /// `POST /v1/leases/{id}/keepalive`.
@@ -90,8 +118,13 @@ pub(crate) async fn get(
     context: Context,
 ) -> Result<Served<Json<Lease>>, ApiError> {
     let find = |store: &Store| {
-        let found = store.leases(Some(id), 1, LISTED_KEYS_MAX)?.into_iter().next();
-        let found = found.filter(|found| found.id == id).ok_or(StoreError::NoSuchLease(id))?;
+        let found = store
+            .leases(Some(id), 1, LISTED_KEYS_MAX)?
+            .into_iter()
+            .next();
+        let found = found
+            .filter(|found| found.id == id)
+            .ok_or(StoreError::NoSuchLease(id))?;
         Ok(to_lease_json(&context.access.authorize_lease(found)?))
     };
     context.read_on_leader(find).await
@@ -99,20 +132,36 @@ pub(crate) async fn get(
 
 /// `GET /v1/leases`.
 pub(crate) async fn list(mut context: Context) -> Result<Served<Json<Leases>>, ApiError> {
-    let cursor = context.params.text("cursor")?.map(|id| id.parse()).transpose()?;
+    let cursor = context
+        .params
+        .text("cursor")?
+        .map(|id| id.parse())
+        .transpose()?;
     let limit = context.params.limit()?;
     let find = |store: &Store| {
         let mut found = store.leases(cursor, limit.saturating_add(1), 0)?;
-        let next = if found.len() > limit { found.pop().map(|it| it.id.to_string()) } else { None };
+        let next = if found.len() > limit {
+            found.pop().map(|it| it.id.to_string())
+        } else {
+            None
+        };
         let leases: Vec<_> = found.iter().map(to_lease_json).collect();
-        Ok(Leases { leases, next_cursor: next })
+        Ok(Leases {
+            leases,
+            next_cursor: next,
+        })
     };
     context.read_on_leader(find).await
 }
 
 fn to_lease_json(lease: &LeaseReport) -> Lease {
-    let keys = (!lease.keys.is_empty())
-        .then(|| lease.keys.iter().map(|key| key_item(key.as_bytes())).collect());
+    let keys = (!lease.keys.is_empty()).then(|| {
+        lease
+            .keys
+            .iter()
+            .map(|key| key_item(key.as_bytes()))
+            .collect()
+    });
     Lease {
         id: lease.id.to_string(),
         ttl_ms: whole_ms(lease.ttl),

@@ -72,11 +72,24 @@ pub(crate) async fn acquire(
 ) -> Result<Served<Json<LockClient>>, ApiError> {
     let (name, queue) = parse_name(name)?;
     let options = context.write_options()?;
-    let Context { app, head, access, mut params, deadline, may_forward, .. } = context;
+    let Context {
+        app,
+        head,
+        access,
+        mut params,
+        deadline,
+        may_forward,
+        ..
+    } = context;
     // The responses reveal the other clients in the queue.
-    [Right::Write, Right::Read].iter().try_for_each(|right| access.check_keys(*right, &queue))?;
+    [Right::Write, Right::Read]
+        .iter()
+        .try_for_each(|right| access.check_keys(*right, &queue))?;
     params::refuse_precondition(&head.headers)?;
-    let lease = params.text("lease")?.map(|lease| lease.parse()).transpose()?;
+    let lease = params
+        .text("lease")?
+        .map(|lease| lease.parse())
+        .transpose()?;
     if lease.is_none() {
         let why = "possible only with lease=, a lease of your own from POST /v1/leases: then the \
                    same request keeps its position in the queue";
@@ -100,17 +113,31 @@ pub(crate) async fn acquire(
     let permit = acquire_waiter_permit(&options.budget, body.len())?;
     // With the same lease, the next leader finds the client in the queue.
     let with_lease = lease.is_none() && may_forward;
-    let uri = if with_lease { uri_with_lease(&lock_request) } else { head.uri.clone() };
+    let uri = if with_lease {
+        uri_with_lease(&lock_request)
+    } else {
+        head.uri.clone()
+    };
     let routed = forward::Request::new(&head, body, deadline, may_forward);
-    let routed = forward::Request { uri: &uri, is_idempotent: true, is_lock_wait: true, ..routed };
+    let routed = forward::Request {
+        uri: &uri,
+        is_idempotent: true,
+        is_lock_wait: true,
+        ..routed
+    };
     // A client that disconnects or does not get the lock leaves the queue, unless it has a lease of
     // its own. The leader leaves this to the node that has chosen the lease: a late copy of the
     // request must not release a lock that the client has acquired since.
     let cleanup = OnDrop::new(|| {
         if lease.is_none() {
             let author = CleanupAuthor::new(&access, &head);
-            let cleanup =
-                dequeue(app.clone(), lock_request.lease, options.budget.clone(), author, permit);
+            let cleanup = dequeue(
+                app.clone(),
+                lock_request.lease,
+                options.budget.clone(),
+                author,
+                permit,
+            );
             app.tasks.spawn("lock-dequeue", OnError::Log, cleanup);
         }
     });
@@ -133,8 +160,13 @@ async fn wait(
     let enqueue_and_wait = async || {
         enqueue(app, lock_request.clone(), options.clone()).await?;
         is_enqueued.store(true, Ordering::Relaxed);
-        let client = app.store.wait_for_lock(lock_request, options.deadline).await?;
-        app.store.load(&options.budget, options.deadline, client).await
+        let client = app
+            .store
+            .wait_for_lock(lock_request, options.deadline)
+            .await?;
+        app.store
+            .load(&options.budget, options.deadline, client)
+            .await
     };
     // Cancel-safe: the client leaves the queue.
     let served = tokio::select! {
@@ -189,8 +221,11 @@ async fn enqueue(
         }
         Ok::<(), Infallible>(())
     };
-    app.tasks.spawn("lock-enqueue", OnError::Log, task.in_current_span());
-    let stopping = || StoreError::OutcomeUnknown { reason: "this node is stopping".to_owned() };
+    app.tasks
+        .spawn("lock-enqueue", OnError::Log, task.in_current_span());
+    let stopping = || StoreError::OutcomeUnknown {
+        reason: "this node is stopping".to_owned(),
+    };
     receiver.await.unwrap_or_else(|_| Err(stopping()))
 }
 
@@ -203,9 +238,22 @@ async fn dequeue(
     author: CleanupAuthor,
     _permit: Permit,
 ) -> Result<(), Infallible> {
-    let revoke = Command::Txn(vec![TxnOp::Revoke { lease, granted: None }].into());
-    let attempt =
-        || propose_cleanup(&app, &budget, &revoke, author.clone(), cleanup_deadline(&app));
+    let revoke = Command::Txn(
+        vec![TxnOp::Revoke {
+            lease,
+            granted: None,
+        }]
+        .into(),
+    );
+    let attempt = || {
+        propose_cleanup(
+            &app,
+            &budget,
+            &revoke,
+            author.clone(),
+            cleanup_deadline(&app),
+        )
+    };
     if attempt().await.is_err() {
         retry_cleanup(&app, attempt).await;
     }
@@ -214,7 +262,13 @@ async fn dequeue(
 
 /// The request with the lease that this node has chosen.
 fn uri_with_lease(lock_request: &LockRequest) -> Uri {
-    let LockRequest { name, lease, ttl_ms, slots, .. } = lock_request;
+    let LockRequest {
+        name,
+        lease,
+        ttl_ms,
+        slots,
+        ..
+    } = lock_request;
     let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
     let ttl_ms = ttl_ms.unwrap_or(TTL_DEFAULT_MS);
     let uri = format!("{LOCKS_PREFIX}{name}?lease={lease}&ttl={ttl_ms}ms&slots={slots}");
@@ -224,7 +278,15 @@ fn uri_with_lease(lock_request: &LockRequest) -> Uri {
 /// `GET /v1/locks/{name}`.
 pub(crate) async fn get_queue(
     name: RequestedKeys<Key>,
-    Context { app, head, access, budget, deadline, may_forward, .. }: Context,
+    Context {
+        app,
+        head,
+        access,
+        budget,
+        deadline,
+        may_forward,
+        ..
+    }: Context,
 ) -> Result<Json<LockQueue>, ApiError> {
     let (name, below) = parse_name(name)?;
     access.check_keys(Right::Read, &below)?;
@@ -239,7 +301,13 @@ pub(crate) async fn get_queue(
     };
     let queue = app.store.lock_queue(name.as_bytes())?;
     let queue: Vec<_> = queue.into_iter().take_while(fits).collect();
-    let queue = app.store.load(&budget, deadline, queue).await?.iter().map(lock_client).collect();
+    let queue = app
+        .store
+        .load(&budget, deadline, queue)
+        .await?
+        .iter()
+        .map(lock_client)
+        .collect();
     Ok(Json(LockQueue { queue }))
 }
 
@@ -247,11 +315,20 @@ pub(crate) async fn get_queue(
 fn parse_name(name: RequestedKeys<Key>) -> Result<(Key, KeyRange), ApiError> {
     let name = name.unchecked_for_command();
     // Each client adds its lease.
-    Key::new(vec![0; name.as_bytes().len().saturating_add(SUFFIX_BYTES).max(1)])?;
+    Key::new(vec![
+        0;
+        name.as_bytes()
+            .len()
+            .saturating_add(SUFFIX_BYTES)
+            .max(1)
+    ])?;
     let below = lock_key_range(name.as_bytes());
     Ok((name, below))
 }
 
 fn lock_client((key, entry): &(Key, KeyEntry)) -> LockClient {
-    LockClient { item: item(key, entry), token: entry.metadata().create_index.get() }
+    LockClient {
+        item: item(key, entry),
+        token: entry.metadata().create_index.get(),
+    }
 }

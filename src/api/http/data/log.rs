@@ -43,13 +43,41 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
     params::PREFIX,
     params::START,
     params::END,
-    Param::new("exclude", ParamKind::List("Text"), "No keys that begin with this."),
-    Param::new("kind", ParamKind::List("RecordKind"), "Only records of these kinds."),
-    Param::new("outcome", ParamKind::List("RecordOutcome"), "Only records with these outcomes."),
-    Param::new("author", ParamKind::Text("Text", None), "Only records with this `author`."),
-    Param::new("since", ParamKind::Text("At", None), "Only records from this index or time on."),
-    Param::new("until", ParamKind::Text("At", None), "Only records up to this index or time."),
-    Param::new("reverse", ParamKind::Flag(false), "Whether the newest record is first."),
+    Param::new(
+        "exclude",
+        ParamKind::List("Text"),
+        "No keys that begin with this.",
+    ),
+    Param::new(
+        "kind",
+        ParamKind::List("RecordKind"),
+        "Only records of these kinds.",
+    ),
+    Param::new(
+        "outcome",
+        ParamKind::List("RecordOutcome"),
+        "Only records with these outcomes.",
+    ),
+    Param::new(
+        "author",
+        ParamKind::Text("Text", None),
+        "Only records with this `author`.",
+    ),
+    Param::new(
+        "since",
+        ParamKind::Text("At", None),
+        "Only records from this index or time on.",
+    ),
+    Param::new(
+        "until",
+        ParamKind::Text("At", None),
+        "Only records up to this index or time.",
+    ),
+    Param::new(
+        "reverse",
+        ParamKind::Flag(false),
+        "Whether the newest record is first.",
+    ),
     Param::new(
         "from",
         ParamKind::Text("At", None),
@@ -61,7 +89,11 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
         ParamKind::Flag(false),
         "Whether to return only the beginning of each record.",
     ),
-    Param::new("follow", ParamKind::Flag(false), "Whether new records follow; `limit` is ignored."),
+    Param::new(
+        "follow",
+        ParamKind::Flag(false),
+        "Whether new records follow; `limit` is ignored.",
+    ),
     framing::MAX_STALENESS,
     params::TIMEOUT,
 ];
@@ -75,14 +107,30 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     let follow = params.flag("follow", false)?;
     let max_staleness = framing::take_max_staleness(params)?;
     if follow && (is_reverse || params.len_of("until") > 0) {
-        return Err(params::bad_parameter("follow", "works neither with reverse nor with until"));
+        return Err(params::bad_parameter(
+            "follow",
+            "works neither with reverse nor with until",
+        ));
     }
     let staleness = feed.app.store.staleness();
     let applied = feed.app.store.next_index().previous();
     let (start, end) = take_bounds(&mut context, is_reverse).await?;
-    let Context { app, access, budget, .. } = context;
-    let (limit, end) = if follow { (FOLLOW_PAGE_LEN, NO_END) } else { (limit, end) };
-    let end = if is_reverse { end.min(applied.map_or(Index::default(), Index::next)) } else { end };
+    let Context {
+        app,
+        access,
+        budget,
+        ..
+    } = context;
+    let (limit, end) = if follow {
+        (FOLLOW_PAGE_LEN, NO_END)
+    } else {
+        (limit, end)
+    };
+    let end = if is_reverse {
+        end.min(applied.map_or(Index::default(), Index::next))
+    } else {
+        end
+    };
     let page = feed.first_page(start, end, is_reverse, limit).await?;
     let mut response = if follow {
         let first = page.items.first().map(HistoryItem::index).or(page.large);
@@ -95,7 +143,9 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
         set_page_headers(response.headers_mut(), &rest, is_reverse);
         response
     };
-    response.headers_mut().extend(applied.map(|index| (INDEX, index.get().into())));
+    response
+        .headers_mut()
+        .extend(applied.map(|index| (INDEX, index.get().into())));
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
@@ -107,7 +157,11 @@ async fn take_bounds(
 ) -> Result<(Option<Index>, Index), ApiError> {
     let since = Moment::take_past(context, "since")?;
     let until = Moment::take(context, "until")?;
-    let take = if is_reverse { Moment::take } else { Moment::take_past };
+    let take = if is_reverse {
+        Moment::take
+    } else {
+        Moment::take_past
+    };
     let from = take(context, "from")?;
     let resumed = framing::resume_index(&context.head.headers)?.filter(|_| !is_reverse);
     let from = resumed.map(Moment::Index).or(from);
@@ -124,11 +178,18 @@ async fn take_bounds(
 
 fn set_page_headers(headers: &mut HeaderMap, rest: &Range<Index>, is_reverse: bool) {
     let has_more = !rest.is_empty();
-    let next = if is_reverse { rest.end.previous().filter(|_| has_more) } else { Some(rest.start) };
+    let next = if is_reverse {
+        rest.end.previous().filter(|_| has_more)
+    } else {
+        Some(rest.start)
+    };
     if let Some(next) = next {
         headers.insert(NEXT_INDEX, next.get().into());
     }
-    headers.insert(HAS_MORE, HeaderValue::from_static(if has_more { "true" } else { "false" }));
+    headers.insert(
+        HAS_MORE,
+        HeaderValue::from_static(if has_more { "true" } else { "false" }),
+    );
 }
 
 struct LogFeed {
@@ -171,7 +232,10 @@ struct Selection {
 
 impl Selection {
     fn take(params: &mut Params, access: &Access) -> Result<Self, ApiError> {
-        let author = params.text("author")?.map(|text| text.parse::<Author>()).transpose();
+        let author = params
+            .text("author")?
+            .map(|text| text.parse::<Author>())
+            .transpose();
         Ok(Self {
             keys: params.key_range()?.authorize_overlap(access)?,
             excluded_prefixes: params.list("exclude"),
@@ -182,14 +246,18 @@ impl Selection {
     }
 
     fn accepts_header(&self, header: &RecordHeader) -> bool {
-        self.author.as_ref().is_none_or(|author| *author == header.author)
+        self.author
+            .as_ref()
+            .is_none_or(|author| *author == header.author)
             && (self.kinds.is_empty() || self.kinds.contains(&kind_name(&header.action)))
             && (self.outcomes.is_empty() || self.outcomes.contains(&outcome_name(header.outcome)))
     }
 
     fn accepts_key(&self, item: &HistoryItem) -> bool {
         let is_excluded = |key: &Key| {
-            self.excluded_prefixes.iter().any(|prefix| key.as_bytes().starts_with(prefix))
+            self.excluded_prefixes
+                .iter()
+                .any(|prefix| key.as_bytes().starts_with(prefix))
         };
         self.keys.as_ref().is_none_or(|keys| item.is_within(keys))
             && !item.key().is_some_and(is_excluded)
@@ -202,28 +270,51 @@ fn take_names(
     known: &[&'static str],
 ) -> Result<Vec<&'static str>, ApiError> {
     let find = |given: Vec<u8>| {
-        known.iter().copied().find(|known| known.as_bytes() == given).ok_or_else(|| {
-            let given = String::from_utf8_lossy(&given);
-            params::bad_parameter(
-                name,
-                format!("must be one of {}, found {given:?}", known.join(", ")),
-            )
-        })
+        known
+            .iter()
+            .copied()
+            .find(|known| known.as_bytes() == given)
+            .ok_or_else(|| {
+                let given = String::from_utf8_lossy(&given);
+                params::bad_parameter(
+                    name,
+                    format!("must be one of {}, found {given:?}", known.join(", ")),
+                )
+            })
     };
     params.list(name).into_iter().map(find).collect()
 }
 
 impl LogFeed {
     fn new(
-        Context { app, head, access, budget, params, .. }: &mut Context,
+        Context {
+            app,
+            head,
+            access,
+            budget,
+            params,
+            ..
+        }: &mut Context,
     ) -> Result<Self, ApiError> {
         let selection = Selection::take(params, access)?;
         let framing = Framing::from_accept(&head.headers);
-        let detail = if params.flag("summary", false)? { Detail::Summary } else { Detail::Bounded };
-        let name = format!("log {selection:?} {framing:?} {detail:?} {}", access.cache_key());
-        let searched_keys =
-            selection.keys.clone().filter(|keys| access.check_keys(Right::Read, keys).is_ok());
-        let filter = Arc::new(Filter { access: access.clone(), selection });
+        let detail = if params.flag("summary", false)? {
+            Detail::Summary
+        } else {
+            Detail::Bounded
+        };
+        let name = format!(
+            "log {selection:?} {framing:?} {detail:?} {}",
+            access.cache_key()
+        );
+        let searched_keys = selection
+            .keys
+            .clone()
+            .filter(|keys| access.check_keys(Right::Read, keys).is_ok());
+        let filter = Arc::new(Filter {
+            access: access.clone(),
+            selection,
+        });
         Ok(Self {
             app: app.clone(),
             budget: budget.clone(),
@@ -249,7 +340,10 @@ impl LogFeed {
             detail: self.detail,
         };
         let filter = self.filter.clone();
-        self.app.store.read_records(&self.budget, scan, move |item| filter.judge(item)).await
+        self.app
+            .store
+            .read_records(&self.budget, scan, move |item| filter.judge(item))
+            .await
     }
 
     /// Without `start`, the page is bounded by the oldest record.
@@ -280,20 +374,33 @@ impl LogFeed {
             store: self.app.store.clone(),
             budget: self.budget.clone(),
             framing: self.framing,
-            view: if self.detail == Detail::Summary { View::Summary } else { View::Log },
+            view: if self.detail == Detail::Summary {
+                View::Summary
+            } else {
+                View::Log
+            },
         };
-        let Some(index) = page.large else { return encoder.lines(page.items, page.extras) };
+        let Some(index) = page.large else {
+            return encoder.lines(page.items, page.extras);
+        };
         let lines = encoder.lines(page.items, page.extras.clone());
         let filter = self.filter.clone();
         let is_selected = move |item: &HistoryItem| filter.judge(item) == ItemVerdict::Select;
-        let pieces = self.app.store.record_pieces(&self.budget, index, is_selected);
-        lines.chain(encoder.large_line(pieces.boxed(), page.extras)).boxed()
+        let pieces = self
+            .app
+            .store
+            .record_pieces(&self.budget, index, is_selected);
+        lines
+            .chain(encoder.large_line(pieces.boxed(), page.extras))
+            .boxed()
     }
 
     /// An error in the first chunk is still the response. A later one breaks the connection.
     async fn page_response(&self, page: RecordPage) -> Result<Response, StoreError> {
         let mut chunks = self.encode(page);
-        let first = self.budget.hold(chunks.try_next().await?.unwrap_or_default());
+        let first = self
+            .budget
+            .hold(chunks.try_next().await?.unwrap_or_default());
         let body = match chunks.try_next().await? {
             None => first.into(),
             Some(second) => {
@@ -330,7 +437,14 @@ impl Feed for LogFeed {
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         let upto = framing::read_upto(&self.app.store, subscriber)?;
-        let mark = Bookmark { index: upto.get(), staleness_ms: age.map(whole_ms) };
-        Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
+        let mark = Bookmark {
+            index: upto.get(),
+            staleness_ms: age.map(whole_ms),
+        };
+        Some(
+            self.framing
+                .event_frame("bookmark", Some(upto), &mark)
+                .into(),
+        )
     }
 }

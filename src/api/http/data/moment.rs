@@ -26,7 +26,9 @@ pub(super) enum Moment {
 impl Moment {
     /// Takes a parameter.
     pub(super) fn take(context: &mut Context, name: &str) -> Result<Option<Self>, ApiError> {
-        let Some(text) = context.params.text(name)? else { return Ok(None) };
+        let Some(text) = context.params.text(name)? else {
+            return Ok(None);
+        };
         if let Ok(index) = text.parse() {
             return Ok(Some(Self::Index(Index::new(index))));
         }
@@ -99,11 +101,17 @@ impl Moment {
             Self::Time(first_ms, last_ms) => Bounds::Times { first_ms, last_ms },
             Self::Age(age) => {
                 let unix_ms = ago(age).await?;
-                Bounds::Times { first_ms: unix_ms, last_ms: unix_ms }
+                Bounds::Times {
+                    first_ms: unix_ms,
+                    last_ms: unix_ms,
+                }
             }
             Self::Day(age) => {
                 let first_ms = ago(age).await? / DAY_MS * DAY_MS;
-                Bounds::Times { first_ms, last_ms: first_ms + (DAY_MS - 1) }
+                Bounds::Times {
+                    first_ms,
+                    last_ms: first_ms + (DAY_MS - 1),
+                }
             }
         })
     }
@@ -117,8 +125,9 @@ enum Bounds {
 
 /// A sum of durations, which may have weeks: `1w`, `1h30m`.
 fn parse_age(text: &str) -> Option<Duration> {
-    let parts =
-        text.as_bytes().chunk_by(|one, next| one.is_ascii_digit() || !next.is_ascii_digit());
+    let parts = text
+        .as_bytes()
+        .chunk_by(|one, next| one.is_ascii_digit() || !next.is_ascii_digit());
     let mut durations = parts.map(|part| {
         let part = str::from_utf8(part).ok()?;
         match part.strip_suffix('w') {
@@ -131,11 +140,19 @@ fn parse_age(text: &str) -> Option<Duration> {
 }
 
 async fn search(
-    Context { app, budget, deadline, .. }: &Context,
+    Context {
+        app,
+        budget,
+        deadline,
+        ..
+    }: &Context,
     unix_ms: u64,
     find: fn(&Store, u64) -> Result<Index, ReadError>,
 ) -> Result<Index, StoreError> {
-    Ok(app.store.run_blocking(budget, *deadline, move |store| find(store, unix_ms)).await??)
+    Ok(app
+        .store
+        .run_blocking(budget, *deadline, move |store| find(store, unix_ms))
+        .await??)
 }
 
 #[cfg(test)]
@@ -145,7 +162,10 @@ mod tests {
     #[test]
     fn an_age_is_a_sum_of_durations() {
         assert_eq!(parse_age("1h30m"), Some(Duration::from_mins(90)));
-        assert_eq!(parse_age("1w5ms"), Some(Duration::from_millis(7 * DAY_MS + 5)));
+        assert_eq!(
+            parse_age("1w5ms"),
+            Some(Duration::from_millis(7 * DAY_MS + 5))
+        );
         for invalid in ["", "w", "1h30", "1mw", "h1", "1é", "2026-12-31"] {
             assert_eq!(parse_age(invalid), None, "{invalid}");
         }

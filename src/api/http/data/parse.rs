@@ -18,7 +18,9 @@ pub(super) fn parse_key(
     text: Option<String>,
     base64: Option<String>,
 ) -> Result<Option<Key>, ApiError> {
-    Ok(parse_bytes_field("key", text, base64)?.map(Key::new).transpose()?)
+    Ok(parse_bytes_field("key", text, base64)?
+        .map(Key::new)
+        .transpose()?)
 }
 
 /// The bytes of the field `name` or `name_base64`; `None` if both are missing.
@@ -31,7 +33,9 @@ pub(super) fn parse_bytes_field(
         (None, None) => Ok(None),
         (Some(text), None) => Ok(Some(text.into_bytes())),
         (None, Some(text)) => decode(name, &text).map(Some),
-        (Some(_), Some(_)) => Err(bad_json(format!("use either \"{name}\" or \"{name}_base64\""))),
+        (Some(_), Some(_)) => Err(bad_json(format!(
+            "use either \"{name}\" or \"{name}_base64\""
+        ))),
     }
 }
 
@@ -47,22 +51,33 @@ pub(super) fn parse_value(
             text.into_owned().into_bytes()
         }
         (None, Some(text)) => decode("value", &text)?,
-        _ => return Err(bad_json("give either \"value\" or \"value_base64\", and not null")),
+        _ => {
+            return Err(bad_json(
+                "give either \"value\" or \"value_base64\", and not null",
+            ));
+        }
     };
-    Ok(Value::with_content_type(bytes, content_type.unwrap_or_default())?)
+    Ok(Value::with_content_type(
+        bytes,
+        content_type.unwrap_or_default(),
+    )?)
 }
 
 /// The first key of the page at this cursor.
 pub(super) fn decode_cursor(cursor: Vec<u8>) -> Result<Vec<u8>, ApiError> {
     match cursor.strip_prefix(BASE64_CURSOR.as_bytes()) {
         None => Ok(cursor),
-        Some(text) => BASE64.decode(text).map_err(|error| params::bad_parameter("cursor", error)),
+        Some(text) => BASE64
+            .decode(text)
+            .map_err(|error| params::bad_parameter("cursor", error)),
     }
 }
 
 /// Decodes the field `name_base64`.
 fn decode(name: &str, text: &str) -> Result<Vec<u8>, ApiError> {
-    BASE64.decode(text).map_err(|error| bad_json(format!("{name}_base64: {error}")))
+    BASE64
+        .decode(text)
+        .map_err(|error| bad_json(format!("{name}_base64: {error}")))
 }
 
 fn bad_json(detail: impl Into<String>) -> ApiError {
@@ -71,7 +86,10 @@ fn bad_json(detail: impl Into<String>) -> ApiError {
 
 /// The text of a JSON string; any other value as compact JSON.
 pub(super) fn json_to_text(json: &RawValue) -> serde_json::Result<Cow<'_, str>> {
-    let quoted = json.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let quoted = json
+        .get()
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
     match quoted {
         Some(text) if !text.contains('\\') => Ok(Cow::Borrowed(text)),
         Some(_) => serde_json::from_str(json.get()).map(Cow::Owned),
@@ -103,7 +121,13 @@ mod tests {
 
     #[test]
     fn cursor_round_trips_for_any_key() {
-        for key in [&b"a"[..], b"\xff\x01", b"base64:", b"base64:/w==", "ñ".as_bytes()] {
+        for key in [
+            &b"a"[..],
+            b"\xff\x01",
+            b"base64:",
+            b"base64:/w==",
+            "ñ".as_bytes(),
+        ] {
             let cursor = page_cursor(&Key::new(key).unwrap());
             assert_eq!(decode_cursor(cursor.into_bytes()).unwrap(), key);
         }

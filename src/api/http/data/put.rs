@@ -24,7 +24,9 @@ const FIELDS_MAX: usize = 4096;
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) async fn put_json_fields(mut write: WriteRequest) -> Result<Written, ApiError> {
-    write.submit(Command::put_all(parse_pairs(&write.body)?)).await
+    write
+        .submit(Command::put_all(parse_pairs(&write.body)?))
+        .await
 }
 
 /// `POST /replicate`: `POST /write` on a follower, which must have the write on its own disk.
@@ -32,7 +34,9 @@ pub(crate) async fn replicate(
     follower: Follower,
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
-    write.replicate(follower, Command::put_all(parse_pairs(&write.body)?)).await
+    write
+        .replicate(follower, Command::put_all(parse_pairs(&write.body)?))
+        .await
 }
 
 /// `PUT /v1/kv/{key}`.
@@ -50,20 +54,37 @@ pub(crate) async fn put(
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     }
     let value = Value::with_content_type(&write.body, content_type(headers)?)?;
-    write.submit(Command::Put { key, value, precondition, expiry }).await
+    write
+        .submit(Command::Put {
+            key,
+            value,
+            precondition,
+            expiry,
+        })
+        .await
 }
 
 /// The media type of the value. `curl --data` calls every body a form, so this type is ignored.
 pub(crate) fn content_type(headers: &HeaderMap) -> Result<&str, ApiError> {
-    let Some(content_type) = headers.get(header::CONTENT_TYPE) else { return Ok("") };
-    let content_type = content_type.to_str().map_err(|_| ValidationError::ContentType)?;
+    let Some(content_type) = headers.get(header::CONTENT_TYPE) else {
+        return Ok("");
+    };
+    let content_type = content_type
+        .to_str()
+        .map_err(|_| ValidationError::ContentType)?;
     let form = "application/x-www-form-urlencoded";
-    Ok(if content_type.eq_ignore_ascii_case(form) { "" } else { content_type })
+    Ok(if content_type.eq_ignore_ascii_case(form) {
+        ""
+    } else {
+        content_type
+    })
 }
 
 /// Whether the client has sent a body, even an empty one.
 fn has_body(headers: &HeaderMap) -> bool {
-    [header::CONTENT_LENGTH, header::TRANSFER_ENCODING].iter().any(|it| headers.contains_key(it))
+    [header::CONTENT_LENGTH, header::TRANSFER_ENCODING]
+        .iter()
+        .any(|it| headers.contains_key(it))
 }
 
 /// `DELETE /v1/kv/{key}`.
@@ -72,7 +93,12 @@ pub(crate) async fn delete(
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
     let precondition = params::precondition(&write.context.head.headers)?;
-    write.submit(Command::Delete { key: key.unchecked_for_command(), precondition }).await
+    write
+        .submit(Command::Delete {
+            key: key.unchecked_for_command(),
+            precondition,
+        })
+        .await
 }
 
 /// Parses the fields of a JSON object.
@@ -107,8 +133,14 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
 pub(crate) fn parse_field_value(json: &RawValue) -> Result<Value, ApiError> {
     // Checks numbers and nesting, which a raw value does not.
     let valid = serde_json::from_str::<ValidJson>(json.get());
-    let text = valid.and_then(|_| json_to_text(json)).map_err(|error| bad_json(&error))?;
-    let content_type = if json.get().starts_with('"') { "" } else { "application/json" };
+    let text = valid
+        .and_then(|_| json_to_text(json))
+        .map_err(|error| bad_json(&error))?;
+    let content_type = if json.get().starts_with('"') {
+        ""
+    } else {
+        "application/json"
+    };
     Ok(Value::with_content_type(text.as_bytes(), content_type)?)
 }
 
@@ -177,7 +209,11 @@ mod tests {
     #[test]
     fn strings_become_text_and_other_values_compact_json() {
         let parsed = texts(r#"{"clave":"valor","n": 1, "list": [1, {"a": null}]}"#);
-        let expected = [("clave", "valor"), ("n", "1"), ("list", r#"[1,{"a":null}]"#)];
+        let expected = [
+            ("clave", "valor"),
+            ("n", "1"),
+            ("list", r#"[1,{"a":null}]"#),
+        ];
         assert_eq!(parsed, expected.map(|(k, v)| (k.to_owned(), v.to_owned())));
     }
 
@@ -185,13 +221,19 @@ mod tests {
     fn numbers_keep_their_digits_and_strings_their_spaces() {
         let parsed = texts(r#"{"n":12345678901234567890123,"d": 1.10,"l":[ "a \" b" , 1e15 ]}"#);
         let values: Vec<_> = parsed.iter().map(|(_, value)| value.as_str()).collect();
-        assert_eq!(values, ["12345678901234567890123", "1.10", r#"["a \" b",1e15]"#]);
+        assert_eq!(
+            values,
+            ["12345678901234567890123", "1.10", r#"["a \" b",1e15]"#]
+        );
     }
 
     #[test]
     fn last_duplicate_field_wins() {
         let parsed = texts(r#"{"a":"1","b":"2","a":"3"}"#);
-        assert_eq!(parsed, [("a".into(), "3".into()), ("b".to_owned(), "2".to_owned())]);
+        assert_eq!(
+            parsed,
+            [("a".into(), "3".into()), ("b".to_owned(), "2".to_owned())]
+        );
     }
 
     #[test]
@@ -204,7 +246,11 @@ mod tests {
 
     #[test]
     fn invalid_bodies_get_their_error_codes() {
-        let code = |body: &str| parse_pairs(&Bytes::from(body.to_owned())).unwrap_err().code();
+        let code = |body: &str| {
+            parse_pairs(&Bytes::from(body.to_owned()))
+                .unwrap_err()
+                .code()
+        };
         assert_eq!(code("clave=valor"), ErrorCode::BadJson);
         assert_eq!(code(r#"{"a":1e999}"#), ErrorCode::BadJson);
         assert_eq!(code(r#"{"a":1} x"#), ErrorCode::BadJson);
@@ -212,9 +258,16 @@ mod tests {
         assert_eq!(code("null"), ErrorCode::NotAnObject);
         assert_eq!(code("{}"), ErrorCode::NotAnObject);
         assert_eq!(code(r#"{"":"x"}"#), ErrorCode::BadKey);
-        assert_eq!(code(&format!("{{\"{}\":1}}", "k".repeat(4097))), ErrorCode::KeyTooLarge);
         assert_eq!(
-            code(&format!("{{\"a\":{}1{}}}", "[".repeat(200), "]".repeat(200))),
+            code(&format!("{{\"{}\":1}}", "k".repeat(4097))),
+            ErrorCode::KeyTooLarge
+        );
+        assert_eq!(
+            code(&format!(
+                "{{\"a\":{}1{}}}",
+                "[".repeat(200),
+                "]".repeat(200)
+            )),
             ErrorCode::BadJson
         );
     }

@@ -25,7 +25,10 @@ const LARGE_BATCH_BYTES: usize = 128 << 10;
 
 /// The length of the values, messages and rights.
 fn values_len(items: &[HistoryItem<Salvaged>]) -> usize {
-    let headers: usize = items.iter().map(|item| item.header().optional_bytes()).sum();
+    let headers: usize = items
+        .iter()
+        .map(|item| item.header().optional_bytes())
+        .sum();
     let changes = items.iter().filter_map(HistoryItem::as_change);
     let length = |entry: &Salvaged| match entry {
         Salvaged::Intact(entry) => entry.value().as_bytes().len(),
@@ -38,9 +41,10 @@ fn values_len(items: &[HistoryItem<Salvaged>]) -> usize {
 fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
     match entry {
         Salvaged::Intact(entry) => item(key, entry),
-        Salvaged::Damaged(metadata) => {
-            Item { damaged: Some(true), ..metadata_item(key, *metadata) }
-        }
+        Salvaged::Damaged(metadata) => Item {
+            damaged: Some(true),
+            ..metadata_item(key, *metadata)
+        },
     }
 }
 
@@ -59,12 +63,16 @@ fn summary_item(key: &Key, entry: &Salvaged) -> Item {
 }
 
 pub(super) fn change_json<E>(
-    KeyChange { key, before, after, .. }: &KeyChange<E>,
+    KeyChange {
+        key, before, after, ..
+    }: &KeyChange<E>,
     item: fn(&Key, &E) -> Item,
 ) -> api::KeyChange {
     let item = |entry| item(key, entry);
     api::KeyChange {
-        item: after.as_ref().map_or_else(|| key_item(key.as_bytes()), item),
+        item: after
+            .as_ref()
+            .map_or_else(|| key_item(key.as_bytes()), item),
         op: if after.is_some() { "put" } else { "delete" }.to_owned(),
         prev: before.as_ref().map(item),
         ..api::KeyChange::default()
@@ -87,7 +95,10 @@ fn record_json(header: &RecordHeader, extras: &RecordExtras) -> String {
         outcome: outcome_name(header.outcome).to_owned(),
         reason,
         duplicate_of,
-        message: extras.message.as_ref().map(|message| message.as_str().to_owned()),
+        message: extras
+            .message
+            .as_ref()
+            .map(|message| message.as_str().to_owned()),
         omitted: (extras.omitted > 0).then_some(extras.omitted),
         other_keys: (extras.other_keys > 0).then_some(extras.other_keys),
         idempotency_key: header.write_id.as_ref().map(ToString::to_string),
@@ -132,18 +143,32 @@ fn action_json(action: &Action) -> Record {
         | Action::Compaction
         | Action::Read
         | Action::Cancel => Record::default(),
-        Action::Undo(index) => Record { undoes: Some(index.get()), ..Record::default() },
-        Action::Discard(first) => {
-            Record { until: first.previous().map(Index::get), ..Record::default() }
-        }
+        Action::Undo(index) => Record {
+            undoes: Some(index.get()),
+            ..Record::default()
+        },
+        Action::Discard(first) => Record {
+            until: first.previous().map(Index::get),
+            ..Record::default()
+        },
         Action::Retention { first, limit } => Record {
             until: first.previous().map(Index::get),
             limit: Some(limit.as_str().to_owned()),
             ..Record::default()
         },
-        Action::Restore { last } => Record { until: Some(last.get()), ..Record::default() },
-        Action::Upgrade(format) => Record { format: Some(format.get()), ..Record::default() },
-        Action::Token { action, name, rights } => Record {
+        Action::Restore { last } => Record {
+            until: Some(last.get()),
+            ..Record::default()
+        },
+        Action::Upgrade(format) => Record {
+            format: Some(format.get()),
+            ..Record::default()
+        },
+        Action::Token {
+            action,
+            name,
+            rights,
+        } => Record {
             token: name
                 .as_ref()
                 .zip(rights.as_ref())
@@ -152,12 +177,15 @@ fn action_json(action: &Action) -> Record {
             name: name.as_ref().map(ToString::to_string),
             ..Record::default()
         },
-        Action::Leader(node) => {
-            Record { node: node.as_ref().map(ToString::to_string), ..Record::default() }
-        }
-        Action::Membership { voters, learners } => {
-            Record { voters: names(voters), learners: names(learners), ..Record::default() }
-        }
+        Action::Leader(node) => Record {
+            node: node.as_ref().map(ToString::to_string),
+            ..Record::default()
+        },
+        Action::Membership { voters, learners } => Record {
+            voters: names(voters),
+            learners: names(learners),
+            ..Record::default()
+        },
     }
 }
 
@@ -188,9 +216,14 @@ impl View {
     /// The client of a watch copies the new values, so it must not miss one.
     fn check(self, item: &HistoryItem<Salvaged>) -> Result<(), ReadError> {
         match (self, item.as_change()) {
-            (Self::Watch, Some(KeyChange { key, after: Some(Salvaged::Damaged(_)), .. })) => {
-                Err(ReadError::Damaged(Some(key.clone())))
-            }
+            (
+                Self::Watch,
+                Some(KeyChange {
+                    key,
+                    after: Some(Salvaged::Damaged(_)),
+                    ..
+                }),
+            ) => Err(ReadError::Damaged(Some(key.clone()))),
             _ => Ok(()),
         }
     }
@@ -212,9 +245,13 @@ impl Encoder {
         items: Vec<HistoryItem>,
         extras: BTreeMap<Index, RecordExtras>,
     ) -> Chunks {
-        let lengths = items.chunk_by(|one, next| one.index() == next.index()).map(<[_]>::len);
+        let lengths = items
+            .chunk_by(|one, next| one.index() == next.index())
+            .map(<[_]>::len);
         let mut lines = self.start(lengths.rev().collect(), extras);
-        self.load(items).map(move |batch| lines.encode(&batch?)).boxed()
+        self.load(items)
+            .map(move |batch| lines.encode(&batch?))
+            .boxed()
     }
 
     /// One line for the pieces of a large record.
@@ -226,12 +263,23 @@ impl Encoder {
         let mut lines = self.start(vec![usize::MAX], extras);
         let end = format!("]}}{}", lines.line_end());
         let encoder = self.clone();
-        let batches = pieces.map_ok(move |items| encoder.load(items)).try_flatten();
-        batches.map(move |batch| lines.encode(&batch?)).chain(feed::single_chunk(end)).boxed()
+        let batches = pieces
+            .map_ok(move |items| encoder.load(items))
+            .try_flatten();
+        batches
+            .map(move |batch| lines.encode(&batch?))
+            .chain(feed::single_chunk(end))
+            .boxed()
     }
 
     fn start(&self, lengths: Vec<usize>, extras: BTreeMap<Index, RecordExtras>) -> Lines {
-        Lines { lengths, extras, left: 0, framing: self.framing, view: self.view }
+        Lines {
+            lengths,
+            extras,
+            left: 0,
+            framing: self.framing,
+            view: self.view,
+        }
     }
 
     fn load(&self, items: Vec<HistoryItem>) -> Output<Vec<HistoryItem<Salvaged>>> {
@@ -239,7 +287,12 @@ impl Encoder {
         let batches = into_batches(items.into_iter().map(Salvage).collect());
         let budget = self.budget.clone();
         let wait = move |batch| wait_to_encode(budget.clone(), batch);
-        hold(self.store.load_batches(&self.budget, batches).and_then(wait).boxed())
+        hold(
+            self.store
+                .load_batches(&self.budget, batches)
+                .and_then(wait)
+                .boxed(),
+        )
     }
 }
 
@@ -278,7 +331,11 @@ impl Lines {
     }
 
     fn line_end(&self) -> &'static str {
-        if self.framing == Framing::ServerSentEvents { "\n\n" } else { "\n" }
+        if self.framing == Framing::ServerSentEvents {
+            "\n\n"
+        } else {
+            "\n"
+        }
     }
 
     fn write_item(&mut self, text: &mut String, item: &HistoryItem<Salvaged>) {

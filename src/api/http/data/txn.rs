@@ -26,7 +26,11 @@ const LIMIT_MAX: u32 = 1000;
 pub(crate) const ADD_PARAMS: &[Param] = &[
     Param {
         is_required: true,
-        ..Param::new("op", ParamKind::Text("Add", None), "What to do with the number in the body.")
+        ..Param::new(
+            "op",
+            ParamKind::Text("Add", None),
+            "What to do with the number in the body.",
+        )
     },
     params::ACKS,
     params::TIMEOUT,
@@ -64,7 +68,9 @@ pub(crate) async fn increment(
         let detail = "the body must be a whole number from -2^63 to 2^63-1, like 1 or -5";
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     };
-    write.submit(Command::Txn(vec![TxnOp::Add { key, amount }].into())).await
+    write
+        .submit(Command::Txn(vec![TxnOp::Add { key, amount }].into()))
+        .await
 }
 
 /// A transaction as JSON. Its parts are parsed one by one, after they were counted.
@@ -145,7 +151,9 @@ fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Option<T>, D::Error> {
     let given = Option::deserialize(input)?;
-    given.map(Some).ok_or_else(|| D::Error::custom("null is no value"))
+    given
+        .map(Some)
+        .ok_or_else(|| D::Error::custom("null is no value"))
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -173,7 +181,9 @@ pub(crate) fn parse(body: &[u8]) -> Result<Txn, ApiError> {
     let mut elements_left = ELEMENTS_MAX;
     let txn = parse_nested(body, 0, &mut elements_left)?;
     if elements_left == ELEMENTS_MAX {
-        return Err(bad_json("the transaction has no operation; add one to \"then\" or \"else\""));
+        return Err(bad_json(
+            "the transaction has no operation; add one to \"then\" or \"else\"",
+        ));
     }
     Ok(txn)
 }
@@ -191,22 +201,35 @@ fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Tx
     if json.trim_ascii_start().first() != Some(&b'{') {
         return Err(not_a_txn(&"it is not a JSON object"));
     }
-    let TxnJson::<IgnoredAny> { conditions, then, otherwise } =
-        serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
-    let parts = [conditions.len(), then.len(), otherwise.len()].into_iter().sum();
+    let TxnJson::<IgnoredAny> {
+        conditions,
+        then,
+        otherwise,
+    } = serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
+    let parts = [conditions.len(), then.len(), otherwise.len()]
+        .into_iter()
+        .sum();
     let Some(left) = elements_left.checked_sub(parts) else {
         let detail =
             format!("a transaction can have at most {ELEMENTS_MAX} conditions and operations");
         return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
     };
     *elements_left = left;
-    let TxnJson::<&RawValue> { conditions, then, otherwise } =
-        serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
+    let TxnJson::<&RawValue> {
+        conditions,
+        then,
+        otherwise,
+    } = serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
     let conditions = parse_each("if", &conditions, parse_condition)?;
     let mut parse_op = |document| parse_op(document, depth, elements_left);
     let then = parse_each("then", &then, &mut parse_op)?;
     let otherwise = parse_each("else", &otherwise, parse_op)?;
-    Ok(Txn { conditions, then, otherwise, ..Txn::default() })
+    Ok(Txn {
+        conditions,
+        then,
+        otherwise,
+        ..Txn::default()
+    })
 }
 
 /// Parses the elements of a list. An error says which element is wrong.
@@ -228,17 +251,28 @@ fn parse_each<'a, D: Deserialize<'a>, T>(
 impl KeySelector {
     fn range(self) -> Result<KeyRange, ApiError> {
         match self {
-            KeySelector { key: Some(key), prefix: None, start: None, end: None } => {
-                Ok(KeyRange::from(&key))
+            KeySelector {
+                key: Some(key),
+                prefix: None,
+                start: None,
+                end: None,
+            } => Ok(KeyRange::from(&key)),
+            KeySelector {
+                key: None,
+                prefix: Some(prefix),
+                start: None,
+                end: None,
+            } => Ok(KeyRange::prefix(prefix).validated()?),
+            KeySelector {
+                key: None,
+                prefix: None,
+                start,
+                end,
+            } if start.is_some() || end.is_some() => Ok(KeyRange {
+                start: start.unwrap_or_default(),
+                end,
             }
-            KeySelector { key: None, prefix: Some(prefix), start: None, end: None } => {
-                Ok(KeyRange::prefix(prefix).validated()?)
-            }
-            KeySelector { key: None, prefix: None, start, end }
-                if start.is_some() || end.is_some() =>
-            {
-                Ok(KeyRange { start: start.unwrap_or_default(), end }.validated()?)
-            }
+            .validated()?),
             _ => Err(bad_json("give key, or prefix, or start and end")),
         }
     }
@@ -252,7 +286,12 @@ fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
         end: parse::parse_bytes_field("end", document.end, document.end_base64)?,
     }
     .range()?;
-    let ConditionJson { op, exists, value_base64, .. } = document;
+    let ConditionJson {
+        op,
+        exists,
+        value_base64,
+        ..
+    } = document;
     let relation = match op.as_deref() {
         None => Relation::Equal,
         Some(op) => *Relation::ALL
@@ -278,12 +317,17 @@ fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
     let has_value = document.value.is_some() || value_base64.is_some();
     let (relation, operand) = match (exists, has_value, numbers.next(), numbers.next()) {
         (Some(exists), false, None, _) if op.is_none() => {
-            let relation = if exists { Relation::Greater } else { Relation::Equal };
+            let relation = if exists {
+                Relation::Greater
+            } else {
+                Relation::Equal
+            };
             (relation, Operand::Number(Field::Version, 0))
         }
-        (None, true, None, _) => {
-            (relation, Operand::Value(parse::parse_value(document.value, value_base64, None)?))
-        }
+        (None, true, None, _) => (
+            relation,
+            Operand::Value(parse::parse_value(document.value, value_base64, None)?),
+        ),
         (None, false, Some(operand), None) => (relation, operand),
         _ => {
             return Err(bad_json(
@@ -292,7 +336,11 @@ fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
             ));
         }
     };
-    Ok(Condition { keys, relation, operand })
+    Ok(Condition {
+        keys,
+        relation,
+        operand,
+    })
 }
 
 /// Refuses fields that the kind of the operation does not have.
@@ -302,36 +350,63 @@ fn check_fields(document: &OpJson<'_>) -> Result<(), ApiError> {
         ("key", document.key.is_some(), &with_keys[..]),
         ("key_base64", document.key_base64.is_some(), &with_keys),
         ("prefix", document.prefix.is_some(), &[Op::Delete, Op::List]),
-        ("prefix_base64", document.prefix_base64.is_some(), &[Op::Delete, Op::List]),
+        (
+            "prefix_base64",
+            document.prefix_base64.is_some(),
+            &[Op::Delete, Op::List],
+        ),
         ("start", document.start.is_some(), &[Op::Delete, Op::List]),
-        ("start_base64", document.start_base64.is_some(), &[Op::Delete, Op::List]),
+        (
+            "start_base64",
+            document.start_base64.is_some(),
+            &[Op::Delete, Op::List],
+        ),
         ("end", document.end.is_some(), &[Op::Delete, Op::List]),
-        ("end_base64", document.end_base64.is_some(), &[Op::Delete, Op::List]),
+        (
+            "end_base64",
+            document.end_base64.is_some(),
+            &[Op::Delete, Op::List],
+        ),
         ("value", document.value.is_some(), &[Op::Put, Op::Update]),
-        ("value_base64", document.value_base64.is_some(), &[Op::Put, Op::Update]),
-        ("content_type", document.content_type.is_some(), &[Op::Put, Op::Update]),
+        (
+            "value_base64",
+            document.value_base64.is_some(),
+            &[Op::Put, Op::Update],
+        ),
+        (
+            "content_type",
+            document.content_type.is_some(),
+            &[Op::Put, Op::Update],
+        ),
         ("amount", document.amount.is_some(), &[Op::Add]),
         ("limit", document.limit.is_some(), &[Op::List]),
         ("cursor", document.cursor.is_some(), &[Op::List]),
         ("txn", document.txn.is_some(), &[Op::Txn]),
-        ("lease", document.lease.is_some(), &[Op::Put, Op::Update, Op::Grant, Op::Revoke]),
+        (
+            "lease",
+            document.lease.is_some(),
+            &[Op::Put, Op::Update, Op::Grant, Op::Revoke],
+        ),
         ("index", document.index.is_some(), &[Op::Compact]),
         ("ttl", document.ttl.is_some(), &[Op::Put, Op::Grant]),
     ];
-    match given.iter().find(|(_, is_given, ops)| *is_given && !ops.contains(&document.op)) {
+    match given
+        .iter()
+        .find(|(_, is_given, ops)| *is_given && !ops.contains(&document.op))
+    {
         None => Ok(()),
-        Some((name, ..)) => {
-            Err(bad_json(format!("this op has no {name:?}; remove it, or correct op")))
-        }
+        Some((name, ..)) => Err(bad_json(format!(
+            "this op has no {name:?}; remove it, or correct op"
+        ))),
     }
 }
 
 fn expiry(lease: Option<LeaseId>, ttl: Option<String>) -> Result<Expiry, ApiError> {
     match (lease, ttl) {
         (lease, None) => Ok(lease.into()),
-        (None, Some(ttl)) => {
-            Ok(Expiry::After { ttl_ms: params::check_ttl(parse_duration(&ttl)?)? })
-        }
+        (None, Some(ttl)) => Ok(Expiry::After {
+            ttl_ms: params::check_ttl(parse_duration(&ttl)?)?,
+        }),
         (Some(_), Some(_)) => Err(bad_json("use lease or ttl, not both")),
     }
 }
@@ -345,7 +420,9 @@ fn parse_op(
     let op = document.op;
     // `update` takes a key out of its lease with 0.
     let has_lease = document.lease.is_some();
-    let lease = document.lease.filter(|lease| op != Op::Update || lease != "0");
+    let lease = document
+        .lease
+        .filter(|lease| op != Op::Update || lease != "0");
     let lease = lease.map(|lease| lease.parse::<LeaseId>()).transpose()?;
     let keys = KeySelector {
         key: parse::parse_key(document.key, document.key_base64)?,
@@ -356,27 +433,56 @@ fn parse_op(
     let require_key = |key: Option<Key>| key.ok_or_else(|| bad_json("this op needs a \"key\""));
     Ok(match op {
         Op::Put => {
-            let OpJson { value, value_base64, content_type, .. } = document;
+            let OpJson {
+                value,
+                value_base64,
+                content_type,
+                ..
+            } = document;
             let value = parse::parse_value(value, value_base64, content_type.as_deref())?;
-            TxnOp::Put { key: require_key(keys.key)?, value, expiry: expiry(lease, document.ttl)? }
+            TxnOp::Put {
+                key: require_key(keys.key)?,
+                value,
+                expiry: expiry(lease, document.ttl)?,
+            }
         }
         Op::Update => {
-            let OpJson { value, value_base64, content_type, .. } = document;
+            let OpJson {
+                value,
+                value_base64,
+                content_type,
+                ..
+            } = document;
             let has_value = value.is_some() || value_base64.is_some();
             if content_type.is_some() && !has_value {
                 return Err(bad_json("a content type needs its value"));
             }
             let value = || parse::parse_value(value, value_base64, content_type.as_deref());
             let value = if has_value { Some(value()?) } else { None };
-            TxnOp::Update { key: require_key(keys.key)?, value, lease: has_lease.then_some(lease) }
+            TxnOp::Update {
+                key: require_key(keys.key)?,
+                value,
+                lease: has_lease.then_some(lease),
+            }
         }
         Op::Compact => {
-            let before = document.index.ok_or_else(|| bad_json("this op needs an \"index\""))?;
-            TxnOp::Compact { before: Index::new(before) }
+            let before = document
+                .index
+                .ok_or_else(|| bad_json("this op needs an \"index\""))?;
+            TxnOp::Compact {
+                before: Index::new(before),
+            }
         }
-        Op::Add => TxnOp::Add { key: require_key(keys.key)?, amount: document.amount.unwrap_or(1) },
-        Op::Get => TxnOp::Get { key: require_key(keys.key)? },
-        Op::Delete => TxnOp::Delete { keys: keys.range()? },
+        Op::Add => TxnOp::Add {
+            key: require_key(keys.key)?,
+            amount: document.amount.unwrap_or(1),
+        },
+        Op::Get => TxnOp::Get {
+            key: require_key(keys.key)?,
+        },
+        Op::Delete => TxnOp::Delete {
+            keys: keys.range()?,
+        },
         Op::List => {
             let limit = document.limit.unwrap_or(LIMIT_MAX);
             if !(1..=LIMIT_MAX).contains(&limit) {
@@ -386,16 +492,26 @@ fn parse_op(
             }
             let cursor = document.cursor.unwrap_or_default().into_bytes();
             let keys = keys.range()?.intersect(parse::decode_cursor(cursor)?, None);
-            TxnOp::List { keys: keys.validated()?, limit }
+            TxnOp::List {
+                keys: keys.validated()?,
+                limit,
+            }
         }
         Op::Grant => {
-            let ttl =
-                document.ttl.ok_or_else(|| bad_json("this op needs a \"ttl\" like \"10s\""))?;
-            TxnOp::Grant { lease, ttl_ms: params::check_ttl(parse_duration(&ttl)?)? }
+            let ttl = document
+                .ttl
+                .ok_or_else(|| bad_json("this op needs a \"ttl\" like \"10s\""))?;
+            TxnOp::Grant {
+                lease,
+                ttl_ms: params::check_ttl(parse_duration(&ttl)?)?,
+            }
         }
         Op::Revoke => {
             let lease = lease.ok_or_else(|| bad_json("this op needs a \"lease\""))?;
-            TxnOp::Revoke { lease, granted: None }
+            TxnOp::Revoke {
+                lease,
+                granted: None,
+            }
         }
         Op::Txn => match document.txn {
             Some(txn) => {
@@ -403,7 +519,9 @@ fn parse_op(
                 TxnOp::Txn(parse_nested(json, depth.saturating_add(1), elements_left)?)
             }
             None => {
-                return Err(bad_json("this op needs a \"txn\" with then, and perhaps if and else"));
+                return Err(bad_json(
+                    "this op needs a \"txn\" with then, and perhaps if and else",
+                ));
             }
         },
     })

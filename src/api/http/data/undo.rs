@@ -19,7 +19,11 @@ use crate::store::{Consistency, ErrorCode, Revert, StoreError, Undo, UndoError};
 
 /// Parameters of `POST /v1/log/{index}/undo`.
 pub(crate) const UNDO_PARAMS: &[Param] = &[
-    Param::new("dry_run", ParamKind::Flag(false), "Only returns the changes that it would make."),
+    Param::new(
+        "dry_run",
+        ParamKind::Flag(false),
+        "Only returns the changes that it would make.",
+    ),
     params::ACKS,
     params::TIMEOUT,
     params::FORWARD,
@@ -47,7 +51,10 @@ pub(crate) async fn undo(
         }
         Err(error) => return Err(error),
     };
-    match write.submit_with_len(undo.command(), undo.content_bytes()).await {
+    match write
+        .submit_with_len(undo.command(), undo.content_bytes())
+        .await
+    {
         Err(error) if error.code() == ErrorCode::PreconditionFailed => Err(match refusal {
             Some(refusal) => refusal,
             None => explain_rejection(&write.context, index).await,
@@ -58,43 +65,83 @@ pub(crate) async fn undo(
 
 /// Another write has come between the plan and its entry.
 async fn explain_rejection(context: &Context, index: Index) -> ApiError {
-    let refusal = plan(context, index).await.err().filter(|it| it.code() == ErrorCode::UndoRefused);
+    let refusal = plan(context, index)
+        .await
+        .err()
+        .filter(|it| it.code() == ErrorCode::UndoRefused);
     refusal.unwrap_or_else(|| StoreError::Undo(index, UndoError::Rejected).into())
 }
 
 async fn plan(context: &Context, index: Index) -> Result<Undo, ApiError> {
-    let Context { app, access, budget, deadline, .. } = context;
+    let Context {
+        app,
+        access,
+        budget,
+        deadline,
+        ..
+    } = context;
     read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
     let access = access.clone();
     let right = move |item: &HistoryItem| {
         let may_write = |key: &Key| access.check_keys(Right::Write, &key.into()).is_ok();
         let is_writable = || item.key().is_none_or(may_write);
-        access.may_see(item).then(|| if is_writable() { Right::Write } else { Right::Read })
+        access.may_see(item).then(|| {
+            if is_writable() {
+                Right::Write
+            } else {
+                Right::Read
+            }
+        })
     };
     Ok(app
         .store
-        .plan_undo(budget, *deadline, (index, app.config.limits.body_max_bytes), right)
+        .plan_undo(
+            budget,
+            *deadline,
+            (index, app.config.limits.body_max_bytes),
+            right,
+        )
         .await?)
 }
 
 async fn dry_run(context: &Context, index: Index) -> Result<Response, ApiError> {
-    let Context { app, budget, deadline, .. } = context;
+    let Context {
+        app,
+        budget,
+        deadline,
+        ..
+    } = context;
     let undo = plan(context, index).await?;
     let current = |revert: &Revert| Some((revert.key.clone(), revert.current.clone()?));
     let current: Vec<_> = undo.reverts.iter().filter_map(current).collect();
     let loaded = app.store.load(budget, *deadline, current).await?;
     let current: BTreeMap<_, _> = loaded.into_iter().collect();
-    let changes = undo.reverts.iter().map(|it| change_json(it, current.get(&it.key))).collect();
-    Ok(response::json_response(to_json(&UndoPlan { undoes: index.get(), changes })))
+    let changes = undo
+        .reverts
+        .iter()
+        .map(|it| change_json(it, current.get(&it.key)))
+        .collect();
+    Ok(response::json_response(to_json(&UndoPlan {
+        undoes: index.get(),
+        changes,
+    })))
 }
 
 /// The new entry has no metadata yet, except for its expiry.
 fn change_json(revert: &Revert, current: Option<&KeyEntry>) -> api::KeyChange {
     let item = with_value(key_item(revert.key.as_bytes()), revert.value());
     api::KeyChange {
-        item: api::Item { lease: revert.lease().map(|lease| lease.to_string()), ..item },
+        item: api::Item {
+            lease: revert.lease().map(|lease| lease.to_string()),
+            ..item
+        },
         ttl_ms: revert.ttl_ms(),
-        op: if revert.value().is_some() { "put" } else { "delete" }.to_owned(),
+        op: if revert.value().is_some() {
+            "put"
+        } else {
+            "delete"
+        }
+        .to_owned(),
         prev: current.map(|entry| fields::item(&revert.key, entry)),
         ..api::KeyChange::default()
     }

@@ -43,28 +43,51 @@ pub(crate) const WATCH_PARAMS: &[Param] = &[
         ParamKind::Text("At", None),
         "The first index, or its time; default: the next one.",
     ),
-    Param::new("state", ParamKind::Flag(false), "Sends the current keys first; not with `from`."),
-    Param::new("prev", ParamKind::Flag(false), "Adds what the key was before each change."),
+    Param::new(
+        "state",
+        ParamKind::Flag(false),
+        "Sends the current keys first; not with `from`.",
+    ),
+    Param::new(
+        "prev",
+        ParamKind::Flag(false),
+        "Adds what the key was before each change.",
+    ),
     framing::MAX_STALENESS,
 ];
 
 /// `GET /v1/watch`.
 pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
-    let keys = context.params.key_range()?.authorize_read(&context.access)?;
+    let keys = context
+        .params
+        .key_range()?
+        .authorize_read(&context.access)?;
     let from = Moment::take_past(&mut context, "from")?;
     let params = &mut context.params;
     let with_state = params.flag("state", false)?;
     let with_prev = params.flag("prev", false)?;
     let max_staleness = framing::take_max_staleness(params)?;
     if with_state && from.is_some() {
-        return Err(params::bad_parameter("state", "gives the current keys, so it needs no from="));
+        return Err(params::bad_parameter(
+            "state",
+            "gives the current keys, so it needs no from=",
+        ));
     }
     // A browser reconnects with the same URL, and sends its last event id.
-    let from = match framing::resume_index(&context.head.headers)?.map(Moment::Index).or(from) {
+    let from = match framing::resume_index(&context.head.headers)?
+        .map(Moment::Index)
+        .or(from)
+    {
         Some(from) => Some(from.first_index(&context).await?),
         None => None,
     };
-    let Context { app, head, access, budget, .. } = context;
+    let Context {
+        app,
+        head,
+        access,
+        budget,
+        ..
+    } = context;
     if with_state {
         app.caches.audit.log_if_download("watch", &access, &keys);
     }
@@ -83,7 +106,9 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
         state,
         start: next,
     };
-    app.store.with_state(|state| state.check_retained(next)).map_err(StoreError::from)?;
+    app.store
+        .with_state(|state| state.check_retained(next))
+        .map_err(StoreError::from)?;
     let start = (None, app.store.subscribe(feed.keys.clone(), next));
     let mut response = feed::stream_response(&app, budget, feed, start, (max_staleness, access));
     read::set_staleness_header(response.headers_mut(), staleness);
@@ -123,24 +148,37 @@ impl Feed for WatchFeed {
     /// Sends a page of the first state. It comes from the history: a view would keep all old values
     /// for as long as the client reads.
     async fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
-        let Some((keys, after)) = self.state.clone() else { return Ok(None) };
+        let Some((keys, after)) = self.state.clone() else {
+            return Ok(None);
+        };
         let at = after.previous().unwrap_or_default();
         let range = keys.clone();
         let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-        let query =
-            ListQuery { keys: range, limit: STATE_LINE_KEYS, folders_after: None, at: Some(at) };
+        let query = ListQuery {
+            keys: range,
+            limit: STATE_LINE_KEYS,
+            folders_after: None,
+            at: Some(at),
+        };
         let list = move |store: &Store| {
             let page = store.list(&query, Consistency::Stale)?.value;
             store.try_load(&page.items).map(|items| (items, page.next))
         };
-        let (items, next) = self.app.store.run_blocking(&self.budget, deadline, list).await??;
+        let (items, next) = self
+            .app
+            .store
+            .run_blocking(&self.budget, deadline, list)
+            .await??;
         if !self.budget.has_memory() {
             // Other streams have taken it during the read. The page is read again later.
             return Ok(None);
         }
         self.state = next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
         let items = items.iter().map(|(key, entry)| item(key, entry));
-        let state = WatchEvent { state: Some(items.collect()), ..WatchEvent::default() };
+        let state = WatchEvent {
+            state: Some(items.collect()),
+            ..WatchEvent::default()
+        };
         Ok(Some(self.framing.event_frame("state", None, &state).into()))
     }
 
@@ -169,9 +207,16 @@ impl Feed for WatchFeed {
             let pieces =
                 store.record_pieces(&self.budget, index, move |item| item.is_within(&keys));
             let pieces = pieces.map_ok(move |items| {
-                items.into_iter().filter_map(HistoryItem::into_change).map(to_item).collect()
+                items
+                    .into_iter()
+                    .filter_map(HistoryItem::into_change)
+                    .map(to_item)
+                    .collect()
             });
-            return Ok((encoder.large_line(pieces.boxed(), BTreeMap::new()), Some(page.next)));
+            return Ok((
+                encoder.large_line(pieces.boxed(), BTreeMap::new()),
+                Some(page.next),
+            ));
         }
         let mut changes = page.changes;
         changes
@@ -190,7 +235,15 @@ impl Feed for WatchFeed {
         }
         let index = Some(upto.get());
         let staleness_ms = Some(age.map(whole_ms));
-        let mark = WatchEvent { index, staleness_ms, ..WatchEvent::default() };
-        Some(self.framing.event_frame("bookmark", Some(upto), &mark).into())
+        let mark = WatchEvent {
+            index,
+            staleness_ms,
+            ..WatchEvent::default()
+        };
+        Some(
+            self.framing
+                .event_frame("bookmark", Some(upto), &mark)
+                .into(),
+        )
     }
 }

@@ -24,8 +24,13 @@ use crate::api::http::params::{self, Param};
 use crate::store::{Consistency, ErrorCode, Role, rejection_error};
 
 /// Parameters of `GET /v1/writes/{id}`.
-pub(crate) const STATUS_PARAMS: &[Param] =
-    &[params::CONSISTENCY, get::MAX_STALENESS, get::MIN_INDEX, params::TIMEOUT, params::FORWARD];
+pub(crate) const STATUS_PARAMS: &[Param] = &[
+    params::CONSISTENCY,
+    get::MAX_STALENESS,
+    get::MIN_INDEX,
+    params::TIMEOUT,
+    params::FORWARD,
+];
 
 /// `GET /v1/writes/{id}`.
 pub(crate) async fn get_status(
@@ -74,7 +79,9 @@ pub(crate) async fn cancel(
     mut write: WriteRequest,
 ) -> Result<Served<Json<WriteStatus>>, ApiError> {
     let receipt = write.submit(Command::Cancel { id }).await?.receipt;
-    let Context { app, head, access, .. } = write.context;
+    let Context {
+        app, head, access, ..
+    } = write.context;
     if receipt.outcome != Outcome::Cancelled
         && let Some(response) = status_from_leader(&app, *head).await
     {
@@ -128,5 +135,9 @@ fn acks(app: &App, index: Index) -> Option<Durability> {
         let is_durable = app.store.is_durable_on(member, index, status.term);
         receipt::ack(&member.name, status.leader == Some(member.node), is_durable)
     });
-    Some(Durability { acks: acks.collect(), quorum: status.quorum, voters: status.voter_count() })
+    Some(Durability {
+        acks: acks.collect(),
+        quorum: status.quorum,
+        voters: status.voter_count(),
+    })
 }

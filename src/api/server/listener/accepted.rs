@@ -34,7 +34,9 @@ impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         lock(&self.server.open).remove(&self.id);
         if self.connection.is_peer.load(Ordering::Relaxed) {
-            self.server.peer_disconnects.send_modify(|count| *count = count.wrapping_add(1));
+            self.server
+                .peer_disconnects
+                .send_modify(|count| *count = count.wrapping_add(1));
         }
     }
 }
@@ -50,7 +52,10 @@ impl ConnectionGuard {
             return self.spawn_tls(stream);
         }
         if self.server.keyring.is_some() {
-            let _ = self.connection.trust.set(ConnectionTrust::from_plain_stream(&stream)?);
+            let _ = self
+                .connection
+                .trust
+                .set(ConnectionTrust::from_plain_stream(&stream)?);
         }
         let mut socket = Socket::Plain(self.with_timeouts(stream));
         let is_http2 = preface == Preface::Http2;
@@ -62,12 +67,21 @@ impl ConnectionGuard {
             socket.move_to_current_runtime()?;
             self.serve(socket, is_http2).await
         };
-        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(serve));
+        tasks.spawn_on(
+            &thread,
+            "http-connection",
+            OnError::Log,
+            log_connection_error(serve),
+        );
         Ok(())
     }
 
     fn with_timeouts(&self, stream: TcpStream) -> TimeoutStream {
-        TimeoutStream::new(stream, self.connection.progress.clone(), self.server.metrics.clone())
+        TimeoutStream::new(
+            stream,
+            self.connection.progress.clone(),
+            self.server.metrics.clone(),
+        )
     }
 
     /// What the connection begins with.
@@ -128,7 +142,12 @@ impl ConnectionGuard {
             }
             Ok(())
         };
-        tasks.spawn_on(&thread, "http-connection", OnError::Log, log_connection_error(handshake));
+        tasks.spawn_on(
+            &thread,
+            "http-connection",
+            OnError::Log,
+            log_connection_error(handshake),
+        );
         Ok(())
     }
 
@@ -151,8 +170,14 @@ impl ConnectionGuard {
     /// Logs an error of the connection if the other side's certificate is its cause.
     fn audit_certificate(&self, error: &io::Error) {
         if let Some(why) = refusal_reason(error) {
-            let name = self.connection.certificate.get().map(|(_, name)| name.as_str());
-            self.server.audit.log_certificate_refusal(self.connection.client.address, name, &why);
+            let name = self
+                .connection
+                .certificate
+                .get()
+                .map(|(_, name)| name.as_str());
+            self.server
+                .audit
+                .log_certificate_refusal(self.connection.client.address, name, &why);
         }
     }
 
@@ -207,7 +232,11 @@ impl ConnectionGuard {
         // HTTP/2 waits until the node has started, but the kubelet's probes must not.
         let prefers_http2 = self.server.routes.borrow().is_member();
         let mut finishing = pin!(hello.finish(keyring, local, prefers_http2));
-        let permit = if is_node { None } else { self.server.handshakes.acquire().await.ok() };
+        let permit = if is_node {
+            None
+        } else {
+            self.server.handshakes.acquire().await.ok()
+        };
         // The first poll creates the certificate and the keys. Then the client has to respond.
         let first_poll = poll_immediate(finishing.as_mut()).await;
         // Other handshakes progress before the next client's turn.
@@ -227,7 +256,10 @@ impl ConnectionGuard {
             if is_http2 {
                 return Box::pin(server.serve_http2(socket, connection)).await;
             }
-            server.serve(socket, connection).await.map_err(io::Error::other)
+            server
+                .serve(socket, connection)
+                .await
+                .map_err(io::Error::other)
         };
         // All branches are cancel-safe: the connection ends.
         tokio::select! {
@@ -240,6 +272,9 @@ impl ConnectionGuard {
 
     async fn evicted(&self) -> io::Error {
         self.connection.client.account.evicted().await;
-        io::Error::new(io::ErrorKind::ConnectionAborted, "other clients need its resources")
+        io::Error::new(
+            io::ErrorKind::ConnectionAborted,
+            "other clients need its resources",
+        )
     }
 }

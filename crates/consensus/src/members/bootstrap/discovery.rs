@@ -103,13 +103,19 @@ pub(super) struct ExpectedPeer {
 
 impl From<&Peer> for ExpectedPeer {
     fn from(peer: &Peer) -> Self {
-        Self { url: peer.url.clone(), name: Some(peer.name.clone()) }
+        Self {
+            url: peer.url.clone(),
+            name: Some(peer.name.clone()),
+        }
     }
 }
 
 impl From<&NodeUrl> for ExpectedPeer {
     fn from(url: &NodeUrl) -> Self {
-        Self { url: url.clone(), name: None }
+        Self {
+            url: url.clone(),
+            name: None,
+        }
     }
 }
 
@@ -163,9 +169,19 @@ impl DiscoveryRound {
         };
         let is_me = response.instance == Some(me.instance.get());
         // Another node may have this address now, maybe one of another cluster.
-        if let Some(name) = other.name.as_ref().filter(|name| name.as_str() != response.node) {
-            let found = if is_me { "this node itself" } else { &response.node };
-            return self.absent.push(format!("{url} (it is {found}, not {name})"));
+        if let Some(name) = other
+            .name
+            .as_ref()
+            .filter(|name| name.as_str() != response.node)
+        {
+            let found = if is_me {
+                "this node itself"
+            } else {
+                &response.node
+            };
+            return self
+                .absent
+                .push(format!("{url} (it is {found}, not {name})"));
         }
         if is_me {
             return self.own_urls.push(url.clone());
@@ -199,14 +215,20 @@ impl DiscoveryRound {
                     _ => format!("the URL of {} in its peers", me.name),
                 };
                 self.misdirected.push(url.clone());
-                return self.absent.push(format!("{url} ({name} does not find this node at {at})"));
+                return self
+                    .absent
+                    .push(format!("{url} ({name} does not find this node at {at})"));
             }
         }
         // Several addresses may lead to the same node.
         let is_same =
             |other: &ReadyPeer| other.instance.is_some() && other.instance == response.instance;
         if !self.ready.iter().any(is_same) {
-            self.ready.push(ReadyPeer { name, url: url.clone(), instance: response.instance });
+            self.ready.push(ReadyPeer {
+                name,
+                url: url.clone(),
+                instance: response.instance,
+            });
         }
     }
 
@@ -222,7 +244,10 @@ impl DiscoveryRound {
         me: &LocalNode,
     ) {
         let Ok(ControlResponse {
-            is_initialized: true, cluster_id: Some(cluster), members, ..
+            is_initialized: true,
+            cluster_id: Some(cluster),
+            members,
+            ..
         }) = response
         else {
             return;
@@ -232,7 +257,9 @@ impl DiscoveryRound {
         let knows = |(name, at): (Option<&NodeName>, &NodeUrl)| {
             let is_name =
                 |member: &MemberRecord| name.is_some_and(|name| name.as_str() == member.name);
-            members.iter().any(|member| is_name(member) || member.url == at.as_str())
+            members
+                .iter()
+                .any(|member| is_name(member) || member.url == at.as_str())
         };
         if initial_members.any(knows) {
             return self.initialized.push((url.clone(), cluster));
@@ -276,7 +303,11 @@ impl DiscoveryRound {
             absent => Some(format!(
                 "waiting for {}; start the nodes that do not run{} correct {}",
                 absent.join(", "),
-                if self.uses_dns { DNS_CACHE_HINT } else { ", or" },
+                if self.uses_dns {
+                    DNS_CACHE_HINT
+                } else {
+                    ", or"
+                },
                 mode.option_name()
             )),
         };
@@ -317,7 +348,11 @@ mod tests {
     fn existing_cluster_takes_precedence_over_an_uninitialized_one() {
         let mut round = DiscoveryRound::default();
         round.record_response(&me(), &other(1), Ok(response(Some("a"), false)));
-        round.record_response(&me(), &other(2), Err(PeerError::Unreachable("gone".to_owned())));
+        round.record_response(
+            &me(),
+            &other(2),
+            Err(PeerError::Unreachable("gone".to_owned())),
+        );
         round.record_response(&me(), &other(3), Ok(response(Some("b"), true)));
         round.record_response(&me(), &other(4), Ok(response(None, false)));
         assert_eq!(round.existing_cluster().unwrap().as_deref(), Some("b"));
@@ -336,7 +371,10 @@ mod tests {
             url: "http://localhost:7000".to_owned(),
         };
         let members = members.iter().map(member).collect();
-        let response = ControlResponse { members, ..response(Some(cluster), true) };
+        let response = ControlResponse {
+            members,
+            ..response(Some(cluster), true)
+        };
         round.record_optional_peer(&url(5), Ok(response), &[other(1)], &me());
     }
 
@@ -347,7 +385,10 @@ mod tests {
             round.record_response(&me(), &other(1), Ok(response(None, false)));
             record_optional_peer(&mut round, "c", foreign_cluster);
             let why = round.existing_cluster().unwrap_err();
-            assert!(why.contains("http://localhost:5005 belongs to cluster c"), "{why}");
+            assert!(
+                why.contains("http://localhost:5005 belongs to cluster c"),
+                "{why}"
+            );
             round.record_response(&me(), &other(1), Ok(response(Some("b"), true)));
             assert_eq!(
                 round.existing_cluster().unwrap().as_deref(),
@@ -360,13 +401,27 @@ mod tests {
     #[test]
     fn a_node_with_the_address_of_a_member_but_another_name_is_not_that_member() {
         let mut round = DiscoveryRound::default();
-        let expected = ExpectedPeer { name: Some("node3".parse().unwrap()), ..other(3) };
+        let expected = ExpectedPeer {
+            name: Some("node3".parse().unwrap()),
+            ..other(3)
+        };
         round.record_response(&me(), &expected, Ok(response(Some("b"), true)));
         assert_eq!(round.existing_cluster().unwrap(), None);
-        assert!(round.absent[0].contains("it is node1, not node3"), "{:?}", round.absent);
-        let itself = ControlResponse { instance: Some(2), ..response(None, false) };
+        assert!(
+            round.absent[0].contains("it is node1, not node3"),
+            "{:?}",
+            round.absent
+        );
+        let itself = ControlResponse {
+            instance: Some(2),
+            ..response(None, false)
+        };
         round.record_response(&me(), &expected, Ok(itself));
-        assert!(round.absent[1].contains("it is this node itself"), "{:?}", round.absent);
+        assert!(
+            round.absent[1].contains("it is this node itself"),
+            "{:?}",
+            round.absent
+        );
     }
 
     #[test]
@@ -377,7 +432,10 @@ mod tests {
             round.record_response(
                 &me(),
                 &other(at),
-                Ok(ControlResponse { instance, ..response(None, false) }),
+                Ok(ControlResponse {
+                    instance,
+                    ..response(None, false)
+                }),
             );
         }
         assert_eq!(round.ready.len(), 2);

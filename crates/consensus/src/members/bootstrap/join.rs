@@ -31,8 +31,13 @@ impl Bootstrapper {
                 match response {
                     Ok(response) if self.is_me(&response) => own.push(url.clone()),
                     Ok(ControlResponse {
-                        is_initialized: true, cluster_id: Some(cluster), ..
-                    }) => match self.previous_cluster.filter(|mine| mine.to_string() != cluster) {
+                        is_initialized: true,
+                        cluster_id: Some(cluster),
+                        ..
+                    }) => match self
+                        .previous_cluster
+                        .filter(|mine| mine.to_string() != cluster)
+                    {
                         None => return self.join(&cluster, urls).await,
                         Some(mine) => {
                             reasons
@@ -103,7 +108,10 @@ impl Bootstrapper {
             // One line for each round, because each member may have another reason.
             reasons.sort_unstable();
             reasons.dedup();
-            self.report_progress(&format!("joining cluster {cluster}: {}", reasons.join("; ")));
+            self.report_progress(&format!(
+                "joining cluster {cluster}: {}",
+                reasons.join("; ")
+            ));
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -152,7 +160,11 @@ impl Bootstrapper {
         request: &ControlRequest,
     ) -> Result<ControlResponse, PeerError> {
         let response = send_control_request(&*self.transport, url, request).await?;
-        match response.leader.as_ref().and_then(|leader| leader.parse::<NodeUrl>().ok()) {
+        match response
+            .leader
+            .as_ref()
+            .and_then(|leader| leader.parse::<NodeUrl>().ok())
+        {
             Some(leader) => send_control_request(&*self.transport, &leader, request).await,
             None => Ok(response),
         }
@@ -164,15 +176,24 @@ impl Bootstrapper {
         response: &ControlResponse,
         at: Index,
     ) -> Result<Identity, BootstrapError> {
-        let invalid = |_| BootstrapError::InvalidResponse { cluster: cluster.to_owned() };
-        let members = response.members.iter().cloned().map(InitialMember::try_from);
+        let invalid = |_| BootstrapError::InvalidResponse {
+            cluster: cluster.to_owned(),
+        };
+        let members = response
+            .members
+            .iter()
+            .cloned()
+            .map(InitialMember::try_from);
         Ok(Identity {
             cluster: cluster.parse::<ClusterId>().map_err(invalid)?,
             name: self.config.name.clone(),
             node: self.join_id,
             is_bootstrap_node: false,
             has_log: false,
-            joined: Some(JoinInfo { at, join_as: self.config.join_as }),
+            joined: Some(JoinInfo {
+                at,
+                join_as: self.config.join_as,
+            }),
             members: members.collect::<Result<_, _>>().map_err(invalid)?,
         })
     }
@@ -181,14 +202,17 @@ impl Bootstrapper {
 /// Whether all nodes have responded, and none of them belongs to the cluster any more.
 fn is_cluster_gone(cluster: &str, responses: &[Result<ControlResponse, PeerError>]) -> bool {
     let has_left = |response: &ControlResponse| response.cluster_id.as_deref() != Some(cluster);
-    responses.iter().all(|response| response.as_ref().is_ok_and(has_left))
+    responses
+        .iter()
+        .all(|response| response.as_ref().is_ok_and(has_left))
 }
 
 pub(crate) fn retry_reason(response: &Result<ControlResponse, PeerError>) -> String {
     match response {
-        Ok(response) => {
-            response.retry_reason.clone().unwrap_or_else(|| "it has no leader now".to_owned())
-        }
+        Ok(response) => response
+            .retry_reason
+            .clone()
+            .unwrap_or_else(|| "it has no leader now".to_owned()),
         Err(error) => error.to_string(),
     }
 }

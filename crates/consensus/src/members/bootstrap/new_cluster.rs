@@ -118,7 +118,10 @@ pub struct Bootstrapper {
 /// Waits for the identity that a bootstrap node gives to this node. A function of its own, so that
 /// the guard from `wait_for` is dropped here.
 async fn assigned_identity(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
-    match joined.wait_for(Option::is_some).await.map(|assigned_identity| assigned_identity.clone())
+    match joined
+        .wait_for(Option::is_some)
+        .await
+        .map(|assigned_identity| assigned_identity.clone())
     {
         Ok(Some(identity)) => identity,
         // The caller owns the sender, so this cannot happen. Waiting would do no harm.
@@ -149,7 +152,13 @@ impl Bootstrapper {
         };
         Arc::new(Self {
             join_id: random_raft_id(&os.random),
-            me: LocalNode { name, url, instance, mode, is_bootstrap_node },
+            me: LocalNode {
+                name,
+                url,
+                instance,
+                mode,
+                is_bootstrap_node,
+            },
             bootstrap_instance: Mutex::default(),
             previous_cluster,
             absence: Mutex::new((os.clock.monotonic(), None)),
@@ -176,13 +185,24 @@ impl Bootstrapper {
     }
 
     async fn probe_absence(&self, round: &DiscoveryRound) {
-        let waited = self.os.clock.monotonic().saturating_sub(lock(&self.absence).0);
+        let waited = self
+            .os
+            .clock
+            .monotonic()
+            .saturating_sub(lock(&self.absence).0);
         let is_new = self.previous_cluster.is_none() && round.has_found_no_cluster();
         if waited < ABSENCE_WAIT || !is_new || round.silent.is_empty() {
             return;
         }
-        let probe = |url| self.transport.refuses_connections(url, ABSENCE_PROBE_TIMEOUT);
-        if join_all(round.silent.iter().map(probe)).await.into_iter().all(|refuses| refuses) {
+        let probe = |url| {
+            self.transport
+                .refuses_connections(url, ABSENCE_PROBE_TIMEOUT)
+        };
+        if join_all(round.silent.iter().map(probe))
+            .await
+            .into_iter()
+            .all(|refuses| refuses)
+        {
             lock(&self.absence).1 = Some(self.os.clock.monotonic());
         }
     }
@@ -227,8 +247,13 @@ impl Bootstrapper {
         let me = (self.config.name.clone(), self.config.advertise.clone());
         let members = match &self.config.bootstrap {
             Bootstrap::SingleNode => vec![me],
-            Bootstrap::Static { members, join_urls: ask } => {
-                let others = members.iter().filter(|member| member.name != self.config.name);
+            Bootstrap::Static {
+                members,
+                join_urls: ask,
+            } => {
+                let others = members
+                    .iter()
+                    .filter(|member| member.name != self.config.name);
                 let others: Vec<_> = others.map(ExpectedPeer::from).collect();
                 if !self.me.is_bootstrap_node {
                     return self.wait_for_bootstrap(&others, ask).await;
@@ -238,8 +263,10 @@ impl Bootstrapper {
                 {
                     return self.join(&cluster, &all_peer_urls(&others, ask)).await;
                 }
-                let mut members: Vec<_> =
-                    members.iter().map(|one| (one.name.clone(), one.url.clone())).collect();
+                let mut members: Vec<_> = members
+                    .iter()
+                    .map(|one| (one.name.clone(), one.url.clone()))
+                    .collect();
                 members.sort();
                 members
             }
@@ -261,7 +288,9 @@ impl Bootstrapper {
                 members
             }
             Bootstrap::LegacyFollower(url) => {
-                return self.wait_for_bootstrap(&[ExpectedPeer::from(url)], &[]).await;
+                return self
+                    .wait_for_bootstrap(&[ExpectedPeer::from(url)], &[])
+                    .await;
             }
             Bootstrap::Join(urls) => return self.wait_to_join(urls).await,
         };
@@ -293,8 +322,10 @@ impl Bootstrapper {
         };
         // A restore takes long enough for the other members to get their old disks back.
         let others = empty.members.iter().filter(|it| it.node != empty.node);
-        let expect =
-            |it: &InitialMember| ExpectedPeer { url: it.url.clone(), name: Some(it.name.clone()) };
+        let expect = |it: &InitialMember| ExpectedPeer {
+            url: it.url.clone(),
+            name: Some(it.name.clone()),
+        };
         let others: Vec<_> = others.map(expect).collect();
         let optional_peers = match &self.config.bootstrap {
             Bootstrap::Static { join_urls, .. } => join_urls.as_slice(),
@@ -323,7 +354,9 @@ impl Bootstrapper {
             url,
         });
         let members: Vec<_> = members.collect();
-        let mine = members.iter().find(|member| member.name == self.config.name);
+        let mine = members
+            .iter()
+            .find(|member| member.name == self.config.name);
         Identity {
             cluster: ClusterId::from_bytes(self.os.random.next_bytes16()),
             name: self.config.name.clone(),
@@ -351,14 +384,19 @@ impl Bootstrapper {
         optional_peers: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
         let names: Vec<_> = others.iter().map(|other| other.url.as_str()).collect();
-        let waiting = format!("waiting for the bootstrap of a cluster with {}", names.join(", "));
+        let waiting = format!(
+            "waiting for the bootstrap of a cluster with {}",
+            names.join(", ")
+        );
         loop {
             let round = self.run_discovery_round(others, optional_peers).await;
             match round.existing_cluster() {
                 // The bootstrap node may have initialized the cluster right after it gave this node
                 // its identity.
                 Ok(Some(cluster)) if self.joined.borrow().is_none() => {
-                    return self.join(&cluster, &all_peer_urls(others, optional_peers)).await;
+                    return self
+                        .join(&cluster, &all_peer_urls(others, optional_peers))
+                        .await;
                 }
                 Ok(_) if round.own_urls.len() == others.len() => {
                     return Err(self.self_reference_error(&round.own_urls));
@@ -379,15 +417,19 @@ impl Bootstrapper {
     /// The error for a node that was given only its own addresses.
     pub(crate) fn self_reference_error(&self, own: &[NodeUrl]) -> BootstrapError {
         let url = own.first().unwrap_or(&self.config.advertise).clone();
-        BootstrapError::SelfReference { url, option: self.me.mode.option_name() }
+        BootstrapError::SelfReference {
+            url,
+            option: self.me.mode.option_name(),
+        }
     }
 
     /// Where this node expects its bootstrap node.
     fn bootstrap_node_url(&self) -> Option<&NodeUrl> {
         match &self.config.bootstrap {
-            Bootstrap::Static { members, .. } => {
-                members.iter().min_by_key(|member| &member.name).map(|first| &first.url)
-            }
+            Bootstrap::Static { members, .. } => members
+                .iter()
+                .min_by_key(|member| &member.name)
+                .map(|first| &first.url),
             Bootstrap::LegacyFollower(url) => Some(url),
             Bootstrap::SingleNode | Bootstrap::LegacyLeader(_) | Bootstrap::Join(_) => None,
         }
@@ -399,7 +441,8 @@ impl Bootstrapper {
         others: &[ExpectedPeer],
         optional_peers: &[NodeUrl],
     ) -> DiscoveryRound {
-        self.transport.refresh_addresses(&all_peer_urls(others, optional_peers));
+        self.transport
+            .refresh_addresses(&all_peer_urls(others, optional_peers));
         let hello = |url| send_control_request(&*self.transport, url, &ControlRequest::Hello);
         let (responses, optional_responses) = tokio::join!(
             join_all(others.iter().map(|other| hello(&other.url))),
@@ -408,7 +451,10 @@ impl Bootstrapper {
         let mut round = DiscoveryRound::default();
         for (other, response) in others.iter().zip(responses) {
             if self.bootstrap_node_url() == Some(&other.url) {
-                let bootstrap_node = response.as_ref().ok().and_then(|response| response.instance);
+                let bootstrap_node = response
+                    .as_ref()
+                    .ok()
+                    .and_then(|response| response.instance);
                 *lock(&self.bootstrap_instance) = bootstrap_node;
             }
             round.record_response(&self.me, other, response);
@@ -451,8 +497,9 @@ impl Bootstrapper {
                 };
             };
             let now = tokio::time::Instant::now();
-            misdirected_since =
-                misdirected_since.or(Some(now)).filter(|_| !round.misdirected.is_empty());
+            misdirected_since = misdirected_since
+                .or(Some(now))
+                .filter(|_| !round.misdirected.is_empty());
             if misdirected_since.is_none_or(|since| now >= since + LOOKUP_GRACE) {
                 let what =
                     format!("a new cluster starts when all its members are present: {blockers}");
@@ -488,7 +535,8 @@ impl Bootstrapper {
 
     /// Returns whether the text is new.
     fn set_progress(&self, what: &str) -> bool {
-        self.progress_text.send_if_modified(|said| std::mem::replace(said, what.to_owned()) != what)
+        self.progress_text
+            .send_if_modified(|said| std::mem::replace(said, what.to_owned()) != what)
     }
 
     async fn handle_request(&self, request: &Bytes) -> Result<ControlResponse, Refusal> {
@@ -501,9 +549,12 @@ impl Bootstrapper {
         };
         let (cluster_id, members, you) = match request {
             ControlRequest::Hello => return Ok(response),
-            ControlRequest::Join { cluster_id, members, assigned_id: you, .. } => {
-                (cluster_id, members, you)
-            }
+            ControlRequest::Join {
+                cluster_id,
+                members,
+                assigned_id: you,
+                ..
+            } => (cluster_id, members, you),
             ControlRequest::Admit { .. }
             | ControlRequest::Promote { .. }
             | ControlRequest::TransferLeadership { .. }
@@ -521,10 +572,16 @@ impl Bootstrapper {
         if let Some(identity) = &*self.joined.borrow() {
             return handle_repeated_join(identity, &cluster_id);
         }
-        let identity = self.validate_offered_identity(&cluster_id, members, you).await?;
-        self.persist_identity(&identity).map_err(|e| Refusal::new(RefusalReason::NotReady, e))?;
+        let identity = self
+            .validate_offered_identity(&cluster_id, members, you)
+            .await?;
+        self.persist_identity(&identity)
+            .map_err(|e| Refusal::new(RefusalReason::NotReady, e))?;
         self.joined.send_replace(Some(identity));
-        Ok(ControlResponse { cluster_id: Some(cluster_id), ..response })
+        Ok(ControlResponse {
+            cluster_id: Some(cluster_id),
+            ..response
+        })
     }
 
     /// Checks the identity that a bootstrap node offers against this node's options.
@@ -537,7 +594,9 @@ impl Bootstrapper {
         let malformed = |why: &dyn std::fmt::Display| Refusal::new(RefusalReason::Malformed, why);
         let wrong_cluster = |why: String| Refusal::new(RefusalReason::WrongCluster, why);
         let members = members.into_iter().map(InitialMember::try_from);
-        let members: Vec<_> = members.collect::<Result<_, _>>().map_err(|e| malformed(&e))?;
+        let members: Vec<_> = members
+            .collect::<Result<_, _>>()
+            .map_err(|e| malformed(&e))?;
         let node = RaftId::new(you);
         let me = members.iter().find(|member| member.node == node);
         if me.is_none_or(|me| me.name != self.config.name) {
@@ -546,9 +605,13 @@ impl Bootstrapper {
                 self.config.name
             )));
         }
-        let Some(bootstrap_node) = self.bootstrap_node_url().filter(|_| !self.me.is_bootstrap_node)
+        let Some(bootstrap_node) = self
+            .bootstrap_node_url()
+            .filter(|_| !self.me.is_bootstrap_node)
         else {
-            return Err(wrong_cluster("this node does not wait for a bootstrap node".to_owned()));
+            return Err(wrong_cluster(
+                "this node does not wait for a bootstrap node".to_owned(),
+            ));
         };
         if let BootstrapMode::Peers(expected) = &self.me.mode {
             let mut offered: Vec<_> = members.iter().map(|one| one.name.to_string()).collect();
@@ -588,7 +651,12 @@ impl Bootstrapper {
 
 /// The addresses of all nodes that may admit this one.
 fn all_peer_urls(others: &[ExpectedPeer], optional_peers: &[NodeUrl]) -> Vec<NodeUrl> {
-    others.iter().map(|other| &other.url).chain(optional_peers).cloned().collect()
+    others
+        .iter()
+        .map(|other| &other.url)
+        .chain(optional_peers)
+        .cloned()
+        .collect()
 }
 
 /// What is known after all nodes were asked.
@@ -604,7 +672,10 @@ pub struct BootstrapHandler(pub Arc<Bootstrapper>);
 
 impl Handler for BootstrapHandler {
     fn handle(&self, _: RaftId, _: Message) -> BoxFuture<Result<Bytes, Refusal>> {
-        let refusal = Refusal::new(RefusalReason::NotReady, "this node belongs to no cluster yet");
+        let refusal = Refusal::new(
+            RefusalReason::NotReady,
+            "this node belongs to no cluster yet",
+        );
         Box::pin(std::future::ready(Err(refusal)))
     }
 
@@ -664,7 +735,11 @@ mod tests {
             };
             let random = Random::from_seed(u64::from(node));
             let instance = InstanceId::new(random.next_u64());
-            let os = Os { disk: Arc::new(MemDisk::new()), random, ..Os::system() };
+            let os = Os {
+                disk: Arc::new(MemDisk::new()),
+                random,
+                ..Os::system()
+            };
             let bootstrap_node =
                 Bootstrapper::new(config, None, os, Arc::new(self.clone()), instance);
             self.register(5000 + node, BootstrapHandler(bootstrap_node.clone()));
@@ -674,18 +749,25 @@ mod tests {
         /// Starts one node for each mode, waits for their identities, and completes the
         /// bootstrap as a node does after it has opened its log.
         async fn bootstrap(&self, modes: Vec<Bootstrap>) -> Vec<Identity> {
-            let nodes: Vec<_> =
-                (1..).zip(modes).map(|(at, mode)| (at, self.add_empty_node(at, mode))).collect();
+            let nodes: Vec<_> = (1..)
+                .zip(modes)
+                .map(|(at, mode)| (at, self.add_empty_node(at, mode)))
+                .collect();
             let start = |(at, node): (u16, Arc<Bootstrapper>)| async move {
                 let identity = node.acquire_identity(None).await.unwrap();
-                self.register(5000 + at, UninitializedNode(identity.clone(), node.me.instance));
+                self.register(
+                    5000 + at,
+                    UninitializedNode(identity.clone(), node.me.instance),
+                );
                 if identity.is_bootstrap_node {
                     distribute_identities(&identity, self, |_| {}).await;
                 }
                 identity
             };
             let all = join_all(nodes.into_iter().map(start));
-            tokio::time::timeout(Duration::from_secs(5), all).await.unwrap()
+            tokio::time::timeout(Duration::from_secs(5), all)
+                .await
+                .unwrap()
         }
     }
 
@@ -703,7 +785,11 @@ mod tests {
                 let response = node.ok_or_else(nobody)?.handle_control(message.body).await;
                 let status = 421;
                 let code = "refused".to_owned();
-                response.map_err(|no| PeerError::Refused { status, code, detail: no.detail })
+                response.map_err(|no| PeerError::Refused {
+                    status,
+                    code,
+                    detail: no.detail,
+                })
             })
         }
 
@@ -732,7 +818,10 @@ mod tests {
             } else {
                 let cluster = Some(identity.cluster.to_string());
                 let known = ControlResponse::new(&identity.name, cluster, false);
-                Ok(ControlResponse { instance: Some(instance.get()), ..known })
+                Ok(ControlResponse {
+                    instance: Some(instance.get()),
+                    ..known
+                })
             };
             Box::pin(std::future::ready(
                 response.and_then(|response| control::encode_response(&response)),
@@ -741,7 +830,10 @@ mod tests {
     }
 
     fn unimplemented() -> BoxFuture<Result<Bytes, Refusal>> {
-        Box::pin(std::future::ready(Err(Refusal::new(RefusalReason::NotReady, "no consensus"))))
+        Box::pin(std::future::ready(Err(Refusal::new(
+            RefusalReason::NotReady,
+            "no consensus",
+        ))))
     }
 
     fn name(node: u16) -> NodeName {
@@ -766,15 +858,27 @@ mod tests {
     }
 
     fn peers(spelling: &str) -> Bootstrap {
-        let members = (1..=3).map(|n| Peer { name: name(n), url: spelt(spelling, n) }).collect();
-        Bootstrap::Static { members, join_urls: Vec::new() }
+        let members = (1..=3)
+            .map(|n| Peer {
+                name: name(n),
+                url: spelt(spelling, n),
+            })
+            .collect();
+        Bootstrap::Static {
+            members,
+            join_urls: Vec::new(),
+        }
     }
 
     fn assert_one_cluster(all: &[Identity], how: &str) {
         let place = |one: &Identity| (one.cluster, one.node.get(), one.members.len());
         let cluster = all[0].cluster;
         let places: Vec<_> = all.iter().map(place).collect();
-        assert_eq!(places, [(cluster, 1, 3), (cluster, 2, 3), (cluster, 3, 3)], "{how}");
+        assert_eq!(
+            places,
+            [(cluster, 1, 3), (cluster, 2, 3), (cluster, 3, 3)],
+            "{how}"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -796,12 +900,16 @@ mod tests {
     async fn node_with_only_its_own_address_fails() {
         for spelling in SPELLINGS {
             let own = spelt(spelling, 2);
-            for mode in
-                [Bootstrap::LegacyFollower(own.clone()), Bootstrap::Join(vec![own.clone(), url(2)])]
-            {
+            for mode in [
+                Bootstrap::LegacyFollower(own.clone()),
+                Bootstrap::Join(vec![own.clone(), url(2)]),
+            ] {
                 let node = FakeNetwork::default().add_empty_node(2, mode);
                 let refused = node.acquire_identity(None).await.unwrap_err().to_string();
-                assert!(refused.contains(&format!("{own} is this node itself")), "{refused}");
+                assert!(
+                    refused.contains(&format!("{own} is this node itself")),
+                    "{refused}"
+                );
             }
             // If there are other addresses too, its own address does no harm.
             let all = vec![spelt(spelling, 1), url(2), url(3)];
@@ -814,20 +922,36 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nothing_is_written_before_all_nodes_agree_and_each_one_says_what_to_change() {
         let two = |names: [u16; 2]| {
-            let members = names.map(|n| Peer { name: name(n), url: url(n) }).to_vec();
-            Bootstrap::Static { members, join_urls: Vec::new() }
+            let members = names
+                .map(|n| Peer {
+                    name: name(n),
+                    url: url(n),
+                })
+                .to_vec();
+            Bootstrap::Static {
+                members,
+                join_urls: Vec::new(),
+            }
         };
         let lead = |node| Bootstrap::LegacyLeader(vec![url(node)]);
         let wrong = Bootstrap::LegacyFollower(url(9));
         for (modes, first, second) in [
-            ([peers("http://localhost:"), two([1, 2])], "the same peers", "the same peers"),
+            (
+                [peers("http://localhost:"), two([1, 2])],
+                "the same peers",
+                "the same peers",
+            ),
             (
                 [two([1, 2]), Bootstrap::Join(vec![url(1)])],
                 "the same peers",
                 "node1 is waiting too",
             ),
             ([lead(2), lead(1)], "with ES_LIDER=0", "with ES_LIDER=0"),
-            ([lead(2), wrong], "its URL_LIDER, http://localhost:5009", "or correct URL_LIDER"),
+            (
+                [lead(2), wrong],
+                "its URL_LIDER, http://localhost:5009",
+                "or correct URL_LIDER",
+            ),
         ] {
             let network = FakeNetwork::default();
             let one = network.add_empty_node(1, modes[0].clone());
@@ -847,8 +971,19 @@ mod tests {
     /// this id.
     fn waiting(cluster: u8) -> Arc<Bootstrapper> {
         let network = FakeNetwork::default();
-        let members = [1, 2].map(|n| Peer { name: name(n), url: url(n) }).to_vec();
-        let node = network.add_empty_node(2, Bootstrap::Static { members, join_urls: Vec::new() });
+        let members = [1, 2]
+            .map(|n| Peer {
+                name: name(n),
+                url: url(n),
+            })
+            .to_vec();
+        let node = network.add_empty_node(
+            2,
+            Bootstrap::Static {
+                members,
+                join_urls: Vec::new(),
+            },
+        );
         let identity = Identity {
             cluster: ClusterId::from_bytes([cluster; 16]),
             name: name(1),
@@ -888,11 +1023,21 @@ mod tests {
     async fn identity_from_the_bootstrap_node_is_persisted() {
         let node = waiting(7);
         let foreign = send(&node, join(8, NAMES, 2)).await.unwrap_err();
-        assert!(foreign.detail.contains("expects its bootstrap node at"), "{}", foreign.detail);
+        assert!(
+            foreign.detail.contains("expects its bootstrap node at"),
+            "{}",
+            foreign.detail
+        );
         send(&node, join(7, NAMES, 2)).await.unwrap();
         let kept = on_disk(&node).unwrap();
-        assert_eq!((kept.cluster, kept.node), (ClusterId::from_bytes([7; 16]), RaftId::new(2)));
-        assert!(send(&node, join(7, NAMES, 2)).await.is_ok(), "every step is idempotent");
+        assert_eq!(
+            (kept.cluster, kept.node),
+            (ClusterId::from_bytes([7; 16]), RaftId::new(2))
+        );
+        assert!(
+            send(&node, join(7, NAMES, 2)).await.is_ok(),
+            "every step is idempotent"
+        );
         let other = send(&node, join(8, NAMES, 2)).await.unwrap_err();
         assert_eq!(other.reason, RefusalReason::WrongCluster);
         assert_eq!(on_disk(&node), Some(kept));

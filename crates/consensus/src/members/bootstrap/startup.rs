@@ -71,7 +71,11 @@ impl Cluster {
             }
             Ok(())
         };
-        self.inner.raft.context().tasks.spawn("look-at-join", OnError::Log, check);
+        self.inner
+            .raft
+            .context()
+            .tasks
+            .spawn("look-at-join", OnError::Log, check);
     }
 
     /// Completes a bootstrap: gives every member its identity, then initializes the cluster. Does
@@ -94,7 +98,9 @@ impl Cluster {
             let url = member.url.clone();
             (member.node.get(), MemberNode::new(name, url))
         });
-        raft.initialize(members.collect::<BTreeMap<_, _>>()).await.map_err(StartError::Raft)
+        raft.initialize(members.collect::<BTreeMap<_, _>>())
+            .await
+            .map_err(StartError::Raft)
     }
 
     /// A node that led when it stopped campaigns at once. So if all nodes were stopped,
@@ -112,19 +118,21 @@ impl Cluster {
             return;
         }
         let this = self.clone();
-        raft.context().tasks.spawn("lead-again", OnError::Log, async move {
-            let deadline = Instant::now() + this.inner.raft.leader_lease().saturating_mul(2);
-            if !this.wait_until_disk_confirmed(deadline).await {
-                return Ok(());
-            }
-            if is_single_voter {
-                // An error means that consensus has stopped, which `wait_for_failure` reports.
-                let _ = this.inner.raft.campaign(false).await;
-            } else if let Some(term) = term {
-                this.campaign_until_leader_known(term, deadline).await;
-            }
-            Ok::<(), StartError>(())
-        });
+        raft.context()
+            .tasks
+            .spawn("lead-again", OnError::Log, async move {
+                let deadline = Instant::now() + this.inner.raft.leader_lease().saturating_mul(2);
+                if !this.wait_until_disk_confirmed(deadline).await {
+                    return Ok(());
+                }
+                if is_single_voter {
+                    // An error means that consensus has stopped, which `wait_for_failure` reports.
+                    let _ = this.inner.raft.campaign(false).await;
+                } else if let Some(term) = term {
+                    this.campaign_until_leader_known(term, deadline).await;
+                }
+                Ok::<(), StartError>(())
+            });
     }
 
     /// Requests votes repeatedly, because the other members may still be starting.
@@ -139,7 +147,11 @@ impl Cluster {
             // A newer term means that an election is in progress, which must not start again.
             if raft.query_term().await.is_some_and(|now| now != term)
                 || raft.campaign(true).await.is_err()
-                || has_leader(&raft.wait_for_status(Instant::now() + pause, has_leader).await)
+                || has_leader(
+                    &raft
+                        .wait_for_status(Instant::now() + pause, has_leader)
+                        .await,
+                )
             {
                 return;
             }
@@ -153,7 +165,11 @@ impl Cluster {
         let identity = &self.inner.identity;
         let request = encode_pre_vote_probe(identity.node);
         let deadline = Instant::now() + VOTERS_READY_TIMEOUT;
-        for member in identity.members.iter().filter(|member| member.node != identity.node) {
+        for member in identity
+            .members
+            .iter()
+            .filter(|member| member.node != identity.node)
+        {
             loop {
                 let sealed = envelope::seal(context.me, member.node, &request);
                 let message = Message::new(Rpc::PreVote, sealed);
@@ -178,11 +194,18 @@ pub(super) async fn distribute_identities(
     transport: &dyn Transport,
     report: impl Fn(&str),
 ) {
-    let me = identity.members.iter().find(|member| member.node == identity.node);
+    let me = identity
+        .members
+        .iter()
+        .find(|member| member.node == identity.node);
     let bootstrap_node = me.map(|me| me.url.to_string()).unwrap_or_default();
     loop {
         let mut failed = None;
-        for member in identity.members.iter().filter(|member| member.node != identity.node) {
+        for member in identity
+            .members
+            .iter()
+            .filter(|member| member.node != identity.node)
+        {
             let request = ControlRequest::Join {
                 cluster_id: identity.cluster.to_string(),
                 bootstrap_node: bootstrap_node.clone(),
@@ -193,7 +216,9 @@ pub(super) async fn distribute_identities(
                 failed = Some((member, error));
             }
         }
-        let Some((member, error)) = failed else { return };
+        let Some((member, error)) = failed else {
+            return;
+        };
         let name = &member.name;
         let url = &member.url;
         report(&format!(

@@ -31,7 +31,11 @@ pub(crate) enum DiskIntegrity {
 impl DiskIntegrity {
     /// A new log cannot have lost anything.
     pub(crate) fn at_start(identity: &Identity) -> Self {
-        if identity.has_log { Self::Unconfirmed(BTreeMap::new()) } else { Self::Intact }
+        if identity.has_log {
+            Self::Unconfirmed(BTreeMap::new())
+        } else {
+            Self::Intact
+        }
     }
 
     /// Whether the node may handle an RPC now. Until its disk is confirmed it grants no votes, and
@@ -61,7 +65,12 @@ impl LostEntries {
     /// The number of lost entries; at least one.
     pub fn count(&self) -> u64 {
         let has = self.last.map_or(0, |last| last.next().get());
-        self.acknowledged.index.next().get().saturating_sub(has).max(1)
+        self.acknowledged
+            .index
+            .next()
+            .get()
+            .saturating_sub(has)
+            .max(1)
     }
 }
 

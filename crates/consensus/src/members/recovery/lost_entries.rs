@@ -81,7 +81,12 @@ impl Cluster {
             return Ok(());
         }
         if self.inner.may_be_single_voter.load(Ordering::Relaxed) {
-            if self.inner.raft.query_membership().await.is_some_and(|it| self.is_single_voter(&it))
+            if self
+                .inner
+                .raft
+                .query_membership()
+                .await
+                .is_some_and(|it| self.is_single_voter(&it))
             {
                 // This node elects itself. But the sender shows that other members have joined, so
                 // this node's disk is an older copy. Until the sender tells this node what it had
@@ -89,7 +94,9 @@ impl Cluster {
                 let why = "this node knows no other voter";
                 return Err(Refusal::new(RefusalReason::NotReady, why));
             }
-            self.inner.may_be_single_voter.store(false, Ordering::Relaxed);
+            self.inner
+                .may_be_single_voter
+                .store(false, Ordering::Relaxed);
         }
         if self.inner.disk_integrity.borrow().allows_rpc(from, rpc) {
             return Ok(());
@@ -165,7 +172,8 @@ impl Cluster {
                 self.confirm_disk_if_quorum().await;
             }
             DiskIntegrity::Lost(lost) => {
-                self.rejoin_if_safe(&lost.to_string(), Some(lost.acknowledged)).await;
+                self.rejoin_if_safe(&lost.to_string(), Some(lost.acknowledged))
+                    .await;
             }
         }
     }
@@ -175,34 +183,45 @@ impl Cluster {
     async fn exchange_reports(&self, round_timeout: Duration) {
         let cluster_id = self.inner.identity.cluster.to_string();
         let known = self.durability_report();
-        let request = &ControlRequest::Acknowledged { cluster_id, durability: known };
+        let request = &ControlRequest::Acknowledged {
+            cluster_id,
+            durability: known,
+        };
         let ask = async |url: NodeUrl| {
             send_control_request(&*self.inner.raft.context().transport, &url, request).await
         };
         let mut responses: FuturesUnordered<_> = self.peer_urls().into_iter().map(ask).collect();
         let deadline = Instant::now() + round_timeout;
         while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
-            if let Ok(ControlResponse { durability: Some(known), .. }) = response {
+            if let Ok(ControlResponse {
+                durability: Some(known),
+                ..
+            }) = response
+            {
                 self.handle_durability_report(&known).await;
             }
         }
     }
 
     fn record_reporter(&self, node: RaftId, voters: VoterSets) {
-        self.inner.disk_integrity.send_if_modified(|disk| match disk {
-            DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
-            DiskIntegrity::Intact => {
-                lock(&self.inner.raft.followers().suspended).remove(&node);
-                false
-            }
-            DiskIntegrity::Withdrawn | DiskIntegrity::Lost(_) => false,
-        });
+        self.inner
+            .disk_integrity
+            .send_if_modified(|disk| match disk {
+                DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
+                DiskIntegrity::Intact => {
+                    lock(&self.inner.raft.followers().suspended).remove(&node);
+                    false
+                }
+                DiskIntegrity::Withdrawn | DiskIntegrity::Lost(_) => false,
+            });
     }
 
     fn has_suspended_members(&self) -> bool {
         let raft = &self.inner.raft;
         let status = self.inner.raft.status();
-        lock(&raft.followers().suspended).iter().any(|node| status.member(*node).is_some())
+        lock(&raft.followers().suspended)
+            .iter()
+            .any(|node| status.member(*node).is_some())
     }
 
     /// Sends no Raft message to the other members, unless they have reported.
@@ -233,8 +252,10 @@ impl Cluster {
     pub(crate) fn durability_report(&self) -> DurabilityReport {
         let raft = &self.inner.raft;
         let ids = |voters: BTreeSet<RaftId>| voters.into_iter().map(RaftId::get).collect();
-        let elected =
-            |(term, node): (Term, RaftId)| TermLeader { term: term.get(), raft_id: node.get() };
+        let elected = |(term, node): (Term, RaftId)| TermLeader {
+            term: term.get(),
+            raft_id: node.get(),
+        };
         let acknowledged = |(node, upto): (RaftId, Position)| Acknowledgement {
             raft_id: node.get(),
             term: upto.term.get(),
@@ -280,14 +301,26 @@ impl Cluster {
         // that was elected then, and so for no other node in that term.
         if let Some(leader) = report.leader
             && let Some(newest) = checked_position(leader.term, 0)
-            && matches!(&*self.inner.disk_integrity.borrow(), DiskIntegrity::Unconfirmed(_))
+            && matches!(
+                &*self.inner.disk_integrity.borrow(),
+                DiskIntegrity::Unconfirmed(_)
+            )
         {
-            raft.restore_vote(newest.term, RaftId::new(leader.raft_id)).await;
+            raft.restore_vote(newest.term, RaftId::new(leader.raft_id))
+                .await;
         }
         let ids = |voters: &BTreeSet<u64>| voters.iter().map(|id| RaftId::new(*id)).collect();
         // A learner may still be reading entries from before it joined.
-        let is_outdated = report.voters.iter().all(|voters| !voters.contains(&report.raft_id));
-        let voters = report.voters.iter().filter(|_| !is_outdated).map(ids).collect();
+        let is_outdated = report
+            .voters
+            .iter()
+            .all(|voters| !voters.contains(&report.raft_id));
+        let voters = report
+            .voters
+            .iter()
+            .filter(|_| !is_outdated)
+            .map(ids)
+            .collect();
         self.record_reporter(RaftId::new(report.raft_id), voters);
     }
 
@@ -295,24 +328,32 @@ impl Cluster {
     /// `leader` is that of the reporter.
     fn merge_committed(&self, acknowledged: Vec<(RaftId, Position)>, leader: Option<TermLeader>) {
         let raft = &self.inner.raft;
-        let Some(committed) = raft.committed() else { return };
+        let Some(committed) = raft.committed() else {
+            return;
+        };
         // Old copies of disks may have elected a leader of their own. A member that is ahead then
         // lacks this node's last entry, and must not be told that it has lost that entry.
         let leader = leader.map(|it| (Term::new(it.term), RaftId::new(it.raft_id)));
         let is_same_log = leader.is_some() && leader == raft.last_known_leader();
         let is_older = |at: &Position| at.term <= committed.term && at.index <= committed.index;
-        let known = acknowledged.into_iter().filter(|(_, upto)| is_same_log || is_older(upto));
-        raft.followers().merge_acknowledged(known.map(|(node, upto)| (node, upto.min(committed))));
+        let known = acknowledged
+            .into_iter()
+            .filter(|(_, upto)| is_same_log || is_older(upto));
+        raft.followers()
+            .merge_acknowledged(known.map(|(node, upto)| (node, upto.min(committed))));
     }
 
     /// Lets this node vote if enough members have responded: with this node they must be a
     /// majority, and during a change a majority of both sets of voters. The voters in this node's
     /// log may be outdated, so a majority of the voters that another member knows is enough too.
     async fn confirm_disk_if_quorum(&self) {
-        let Some(membership) = self.inner.raft.query_membership().await else { return };
+        let Some(membership) = self.inner.raft.query_membership().await else {
+            return;
+        };
         let sets = membership.membership().get_joint_config().iter();
-        let mut sets: VoterSets =
-            sets.map(|ids| ids.iter().copied().map(RaftId::new).collect()).collect();
+        let mut sets: VoterSets = sets
+            .map(|ids| ids.iter().copied().map(RaftId::new).collect())
+            .collect();
         if sets.is_empty() {
             // The log contains no membership yet.
             let members = self.inner.identity.members.iter().map(|member| member.node);
@@ -320,7 +361,9 @@ impl Cluster {
         }
         let me = self.inner.identity.node;
         self.inner.disk_integrity.send_if_modified(|disk| {
-            let DiskIntegrity::Unconfirmed(reports) = disk else { return false };
+            let DiskIntegrity::Unconfirmed(reports) = disk else {
+                return false;
+            };
             let has_reported = |id: &&RaftId| **id == me || reports.contains_key(id);
             let is_majority = |voters: &BTreeSet<RaftId>| {
                 voters.iter().filter(has_reported).count() > voters.len() / 2
@@ -341,7 +384,8 @@ impl Cluster {
 
     fn mark_entries_lost(&self, upto: Position, report: &DurabilityReport) {
         let raft = &self.inner.raft;
-        raft.followers().merge_acknowledged([(self.inner.identity.node, upto)]);
+        raft.followers()
+            .merge_acknowledged([(self.inner.identity.node, upto)]);
         // An old copy may be from a time when this node was the only member: then it knows no other
         // address. It keeps that of every reporter, because only the leader lets it rejoin.
         let reporter = RaftId::new(report.raft_id);
@@ -352,7 +396,11 @@ impl Cluster {
         }
         let lost = LostEntries {
             acknowledged: upto,
-            last: raft.wal().bounds().last.or(raft.view().applied().map(|at| at.index)),
+            last: raft
+                .wal()
+                .bounds()
+                .last
+                .or(raft.view().applied().map(|at| at.index)),
         };
         let membership = raft.effective_membership();
         let is_new = self.inner.disk_integrity.send_if_modified(|disk| {
@@ -372,7 +420,9 @@ impl Cluster {
         if is_active && !self.is_single_voter(&membership) {
             // Members that lost the same entries elected it. After a restart it takes part only as
             // far as this module allows. A single voter would elect itself again.
-            self.inner.removal.send_replace(Some(RemovalReason::ElectedWithLostEntries));
+            self.inner
+                .removal
+                .send_replace(Some(RemovalReason::ElectedWithLostEntries));
         }
         raft.context().metrics.wal.lost_entries.set(lost.count());
         tracing::error!(

@@ -40,9 +40,13 @@ impl Bootstrapper {
         corruption: &'a str,
     ) -> BoxFuture<'a, Option<RemovalReason>> {
         Box::pin(async move {
-            let met = identity.members.iter().filter(|member| member.node != identity.node);
-            let urls =
-                met.map(|member| member.url.clone()).chain(configured_peer_urls(&self.config));
+            let met = identity
+                .members
+                .iter()
+                .filter(|member| member.node != identity.node);
+            let urls = met
+                .map(|member| member.url.clone())
+                .chain(configured_peer_urls(&self.config));
             let urls: Vec<_> = urls.collect::<BTreeSet<_>>().into_iter().collect();
             if urls.is_empty() {
                 return None;
@@ -115,8 +119,12 @@ impl Cluster {
             })
             .collect();
         while let Some(response) = responses.next().await {
-            let Ok(ControlResponse { retry_reason: None, membership: standing, members, .. }) =
-                response
+            let Ok(ControlResponse {
+                retry_reason: None,
+                membership: standing,
+                members,
+                ..
+            }) = response
             else {
                 continue;
             };
@@ -150,8 +158,9 @@ impl Cluster {
         if raft.status().role != Role::Leader {
             return Err("this node does not lead".to_owned());
         }
-        let is_responsive =
-            raft.since_last_contact(requester).is_some_and(|silence| silence < raft.leader_lease());
+        let is_responsive = raft
+            .since_last_contact(requester)
+            .is_some_and(|silence| silence < raft.leader_lease());
         if requester == me || is_responsive {
             return Err(
                 "a process with the id of this node responded to the leader a moment ago. If \
@@ -159,7 +168,9 @@ impl Cluster {
                     .to_owned(),
             );
         }
-        raft.confirm_leadership().await.map_err(|error| error.to_string())?;
+        raft.confirm_leadership()
+            .await
+            .map_err(|error| error.to_string())?;
         match checked_position(term, index) {
             Some(upto) if !raft.is_entry_missing(upto).await => {}
             _ => return Err("the leader does not have that entry".to_owned()),
@@ -192,9 +203,15 @@ fn plan_rejoin(
     members: &[MemberRecord],
     is_voter: bool,
 ) -> RemovalReason {
-    let others = members.iter().filter(|member| member.raft_id != identity.node.get());
-    let urls = others.filter_map(|member| member.url.parse::<NodeUrl>().ok()).collect();
-    let wanted = identity.joined.map_or(JoinAs::Voter, |joined| joined.join_as);
+    let others = members
+        .iter()
+        .filter(|member| member.raft_id != identity.node.get());
+    let urls = others
+        .filter_map(|member| member.url.parse::<NodeUrl>().ok())
+        .collect();
+    let wanted = identity
+        .joined
+        .map_or(JoinAs::Voter, |joined| joined.join_as);
     RemovalReason::Rejoin(RejoinPlan {
         reason: why,
         urls,
@@ -210,5 +227,7 @@ pub(crate) fn is_superseded_by_rejoin(
     at: &NodeUrl,
 ) -> bool {
     let has_same_name = |member: &MemberRecord| member.name == identity.name.as_str();
-    members.iter().any(|member| has_same_name(member) && member.url == at.as_str())
+    members
+        .iter()
+        .any(|member| has_same_name(member) && member.url == at.as_str())
 }

@@ -66,11 +66,19 @@ fn judge(
     if same_build.any(|other| is_quorum(&|node| hashes.get(&node) == Some(other))) {
         return Verdict::Outvoted;
     }
-    if hashes.values().any(|it| it.hash != own.hash) { Verdict::Disputed } else { Verdict::Unknown }
+    if hashes.values().any(|it| it.hash != own.hash) {
+        Verdict::Disputed
+    } else {
+        Verdict::Unknown
+    }
 }
 
 fn build() -> String {
-    format!("{} {}", env!("CARGO_PKG_VERSION"), bitacora_telemetry::revision())
+    format!(
+        "{} {}",
+        env!("CARGO_PKG_VERSION"),
+        bitacora_telemetry::revision()
+    )
 }
 
 impl Cluster {
@@ -98,7 +106,12 @@ impl Cluster {
             let view = raft.view();
             let first = next.take();
             let check = move || view.check_values(first.as_ref(), SCRUB_BYTES);
-            match raft.context().tasks.spawn_blocking("state-scrub", check).await {
+            match raft
+                .context()
+                .tasks
+                .spawn_blocking("state-scrub", check)
+                .await
+            {
                 Ok(Err(corruption)) => raft.divergence().fence_for_corruption(&corruption),
                 Ok(Ok(key)) => next = key,
                 // The node stops.
@@ -115,8 +128,9 @@ impl Cluster {
             if divergence.is_fenced()
                 && let Err(why) = self.heal(is_repeat()).await
             {
-                divergence
-                    .set_unresolved(Some(format!("the node cannot repair itself, because {why}")));
+                divergence.set_unresolved(Some(format!(
+                    "the node cannot repair itself, because {why}"
+                )));
             }
         }
     }
@@ -125,14 +139,29 @@ impl Cluster {
     pub(crate) async fn replica_hash(&self, index: Index) -> Option<ReplicaHash> {
         let raft = &self.inner.raft;
         let mut applied = self.inner.raft.watch_applied();
-        drop(timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= Some(index))).await);
+        drop(
+            timeout(
+                APPLY_TIMEOUT,
+                applied.wait_for(|applied| *applied >= Some(index)),
+            )
+            .await,
+        );
         let is_intact = *self.inner.disk_integrity.borrow() == DiskIntegrity::Intact;
-        let hash = raft.hash_at(index).filter(|_| is_intact && !raft.divergence().is_fenced())?;
-        Some(ReplicaHash { hash: hash.to_string(), build: build() })
+        let hash = raft
+            .hash_at(index)
+            .filter(|_| is_intact && !raft.divergence().is_fenced())?;
+        Some(ReplicaHash {
+            hash: hash.to_string(),
+            build: build(),
+        })
     }
 
     fn applied_index(&self) -> Index {
-        self.inner.raft.with_state(StateView::applied).map(|at| at.index).unwrap_or_default()
+        self.inner
+            .raft
+            .with_state(StateView::applied)
+            .map(|at| at.index)
+            .unwrap_or_default()
     }
 
     async fn request_hash(&self, member: &Member, index: Index) -> Option<ReplicaHash> {
@@ -141,17 +170,27 @@ impl Cluster {
             return self.replica_hash(index).await;
         }
         let cluster_id = context.me.cluster.to_string();
-        let request = ControlRequest::StateHash { cluster_id, index: index.get() };
-        let response =
-            send_control_request(&*context.transport, &member.url, &request).await.ok()?;
+        let request = ControlRequest::StateHash {
+            cluster_id,
+            index: index.get(),
+        };
+        let response = send_control_request(&*context.transport, &member.url, &request)
+            .await
+            .ok()?;
         // Another node may have this address by now.
-        response.replica.filter(|_| response.raft_id == Some(member.node.get()))
+        response
+            .replica
+            .filter(|_| response.raft_id == Some(member.node.get()))
     }
 
     async fn voter_hashes(&self, index: Index) -> Hashes {
         let members = self.inner.raft.members();
         let request = async |it: &Arc<Member>| Some((it.node, self.request_hash(it, index).await?));
-        let requests: Vec<_> = members.iter().filter(|it| it.is_voter).map(request).collect();
+        let requests: Vec<_> = members
+            .iter()
+            .filter(|it| it.is_voter)
+            .map(request)
+            .collect();
         join_all(requests).await.into_iter().flatten().collect()
     }
 
@@ -159,14 +198,22 @@ impl Cluster {
         let raft = &self.inner.raft;
         let divergence = self.inner.raft.divergence();
         let index = self.applied_index();
-        let Some(own) = self.replica_hash(index).await else { return };
+        let Some(own) = self.replica_hash(index).await else {
+            return;
+        };
         let hashes = self.voter_hashes(index).await;
         let members = raft.members();
         let differs =
             |it: &&Arc<Member>| hashes.get(&it.node).is_some_and(|it| it.hash != own.hash);
-        let others: Vec<_> = members.iter().filter(differs).map(|it| it.name.as_str()).collect();
-        let difference =
-            format!("this node's state hash differs from that of {}", others.join(", "));
+        let others: Vec<_> = members
+            .iter()
+            .filter(differs)
+            .map(|it| it.name.as_str())
+            .collect();
+        let difference = format!(
+            "this node's state hash differs from that of {}",
+            others.join(", ")
+        );
         match judge(&own, &hashes, |includes| raft.is_quorum(includes)) {
             Verdict::Confirmed => divergence.confirm(index),
             Verdict::Outvoted => divergence.fence(&format!("{difference} at index {index}"), None),
@@ -184,7 +231,9 @@ impl Cluster {
         if status.role == Role::Leader {
             let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
             let transferred = self.inner.leadership.transfer(None, deadline).await;
-            return transferred.map(drop).map_err(|_| "no intact voter has taken over".to_owned());
+            return transferred
+                .map(drop)
+                .map_err(|_| "no intact voter has taken over".to_owned());
         }
         if is_repeat {
             return Err("it has data in quarantine/ already".to_owned());
@@ -193,9 +242,15 @@ impl Cluster {
         let me = raft.context().me;
         let cluster_id = me.cluster.to_string();
         let raft_id = me.node.get();
-        let request = ControlRequest::ReserveRejoin { cluster_id, raft_id, build: build() };
+        let request = ControlRequest::ReserveRejoin {
+            cluster_id,
+            raft_id,
+            build: build(),
+        };
         match send_control_request(&*raft.context().transport, &leader.url, &request).await {
-            Ok(ControlResponse { retry_reason: None, .. }) => self.withdraw_and_rejoin().await,
+            Ok(ControlResponse {
+                retry_reason: None, ..
+            }) => self.withdraw_and_rejoin().await,
             response => Err(retry_reason(&response)),
         }
     }
@@ -243,7 +298,9 @@ impl Cluster {
             return Err("the nodes run different builds".to_owned());
         }
         let status = raft.status();
-        let own = hashes.get(&self.inner.identity.node).filter(|_| status.role == Role::Leader);
+        let own = hashes
+            .get(&self.inner.identity.node)
+            .filter(|_| status.role == Role::Leader);
         if own.is_none() || !raft.is_quorum(|node| node != requester && hashes.get(&node) == own) {
             return Err("no majority of the voters agrees on the state without it".to_owned());
         }
@@ -268,8 +325,15 @@ mod tests {
     /// Each word is the hash and the build of a voter, or `-`. The first one is judged.
     fn verdict(voters: &str) -> Verdict {
         let words: Vec<_> = (0..).map(RaftId::new).zip(voters.split(' ')).collect();
-        let parse = |word: &str| ReplicaHash { hash: word[..1].into(), build: word[1..].into() };
-        let hashes = words.iter().filter(|it| it.1 != "-").map(|it| (it.0, parse(it.1))).collect();
+        let parse = |word: &str| ReplicaHash {
+            hash: word[..1].into(),
+            build: word[1..].into(),
+        };
+        let hashes = words
+            .iter()
+            .filter(|it| it.1 != "-")
+            .map(|it| (it.0, parse(it.1)))
+            .collect();
         judge(&parse(words[0].1), &hashes, |includes| {
             words.iter().filter(|it| includes(it.0)).count() > words.len() / 2
         })
@@ -280,7 +344,10 @@ mod tests {
         for (expected, clusters) in [
             (Verdict::Confirmed, &["a1", "a1 a1 b1", "a1 a2 -"][..]),
             (Verdict::Outvoted, &["a1 b1 b1", "a1 a1 b1 b1 b1"]),
-            (Verdict::Disputed, &["a1 b1", "a1 b1 -", "a1 b1 c1", "a1 b1 b1 - -"]),
+            (
+                Verdict::Disputed,
+                &["a1 b1", "a1 b1 -", "a1 b1 c1", "a1 b1 b1 - -"],
+            ),
             (Verdict::Disputed, &["a1 b2 b2", "a1 b1 b2"]),
             (Verdict::Unknown, &["a1 - -"]),
         ] {

@@ -55,7 +55,9 @@ impl ElectionBackoff {
             + context.timing.heartbeat_interval * ((1 << state.steps) - 1);
         let [random, ..] = context.os.random.next_u64().to_le_bytes();
         let jitter = delay * random.into() / 256;
-        state.until = state.until.max(context.os.clock.monotonic() + delay + jitter);
+        state.until = state
+            .until
+            .max(context.os.clock.monotonic() + delay + jitter);
         state.steps = STEPS_MAX.min(state.steps + u32::from(!is_elected));
     }
 }

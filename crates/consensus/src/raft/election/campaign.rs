@@ -20,12 +20,20 @@ pub(crate) struct RaftStopped;
 impl Raft {
     /// Starts an election, optionally with a pre-vote first, which does not raise the term.
     pub(crate) async fn campaign(&self, pre_vote: bool) -> Result<(), RaftStopped> {
-        self.inner.openraft.trigger().elect(pre_vote).await.map_err(|_| RaftStopped)
+        self.inner
+            .openraft
+            .trigger()
+            .elect(pre_vote)
+            .await
+            .map_err(|_| RaftStopped)
     }
 
     /// Sets whether this node may campaign.
     pub(crate) fn allow_elections(&self, is_allowed: bool) {
-        self.inner.leader.can_campaign.store(is_allowed, Ordering::Relaxed);
+        self.inner
+            .leader
+            .can_campaign
+            .store(is_allowed, Ordering::Relaxed);
         self.inner.openraft.runtime_config().elect(is_allowed);
     }
 
@@ -42,7 +50,12 @@ impl Raft {
         pause: Duration,
     ) -> Result<(), RaftStopped> {
         self.inner.log.backoff.extend(self.now() + pause);
-        self.inner.openraft.trigger().transfer_leader(to.get()).await.map_err(|_| RaftStopped)
+        self.inner
+            .openraft
+            .trigger()
+            .transfer_leader(to.get())
+            .await
+            .map_err(|_| RaftStopped)
     }
 
     /// Stops proposals and heartbeats, and lets the others elect a leader. If they have not after
@@ -51,7 +64,9 @@ impl Raft {
         self.inner.log.backoff.pause(self.now() + pause);
         // A successor would wait for all entries of this log. With this node as the successor, the
         // others only expire its lease. `wait_for_failure` reports an error.
-        let _ = self.transfer_leadership(self.context().me.node, pause).await;
+        let _ = self
+            .transfer_leadership(self.context().me.node, pause)
+            .await;
     }
 
     /// Expires the lease of `leader` in `term`, so that this node can vote for another node at
@@ -68,9 +83,15 @@ impl Raft {
             return false;
         }
         let free = TransferLeaderRequest::<TypeConfig>::new(vote, leader.get(), None);
-        let is_free = matches!(self.inner.openraft.handle_transfer_leader(free).await, Ok(Ok(())));
+        let is_free = matches!(
+            self.inner.openraft.handle_transfer_leader(free).await,
+            Ok(Ok(()))
+        );
         if is_free {
-            self.inner.leader.expired_lease.set(Some((vote, self.now())));
+            self.inner
+                .leader
+                .expired_lease
+                .set(Some((vote, self.now())));
         }
         is_free
     }
@@ -85,7 +106,10 @@ impl Raft {
     /// The newest leader that this node has followed or been, with its term.
     pub(crate) fn last_known_leader(&self) -> Option<(Term, RaftId)> {
         let vote = self.metrics().vote;
-        let leader = (Term::new(vote.leader_id.term), RaftId::new(vote.leader_id.voted_for));
+        let leader = (
+            Term::new(vote.leader_id.term),
+            RaftId::new(vote.leader_id.voted_for),
+        );
         vote.committed.then_some(leader)
     }
 
@@ -97,10 +121,17 @@ impl Raft {
             return;
         }
         // The highest possible position: the leader's log was compared when it was elected.
-        let last_log_id = Some(LogId { index: u64::MAX, ..log_id(term.get(), 0) });
+        let last_log_id = Some(LogId {
+            index: u64::MAX,
+            ..log_id(term.get(), 0)
+        });
         let vote = Vote::new(term.get(), leader.get());
         // An error means that consensus has stopped, which `wait_for_failure` reports.
-        let _ = self.inner.openraft.vote(VoteRequest::new(vote, last_log_id)).await;
+        let _ = self
+            .inner
+            .openraft
+            .vote(VoteRequest::new(vote, last_log_id))
+            .await;
     }
 
     /// The term in which this node led when it stopped, if it led then. openraft does not remember
@@ -114,7 +145,12 @@ impl Raft {
     /// This node's term, from openraft itself: the status may be older while the disk is busy.
     pub(crate) async fn query_term(&self) -> Option<Term> {
         let term = |state: &openraft::RaftState<TypeConfig>| state.vote_ref().leader_id.term;
-        self.inner.openraft.with_raft_state(term).await.ok().map(Term::new)
+        self.inner
+            .openraft
+            .with_raft_state(term)
+            .await
+            .ok()
+            .map(Term::new)
     }
 
     /// The newest membership in this node's log, from openraft itself: the status is empty until
@@ -127,7 +163,11 @@ impl Raft {
 
     /// Whether this node's cluster is initialized.
     pub(crate) async fn is_initialized(&self) -> Result<bool, String> {
-        self.inner.openraft.is_initialized().await.map_err(|error| error.to_string())
+        self.inner
+            .openraft
+            .is_initialized()
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Initializes the cluster with these voters.
@@ -135,7 +175,11 @@ impl Raft {
         &self,
         members: BTreeMap<u64, MemberNode>,
     ) -> Result<(), String> {
-        self.inner.openraft.initialize(members).await.map_err(|error| error.to_string())
+        self.inner
+            .openraft
+            .initialize(members)
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 

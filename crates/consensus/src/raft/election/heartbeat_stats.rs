@@ -56,7 +56,11 @@ impl HeartbeatStats {
             missed: 0,
             count,
         };
-        (now.zip(before).map(|(now, before)| now.saturating_sub(before)), missed)
+        (
+            now.zip(before)
+                .map(|(now, before)| now.saturating_sub(before)),
+            missed,
+        )
     }
 
     /// Records that this node leads at `now`: heartbeats are due again when it no longer leads.
@@ -93,7 +97,9 @@ impl HeartbeatStats {
 
 impl ReceivedHeartbeats {
     fn take_newly_missed(&mut self, now: Duration, interval: Duration) -> u64 {
-        let Some(due_from) = self.due_from else { return 0 };
+        let Some(due_from) = self.due_from else {
+            return 0;
+        };
         let silence = now.saturating_sub(due_from).as_nanos();
         let elapsed = silence.checked_div(interval.as_nanos()).unwrap_or_default();
         let missed = elapsed.saturating_sub(1);
@@ -112,13 +118,18 @@ pub(crate) struct SentHeartbeats {
 impl SentHeartbeats {
     /// With the interval at which they should be sent.
     pub(crate) fn new(interval: Duration) -> Self {
-        Self { interval, last: Mutex::default() }
+        Self {
+            interval,
+            last: Mutex::default(),
+        }
     }
 
     /// Records that a heartbeat is sent. True if it is more than an interval late.
     pub(crate) fn record_and_check_late(&self, term: Term, now: Duration) -> bool {
         let mut last = lock(&self.last);
-        let before = last.replace((term, now)).filter(|(before, _)| *before == term);
+        let before = last
+            .replace((term, now))
+            .filter(|(before, _)| *before == term);
         before.is_some_and(|(_, at)| now.saturating_sub(at) > self.interval.saturating_mul(2))
     }
 }
@@ -145,13 +156,24 @@ mod tests {
     #[test]
     fn each_missed_heartbeat_is_counted_once() {
         let stats = HeartbeatStats::default();
-        assert_eq!(stats.take_newly_missed(ms(900), INTERVAL), 0, "there never was a leader");
+        assert_eq!(
+            stats.take_newly_missed(ms(900), INTERVAL),
+            0,
+            "there never was a leader"
+        );
         assert_eq!(stats.record_heartbeat(ms(1000), INTERVAL), (None, 0));
-        assert_eq!(stats.take_newly_missed(ms(1099), INTERVAL), 0, "it may still be on its way");
+        assert_eq!(
+            stats.take_newly_missed(ms(1099), INTERVAL),
+            0,
+            "it may still be on its way"
+        );
         assert_eq!(stats.take_newly_missed(ms(1100), INTERVAL), 1);
         assert_eq!(stats.take_newly_missed(ms(1149), INTERVAL), 0);
         assert_eq!(stats.take_newly_missed(ms(1260), INTERVAL), 3);
-        assert_eq!(stats.record_heartbeat(ms(1270), INTERVAL), (Some(ms(270)), 0));
+        assert_eq!(
+            stats.record_heartbeat(ms(1270), INTERVAL),
+            (Some(ms(270)), 0)
+        );
         assert_eq!(stats.take_newly_missed(ms(1280), INTERVAL), 0);
         let late = stats.record_heartbeat(ms(1390), INTERVAL);
         assert_eq!(late, (Some(ms(120)), 1), "not counted before");
@@ -182,7 +204,10 @@ mod tests {
         let beat = SentHeartbeats::new(INTERVAL);
         let term = Term::new(3);
         assert!(!beat.record_and_check_late(term, ms(0)));
-        assert!(!beat.record_and_check_late(term, ms(1)), "the same heartbeat to another follower");
+        assert!(
+            !beat.record_and_check_late(term, ms(1)),
+            "the same heartbeat to another follower"
+        );
         assert!(!beat.record_and_check_late(term, ms(101)));
         assert!(beat.record_and_check_late(term, ms(202)));
         assert!(!beat.record_and_check_late(Term::new(4), ms(900)));

@@ -127,14 +127,20 @@ mod tests {
         let freshness = Freshness::default();
         assert_eq!(freshness.staleness(Some(at(5)), None, ms(100)), None);
         freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(100));
-        assert_eq!(freshness.staleness(Some(at(5)), None, ms(130)), Some(ms(30)));
+        assert_eq!(
+            freshness.staleness(Some(at(5)), None, ms(130)),
+            Some(ms(30))
+        );
         freshness.record_leader_commit(Some(at(9)), Some(at(5)), ms(150));
         assert_eq!(
             freshness.staleness(Some(at(5)), None, ms(200)),
             Some(ms(100)),
             "not yet applied"
         );
-        assert_eq!(freshness.staleness(Some(at(9)), None, ms(200)), Some(ms(50)));
+        assert_eq!(
+            freshness.staleness(Some(at(9)), None, ms(200)),
+            Some(ms(50))
+        );
     }
 
     #[test]
@@ -143,13 +149,19 @@ mod tests {
         for index in 0..=100 {
             freshness.record_leader_commit(Some(at(index + 2)), Some(at(index)), ms(index * 10));
         }
-        assert_eq!(freshness.staleness(Some(at(100)), None, ms(1000)), Some(ms(20)));
+        assert_eq!(
+            freshness.staleness(Some(at(100)), None, ms(1000)),
+            Some(ms(20))
+        );
     }
 
     #[test]
     fn a_leader_that_steps_down_stays_as_fresh_as_it_was() {
         let freshness = Freshness::default();
-        assert_eq!(freshness.staleness(None, Some(ms(100)), ms(120)), Some(ms(20)));
+        assert_eq!(
+            freshness.staleness(None, Some(ms(100)), ms(120)),
+            Some(ms(20))
+        );
         assert_eq!(freshness.staleness(None, None, ms(150)), Some(ms(50)));
     }
 
@@ -158,7 +170,10 @@ mod tests {
         let freshness = Freshness::default();
         freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(100));
         freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(40));
-        assert_eq!(freshness.staleness(Some(at(5)), None, ms(150)), Some(ms(50)));
+        assert_eq!(
+            freshness.staleness(Some(at(5)), None, ms(150)),
+            Some(ms(50))
+        );
     }
 
     #[test]
@@ -168,7 +183,10 @@ mod tests {
         let is_reinstated = |term, last_contact, now| {
             expired_lease.is_reinstated(&vote(term), last_contact, now, ms(1000))
         };
-        assert!(!is_reinstated(3, ms(900), ms(950)), "nothing was taken back");
+        assert!(
+            !is_reinstated(3, ms(900), ms(950)),
+            "nothing was taken back"
+        );
         expired_lease.set(Some((vote(3), ms(1000))));
         assert!(!is_reinstated(3, ms(1050), ms(1060)), "sent before its end");
         assert!(is_reinstated(3, ms(1150), ms(1160)));

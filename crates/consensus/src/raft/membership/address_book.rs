@@ -54,11 +54,20 @@ impl AddressBook {
     /// Updates the addresses after a membership change.
     pub(crate) fn update_from_membership(&self, membership: &StoredMembership) {
         let mut known = self.known();
-        let newest: BTreeMap<_, _> =
-            membership.nodes().map(|(id, node)| (*id, node.clone())).collect();
-        let KnownAddresses { recorded, observed, reported } = &mut *known;
-        let is_old =
-            |id: &u64| recorded.get(id).is_some_and(|before| newest.get(id) != Some(before));
+        let newest: BTreeMap<_, _> = membership
+            .nodes()
+            .map(|(id, node)| (*id, node.clone()))
+            .collect();
+        let KnownAddresses {
+            recorded,
+            observed,
+            reported,
+        } = &mut *known;
+        let is_old = |id: &u64| {
+            recorded
+                .get(id)
+                .is_some_and(|before| newest.get(id) != Some(before))
+        };
         observed.retain(|id, _| !is_old(id));
         reported.retain(|id, _| !is_old(id));
         *recorded = newest;
@@ -90,7 +99,11 @@ impl AddressBook {
             let before = known.recorded.get(id)?;
             let url = address.url.clone();
             let client_url = address.client_url.clone();
-            let after = MemberNode { url, client_url, ..before.clone() };
+            let after = MemberNode {
+                url,
+                client_url,
+                ..before.clone()
+            };
             (after != *before).then_some((*id, after))
         };
         known.reported.iter().filter_map(changed).collect()
@@ -110,9 +123,15 @@ mod tests {
 
     /// A membership of nodes 1 and 2 at these ports.
     fn members(ports: [u16; 2]) -> StoredMembership {
-        let node = |port| MemberNode { url: url(port), ..MemberNode::default() };
+        let node = |port| MemberNode {
+            url: url(port),
+            ..MemberNode::default()
+        };
         let nodes = BTreeMap::from([(1, node(ports[0])), (2, node(ports[1]))]);
-        StoredMembership::new(None, Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap())
+        StoredMembership::new(
+            None,
+            Membership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap(),
+        )
     }
 
     #[test]
@@ -122,10 +141,21 @@ mod tests {
         assert_eq!(addresses.resolve(two), None);
         assert!(addresses.record_observed(two, &url(7)));
         addresses.update_from_membership(&members([1, 2]));
-        assert_eq!(addresses.resolve(two), Some(url(7)), "after a start, the log may be old");
+        assert_eq!(
+            addresses.resolve(two),
+            Some(url(7)),
+            "after a start, the log may be old"
+        );
         addresses.update_from_membership(&members([9, 2]));
-        assert_eq!(addresses.resolve(two), Some(url(7)), "another member's address has changed");
-        assert!(!addresses.record_observed(two, &url(7)), "not a new address");
+        assert_eq!(
+            addresses.resolve(two),
+            Some(url(7)),
+            "another member's address has changed"
+        );
+        assert!(
+            !addresses.record_observed(two, &url(7)),
+            "not a new address"
+        );
         addresses.update_from_membership(&members([9, 8]));
         assert_eq!(addresses.resolve(two), Some(url(8)));
     }
@@ -134,14 +164,23 @@ mod tests {
     fn reported_addresses_are_unrecorded_until_the_membership_has_them() {
         let addresses = AddressBook::default();
         addresses.update_from_membership(&members([1, 2]));
-        let address = |port, client_url| MemberAddress { url: url(port), client_url };
+        let address = |port, client_url| MemberAddress {
+            url: url(port),
+            client_url,
+        };
         addresses.record_reported(RaftId::new(1), address(1, None));
         addresses.record_reported(RaftId::new(3), address(3, None));
-        assert!(addresses.pending_changes().is_empty(), "unchanged, and not a member");
+        assert!(
+            addresses.pending_changes().is_empty(),
+            "unchanged, and not a member"
+        );
         addresses.record_reported(RaftId::new(1), address(1, Some(url(80))));
         addresses.record_reported(RaftId::new(2), address(7, None));
         let changed = addresses.pending_changes();
-        assert_eq!((changed.len(), &changed[&1].client_url), (2, &Some(url(80))));
+        assert_eq!(
+            (changed.len(), &changed[&1].client_url),
+            (2, &Some(url(80)))
+        );
         addresses.update_from_membership(&members([1, 7]));
         assert_eq!(addresses.pending_changes().keys().collect::<Vec<_>>(), [&1]);
     }

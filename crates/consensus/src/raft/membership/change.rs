@@ -29,11 +29,15 @@ impl Raft {
         from: &StoredMembership,
         deadline: Instant,
     ) -> Result<Index, ChangeMembersError> {
-        let precondition =
-            Precondition::LastMembershipLogId { last_membership_log_id: *from.log_id() };
+        let precondition = Precondition::LastMembershipLogId {
+            last_membership_log_id: *from.log_id(),
+        };
         // A change that is dropped at the deadline may leave a joint membership. The leader
         // finishes it later.
-        let changing = self.inner.openraft.change_membership_if(change, false, [precondition]);
+        let changing = self
+            .inner
+            .openraft
+            .change_membership_if(change, false, [precondition]);
         let error = match tokio::time::timeout_at(deadline, changing).await {
             Ok(Ok(done)) => return Ok(Index::new(done.log_id.index)),
             Ok(Err(error)) => error,

@@ -13,7 +13,10 @@ use crate::status::{Member, Members, Role, Status};
 
 fn quorum(membership: &StoredMembership) -> usize {
     let sets = membership.membership().get_joint_config();
-    sets.iter().map(|voters| voters.len() / 2 + 1).max().unwrap_or(1)
+    sets.iter()
+        .map(|voters| voters.len() / 2 + 1)
+        .max()
+        .unwrap_or(1)
 }
 
 /// The newest membership, committed or not, and the one before it.
@@ -34,7 +37,11 @@ impl QuorumSet {
     fn new(membership: &Arc<StoredMembership>, addresses: &AddressBook) -> Self {
         let members = members(membership, addresses);
         let quorum = quorum(membership);
-        Self { membership: membership.clone(), members, quorum }
+        Self {
+            membership: membership.clone(),
+            members,
+            quorum,
+        }
     }
 
     /// Whether `has` is true of a majority of the voters. During a change of the voters: of a
@@ -42,13 +49,17 @@ impl QuorumSet {
     fn has_majority(&self, has: impl Fn(RaftId) -> bool) -> bool {
         let sets = self.membership.membership().get_joint_config();
         let has = |id: &&u64| has(RaftId::new(**id));
-        sets.iter().all(|voters| voters.iter().filter(&has).count() > voters.len() / 2)
+        sets.iter()
+            .all(|voters| voters.iter().filter(&has).count() > voters.len() / 2)
     }
 }
 
 impl MembershipCache {
     pub(crate) const fn new(addresses: Arc<AddressBook>) -> Self {
-        Self { known: Mutex::new(VecDeque::new()), addresses }
+        Self {
+            known: Mutex::new(VecDeque::new()),
+            addresses,
+        }
     }
 
     /// Updates the members after their addresses have changed.
@@ -127,7 +138,9 @@ impl MembershipCache {
 fn members(membership: &StoredMembership, addresses: &AddressBook) -> Members {
     let voters: Vec<u64> = membership.voter_ids().collect();
     let member = |(id, node): (&u64, &MemberNode)| {
-        let url = addresses.resolve(RaftId::new(*id)).unwrap_or_else(|| node.url.clone());
+        let url = addresses
+            .resolve(RaftId::new(*id))
+            .unwrap_or_else(|| node.url.clone());
         Arc::new(Member {
             node: RaftId::new(*id),
             name: node.name.clone(),
@@ -150,8 +163,10 @@ mod tests {
     use super::*;
 
     fn membership(sets: &[&[u64]]) -> Arc<StoredMembership> {
-        let sets: Vec<BTreeSet<u64>> =
-            sets.iter().map(|set| set.iter().copied().collect()).collect();
+        let sets: Vec<BTreeSet<u64>> = sets
+            .iter()
+            .map(|set| set.iter().copied().collect())
+            .collect();
         let all = sets.iter().flatten().copied();
         let nodes = all.map(|id| {
             let url = format!("http://127.0.0.1:{id}").parse().unwrap();
@@ -159,7 +174,10 @@ mod tests {
             (id, MemberNode::new(name, url))
         });
         let nodes: BTreeMap<_, _> = nodes.collect();
-        Arc::new(StoredMembership::new(None, Membership::new(sets, nodes).unwrap()))
+        Arc::new(StoredMembership::new(
+            None,
+            Membership::new(sets, nodes).unwrap(),
+        ))
     }
 
     #[test]
@@ -172,11 +190,19 @@ mod tests {
         let three = membership(&[&[1, 2, 3]]);
         assert_eq!(voters(&three, &[1, 2]), (3, 2));
         let joint = membership(&[&[1, 2, 3], &[1, 2, 3, 4]]);
-        assert_eq!(voters(&joint, &[1, 2]), (3, 2), "committed before the change");
+        assert_eq!(
+            voters(&joint, &[1, 2]),
+            (3, 2),
+            "committed before the change"
+        );
         assert_eq!(voters(&joint, &[1, 2, 4]), (4, 3));
         assert_eq!(voters(&joint, &[1]), (4, 3), "not known to be committed");
         let four = membership(&[&[1, 2, 3, 4]]);
         assert_eq!(voters(&four, &[1, 2, 4]), (4, 3));
-        assert_eq!(voters(&four, &[1, 2]), (4, 3), "the previous membership needs three too");
+        assert_eq!(
+            voters(&four, &[1, 2]),
+            (4, 3),
+            "the previous membership needs three too"
+        );
     }
 }

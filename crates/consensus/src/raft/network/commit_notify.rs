@@ -36,31 +36,34 @@ where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
     let initial = (messages.fuse(), None, true);
-    Box::pin(stream::unfold(initial, |(mut messages, waiting, is_first)| async move {
-        let mut message = match waiting {
-            Some(message) => message,
-            None => messages.next().await?,
-        };
-        if is_first || !message.entries.is_empty() {
-            return Some((message, (messages, None, false)));
-        }
-        let mut delay = pin!(tokio::time::sleep(COALESCE_DELAY));
-        loop {
-            // Both branches are cancel-safe: a message that has not come yet stays in the stream.
-            let next = tokio::select! {
-                biased;
-                next = messages.next() => next,
-                () = delay.as_mut() => None,
+    Box::pin(stream::unfold(
+        initial,
+        |(mut messages, waiting, is_first)| async move {
+            let mut message = match waiting {
+                Some(message) => message,
+                None => messages.next().await?,
             };
-            match next {
-                Some(next) if next.prev_log_id == message.prev_log_id => message = next,
-                next => return Some((message, (messages, next, false))),
-            }
-            if !message.entries.is_empty() {
+            if is_first || !message.entries.is_empty() {
                 return Some((message, (messages, None, false)));
             }
-        }
-    }))
+            let mut delay = pin!(tokio::time::sleep(COALESCE_DELAY));
+            loop {
+                // Both branches are cancel-safe: a message that has not come yet stays in the stream.
+                let next = tokio::select! {
+                    biased;
+                    next = messages.next() => next,
+                    () = delay.as_mut() => None,
+                };
+                match next {
+                    Some(next) if next.prev_log_id == message.prev_log_id => message = next,
+                    next => return Some((message, (messages, next, false))),
+                }
+                if !message.entries.is_empty() {
+                    return Some((message, (messages, None, false)));
+                }
+            }
+        },
+    ))
 }
 
 #[cfg(test)]
@@ -73,7 +76,11 @@ mod tests {
     use crate::raft::types::{Entry, LogId, Vote, log_id};
 
     fn blank(index: u64) -> Entry {
-        Entry { log_id: log_id(1, index), payload: EntryPayload::Blank, stamp: None }
+        Entry {
+            log_id: log_id(1, index),
+            payload: EntryPayload::Blank,
+            stamp: None,
+        }
     }
 
     /// Entries after `prev` up to `last`, sent when `committed` was the commit index.
@@ -101,7 +108,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn notification_is_piggybacked_on_the_next_entries() {
-        let messages = [message(4, 5, 4), message(5, 5, 5), message(5, 7, 5), message(7, 7, 7)];
+        let messages = [
+            message(4, 5, 4),
+            message(5, 5, 5),
+            message(5, 7, 5),
+            message(7, 7, 7),
+        ];
         let sent = sent(stream::iter(messages)).await;
         assert_eq!(sent, ["4+1 4 after 0", "5+2 5 after 0", "7+0 7 after 0"]);
     }
@@ -122,7 +134,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn notification_is_not_dropped_for_another_position() {
-        let sent = sent(stream::iter([message(8, 9, 5), message(9, 9, 5), message(3, 4, 5)])).await;
+        let sent = sent(stream::iter([
+            message(8, 9, 5),
+            message(9, 9, 5),
+            message(3, 4, 5),
+        ]))
+        .await;
         assert_eq!(sent, ["8+1 5 after 0", "9+0 5 after 0", "3+1 5 after 0"]);
     }
 }

@@ -40,7 +40,9 @@ pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: SenderRole) -> Resul
         )));
     }
     if vote.committed != (role == SenderRole::Leader) {
-        return Err(malformed_refusal(format_args!("a {role:?} does not send such a vote")));
+        return Err(malformed_refusal(format_args!(
+            "a {role:?} does not send such a vote"
+        )));
     }
     Ok(())
 }
@@ -62,7 +64,10 @@ impl Raft {
         let span = spans.receive_span(trace);
         let bytes = body.len() as u64;
         let append = messages::decode_append(body).map_err(malformed_refusal);
-        let last = append.as_ref().ok().and_then(|append| append.request.entries.last());
+        let last = append
+            .as_ref()
+            .ok()
+            .and_then(|append| append.request.entries.last());
         let last = last.map(|last| Index::new(last.log_id.index));
         if let Some((last, context)) = last.zip(span.context()) {
             spans.remember_entry_trace(last, context, received);
@@ -92,7 +97,9 @@ impl Raft {
         // A message without entries only tells the commit index, and does not use the disk.
         if last.is_some() || response.is_err() {
             metrics.append_requests.increment(result);
-            metrics.append_duration.observe(self.now().saturating_sub(received));
+            metrics
+                .append_duration
+                .observe(self.now().saturating_sub(received));
         }
         Ok(messages::encode_append_response(&response?))
     }
@@ -112,14 +119,21 @@ impl Raft {
         if !matches!(response, AppendResponse::HigherVote(_)) {
             metrics.heartbeats.increment();
             let interval = context.timing.heartbeat_interval;
-            let (gap, missed) = self.inner.leader.heartbeats.record_heartbeat(received, interval);
+            let (gap, missed) = self
+                .inner
+                .leader
+                .heartbeats
+                .record_heartbeat(received, interval);
             metrics.heartbeat_misses.add(missed);
             if let Some(gap) = gap {
                 metrics.heartbeat_gap.observe(gap);
             }
         }
         let progress = self.inner.transfers.progress();
-        let report = LinkReport { progress, cannot_call_leader: self.call_error(from).is_some() };
+        let report = LinkReport {
+            progress,
+            cannot_call_leader: self.call_error(from).is_some(),
+        };
         Ok(messages::encode_heartbeat_response(&response, report))
     }
 
@@ -127,8 +141,12 @@ impl Raft {
         check_sender(from, &append.request.vote, SenderRole::Leader)?;
         let commit_report = self.commit_report(&append);
         let entries = self.entries_to_log(&append.request.entries);
-        let response =
-            self.inner.openraft.append_entries(append.request).await.map_err(stopped_refusal)?;
+        let response = self
+            .inner
+            .openraft
+            .append_entries(append.request)
+            .await
+            .map_err(stopped_refusal)?;
         Ok(match response {
             Ok(_) => {
                 self.update_freshness(commit_report);
@@ -176,7 +194,9 @@ impl Raft {
     fn commit_report(&self, append: &AppendMessage) -> Option<(Option<Index>, Duration)> {
         let received = self.now();
         let committed = append.request.leader_commit.map(|id| Index::new(id.index));
-        append.quorum_age.map(|age| (committed, received.saturating_sub(age)))
+        append
+            .quorum_age
+            .map(|age| (committed, received.saturating_sub(age)))
     }
 
     fn update_freshness(&self, commit_report: Option<(Option<Index>, Duration)>) {
@@ -213,7 +233,11 @@ impl Raft {
         let term = Term::new(request.vote.leader_id.term);
         let is_pre_vote = rpc == Rpc::PreVote;
         let response = match (self.reinstated_vote(), is_pre_vote) {
-            (Some(vote), _) => Ok(VoteResponse { vote, vote_granted: false, last_log_id: None }),
+            (Some(vote), _) => Ok(VoteResponse {
+                vote,
+                vote_granted: false,
+                last_log_id: None,
+            }),
             (None, true) => self.inner.openraft.pre_vote(request).await,
             (None, false) => self.inner.openraft.vote(request).await,
         };
@@ -221,7 +245,12 @@ impl Raft {
         if let Some(candidate) = self.status().member(from) {
             let peer = candidate.into();
             let is_granted = response.vote_granted;
-            let event = Event::VoteCast { peer, term, is_pre_vote, is_granted };
+            let event = Event::VoteCast {
+                peer,
+                term,
+                is_pre_vote,
+                is_granted,
+            };
             self.inner.context.transcript.log(&event);
         }
         Ok(messages::encode_vote_response(&response))
@@ -237,7 +266,13 @@ impl Raft {
         check_sender(from, request.from_leader(), SenderRole::Leader)?;
         // The leader asks to be replaced, so this node may vote for another node at once.
         self.inner.leader.expired_lease.set(None);
-        match self.inner.openraft.handle_transfer_leader(request).await.map_err(stopped_refusal)? {
+        match self
+            .inner
+            .openraft
+            .handle_transfer_leader(request)
+            .await
+            .map_err(stopped_refusal)?
+        {
             Ok(()) => Ok(Bytes::new()),
             Err(refused) => Err(Refusal::new(RefusalReason::NotReady, refused)),
         }

@@ -24,21 +24,39 @@ fn encode(message: &impl Message) -> Bytes {
 }
 
 impl From<Vote> for proto::Vote {
-    fn from(Vote { leader_id, committed }: Vote) -> Self {
-        Self { term: leader_id.term, raft_id: leader_id.voted_for, is_committed: committed }
+    fn from(
+        Vote {
+            leader_id,
+            committed,
+        }: Vote,
+    ) -> Self {
+        Self {
+            term: leader_id.term,
+            raft_id: leader_id.voted_for,
+            is_committed: committed,
+        }
     }
 }
 
 impl From<LogId> for proto::LogId {
     fn from(id: LogId) -> Self {
-        Self { term: id.leader_id.term, index: id.index }
+        Self {
+            term: id.leader_id.term,
+            index: id.index,
+        }
     }
 }
 
 fn required_vote(vote: Option<proto::Vote>) -> Result<Vote> {
     let vote = vote.ok_or(CodecError::Missing("vote"))?;
-    let leader_id = LeaderId { term: checked_term(vote.term)?, voted_for: vote.raft_id };
-    Ok(Vote { leader_id, committed: vote.is_committed })
+    let leader_id = LeaderId {
+        term: checked_term(vote.term)?,
+        voted_for: vote.raft_id,
+    };
+    Ok(Vote {
+        leader_id,
+        committed: vote.is_committed,
+    })
 }
 
 fn optional_log_id(id: Option<proto::LogId>) -> Result<Option<LogId>> {
@@ -75,7 +93,10 @@ pub(crate) fn decode_append(bytes: Bytes) -> Result<AppendMessage> {
         entries: decode_entries(prev_log_id, message.entries)?,
         leader_commit: optional_log_id(message.committed)?,
     };
-    Ok(AppendMessage { request, quorum_age: message.quorum_age_ms.map(Duration::from_millis) })
+    Ok(AppendMessage {
+        request,
+        quorum_age: message.quorum_age_ms.map(Duration::from_millis),
+    })
 }
 
 fn encode_entries(entries: &[Entry]) -> Bytes {
@@ -103,7 +124,10 @@ fn decode_entries(previous: Option<LogId>, mut bytes: Bytes) -> Result<Vec<Entry
         let entry = decode_entry(take_bytes(&mut bytes, length)?)?;
         if entry.log_id.index != first + entries.len() as u64 {
             let what = "an entry's index, which must follow the previous one,";
-            return Err(CodecError::InvalidValue { what, found: entry.log_id.index });
+            return Err(CodecError::InvalidValue {
+                what,
+                found: entry.log_id.index,
+            });
         }
         entries.push(entry);
     }
@@ -127,7 +151,10 @@ pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
         AppendResponse::Conflict => (Some(false), None),
         AppendResponse::HigherVote(vote) => (None, Some(vote.into())),
     };
-    encode(&proto::AppendResponse { is_durable, higher_vote })
+    encode(&proto::AppendResponse {
+        is_durable,
+        higher_vote,
+    })
 }
 
 pub(crate) fn decode_append_response(bytes: Bytes) -> Result<AppendResponse> {
@@ -140,14 +167,26 @@ pub(crate) fn decode_append_response(bytes: Bytes) -> Result<AppendResponse> {
 }
 
 pub(crate) fn encode_heartbeat_response(response: &AppendResponse, report: LinkReport) -> Bytes {
-    let LinkReport { progress, cannot_call_leader } = report;
-    let report = encode(&proto::LinkReport { progress, cannot_call_leader });
+    let LinkReport {
+        progress,
+        cannot_call_leader,
+    } = report;
+    let report = encode(&proto::LinkReport {
+        progress,
+        cannot_call_leader,
+    });
     [encode_append_response(response), report].concat().into()
 }
 
 pub(crate) fn decode_link_report(bytes: Bytes) -> Result<LinkReport> {
-    let proto::LinkReport { progress, cannot_call_leader } = Message::decode(bytes)?;
-    Ok(LinkReport { progress, cannot_call_leader })
+    let proto::LinkReport {
+        progress,
+        cannot_call_leader,
+    } = Message::decode(bytes)?;
+    Ok(LinkReport {
+        progress,
+        cannot_call_leader,
+    })
 }
 
 pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
@@ -159,11 +198,17 @@ pub(crate) fn encode_vote_request(request: &VoteRequest<TypeConfig>) -> Bytes {
 }
 
 pub(crate) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<TypeConfig>> {
-    let proto::VoteRequest { vote, last, transfer_from } = Message::decode(bytes)?;
+    let proto::VoteRequest {
+        vote,
+        last,
+        transfer_from,
+    } = Message::decode(bytes)?;
     Ok(VoteRequest {
         vote: required_vote(vote)?,
         last_log_id: optional_log_id(last)?,
-        leadership_transfer_from: transfer_from.map(|it| required_vote(Some(it))).transpose()?,
+        leadership_transfer_from: transfer_from
+            .map(|it| required_vote(Some(it)))
+            .transpose()?,
     })
 }
 
@@ -176,8 +221,16 @@ pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Bytes
 }
 
 pub(crate) fn decode_vote_response(bytes: Bytes) -> Result<VoteResponse<TypeConfig>> {
-    let proto::VoteResponse { vote, last, is_granted } = Message::decode(bytes)?;
-    Ok(VoteResponse::new(required_vote(vote)?, optional_log_id(last)?, is_granted))
+    let proto::VoteResponse {
+        vote,
+        last,
+        is_granted,
+    } = Message::decode(bytes)?;
+    Ok(VoteResponse::new(
+        required_vote(vote)?,
+        optional_log_id(last)?,
+        is_granted,
+    ))
 }
 
 pub(crate) fn encode_transfer_leader(request: &TransferLeaderRequest<TypeConfig>) -> Bytes {
@@ -189,8 +242,16 @@ pub(crate) fn encode_transfer_leader(request: &TransferLeaderRequest<TypeConfig>
 }
 
 pub(crate) fn decode_transfer_leader(bytes: Bytes) -> Result<TransferLeaderRequest<TypeConfig>> {
-    let proto::TransferRequest { vote, last, successor } = Message::decode(bytes)?;
-    Ok(TransferLeaderRequest::new(required_vote(vote)?, successor, optional_log_id(last)?))
+    let proto::TransferRequest {
+        vote,
+        last,
+        successor,
+    } = Message::decode(bytes)?;
+    Ok(TransferLeaderRequest::new(
+        required_vote(vote)?,
+        successor,
+        optional_log_id(last)?,
+    ))
 }
 
 /// A chunk of a snapshot on its way to a follower.
@@ -222,11 +283,24 @@ pub(crate) fn encode_chunk(chunk: &SnapshotChunk) -> Bytes {
 }
 
 pub(crate) fn decode_chunk(bytes: Bytes) -> Result<SnapshotChunk> {
-    let proto::ChunkRequest { vote, meta, offset, total_bytes, data, fingerprint } =
-        Message::decode(bytes)?;
+    let proto::ChunkRequest {
+        vote,
+        meta,
+        offset,
+        total_bytes,
+        data,
+        fingerprint,
+    } = Message::decode(bytes)?;
     let vote = required_vote(vote)?;
     let meta = decode_snapshot_meta(meta)?;
-    Ok(SnapshotChunk { vote, meta, offset, total: total_bytes, fingerprint, bytes: data })
+    Ok(SnapshotChunk {
+        vote,
+        meta,
+        offset,
+        total: total_bytes,
+        fingerprint,
+        bytes: data,
+    })
 }
 
 /// How much of a snapshot has arrived.
@@ -244,11 +318,19 @@ pub(crate) fn encode_chunk_response(vote: &Vote, progress: ChunkResponse) -> Byt
         ChunkResponse::Next(offset) => (offset, None),
         ChunkResponse::Decoding(bytes) => (0, Some(bytes)),
     };
-    encode(&proto::ChunkResponse { vote: Some((*vote).into()), next_offset, decoded_bytes })
+    encode(&proto::ChunkResponse {
+        vote: Some((*vote).into()),
+        next_offset,
+        decoded_bytes,
+    })
 }
 
 pub(crate) fn decode_chunk_response(bytes: Bytes) -> Result<(Vote, ChunkResponse)> {
-    let proto::ChunkResponse { vote, next_offset, decoded_bytes } = Message::decode(bytes)?;
+    let proto::ChunkResponse {
+        vote,
+        next_offset,
+        decoded_bytes,
+    } = Message::decode(bytes)?;
     let progress = decoded_bytes.map_or(ChunkResponse::Next(next_offset), ChunkResponse::Decoding);
     Ok((required_vote(vote)?, progress))
 }
@@ -265,7 +347,14 @@ pub(crate) fn encode_read_index_response(result: &BarrierResult) -> Bytes {
 }
 
 pub(crate) fn decode_read_index_response(bytes: Bytes) -> Result<BarrierResult> {
-    let proto::ReadIndexResponse { index, lacks_quorum } = Message::decode(bytes)?;
-    let error = if lacks_quorum { BarrierError::NoQuorum } else { BarrierError::NotLeader };
+    let proto::ReadIndexResponse {
+        index,
+        lacks_quorum,
+    } = Message::decode(bytes)?;
+    let error = if lacks_quorum {
+        BarrierError::NoQuorum
+    } else {
+        BarrierError::NotLeader
+    };
     Ok(index.map(Index::new).ok_or(error))
 }

@@ -120,7 +120,10 @@ impl PeerClient {
     }
 
     fn url(&self) -> NodeUrl {
-        self.shared.addresses.resolve(self.target).unwrap_or_else(|| self.url.clone())
+        self.shared
+            .addresses
+            .resolve(self.target)
+            .unwrap_or_else(|| self.url.clone())
     }
 
     pub(super) fn call(&self, rpc: Rpc, body: &[u8], timeout: Duration) -> Call {
@@ -140,7 +143,11 @@ impl PeerClient {
             return Box::pin(ready(Err(PeerError::Unreachable(why.to_owned()))));
         }
         let body = envelope::seal(self.shared.context.me, self.target, body);
-        let sealed = Message { rpc, body, trace: span.context() };
+        let sealed = Message {
+            rpc,
+            body,
+            trace: span.context(),
+        };
         let transport = &self.shared.context.transport;
         transport.call(&self.url(), sealed, timeout)
     }
@@ -149,7 +156,9 @@ impl PeerClient {
         let term = Term::new(request.vote.leader_id.term);
         // Until a leader has committed an entry of its own term, it does not know everything that
         // is committed. Its messages must not make a follower look up to date.
-        let commit = request.leader_commit.filter(|id| id.leader_id.term == term.get());
+        let commit = request
+            .leader_commit
+            .filter(|id| id.leader_id.term == term.get());
         let age = commit.and_then(|_| self.shared.followers.time_since_quorum_contact(term, now));
         messages::encode_append(request, age)
     }
@@ -161,10 +170,14 @@ impl PeerClient {
         let sent = self.now();
         let body = self.encode(&request, sent);
         let span = self.span(&request, sent);
-        let reply = self.transfer(&span, Rpc::Append, body, !request.entries.is_empty()).await;
+        let reply = self
+            .transfer(&span, Rpc::Append, body, !request.entries.is_empty())
+            .await;
         let now = self.now();
         let decoded = decode_response(reply, messages::decode_append_response);
-        let result = decoded.as_ref().map_or_else(ack_result_from_error, ack_result_from_response);
+        let result = decoded
+            .as_ref()
+            .map_or_else(ack_result_from_error, ack_result_from_response);
         // An append without entries only tells the commit index, and is acknowledged without the
         // disk.
         if !request.entries.is_empty() {
@@ -180,7 +193,9 @@ impl PeerClient {
         self.record_contact(&request, &response, sent);
         if let Some(elapsed) = self.report_durable(&request, &response, sent, now) {
             let exemplar = self.shared.context.spans.exemplar(&span);
-            self.metrics.ack_duration.observe_with_exemplar(elapsed, exemplar);
+            self.metrics
+                .ack_duration
+                .observe_with_exemplar(elapsed, exemplar);
         }
         Ok(response)
     }
@@ -196,7 +211,11 @@ impl PeerClient {
         if !transcript.is_detailed() {
             return;
         }
-        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
+        let peer = Peer {
+            node: self.target,
+            name: &self.name,
+            url: &self.url(),
+        };
         match (response, request.entries.last()) {
             // A new leader probes with old entries, which would look as if newer ones were lost.
             (Ok(response), Some(last))
@@ -204,7 +223,12 @@ impl PeerClient {
             {
                 let last = Index::new(last.log_id.index);
                 let result = ack_result_from_response(response);
-                transcript.log(&Event::Response { peer, last, result, elapsed });
+                transcript.log(&Event::Response {
+                    peer,
+                    last,
+                    result,
+                    elapsed,
+                });
             }
             (Ok(_), _) => {}
             (Err(error), _) => {
@@ -228,8 +252,14 @@ impl PeerClient {
         let is_acknowledged = || {
             let term = Term::new(request.vote.leader_id.term);
             let reached = |index| {
-                let upto = Position { term, index: Index::new(index) };
-                self.shared.followers.durable_at(self.target, upto).is_some()
+                let upto = Position {
+                    term,
+                    index: Index::new(index),
+                };
+                self.shared
+                    .followers
+                    .durable_at(self.target, upto)
+                    .is_some()
             };
             before.is_none_or(|id| reached(id.index))
         };
@@ -246,7 +276,10 @@ impl PeerClient {
         };
         let first = Index::new(first.log_id.index);
         let last = Index::new(last.log_id.index);
-        self.shared.context.spans.send_span(first, last, &self.name, now)
+        self.shared
+            .context
+            .spans
+            .send_span(first, last, &self.name, now)
     }
 
     /// Reports which entries the follower has on disk, and returns how long it took. A response to
@@ -258,11 +291,19 @@ impl PeerClient {
         sent: Duration,
         now: Duration,
     ) -> Option<Duration> {
-        let durable =
-            request.entries.last().filter(|_| *response == AppendResponse::Success)?.log_id;
+        let durable = request
+            .entries
+            .last()
+            .filter(|_| *response == AppendResponse::Success)?
+            .log_id;
         let term = Term::new(request.vote.leader_id.term);
-        let upto = Position { term, index: Index::new(durable.index) };
-        self.shared.followers.record_durable(self.target, upto, sent, now);
+        let upto = Position {
+            term,
+            index: Index::new(durable.index),
+        };
+        self.shared
+            .followers
+            .record_durable(self.target, upto, sent, now);
         self.metrics.acked_entries.add(request.entries.len() as u64);
         Some(now.saturating_sub(sent))
     }
@@ -278,13 +319,25 @@ impl PeerClient {
             .sent_heartbeats
             .record_and_check_late(Term::new(request.vote.leader_id.term), sent)
         {
-            self.shared.context.metrics.raft.heartbeat_send_delays.increment();
+            self.shared
+                .context
+                .metrics
+                .raft
+                .heartbeat_send_delays
+                .increment();
         }
         let reply = self.send_heartbeat(&self.encode(&request, sent)).await;
         let now = self.now();
         let response = decode_response(reply, messages::decode_append_response);
-        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
-        self.shared.context.transcript.record_heartbeat_sent(peer, response.as_ref().err(), now);
+        let peer = Peer {
+            node: self.target,
+            name: &self.name,
+            url: &self.url(),
+        };
+        self.shared
+            .context
+            .transcript
+            .record_heartbeat_sent(peer, response.as_ref().err(), now);
         let response = match response {
             Ok(response) => response,
             Err(error) => {
@@ -295,7 +348,9 @@ impl PeerClient {
         let response = self.validate_response(&request, response)?;
         self.metrics.heartbeat_rtt.observe(now.saturating_sub(sent));
         if matches!(response, AppendResponse::HigherVote(_)) {
-            self.metrics.heartbeat_misses.increment(MissReason::HigherVote);
+            self.metrics
+                .heartbeat_misses
+                .increment(MissReason::HigherVote);
         }
         self.record_contact(&request, &response, sent);
         Ok(response)
@@ -310,7 +365,9 @@ impl PeerClient {
     ) {
         if !matches!(response, AppendResponse::HigherVote(_)) {
             let term = Term::new(request.vote.leader_id.term);
-            self.shared.followers.record_contact(self.target, term, sent);
+            self.shared
+                .followers
+                .record_contact(self.target, term, sent);
         }
     }
 
@@ -329,20 +386,36 @@ impl PeerClient {
         };
         let history = &self.shared.followers.votes;
         history.record_request(record.clone());
-        let response = self.call(rpc, &messages::encode_vote_request(request), timeout).await;
-        let &VoteRecord { term, is_pre_vote, .. } = &record;
+        let response = self
+            .call(rpc, &messages::encode_vote_request(request), timeout)
+            .await;
+        let &VoteRecord {
+            term, is_pre_vote, ..
+        } = &record;
         let transcript = &self.shared.context.transcript;
-        let peer = Peer { node: self.target, name: &self.name, url: &self.url() };
+        let peer = Peer {
+            node: self.target,
+            name: &self.name,
+            url: &self.url(),
+        };
         let response =
             decode_response(response, messages::decode_vote_response).map_err(|error| {
                 // A node without a majority repeats its pre-votes for as long as that lasts.
                 if !is_pre_vote {
-                    transcript.log(&Event::VoteFailed { peer, error: &error });
+                    transcript.log(&Event::VoteFailed {
+                        peer,
+                        error: &error,
+                    });
                 }
                 rpc_error(&error)
             })?;
         let is_granted = response.vote_granted;
-        transcript.log(&Event::VoteReceived { peer, term, is_pre_vote, is_granted });
+        transcript.log(&Event::VoteReceived {
+            peer,
+            term,
+            is_pre_vote,
+            is_granted,
+        });
         history.record_response(&record, is_granted, self.now());
         Ok(response)
     }
@@ -419,7 +492,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if previous != self.matched {
             shorten_probe(&mut request.entries);
         }
-        let end = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let end = request
+            .entries
+            .last()
+            .map(|entry| entry.log_id)
+            .or(previous);
         let response = match self.kind {
             ClientKind::Log => {
                 let sent = self.now();
@@ -430,7 +507,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 if let (Some(last), Some(committed)) = (last, committed) {
                     let elapsed = self.now().saturating_sub(sent);
                     let pause =
-                        self.pacing.delay_after_entries(last, count, committed.index, elapsed);
+                        self.pacing
+                            .delay_after_entries(last, count, committed.index, elapsed);
                     super::pacing::pause(pause).await;
                 }
                 response
@@ -443,9 +521,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 Ok(end)
             }
             // `validate_response` has refused a conflict without a previous entry.
-            AppendResponse::Conflict => {
-                Err(AppendError::Conflict { log_id: previous.unwrap_or(log_id(0, 0)), hint: None })
-            }
+            AppendResponse::Conflict => Err(AppendError::Conflict {
+                log_id: previous.unwrap_or(log_id(0, 0)),
+                hint: None,
+            }),
             AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })
     }
@@ -476,9 +555,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if self.shared.backoff.is_active(self.now()) {
-            return Err(rpc_error(&PeerError::Unreachable("this node backs off".to_owned())));
+            return Err(rpc_error(&PeerError::Unreachable(
+                "this node backs off".to_owned(),
+            )));
         }
-        self.request_vote(Rpc::PreVote, &request, self.shared.context.stall_timeout()).await
+        self.request_vote(Rpc::PreVote, &request, self.shared.context.stall_timeout())
+            .await
     }
 
     async fn full_snapshot(
@@ -494,7 +576,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let upto = snapshot.meta.last_log_id.map(position);
         let transfer =
             SnapshotProgress::new(upto.map_or(0, |upto| upto.index.get()), file.stream_bytes());
-        let sending = shared.followers.start_snapshot_transfer(self.target, transfer);
+        let sending = shared
+            .followers
+            .start_snapshot_transfer(self.target, transfer);
         // Cancel-safe: the next attempt continues where this one ended.
         let sent = tokio::select! {
             sent = self.send_snapshot(vote, snapshot, &sending) => sent,
@@ -506,8 +590,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if let (Ok(theirs), Some(upto)) = (&sent, upto)
             && *theirs <= vote
         {
-            let upto = Position { term: Term::new(vote.leader_id.term), ..upto };
-            shared.followers.record_snapshot_installed(self.target, upto, started, now);
+            let upto = Position {
+                term: Term::new(vote.leader_id.term),
+                ..upto
+            };
+            shared
+                .followers
+                .record_snapshot_installed(self.target, upto, started, now);
         }
         let metrics = &shared.context.metrics.state;
         metrics.snapshots.increment(SnapshotOp::Send, result);
@@ -517,7 +606,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if matches!(sent, Err(PeerError::Refused { status: 400, .. })) {
             // If the file on this node is corrupt, the next attempt would send the same bytes.
             let verify = move || file.scrub_checkpoint();
-            let _ = shared.context.tasks.spawn_blocking("snapshot-look", verify).await;
+            let _ = shared
+                .context
+                .tasks
+                .spawn_blocking("snapshot-look", verify)
+                .await;
         }
         sent.map(|vote| SnapshotResponse { vote }).map_err(|error| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
@@ -530,7 +623,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferResponse, RPCError<TypeConfig>> {
         let body = messages::encode_transfer_leader(&request);
-        match self.call(Rpc::TransferLeader, &body, option.hard_ttl()).await {
+        match self
+            .call(Rpc::TransferLeader, &body, option.hard_ttl())
+            .await
+        {
             Ok(_) => Ok(Ok(())),
             Err(error) => Err(rpc_error(&error)),
         }

@@ -51,7 +51,9 @@ impl CatchUpPacing {
         committed: u64,
         elapsed: Duration,
     ) -> Duration {
-        let Some(before) = self.committed.replace(committed) else { return Duration::ZERO };
+        let Some(before) = self.committed.replace(committed) else {
+            return Duration::ZERO;
+        };
         let meanwhile = committed.saturating_sub(before);
         let is_far = committed.saturating_sub(last) > THROTTLE_LAG_ENTRIES;
         if is_far && meanwhile > 0 && count >= meanwhile.saturating_mul(CATCH_UP_RATIO_MIN) {
@@ -74,7 +76,11 @@ impl SnapshotPacing {
     pub(crate) fn delay_after_chunk(&mut self, last: Option<Index>, elapsed: Duration) -> Duration {
         let is_idle = std::mem::replace(&mut self.last, last) == last;
         let left = SNAPSHOT_PAUSES_MAX.saturating_sub(self.paused);
-        let pause = if is_idle { Duration::ZERO } else { elapsed.min(PAUSE_MAX).min(left) };
+        let pause = if is_idle {
+            Duration::ZERO
+        } else {
+            elapsed.min(PAUSE_MAX).min(left)
+        };
         self.paused = self.paused.saturating_add(pause);
         pause
     }
@@ -91,17 +97,35 @@ mod tests {
         let mut pacing = CatchUpPacing::default();
         let mut after =
             |last, committed| pacing.delay_after_entries(last, 1024, committed, ELAPSED);
-        assert_eq!(after(1_024, 500_000), Duration::ZERO, "its progress is not known yet");
+        assert_eq!(
+            after(1_024, 500_000),
+            Duration::ZERO,
+            "its progress is not known yet"
+        );
         assert_eq!(after(2_048, 500_100), ELAPSED);
-        assert_eq!(after(3_072, 500_500), Duration::ZERO, "it hardly catches up");
-        assert_eq!(after(495_000, 500_501), Duration::ZERO, "it is almost up to date");
-        assert_eq!(after(4_096, 500_501), Duration::ZERO, "writes may wait for it");
+        assert_eq!(
+            after(3_072, 500_500),
+            Duration::ZERO,
+            "it hardly catches up"
+        );
+        assert_eq!(
+            after(495_000, 500_501),
+            Duration::ZERO,
+            "it is almost up to date"
+        );
+        assert_eq!(
+            after(4_096, 500_501),
+            Duration::ZERO,
+            "writes may wait for it"
+        );
     }
 
     #[test]
     fn a_pause_is_short() {
         let long = Duration::from_secs(3);
-        let mut pacing = CatchUpPacing { committed: Some(99_999) };
+        let mut pacing = CatchUpPacing {
+            committed: Some(99_999),
+        };
         assert_eq!(pacing.delay_after_entries(10, 10, 100_000, long), PAUSE_MAX);
     }
 
@@ -111,7 +135,10 @@ mod tests {
         let mut sum = Duration::ZERO;
         for part in 0..1_000 {
             sum += pacing.delay_after_chunk(Some(Index::new(part)), ELAPSED * 3);
-            assert_eq!(pacing.delay_after_chunk(Some(Index::new(part)), ELAPSED), Duration::ZERO);
+            assert_eq!(
+                pacing.delay_after_chunk(Some(Index::new(part)), ELAPSED),
+                Duration::ZERO
+            );
         }
         assert_eq!(sum, SNAPSHOT_PAUSES_MAX);
     }

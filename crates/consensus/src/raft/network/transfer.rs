@@ -35,7 +35,11 @@ impl PeerClient {
     ) -> Result<Bytes, PeerError> {
         let links = &self.shared.followers.links;
         let stall_timeout = self.shared.context.stall_timeout();
-        let transfer = Transfer { started_at: self.now(), bytes: body.len() as u64, stall_timeout };
+        let transfer = Transfer {
+            started_at: self.now(),
+            bytes: body.len() as u64,
+            stall_timeout,
+        };
         let mut call = self.call_traced(span, rpc, &body, TRANSFER_TIMEOUT);
         drop(body);
         let response = loop {
@@ -44,7 +48,9 @@ impl PeerClient {
                 break response;
             }
             if links.with(self.target, |link| link.has_stalled(transfer, self.now())) {
-                break Err(PeerError::Timeout(self.now().saturating_sub(transfer.started_at)));
+                break Err(PeerError::Timeout(
+                    self.now().saturating_sub(transfer.started_at),
+                ));
             }
         };
         match &response {
@@ -54,7 +60,9 @@ impl PeerClient {
                     links.with(self.target, Link::record_delivery);
                 }
             }
-            Err(_) => links.with(self.target, |link| link.record_failure(transfer, self.now())),
+            Err(_) => links.with(self.target, |link| {
+                link.record_failure(transfer, self.now())
+            }),
         }
         response
     }
@@ -83,14 +91,17 @@ impl PeerClient {
             return response;
         }
         let stop = self.shared.context.tasks.stop_token();
-        self.shared.context.tasks.spawn("late-heartbeat", OnError::Log, async move {
-            // Both branches are cancel-safe.
-            tokio::select! {
-                _ = call => {}
-                () = stop.wait_until_requested() => {}
-            }
-            Ok::<(), Infallible>(())
-        });
+        self.shared
+            .context
+            .tasks
+            .spawn("late-heartbeat", OnError::Log, async move {
+                // Both branches are cancel-safe.
+                tokio::select! {
+                    _ = call => {}
+                    () = stop.wait_until_requested() => {}
+                }
+                Ok::<(), Infallible>(())
+            });
         Err(PeerError::Timeout(limit))
     }
 }

@@ -25,7 +25,11 @@ pub(crate) struct SnapshotFiles {
 
 impl From<Arc<Snapshot>> for SnapshotFiles {
     fn from(files: Arc<Snapshot>) -> Self {
-        Self { files, state: Arc::default(), exceeds_memory: false }
+        Self {
+            files,
+            state: Arc::default(),
+            exceeds_memory: false,
+        }
     }
 }
 
@@ -56,7 +60,11 @@ impl SnapshotFiles {
             let why = format!("the snapshot covers {found}, but its message says {meta}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
-        Ok(Self { exceeds_memory: state.is_none(), state: Arc::new(Mutex::new(state)), ..self })
+        Ok(Self {
+            exceeds_memory: state.is_none(),
+            state: Arc::new(Mutex::new(state)),
+            ..self
+        })
     }
 
     /// Commits a received snapshot. Returns its state, unless it was only verified. Blocks.
@@ -86,13 +94,19 @@ pub(crate) fn open(
         StartError::from_snapshot_error(data_dir.join(STATE_DIR).display().to_string(), &error)
     };
     let storage = Storage::open(os, data_dir, table_bytes).map_err(failed)?;
-    let meta = storage.snapshot().map(|it| snapshot_meta(&it)).transpose().map_err(failed)?;
+    let meta = storage
+        .snapshot()
+        .map(|it| snapshot_meta(&it))
+        .transpose()
+        .map_err(failed)?;
     Ok((storage, meta.unwrap_or_default()))
 }
 
 /// The error for a checkpoint that cannot be read.
 pub(crate) fn checkpoint_error(storage: &Storage, error: &io::Error) -> StartError {
-    let file = storage.snapshot().map(|it| it.checkpoint_file().0.display().to_string());
+    let file = storage
+        .snapshot()
+        .map(|it| it.checkpoint_file().0.display().to_string());
     StartError::from_snapshot_error(file.unwrap_or_default(), error)
 }
 
@@ -102,7 +116,14 @@ pub(crate) fn recover_on(
     disk: Arc<dyn bitacora_os::disk::Disk>,
     data_dir: &Path,
 ) -> Result<(Arc<Storage>, (SnapshotMeta, State)), StartError> {
-    let (storage, meta) = open(&Os { disk, ..Os::system() }, data_dir, 1 << 20)?;
+    let (storage, meta) = open(
+        &Os {
+            disk,
+            ..Os::system()
+        },
+        data_dir,
+        1 << 20,
+    )?;
     let state = storage.load()?;
     storage.recover()?;
     Ok((Arc::new(storage), (meta, state)))

@@ -30,7 +30,9 @@ pub struct SnapshotReport {
 /// The last index of the newest snapshot in a data directory, according to its manifest.
 /// `None` if there is none, or if it cannot be opened.
 pub fn newest_snapshot_index(os: &Os, data_dir: &Path) -> Option<Index> {
-    Some(Index::new(files::open(os, data_dir, 0).ok()?.1.last_log_id?.index))
+    Some(Index::new(
+        files::open(os, data_dir, 0).ok()?.1.last_log_id?.index,
+    ))
 }
 
 /// Verifies the newest snapshot in a data directory. `None` if there is none. `progress` gets the
@@ -44,11 +46,18 @@ pub fn verify_newest_snapshot(
     mut progress: impl FnMut(u64),
 ) -> Result<Option<SnapshotReport>, StartError> {
     let (storage, meta) = files::open(os, data_dir, 0)?;
-    let Some(snapshot) = storage.snapshot() else { return Ok(None) };
+    let Some(snapshot) = storage.snapshot() else {
+        return Ok(None);
+    };
     let keys = snapshot
         .verify_checkpoint(&|_| Ok(()))
         .map_err(|error| files::checkpoint_error(&storage, &error))?;
-    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let name = |path: &Path| {
+        path.file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    };
     let mut tables = 0;
     let mut table_bytes = 0;
     let mut damaged = Vec::new();
@@ -60,5 +69,13 @@ pub fn verify_newest_snapshot(
     }
     let (path, bytes) = snapshot.checkpoint_file();
     let last = Index::new(meta.last_log_id.map_or(0, |id| id.index));
-    Ok(Some(SnapshotReport { file: name(path), bytes, keys, last, tables, table_bytes, damaged }))
+    Ok(Some(SnapshotReport {
+        file: name(path),
+        bytes,
+        keys,
+        last,
+        tables,
+        table_bytes,
+        damaged,
+    }))
 }

@@ -52,7 +52,10 @@ impl Raft {
         let known = self.metrics().vote;
         if vote < known {
             // The sender was deposed. It learns that from this response and stops.
-            return Ok(messages::encode_chunk_response(&known, ChunkResponse::Next(total)));
+            return Ok(messages::encode_chunk_response(
+                &known,
+                ChunkResponse::Next(total),
+            ));
         }
         let last = chunk.meta.last_log_id;
         let progress = if is_covered(vote, last, self.locally_committed())? {
@@ -87,25 +90,37 @@ impl Raft {
     async fn write_chunk(&self, chunk: SnapshotChunk) -> Result<ChunkOutcome, Refusal> {
         let this = self.clone();
         let take = move || {
-            let taken =
-                this.inner.incoming.receive_chunk(&chunk, !this.divergence().is_suspect())?;
-            let ChunkOutcome::Complete(file, installation) = taken else { return Ok(taken) };
+            let taken = this
+                .inner
+                .incoming
+                .receive_chunk(&chunk, !this.divergence().is_suspect())?;
+            let ChunkOutcome::Complete(file, installation) = taken else {
+                return Ok(taken);
+            };
             // Started here, because the sender of the last chunk may be gone by now.
             this.spawn_install(file, installation.clone());
             Ok::<_, io::Error>(ChunkOutcome::AlreadyComplete(installation))
         };
-        let taken = self.inner.context.tasks.spawn_blocking("snapshot-receive", take).await;
+        let taken = self
+            .inner
+            .context
+            .tasks
+            .spawn_blocking("snapshot-receive", take)
+            .await;
         taken.map_err(stopped_refusal)?.map_err(refusal)
     }
 
     /// Installs the snapshot in a task, even if no sender asks for it any more.
     fn spawn_install(&self, received: SnapshotFiles, installation: Arc<Installation>) {
         let this = self.clone();
-        self.inner.context.tasks.spawn("snapshot-arrival", OnError::Log, async move {
-            let result = this.decode_and_install(received, &installation).await;
-            installation.finish(result);
-            Ok::<(), Infallible>(())
-        });
+        self.inner
+            .context
+            .tasks
+            .spawn("snapshot-arrival", OnError::Log, async move {
+                let result = this.decode_and_install(received, &installation).await;
+                installation.finish(result);
+                Ok::<(), Infallible>(())
+            });
     }
 
     async fn decode_and_install(
@@ -121,12 +136,19 @@ impl Raft {
             process::run_at_low_priority(|| {
                 context.report_if_oversized(received.files.state_bytes());
                 // The tables need no decoding.
-                let tables = shared.id.total.saturating_sub(received.files.checkpoint_file().1);
+                let tables = shared
+                    .id
+                    .total
+                    .saturating_sub(received.files.checkpoint_file().1);
                 let progress = |at| shared.report_decoded_bytes(tables + at);
                 received.into_decoded(&shared.id.meta, &context.memory, &progress)
             })
         };
-        let decoding = self.inner.context.tasks.spawn_blocking("snapshot-decode", decode);
+        let decoding = self
+            .inner
+            .context
+            .tasks
+            .spawn_blocking("snapshot-decode", decode);
         // Cancel-safe: if the node stops, the decoding must end too.
         let decoded = tokio::select! {
             decoded = decoding => decoded.map_err(stopped_refusal)?,
@@ -168,7 +190,9 @@ impl Raft {
         vote: Vote,
         covered: Option<LogId>,
     ) -> Result<(), Refusal> {
-        let Some(covered) = covered else { return Ok(()) };
+        let Some(covered) = covered else {
+            return Ok(());
+        };
         let next = |id: Option<&LogId>| id.map_or(0, |id| id.index.saturating_add(1));
         let find = move |state: &RaftState<TypeConfig>| {
             let end = next(state.log_ids.last()).min(covered.index);
@@ -176,28 +200,49 @@ impl Raft {
             (next(state.local_committed())..end)
                 .find(|index| state.log_ids.get(*index).is_some_and(is_later))
         };
-        let found = self.inner.openraft.with_raft_state(find).await.map_err(stopped_refusal)?;
+        let found = self
+            .inner
+            .openraft
+            .with_raft_state(find)
+            .await
+            .map_err(stopped_refusal)?;
         let Some(index) = found else { return Ok(()) };
         // A message that names an entry of another term at this index makes openraft truncate its
         // log.
         let prev_log_id = Some(LogId { index, ..covered });
         let entries = Vec::new();
         let leader_commit = None;
-        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-        let _response =
-            self.inner.openraft.append_entries(request).await.map_err(stopped_refusal)?;
+        let request = AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries,
+            leader_commit,
+        };
+        let _response = self
+            .inner
+            .openraft
+            .append_entries(request)
+            .await
+            .map_err(stopped_refusal)?;
         Ok(())
     }
 
     /// Removes received chunks of a snapshot that this node no longer needs.
     pub(crate) async fn discard_obsolete_chunks(&self, applied: Option<Index>) {
-        if self.incoming_snapshot().is_none_or(|incoming| Some(Index::new(incoming.upto)) > applied)
+        if self
+            .incoming_snapshot()
+            .is_none_or(|incoming| Some(Index::new(incoming.upto)) > applied)
         {
             return;
         }
         let this = self.clone();
         let forget = move || this.inner.incoming.discard_if_applied(applied);
-        let forgotten = self.inner.context.tasks.spawn_blocking("snapshot-forget", forget).await;
+        let forgotten = self
+            .inner
+            .context
+            .tasks
+            .spawn_blocking("snapshot-forget", forget)
+            .await;
         // A panic was already reported.
         drop(forgotten);
     }
@@ -219,9 +264,13 @@ fn is_covered(vote: Vote, last: Option<LogId>, committed: Option<LogId>) -> Resu
         return Err(malformed_refusal("the snapshot covers no entries"));
     };
     if last.leader_id.term > vote.leader_id.term {
-        return Err(malformed_refusal("the snapshot is from a later term than its sender"));
+        return Err(malformed_refusal(
+            "the snapshot is from a later term than its sender",
+        ));
     }
-    let Some(committed) = committed else { return Ok(false) };
+    let Some(committed) = committed else {
+        return Ok(false);
+    };
     match (last.index <= committed.index, last <= committed) {
         (true, true) => Ok(true),
         (false, false) => Ok(false),
@@ -244,7 +293,13 @@ mod tests {
         assert_eq!(covered(Some(log_id(1, 8))), Ok(false));
         assert_eq!(covered(Some(log_id(1, 9))), Ok(true));
         assert_eq!(covered(Some(log_id(3, 12))), Ok(true));
-        assert!(covered(Some(log_id(2, 8))).is_err(), "a later term at an earlier index");
-        assert!(covered(Some(log_id(0, 9))).is_err(), "another entry at the same index");
+        assert!(
+            covered(Some(log_id(2, 8))).is_err(),
+            "a later term at an earlier index"
+        );
+        assert!(
+            covered(Some(log_id(0, 9))).is_err(),
+            "another entry at the same index"
+        );
     }
 }

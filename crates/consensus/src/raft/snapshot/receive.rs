@@ -39,7 +39,10 @@ pub(super) struct SnapshotId {
 
 impl SnapshotId {
     fn initial_progress(&self) -> SnapshotProgress {
-        SnapshotProgress::new(self.meta.last_log_id.map_or(0, |last| last.index), self.total)
+        SnapshotProgress::new(
+            self.meta.last_log_id.map_or(0, |last| last.index),
+            self.total,
+        )
     }
 }
 
@@ -75,8 +78,14 @@ pub(crate) enum ChunkOutcome {
 
 impl SnapshotReceiver {
     pub(crate) fn new(storage: Arc<Storage>) -> Self {
-        let receiving = Mutex::new(ReceiverState { storage, stage: Stage::Idle });
-        Self { receiving, progress: Arc::new(watch::Sender::new(None)) }
+        let receiving = Mutex::new(ReceiverState {
+            storage,
+            stage: Stage::Idle,
+        });
+        Self {
+            receiving,
+            progress: Arc::new(watch::Sender::new(None)),
+        }
     }
 
     /// The progress; `None` if no snapshot is arriving.
@@ -95,9 +104,11 @@ impl SnapshotReceiver {
         keeps_tables: bool,
     ) -> io::Result<ChunkOutcome> {
         let mut receiving = lock(&self.receiving);
-        receiving.add(chunk, keeps_tables, &self.progress).inspect_err(|_| {
-            self.progress.send_replace(None);
-        })
+        receiving
+            .add(chunk, keeps_tables, &self.progress)
+            .inspect_err(|_| {
+                self.progress.send_replace(None);
+            })
     }
 
     /// Removes the received chunks if this node has applied everything that they cover. Blocks.
@@ -135,17 +146,27 @@ impl ReceiverState {
             other if is_first => {
                 // First, because the next snapshot needs the space.
                 abandon(other);
-                Box::new(IncomingSnapshot::new(self.storage.clone(), id.total, keeps_tables))
+                Box::new(IncomingSnapshot::new(
+                    self.storage.clone(),
+                    id.total,
+                    keeps_tables,
+                ))
             }
             other => {
                 self.stage = other;
                 return Ok(ChunkOutcome::ContinueAt(0));
             }
         };
-        let complete =
-            if file.position() == chunk.offset { file.append(&chunk.bytes)? } else { None };
+        let complete = if file.position() == chunk.offset {
+            file.append(&chunk.bytes)?
+        } else {
+            None
+        };
         let received = file.position();
-        progress.send_replace(Some(SnapshotProgress { received, ..id.initial_progress() }));
+        progress.send_replace(Some(SnapshotProgress {
+            received,
+            ..id.initial_progress()
+        }));
         let Some(snapshot) = complete else {
             self.stage = Stage::Partial(id, file);
             return Ok(ChunkOutcome::ContinueAt(received));
@@ -153,7 +174,10 @@ impl ReceiverState {
         let installation = Installation::new(id, chunk.vote, progress.clone());
         let installation = Arc::new(installation);
         self.stage = Stage::Complete(installation.clone());
-        Ok(ChunkOutcome::Complete(Arc::new(snapshot).into(), installation))
+        Ok(ChunkOutcome::Complete(
+            Arc::new(snapshot).into(),
+            installation,
+        ))
     }
 }
 
@@ -186,7 +210,14 @@ impl Installation {
         let is_superseded = AtomicBool::new(false);
         let vote = Mutex::new(vote);
         let outcome = watch::Sender::new(None);
-        Self { id, vote, decoded, is_superseded, outcome, progress }
+        Self {
+            id,
+            vote,
+            decoded,
+            is_superseded,
+            outcome,
+            progress,
+        }
     }
 
     pub(crate) fn vote(&self) -> LockGuard<'_, Vote> {
@@ -234,7 +265,9 @@ impl Installation {
         let end = tokio::time::timeout(INSTALL_WAIT_MAX, outcome.wait_for(Option::is_some)).await;
         // The inner error cannot happen: the watch channel's sender is in `self`.
         match end.ok().and_then(|end| end.ok()?.clone()) {
-            None => Ok(ChunkResponse::Decoding(self.decoded.load(Ordering::Relaxed))),
+            None => Ok(ChunkResponse::Decoding(
+                self.decoded.load(Ordering::Relaxed),
+            )),
             Some(Ok(())) => Ok(ChunkResponse::Next(self.id.total)),
             Some(Err(refusal)) => Err(refusal),
         }
@@ -259,7 +292,9 @@ mod tests {
     const END: u64 = 1000;
 
     fn storage(disk: &MemDisk) -> Arc<Storage> {
-        recover_on(Arc::new(disk.clone()), Path::new("/data")).unwrap().0
+        recover_on(Arc::new(disk.clone()), Path::new("/data"))
+            .unwrap()
+            .0
     }
 
     /// Receives a part of a snapshot that covers the entries up to `last`.
@@ -270,7 +305,10 @@ mod tests {
         part: Range<u64>,
     ) -> io::Result<ChunkOutcome> {
         let files = storage(&MemDisk::new()).checkpoint(&State::new().view(), Bytes::new())?;
-        let meta = SnapshotMeta { last_log_id: Some(log_id(1, last)), ..SnapshotMeta::default() };
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id(1, last)),
+            ..SnapshotMeta::default()
+        };
         let vote = Vote::new_committed(term, 1);
         let bytes = files.read_stream(part.start, part.end - part.start)?;
         to.receive_chunk(
@@ -287,18 +325,25 @@ mod tests {
     }
 
     fn next(outcome: io::Result<ChunkOutcome>) -> u64 {
-        let ChunkOutcome::ContinueAt(next) = outcome.unwrap() else { panic!("it is complete") };
+        let ChunkOutcome::ContinueAt(next) = outcome.unwrap() else {
+            panic!("it is complete")
+        };
         next
     }
 
     fn complete(outcome: io::Result<ChunkOutcome>) -> Arc<Installation> {
-        let ChunkOutcome::Complete(_, it) = outcome.unwrap() else { panic!("it is not complete") };
+        let ChunkOutcome::Complete(_, it) = outcome.unwrap() else {
+            panic!("it is not complete")
+        };
         it
     }
 
     /// Without the manifest and its copy.
     fn files(disk: &MemDisk, receiver: &SnapshotReceiver) -> usize {
-        lock(&receiver.receiving).storage.maintain(&Goals::default()).unwrap();
+        lock(&receiver.receiving)
+            .storage
+            .maintain(&Goals::default())
+            .unwrap();
         disk.file_lengths().len() - 2
     }
 
@@ -308,13 +353,24 @@ mod tests {
         for (term, part) in [(1, 0..60), (1, 0..60), (2, 0..60), (2, 80..90)] {
             assert_eq!(next(receive(&to, term, 9, part)), 60);
         }
-        assert_eq!(next(receive(&to, 2, 8, 60..70)), 0, "a part of another snapshot");
+        assert_eq!(
+            next(receive(&to, 2, 8, 60..70)),
+            0,
+            "a part of another snapshot"
+        );
         assert_eq!(to.progress().unwrap().received, 60);
         let installation = complete(receive(&to, 2, 9, 60..END));
         for again in [60..END, END..END, 0..60] {
-            assert!(matches!(receive(&to, 3, 9, again), Ok(ChunkOutcome::AlreadyComplete(_))));
+            assert!(matches!(
+                receive(&to, 3, 9, again),
+                Ok(ChunkOutcome::AlreadyComplete(_))
+            ));
         }
-        assert_eq!(*installation.vote(), Vote::new_committed(3, 1), "the vote of the last sender");
+        assert_eq!(
+            *installation.vote(),
+            Vote::new_committed(3, 1),
+            "the vote of the last sender"
+        );
     }
 
     #[test]
@@ -326,9 +382,15 @@ mod tests {
         installation.report_decoded_bytes(5).unwrap();
         assert_eq!(to.progress().unwrap().decoded, 5);
         next(receive(&to, 1, 11, 0..60));
-        assert!(installation.report_decoded_bytes(6).is_err(), "it is no longer needed");
+        assert!(
+            installation.report_decoded_bytes(6).is_err(),
+            "it is no longer needed"
+        );
         installation.finish(Err(stopped_refusal("given up")));
-        assert_eq!((files(&disk, &to), to.progress().unwrap().received), (1, 60));
+        assert_eq!(
+            (files(&disk, &to), to.progress().unwrap().received),
+            (1, 60)
+        );
     }
 
     #[test]
@@ -338,10 +400,17 @@ mod tests {
         // The file is created, written and synced. The sync fails.
         disk.fail_at_call(disk.mutating_call_count() + 2);
         assert!(receive(&to, 1, 9, 0..END).is_err());
-        assert_eq!(next(receive(&to, 1, 9, END..END)), 0, "it is not on the disk");
+        assert_eq!(
+            next(receive(&to, 1, 9, END..END)),
+            0,
+            "it is not on the disk"
+        );
         complete(receive(&to, 1, 9, 0..END)).finish(Err(malformed_refusal("a flipped bit")));
         assert!(
-            matches!(receive(&to, 1, 9, END..END), Ok(ChunkOutcome::AlreadyComplete(_))),
+            matches!(
+                receive(&to, 1, 9, END..END),
+                Ok(ChunkOutcome::AlreadyComplete(_))
+            ),
             "the sender learns why"
         );
         complete(receive(&to, 1, 9, 0..END));

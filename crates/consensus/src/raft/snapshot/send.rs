@@ -49,14 +49,22 @@ impl<'a> ChunkReader<'a> {
         let source = Arc::clone(&files);
         let read = move || source.read_stream(offset, CHUNK_BYTES);
         let next = Box::pin(tasks.spawn_blocking("snapshot-read", read));
-        Self { tasks, files, next_offset: offset, next }
+        Self {
+            tasks,
+            files,
+            next_offset: offset,
+            next,
+        }
     }
 
     async fn read(&mut self, offset: u64) -> Result<Bytes, PeerError> {
         if offset != self.next_offset {
             self.seek(offset);
         }
-        let bytes = (&mut self.next).await.map_err(broken_rpc_error)?.map_err(broken_rpc_error)?;
+        let bytes = (&mut self.next)
+            .await
+            .map_err(broken_rpc_error)?
+            .map_err(broken_rpc_error)?;
         self.seek(offset + bytes.len() as u64);
         Ok(bytes)
     }
@@ -101,11 +109,19 @@ impl PeerClient {
                 bytes = chunks.read(offset).await?;
                 length = bytes.len() as u64;
             }
-            let chunk =
-                SnapshotChunk { vote, meta: meta.clone(), offset, total, fingerprint, bytes };
+            let chunk = SnapshotChunk {
+                vote,
+                meta: meta.clone(),
+                offset,
+                total,
+                fingerprint,
+                bytes,
+            };
             let sent = clock.monotonic();
             let body = messages::encode_chunk(&chunk);
-            let response = self.transfer(&Span::none(), Rpc::Snapshot, body, !is_probe).await;
+            let response = self
+                .transfer(&Span::none(), Rpc::Snapshot, body, !is_probe)
+                .await;
             let response = decode_response(response, messages::decode_chunk_response);
             let now = clock.monotonic();
             let has_advanced = match &response {
@@ -183,7 +199,10 @@ mod tests {
     const FOLLOWER: u64 = 2;
 
     fn address(node: u64) -> NodeIdentity {
-        NodeIdentity { cluster: ClusterId::from_bytes([1; 16]), node: RaftId::new(node) }
+        NodeIdentity {
+            cluster: ClusterId::from_bytes([1; 16]),
+            node: RaftId::new(node),
+        }
     }
 
     /// The runtime's clock, which the test has paused.
@@ -242,7 +261,10 @@ mod tests {
                 precondition: Precondition::None,
             };
             let origin = "node1".parse().unwrap();
-            let at = Position { term: Term::new(1), index: Index::new(index as u64) };
+            let at = Position {
+                term: Term::new(1),
+                index: Index::new(index as u64),
+            };
             state
                 .apply(
                     at,
@@ -256,10 +278,16 @@ mod tests {
                 )
                 .unwrap();
         }
-        let meta = SnapshotMeta { last_log_id: Some(log_id(1, 1)), ..SnapshotMeta::default() };
+        let meta = SnapshotMeta {
+            last_log_id: Some(log_id(1, 1)),
+            ..SnapshotMeta::default()
+        };
         let disk = Arc::new(MemDisk::new());
         let (snapshots, _) = recover_on(disk, Path::new("/data")).unwrap();
-        let snapshot = snapshots.checkpoint(&state.view(), Bytes::new()).unwrap().into();
+        let snapshot = snapshots
+            .checkpoint(&state.view(), Bytes::new())
+            .unwrap()
+            .into();
         Snapshot { meta, snapshot }
     }
 
@@ -272,7 +300,10 @@ mod tests {
         let started = Instant::now();
         let context = Context {
             transport: Arc::new(Follower(Mutex::new(response))),
-            os: Os { clock: Arc::new(Paused(started)), ..Os::system() },
+            os: Os {
+                clock: Arc::new(Paused(started)),
+                ..Os::system()
+            },
             ..context()
         };
         let followers = Arc::new(ProgressTracker::default());
@@ -284,15 +315,22 @@ mod tests {
             sent_heartbeats: Arc::new(SentHeartbeats::new(Duration::from_millis(100))),
             backoff: Arc::default(),
         };
-        let client = Network(shared).new_client(FOLLOWER, &MemberNode::default()).await;
+        let client = Network(shared)
+            .new_client(FOLLOWER, &MemberNode::default())
+            .await;
         let snapshot = snapshot();
         let transfer = SnapshotProgress::new(1, snapshot.snapshot.files.stream_bytes());
         let sending = followers.start_snapshot_transfer(RaftId::new(FOLLOWER), transfer);
         let total = snapshot.snapshot.files.stream_bytes();
-        let sent = client.send_snapshot(Vote::new_committed(1, 1), snapshot, &sending).await;
+        let sent = client
+            .send_snapshot(Vote::new_committed(1, 1), snapshot, &sending)
+            .await;
         if sent.is_ok() {
             let counted = format!("bitacora_snapshot_sent_bytes_total {total}");
-            assert!(metrics.render().contains(&counted), "all parts count, also the last one");
+            assert!(
+                metrics.render().contains(&counted),
+                "all parts count, also the last one"
+            );
         }
         (sent, started.elapsed())
     }
@@ -316,7 +354,10 @@ mod tests {
         .await;
         assert!(sent.is_ok(), "{sent:?}");
         let part = CHUNK_BYTES;
-        assert_eq!(*requests.lock().unwrap(), [0, part, part, 2 * part, 2 * part]);
+        assert_eq!(
+            *requests.lock().unwrap(),
+            [0, part, part, 2 * part, 2 * part]
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -367,7 +408,10 @@ mod tests {
                 })
                 .await;
             assert_eq!(sent.is_ok(), is_installed, "{sent:?}");
-            assert!(elapsed <= duration.min(STALL_TIMEOUT) + POLL_INTERVAL * 2, "{elapsed:?}");
+            assert!(
+                elapsed <= duration.min(STALL_TIMEOUT) + POLL_INTERVAL * 2,
+                "{elapsed:?}"
+            );
         }
     }
 
@@ -382,7 +426,13 @@ mod tests {
                 _ => Err(PeerError::Unreachable("connection refused".to_owned())),
             },
             // The follower takes the first chunk, and has lost it when the second one comes.
-            |chunk| Ok(ChunkResponse::Next(if chunk.offset == 0 { CHUNK_BYTES } else { 0 })),
+            |chunk| {
+                Ok(ChunkResponse::Next(if chunk.offset == 0 {
+                    CHUNK_BYTES
+                } else {
+                    0
+                }))
+            },
         ];
         for (case, response) in stuck.into_iter().enumerate() {
             let requests = Arc::new(Mutex::new(0));
@@ -394,7 +444,10 @@ mod tests {
             .await;
             let requests = *requests.lock().unwrap();
             assert!(sent.is_err(), "{case}");
-            assert!(requests < 50, "{case}: asked {requests} times in {elapsed:?}");
+            assert!(
+                requests < 50,
+                "{case}: asked {requests} times in {elapsed:?}"
+            );
             assert!(elapsed < STALL_TIMEOUT * 2, "{case}: {elapsed:?}");
         }
     }
@@ -404,11 +457,19 @@ mod tests {
         let gone = PeerError::Unreachable("connection refused".to_owned());
         let code = "bad_peer_message".to_owned();
         let detail = "its checksum".to_owned();
-        let corrupt = PeerError::Refused { status: 400, code, detail };
+        let corrupt = PeerError::Refused {
+            status: 400,
+            code,
+            detail,
+        };
         for (error, at) in [(gone, 0), (corrupt, CHUNK_BYTES)] {
             let expected = Err(error.clone());
             let (sent, elapsed) = send(move |chunk| {
-                if chunk.offset == at { Err(error.clone()) } else { Ok(ChunkResponse::Next(at)) }
+                if chunk.offset == at {
+                    Err(error.clone())
+                } else {
+                    Ok(ChunkResponse::Next(at))
+                }
             })
             .await;
             assert_eq!(sent, expected);

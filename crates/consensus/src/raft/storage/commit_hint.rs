@@ -47,7 +47,10 @@ mod tests {
         let known: Vec<_> = (1..=100).map(known).collect();
         let hint = encode(committed, &known);
         assert!(hint.len() <= bitacora_wal::SLOT_MAX_BYTES);
-        assert_eq!(decode(hint.clone()), Ok((committed, known[..MEMBERS_MAX].to_vec())));
+        assert_eq!(
+            decode(hint.clone()),
+            Ok((committed, known[..MEMBERS_MAX].to_vec()))
+        );
         for length in (0..hint.len()).filter(|length| length % 24 != 17) {
             assert!(decode(hint.slice(..length)).is_err(), "cut at {length}");
         }

@@ -16,12 +16,18 @@ pub(super) struct RecentHashes {
 
 impl RecentHashes {
     pub(super) fn record(&mut self, state: &StateView) {
-        let Some(applied) = state.applied() else { return };
+        let Some(applied) = state.applied() else {
+            return;
+        };
         // An entry that needs the disk is applied at the second attempt.
         if self.get(applied.index).is_some() {
             return;
         }
-        let kept = if applied.index == self.last.next() { HASHES_MAX - 1 } else { 0 };
+        let kept = if applied.index == self.last.next() {
+            HASHES_MAX - 1
+        } else {
+            0
+        };
         self.newest_first.truncate(kept);
         self.newest_first.push_front(state.hash());
         self.last = applied.index;

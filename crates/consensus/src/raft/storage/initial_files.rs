@@ -34,7 +34,9 @@ pub(crate) fn write_initial_files(
     storage: &Storage,
     state: &StateView,
 ) -> Result<(), StartError> {
-    let last = state.applied().ok_or_else(|| StartError::Raft("the state is empty".to_owned()))?;
+    let last = state
+        .applied()
+        .ok_or_else(|| StartError::Raft("the state is empty".to_owned()))?;
     let id = node.address.node.get();
     let nodes = BTreeMap::from([(id, node.member)]);
     let membership = Membership::new(vec![BTreeSet::from([id])], nodes);
@@ -42,8 +44,17 @@ pub(crate) fn write_initial_files(
     let at = Some(log_id(last.term.get(), last.index.get()));
     let last_membership = StoredMembership::new(at, membership);
     // A term never decreases, so the new cluster continues in the term of the state.
-    write_log(os, node.log_dir, node.address, &Vote::new(last.term.get(), id), last)?;
-    let meta = SnapshotMeta { last_log_id: at, last_membership };
+    write_log(
+        os,
+        node.log_dir,
+        node.address,
+        &Vote::new(last.term.get(), id),
+        last,
+    )?;
+    let meta = SnapshotMeta {
+        last_log_id: at,
+        last_membership,
+    };
     storage.checkpoint(state, codec::encode_snapshot_meta(&meta))?;
     Ok(())
 }

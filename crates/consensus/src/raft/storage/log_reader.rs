@@ -17,7 +17,10 @@ impl Raft {
     /// The cutoff that the committed entries after the applied ones are certain to set, or 0.
     pub(crate) async fn unapplied_cutoff(&self) -> Index {
         let view = self.view();
-        let end = self.status().committed.map_or(Index::default(), Index::next);
+        let end = self
+            .status()
+            .committed
+            .map_or(Index::default(), Index::next);
         let mut next = view.next_index();
         let mut pending = PendingCutoff::default();
         while next < end {
@@ -27,8 +30,9 @@ impl Raft {
                 break;
             };
             for entry in entries {
-                let entry =
-                    codec::decode_entry(entry).ok().filter(|it| it.log_id.index == next.get());
+                let entry = codec::decode_entry(entry)
+                    .ok()
+                    .filter(|it| it.log_id.index == next.get());
                 match entry.and_then(|entry| entry.content().ok()) {
                     Some(EntryContent::Proposal(proposal)) => pending.add(&view, next, &proposal),
                     Some(EntryContent::Event { .. }) => {}
@@ -44,7 +48,11 @@ impl Raft {
     /// Whether this node lacks a committed entry: neither its log nor its state has it. False if
     /// the disk fails: that is reported elsewhere.
     pub(crate) async fn is_entry_missing(&self, upto: Position) -> bool {
-        let is_applied = || self.view().applied().is_some_and(|at| at.index >= upto.index);
+        let is_applied = || {
+            self.view()
+                .applied()
+                .is_some_and(|at| at.index >= upto.index)
+        };
         // A follower has compared its log with the leader's log.
         if self.can_campaign() && self.status().role != Role::Leader && is_applied() {
             return false;
@@ -62,7 +70,10 @@ impl Raft {
     /// Whether this node's log has a write with this id that is not applied yet. Scans up to
     /// `max_bytes` of the log.
     pub async fn is_write_pending(&self, owner: Owner, id: &WriteId, max_bytes: u64) -> bool {
-        let next = self.view().applied().map_or(Index::default(), |at| at.index.next());
+        let next = self
+            .view()
+            .applied()
+            .map_or(Index::default(), |at| at.index.next());
         let end = self.wal().bounds().last.map_or(next, Index::next);
         if end <= next {
             return false;
@@ -71,13 +82,16 @@ impl Raft {
         // An entry that cannot be read is reported elsewhere.
         let entries = entries.await.unwrap_or_default();
         let content = |entry| codec::decode_entry(entry).ok()?.content().ok();
-        entries.into_iter().filter_map(content).any(|content| match content {
-            EntryContent::Proposal(Proposal {
-                command: Command::Idempotent { id: other, .. },
-                principal,
-                ..
-            }) => other == *id && Owner::from(principal.as_ref()) == owner,
-            _ => false,
-        })
+        entries
+            .into_iter()
+            .filter_map(content)
+            .any(|content| match content {
+                EntryContent::Proposal(Proposal {
+                    command: Command::Idempotent { id: other, .. },
+                    principal,
+                    ..
+                }) => other == *id && Owner::from(principal.as_ref()) == owner,
+                _ => false,
+            })
     }
 }

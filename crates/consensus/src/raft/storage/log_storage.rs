@@ -156,7 +156,10 @@ impl RaftLogReader<TypeConfig> for LogStorage {
             Ok(Some((chunk, next)))
         });
         let decode = |bytes| codec::decode_entry(bytes).map_err(io::Error::from);
-        chunks.map_ok(move |chunk| stream::iter(chunk).map(decode)).try_flatten().boxed()
+        chunks
+            .map_ok(move |chunk| stream::iter(chunk).map(decode))
+            .try_flatten()
+            .boxed()
     }
 
     async fn limited_get_log_entries(
@@ -185,11 +188,16 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             (Some(_), Some(last)) => {
                 let entries = self.read(last.get(), last.next().get(), 1).await?;
                 let last = entries.into_iter().next();
-                last.map(codec::decode_entry).transpose()?.map(|entry| entry.log_id)
+                last.map(codec::decode_entry)
+                    .transpose()?
+                    .map(|entry| entry.log_id)
             }
             _ => last_purged_log_id,
         };
-        Ok(LogState { last_purged_log_id, last_log_id })
+        Ok(LogState {
+            last_purged_log_id,
+            last_log_id,
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -198,21 +206,30 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         // That the candidate has won is no promise, so a crash may lose it.
-        let has_voted =
-            vote.committed && self.read_vote().await? == Some(Vote { committed: false, ..*vote });
+        let has_voted = vote.committed
+            && self.read_vote().await?
+                == Some(Vote {
+                    committed: false,
+                    ..*vote
+                });
         let started = self.context.os.clock.monotonic();
         let (done, saved) = completion();
-        self.wal.save_slot(Slot::Vote, codec::encode_vote(vote), done).map_err(to_io)?;
+        self.wal
+            .save_slot(Slot::Vote, codec::encode_vote(vote), done)
+            .map_err(to_io)?;
         if !has_voted {
             saved.await?;
         }
         let sync = self.context.os.clock.monotonic().saturating_sub(started);
-        self.backoff.record_vote(&self.context, vote.committed, sync);
+        self.backoff
+            .record_vote(&self.context, vote.committed, sync);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let Some(committed) = committed else { return Ok(()) };
+        let Some(committed) = committed else {
+            return Ok(());
+        };
         // Only a hint that shortens recovery. Nothing waits for it, and the log may leave it out.
         let ignore: bitacora_wal::Callback = Box::new(|_| ());
         let hint = commit_hint::encode(committed, &self.followers.last_acked_entries());
@@ -223,11 +240,16 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let Some(saved) = self.wal.saved_slot(Slot::Committed) else { return Ok(None) };
+        let Some(saved) = self.wal.saved_slot(Slot::Committed) else {
+            return Ok(None);
+        };
         let (hint, known) = commit_hint::decode(saved)?;
         self.followers.merge_acknowledged(known);
         // Without its entry the hint is useless, and openraft would refuse to start with it.
-        let entry = self.try_get_log_entries(hint.index..=hint.index).await?.pop();
+        let entry = self
+            .try_get_log_entries(hint.index..=hint.index)
+            .await?
+            .pop();
         Ok(entry
             .map(|entry| entry.log_id)
             .filter(|found| *found == hint && !self.hides_commit_hint))
@@ -252,12 +274,19 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 let node = name.clone();
                 let wall_unix_ms = os.clock.wall_unix_ms();
                 let format = (entry.log_id.index == 0).then_some(Format::NEWEST);
-                entry.stamp = Some(Box::new(Stamp { node, wall_unix_ms, format }));
+                entry.stamp = Some(Box::new(Stamp {
+                    node,
+                    wall_unix_ms,
+                    format,
+                }));
             }
             first.get_or_insert(entry.log_id);
             last = Some(entry.log_id);
             payloads.push(codec::encode_entry(&entry));
-            if let EntryPayload::Normal(Payload { trace: Some(trace), .. }) = entry.payload {
+            if let EntryPayload::Normal(Payload {
+                trace: Some(trace), ..
+            }) = entry.payload
+            {
                 let now = self.context.os.clock.monotonic();
                 self.context.spans.remember_entry_trace(
                     Index::new(entry.log_id.index),
@@ -287,14 +316,18 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         });
         let first = Index::new(first.index);
         let bytes = payloads.iter().map(Bytes::len).sum::<usize>();
-        self.followers.appended.record_append(first, last.index, appended_at, bytes as u64);
+        self.followers
+            .appended
+            .record_append(first, last.index, appended_at, bytes as u64);
         self.wal.append(first, payloads, done).map_err(to_io)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let (done, truncated) = completion();
         let after = last_log_id.map(|id| Index::new(id.index));
-        self.context.spans.truncate_from(after.map_or(Index::default(), Index::next));
+        self.context
+            .spans
+            .truncate_from(after.map_or(Index::default(), Index::next));
         self.wal.truncate_after(after, done).map_err(to_io)?;
         self.context.metrics.follower.truncations.increment();
         truncated.await
@@ -304,7 +337,13 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let (done, purged) = completion();
         let upto = Index::new(log_id.index);
         let only_frees_space = self.wal.synced_index() >= Some(upto);
-        self.wal.purge(upto, codec::encode_log_id(log_id), done).map_err(to_io)?;
-        if only_frees_space { Ok(()) } else { purged.await }
+        self.wal
+            .purge(upto, codec::encode_log_id(log_id), done)
+            .map_err(to_io)?;
+        if only_frees_space {
+            Ok(())
+        } else {
+            purged.await
+        }
     }
 }

@@ -17,7 +17,10 @@ pub(crate) struct OutcomeCaptures(Arc<Mutex<BTreeMap<u64, Option<Outcome>>>>);
 impl OutcomeCaptures {
     pub(crate) fn register(&self, tag: u64) -> OutcomeCapture {
         lock(&self.0).insert(tag, None);
-        OutcomeCapture { captures: self.clone(), tag }
+        OutcomeCapture {
+            captures: self.clone(),
+            tag,
+        }
     }
 
     pub(super) fn record(&self, tag: u64, outcome: &Outcome) {

@@ -38,9 +38,13 @@ impl Salvage {
     /// Keys that were overwritten since their value was cleared are not lost.
     fn remove_lost_keys(&mut self, state: &mut State) {
         let view = state.view().blocking();
-        self.lost_keys.retain(|key| view.get(key).is_some_and(|entry| entry.stored_len() == 0));
-        let unreadable = view.iter().filter(|(key, entry)| view.values().load(key, entry).is_err());
-        self.lost_keys.extend(unreadable.map(|(key, _)| key.clone()));
+        self.lost_keys
+            .retain(|key| view.get(key).is_some_and(|entry| entry.stored_len() == 0));
+        let unreadable = view
+            .iter()
+            .filter(|(key, entry)| view.values().load(key, entry).is_err());
+        self.lost_keys
+            .extend(unreadable.map(|(key, _)| key.clone()));
         for key in &self.lost_keys {
             state.remove_damaged_key(key);
         }
@@ -60,8 +64,14 @@ pub(crate) fn replay_files(
     mut salvage: Option<&mut Salvage>,
 ) -> Result<ReplayedFiles, StartError> {
     let (storage, mut meta) = files::open(os, data_dir, CACHE_BYTES)?;
-    let mut state = storage.load().map_err(|error| files::checkpoint_error(&storage, &error))?;
-    let log = ReadOnlyLog::open(&*os.disk, log_dir, state.current().applied().map(|at| at.index))?;
+    let mut state = storage
+        .load()
+        .map_err(|error| files::checkpoint_error(&storage, &error))?;
+    let log = ReadOnlyLog::open(
+        &*os.disk,
+        log_dir,
+        state.current().applied().map(|at| at.index),
+    )?;
     let next = state.current().next_index();
     if let Some(purged) = log.report.purged.filter(|purged| *purged >= next) {
         return Err(StartError::NoSnapshot(purged));
@@ -78,14 +88,23 @@ pub(crate) fn replay_files(
             if let EntryPayload::Membership(membership) = entry.payload {
                 meta.last_membership = StoredMembership::new(Some(log_id), membership);
             }
-            apply(&mut state, position(log_id), &content, salvage.as_deref_mut())
-                .map_err(invalid)?;
+            apply(
+                &mut state,
+                position(log_id),
+                &content,
+                salvage.as_deref_mut(),
+            )
+            .map_err(invalid)?;
         }
     }
     if let Some(salvage) = salvage {
         salvage.remove_lost_keys(&mut state);
     }
-    Ok(ReplayedFiles { meta, state, usage: storage.usage() })
+    Ok(ReplayedFiles {
+        meta,
+        state,
+        usage: storage.usage(),
+    })
 }
 
 fn apply(
@@ -112,12 +131,19 @@ fn apply(
 /// of a deposed leader.
 fn continues_snapshot(log: &ReadOnlyLog, meta: &SnapshotMeta) -> Result<bool, StartError> {
     let is_kept = |index: u64| log.report.purged < Some(Index::new(index));
-    let Some(last) = meta.last_log_id.filter(|last| is_kept(last.index)) else { return Ok(true) };
-    Ok(read(log, Index::new(last.index), 1)?.first().is_none_or(|entry| entry.log_id == last))
+    let Some(last) = meta.last_log_id.filter(|last| is_kept(last.index)) else {
+        return Ok(true);
+    };
+    Ok(read(log, Index::new(last.index), 1)?
+        .first()
+        .is_none_or(|entry| entry.log_id == last))
 }
 
 fn read(log: &ReadOnlyLog, from: Index, max_bytes: u64) -> Result<Vec<Entry>, StartError> {
-    let entries = log.read(from, max_bytes)?.into_iter().map(codec::decode_entry);
+    let entries = log
+        .read(from, max_bytes)?
+        .into_iter()
+        .map(codec::decode_entry);
     Ok(entries.collect::<Result<_, _>>().map_err(invalid)?)
 }
 

@@ -120,14 +120,22 @@ impl SinceSnapshot {
     fn snapshot(view: &StateView, completed_at: Option<Duration>) -> Self {
         let length = snapshot::encoded_len(view, &[], Form::Checkpoint);
         let keys = view.len() as u64;
-        Self { completed_at, keys, length, entries: 0, bytes: 0 }
+        Self {
+            completed_at,
+            keys,
+            length,
+            entries: 0,
+            bytes: 0,
+        }
     }
 
     /// An update without a value is short, but adds a copy of the value.
     fn count(&mut self, entry: &Entry, new_value_bytes: u64) {
         self.entries = self.entries.saturating_add(1);
         if let EntryPayload::Normal(payload) = &entry.payload {
-            self.bytes = self.bytes.saturating_add(new_value_bytes.max(payload.bytes.len() as u64));
+            self.bytes = self
+                .bytes
+                .saturating_add(new_value_bytes.max(payload.bytes.len() as u64));
         }
     }
 
@@ -140,14 +148,21 @@ impl SinceSnapshot {
         let many = log.snapshot_entries.saturating_mul(DEFERRAL_FACTOR_MAX);
         let is_wanted =
             self.entries >= log.snapshot_entries || self.bytes >= log.snapshot_log_bytes;
-        let needed = self.length.saturating_mul(SNAPSHOT_HEADROOM).saturating_add(space.enough);
-        let is_settled =
-            self.completed_at.is_some_and(|at| now.saturating_sub(at) >= CLEANUP_GRACE);
+        let needed = self
+            .length
+            .saturating_mul(SNAPSHOT_HEADROOM)
+            .saturating_add(space.enough);
+        let is_settled = self
+            .completed_at
+            .is_some_and(|at| now.saturating_sub(at) >= CLEANUP_GRACE);
         let is_worth_it = self.length < SMALL_SNAPSHOT_BYTES
             || (is_settled && space.free < needed)
             || self.entries >= worth(self.keys, many)
             || self.bytes
-                >= worth(self.length, log.snapshot_log_bytes.saturating_mul(AMORTIZATION_FACTOR));
+                >= worth(
+                    self.length,
+                    log.snapshot_log_bytes.saturating_mul(AMORTIZATION_FACTOR),
+                );
         is_wanted && is_worth_it
     }
 }
@@ -169,7 +184,9 @@ impl Shared {
 
     /// Records why the node will exit: openraft stops at this error and reports only its own text.
     fn report_failure(&self, error: &io::Error) {
-        self.context.health.report_failure(&format_args!("the state cannot be stored: {error}"));
+        self.context
+            .health
+            .report_failure(&format_args!("the state cannot be stored: {error}"));
     }
 
     /// A wrong state must not replace the good snapshot and the log, from which a restart heals it.
@@ -181,9 +198,15 @@ impl Shared {
             divergence.fence_for_corruption(&corruption);
         }
         if divergence.is_suspect() {
-            return Err(io::Error::new(io::ErrorKind::WouldBlock, "the state has diverged"));
+            return Err(io::Error::new(
+                io::ErrorKind::WouldBlock,
+                "the state has diverged",
+            ));
         }
-        Ok(self.storage.checkpoint(view, encode_snapshot_meta(meta))?.into())
+        Ok(self
+            .storage
+            .checkpoint(view, encode_snapshot_meta(meta))?
+            .into())
     }
 
     fn count_snapshot(&self, op: SnapshotOp, result: OkOrError, started: Instant) {
@@ -230,12 +253,18 @@ impl StateMachine {
             captures: OutcomeCaptures::default(),
             context,
         };
-        Self { shared: Arc::new(shared), is_replaying: false }
+        Self {
+            shared: Arc::new(shared),
+            is_replaying: false,
+        }
     }
 
     /// For the replay at a start, which must not wait: the node does not vote or repair before it ends.
     pub(crate) fn replaying(&self) -> Self {
-        Self { is_replaying: true, ..self.clone() }
+        Self {
+            is_replaying: true,
+            ..self.clone()
+        }
     }
 
     pub(crate) fn storage(&self) -> &Arc<Storage> {
@@ -265,7 +294,8 @@ impl StateMachine {
     /// The hash of the state after the entry `index`, if it is recent.
     pub(crate) fn hash_at(&self, index: Index) -> Option<StateHash> {
         let current = |state: &StateView| (state.applied()?.index == index).then(|| state.hash());
-        self.with_state(current).or_else(|| lock(&self.shared.hashes).get(index))
+        self.with_state(current)
+            .or_else(|| lock(&self.shared.hashes).get(index))
     }
 
     #[cfg(feature = "test-util")]
@@ -279,7 +309,13 @@ impl StateMachine {
         let last = self.last();
         let log_id = last.log_id;
         let membership = last.membership.clone();
-        (state.view(), SnapshotMeta { last_log_id: log_id, last_membership: membership })
+        (
+            state.view(),
+            SnapshotMeta {
+                last_log_id: log_id,
+                last_membership: membership,
+            },
+        )
     }
 
     /// For a snapshot that openraft has requested.
@@ -324,12 +360,19 @@ impl StateMachine {
         let context = &self.shared.context;
         let since = *self.shared.since_snapshot();
         since.is_due(&context.log, space, context.os.clock.monotonic())
-            || self.shared.storage.is_checkpoint_due(self.with_state(StateView::cutoff).index)
+            || self
+                .shared
+                .storage
+                .is_checkpoint_due(self.with_state(StateView::cutoff).index)
     }
 
     /// Whether the newest snapshot is ahead of the state.
     pub(crate) fn has_unloaded_snapshot(&self) -> bool {
-        let meta = self.shared.storage.snapshot().and_then(|it| snapshot_meta(&it).ok());
+        let meta = self
+            .shared
+            .storage
+            .snapshot()
+            .and_then(|it| snapshot_meta(&it).ok());
         meta.is_some_and(|it| it.last_log_id > self.last().log_id)
     }
 
@@ -355,7 +398,10 @@ impl StateMachine {
                 && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
         };
         let tag = match content.command() {
-            Some(Command::Txn(Txn { kind: TxnKind::Tagged(tag), .. })) => Some(*tag),
+            Some(Command::Txn(Txn {
+                kind: TxnKind::Tagged(tag),
+                ..
+            })) => Some(*tag),
             _ => None,
         };
         if self.with_state(|state| self.shared.storage.is_flush_overdue(state)) {
@@ -385,7 +431,11 @@ impl StateMachine {
         lock(&self.shared.hashes).record(state.current());
         let unflushed = state.current().values().unflushed_bytes();
         let result = change(&mut state)?;
-        let new_value_bytes = state.current().values().unflushed_bytes().saturating_sub(unflushed);
+        let new_value_bytes = state
+            .current()
+            .values()
+            .unflushed_bytes()
+            .saturating_sub(unflushed);
         if self.shared.storage.is_flush_due(state.current()) {
             self.shared.flush_due.notify_one();
         }
@@ -411,7 +461,9 @@ impl StateMachine {
 }
 
 fn decode_content(entry: &Entry) -> io::Result<EntryContent> {
-    entry.content().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    entry
+        .content()
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -483,12 +535,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 installed => break installed,
             }
         };
-        shared.count_snapshot(SnapshotOp::Install, OkOrError::from_result(&installed), started);
+        shared.count_snapshot(
+            SnapshotOp::Install,
+            OkOrError::from_result(&installed),
+            started,
+        );
         let state = installed.inspect_err(|error| shared.report_failure(error))?;
         // For openraft, this is like a crash just after the commit.
         let state =
             state.ok_or_else(|| io::Error::other("the node restarts to load a snapshot"))?;
-        shared.has_unreported_checkpoint.store(false, Ordering::Relaxed);
+        shared
+            .has_unreported_checkpoint
+            .store(false, Ordering::Relaxed);
         let now = shared.context.os.clock.monotonic();
         *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
         let before = {
@@ -499,7 +557,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             std::mem::replace(&mut *current, state)
         };
         // Dropping millions of keys takes seconds. Nothing needs to wait for it.
-        drop(shared.context.tasks.spawn_blocking("state-drop", move || drop(before)));
+        drop(
+            shared
+                .context
+                .tasks
+                .spawn_blocking("state-drop", move || drop(before)),
+        );
         self.publish();
         let index = meta.last_log_id.map(|id| id.index);
         tracing::info!(
@@ -511,8 +574,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let Some(files) = self.shared.storage.snapshot() else { return Ok(None) };
-        Ok(Some(Snapshot { meta: snapshot_meta(&files)?, snapshot: files.into() }))
+        let Some(files) = self.shared.storage.snapshot() else {
+            return Ok(None);
+        };
+        Ok(Some(Snapshot {
+            meta: snapshot_meta(&files)?,
+            snapshot: files.into(),
+        }))
     }
 }
 
@@ -570,7 +638,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             }
         };
         let shared = &self.machine.shared;
-        shared.has_unreported_checkpoint.store(false, Ordering::Relaxed);
+        shared
+            .has_unreported_checkpoint
+            .store(false, Ordering::Relaxed);
         shared.since_snapshot().completed_at = Some(shared.context.os.clock.monotonic());
         tracing::info!(
             event = "snapshot_created",
@@ -578,7 +648,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             size_bytes = snapshot.files.checkpoint_file().1,
             "snapshot created"
         );
-        Ok(Snapshot { meta: self.meta.clone(), snapshot })
+        Ok(Snapshot {
+            meta: self.meta.clone(),
+            snapshot,
+        })
     }
 }
 
@@ -591,7 +664,12 @@ mod tests {
 
     /// How many entries of `entry` bytes are applied until the next snapshot is due.
     fn entries_until_due(keys: u64, length: u64, entry: u64, free: u64) -> u64 {
-        let space = DiskSpace { level: SpaceLevel::Enough, free, reserve: 0, enough: 0 };
+        let space = DiskSpace {
+            level: SpaceLevel::Enough,
+            free,
+            reserve: 0,
+            enough: 0,
+        };
         let due = |entries: &u64| {
             let completed_at = Some(Duration::ZERO);
             let since = SinceSnapshot {
@@ -612,10 +690,26 @@ mod tests {
         assert_eq!(until_due(0, 0, 300), 100_000, "the first one does not wait");
         assert_eq!(until_due(1_000, MIB, 300), 100_000, "nor after a short one");
         assert_eq!(until_due(10, MIB, 1 << 20), 10_000, "many bytes");
-        assert_eq!(until_due(100_000, 30 * MIB, 350), 360_000, "four times its length");
-        assert_eq!(until_due(100_000, 30 * MIB, 20), 400_000, "four times its keys");
-        assert_eq!(until_due(5_000_000, 2048 * MIB, 20), 5_000_000, "as many as it has keys");
-        assert_eq!(until_due(5_000_000, 2048 * MIB, 1024), 2_100_000, "as many bytes as it has");
+        assert_eq!(
+            until_due(100_000, 30 * MIB, 350),
+            360_000,
+            "four times its length"
+        );
+        assert_eq!(
+            until_due(100_000, 30 * MIB, 20),
+            400_000,
+            "four times its keys"
+        );
+        assert_eq!(
+            until_due(5_000_000, 2048 * MIB, 20),
+            5_000_000,
+            "as many as it has keys"
+        );
+        assert_eq!(
+            until_due(5_000_000, 2048 * MIB, 1024),
+            2_100_000,
+            "as many bytes as it has"
+        );
         let headroom = 2 * 2048 * MIB;
         assert_eq!(
             entries_until_due(5_000_000, 2048 * MIB, 1024, headroom - 1),

@@ -74,7 +74,14 @@ impl StoreBuilder<TypeConfig, LogStorage, StateMachine, StoreGuard> for OnRealDi
     ) -> Result<(StoreGuard, LogStorage, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let (thread, log, machine) = store(Arc::new(SystemDisk), dir.path());
-        Ok((StoreGuard { _thread: thread, _dir: Some(dir) }, log, machine))
+        Ok((
+            StoreGuard {
+                _thread: thread,
+                _dir: Some(dir),
+            },
+            log,
+            machine,
+        ))
     }
 }
 
@@ -86,7 +93,14 @@ impl StoreBuilder<TypeConfig, LogStorage, StateMachine, StoreGuard> for OnSimula
     ) -> Result<(StoreGuard, LogStorage, StateMachine), StorageError<TypeConfig>> {
         let dir = PathBuf::from("/data");
         let (thread, log, machine) = store(Arc::new(MemDisk::new()), &dir);
-        Ok((StoreGuard { _thread: thread, _dir: None }, log, machine))
+        Ok((
+            StoreGuard {
+                _thread: thread,
+                _dir: None,
+            },
+            log,
+            machine,
+        ))
     }
 }
 
@@ -104,16 +118,26 @@ async fn openrafts_storage_suite_passes_on_the_simulated_disk() {
 async fn a_node_starts_although_its_log_lacks_the_entry_of_the_commit_hint() {
     let (_thread, mut log, mut machine) = store(Arc::new(MemDisk::new()), Path::new("/data"));
     log.save_committed(Some(log_id(1, 5))).await.unwrap();
-    let state = StorageHelper::new(&mut log, &mut machine).with_id(1).get_initial_state().await;
+    let state = StorageHelper::new(&mut log, &mut machine)
+        .with_id(1)
+        .get_initial_state()
+        .await;
     assert_eq!(state.unwrap().local_committed(), None);
 }
 
 fn blank(index: u64) -> Entry {
-    Entry { log_id: log_id(1, index), payload: EntryPayload::Blank, stamp: None }
+    Entry {
+        log_id: log_id(1, index),
+        payload: EntryPayload::Blank,
+        stamp: None,
+    }
 }
 
 async fn apply(machine: &mut StateMachine, index: u64) {
-    machine.apply(stream::iter([Ok((blank(index), None))])).await.unwrap();
+    machine
+        .apply(stream::iter([Ok((blank(index), None))]))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

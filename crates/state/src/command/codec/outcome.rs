@@ -66,13 +66,25 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
     let mut input = Decoder(bytes);
     let outcome = match input.u8("outcome")? {
         1 => Outcome::Applied,
-        2 => Outcome::Put { previous: input.index()? },
-        3 => Outcome::Deleted { previous: input.index()? },
+        2 => Outcome::Put {
+            previous: input.index()?,
+        },
+        3 => Outcome::Deleted {
+            previous: input.index()?,
+        },
         5 => Outcome::Txn(input.txn_result(0)?),
         6 => Outcome::TxnFailed(input.txn_error()?),
-        7 => Outcome::Rejected { operation: input.u32("operation")?, actual: input.index()? },
+        7 => Outcome::Rejected {
+            operation: input.u32("operation")?,
+            actual: input.index()?,
+        },
         8 => Outcome::Cancelled,
-        found => return Err(DecodeError::Unknown { what: "outcome", found }),
+        found => {
+            return Err(DecodeError::Unknown {
+                what: "outcome",
+                found,
+            });
+        }
     };
     match input.0.len() {
         0 => Ok(outcome),
@@ -178,7 +190,12 @@ fn put_txn_result(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResu
 fn put_item(out: &mut BytesMut, (key, entry): &(Key, KeyEntry)) {
     put_key(out, key);
     put_value(out, entry.value());
-    let KeyMetadata { create_index, modify_index, version, lease } = entry.metadata();
+    let KeyMetadata {
+        create_index,
+        modify_index,
+        version,
+        lease,
+    } = entry.metadata();
     out.put_u64_le(create_index.get());
     out.put_u64_le(modify_index.get());
     out.put_u64_le(version);
@@ -221,7 +238,12 @@ impl Decoder<'_> {
             8 => TxnError::LeaseFull(self.lease()?),
             9 => TxnError::NoSuchKey(self.key()?),
             10 => TxnError::InvalidCompactionIndex(Index::new(self.u64("index")?)),
-            found => return Err(DecodeError::Unknown { what: "reason", found }),
+            found => {
+                return Err(DecodeError::Unknown {
+                    what: "reason",
+                    found,
+                });
+            }
         })
     }
 
@@ -231,28 +253,53 @@ impl Decoder<'_> {
         }
         let succeeded = self.flag("succeeded")?;
         let count = self.count("number of results", RESULT_MIN_BYTES)?;
-        let results = (0..count).map(|_| self.result(depth)).collect::<Result<_, _>>()?;
+        let results = (0..count)
+            .map(|_| self.result(depth))
+            .collect::<Result<_, _>>()?;
         Ok(TxnResult { succeeded, results })
     }
 
     fn result(&mut self, depth: u32) -> Result<TxnOpResult, DecodeError> {
         Ok(match self.u8("result")? {
-            1 => TxnOpResult::Put { created: self.flag("created")? },
-            2 => TxnOpResult::Added { value: i64::from_le_bytes(self.array("sum")?) },
-            3 => TxnOpResult::Deleted { count: self.u64("deleted")? },
-            4 => TxnOpResult::Got(if self.flag("found")? { Some(self.item()?) } else { None }),
+            1 => TxnOpResult::Put {
+                created: self.flag("created")?,
+            },
+            2 => TxnOpResult::Added {
+                value: i64::from_le_bytes(self.array("sum")?),
+            },
+            3 => TxnOpResult::Deleted {
+                count: self.u64("deleted")?,
+            },
+            4 => TxnOpResult::Got(if self.flag("found")? {
+                Some(self.item()?)
+            } else {
+                None
+            }),
             5 => {
                 let count = self.count("number of items", ITEM_MIN_BYTES)?;
                 let items = (0..count).map(|_| self.item()).collect::<Result<_, _>>()?;
-                let next = if self.flag("more")? { Some(self.key()?) } else { None };
+                let next = if self.flag("more")? {
+                    Some(self.key()?)
+                } else {
+                    None
+                };
                 TxnOpResult::Listed { items, next }
             }
             6 => TxnOpResult::Txn(self.txn_result(depth.saturating_add(1))?),
-            7 => TxnOpResult::Granted { lease: self.lease()? },
-            8 => TxnOpResult::Revoked { keys: self.index()?.map(Index::get) },
+            7 => TxnOpResult::Granted {
+                lease: self.lease()?,
+            },
+            8 => TxnOpResult::Revoked {
+                keys: self.index()?.map(Index::get),
+            },
             9 => TxnOpResult::Evicted,
             10 => TxnOpResult::Compacted,
-            found => return Err(DecodeError::Unknown { what: "result", found }),
+            found => {
+                return Err(DecodeError::Unknown {
+                    what: "result",
+                    found,
+                });
+            }
         })
     }
 
@@ -263,6 +310,17 @@ impl Decoder<'_> {
         let modify_index = Index::new(self.u64("modify index")?);
         let version = self.u64("version")?;
         let lease = self.lease_or_none()?;
-        Ok((key, KeyEntry::new(value, KeyMetadata { create_index, modify_index, version, lease })))
+        Ok((
+            key,
+            KeyEntry::new(
+                value,
+                KeyMetadata {
+                    create_index,
+                    modify_index,
+                    version,
+                    lease,
+                },
+            ),
+        ))
     }
 }

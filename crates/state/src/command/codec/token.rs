@@ -30,7 +30,11 @@ pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
             out.put_u64_le(id.get());
             put_expiry(out, *expiry);
         }
-        TokenChange::Rotate { old, old_expiry, new } => {
+        TokenChange::Rotate {
+            old,
+            old_expiry,
+            new,
+        } => {
             out.put_u64_le(old.get());
             put_expiry(out, *old_expiry);
             put_token(out, new);
@@ -40,7 +44,10 @@ pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
             put_token(out, new);
         }
         TokenChange::Revoke { name } => put_text(out, name.as_str()),
-        TokenChange::Expire { id, expires_unix_ms } => {
+        TokenChange::Expire {
+            id,
+            expires_unix_ms,
+        } => {
             out.put_u64_le(id.get());
             out.put_u64_le(*expires_unix_ms);
         }
@@ -53,7 +60,13 @@ fn put_expiry(out: &mut BytesMut, expiry: TokenExpiry) {
 }
 
 fn put_token(out: &mut BytesMut, token: &NewToken) {
-    let NewToken { id, name, hash, rights, expiry } = token;
+    let NewToken {
+        id,
+        name,
+        hash,
+        rights,
+        expiry,
+    } = token;
     out.put_u64_le(id.get());
     put_text(out, name.as_str());
     out.put_slice(hash);
@@ -62,7 +75,12 @@ fn put_token(out: &mut BytesMut, token: &NewToken) {
 }
 
 pub(crate) fn put_rights(out: &mut impl BufMut, rights: &Rights) {
-    let Rights { read, write, metrics, admin } = rights;
+    let Rights {
+        read,
+        write,
+        metrics,
+        admin,
+    } = rights;
     out.put_u8(u8::from(*metrics));
     out.put_u8(u8::from(*admin));
     for prefixes in [read, write] {
@@ -88,7 +106,13 @@ impl Decoder<'_> {
         let name = self.text("token name")?;
         let hash = self.array("token hash")?;
         let expiry = self.token_expiry()?;
-        Ok(NewToken { id, name, hash, rights: self.rights()?, expiry })
+        Ok(NewToken {
+            id,
+            name,
+            hash,
+            rights: self.rights()?,
+            expiry,
+        })
     }
 
     fn rights(&mut self) -> Result<Rights, DecodeError> {
@@ -98,36 +122,57 @@ impl Decoder<'_> {
             read: self.prefixes()?,
             write: self.prefixes()?,
         };
-        rights.validated().map_err(|source| DecodeError::Invalid { what: "token", source })
+        rights.validated().map_err(|source| DecodeError::Invalid {
+            what: "token",
+            source,
+        })
     }
 
     fn prefixes(&mut self) -> Result<Vec<Prefix>, DecodeError> {
         let count = self.u8("number of prefixes")?;
-        (0..count).map(|_| Ok(Prefix::from(self.range_bound()?))).collect()
+        (0..count)
+            .map(|_| Ok(Prefix::from(self.range_bound()?)))
+            .collect()
     }
 
     fn token_expiry(&mut self) -> Result<TokenExpiry, DecodeError> {
-        Ok(TokenExpiry { ttl_ms: self.u64("token TTL")?, unix_ms: self.u64("token expiry")? })
+        Ok(TokenExpiry {
+            ttl_ms: self.u64("token TTL")?,
+            unix_ms: self.u64("token expiry")?,
+        })
     }
 
     pub(super) fn read_token_renewal(&mut self) -> Result<TokenChange, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
-        Ok(TokenChange::Renew { id, expiry: self.token_expiry()? })
+        Ok(TokenChange::Renew {
+            id,
+            expiry: self.token_expiry()?,
+        })
     }
 
     pub(super) fn read_token_rotation(&mut self) -> Result<TokenChange, DecodeError> {
         let old = TokenId::new(self.u64("token id")?);
         let old_expiry = self.token_expiry()?;
-        Ok(TokenChange::Rotate { old, old_expiry, new: Box::new(self.read_new_token()?) })
+        Ok(TokenChange::Rotate {
+            old,
+            old_expiry,
+            new: Box::new(self.read_new_token()?),
+        })
     }
 
     pub(super) fn read_token_declaration(&mut self) -> Result<TokenChange, DecodeError> {
         let old_expiry = self.token_expiry()?;
-        Ok(TokenChange::Declare { old_expiry, new: Box::new(self.read_new_token()?) })
+        Ok(TokenChange::Declare {
+            old_expiry,
+            new: Box::new(self.read_new_token()?),
+        })
     }
 
     pub(super) fn read_token_expiration(&mut self) -> Result<TokenChange, DecodeError> {
         let id = TokenId::new(self.u64("token id")?);
-        Ok(TokenChange::Expire { id, expires_unix_ms: self.u64("token expiry")? })
+        Ok(TokenChange::Expire {
+            id,
+            expires_unix_ms: self.u64("token expiry")?,
+        })
     }
 }

@@ -42,7 +42,15 @@ const BRANCH: u8 = 12;
 const SCAN: u8 = 13;
 const PUT_WITH_TTL: u8 = 14;
 
-pub(super) fn put_txn(out: &mut BytesMut, Txn { conditions, then, otherwise, .. }: &Txn) {
+pub(super) fn put_txn(
+    out: &mut BytesMut,
+    Txn {
+        conditions,
+        then,
+        otherwise,
+        ..
+    }: &Txn,
+) {
     put_count(out, conditions.len());
     for condition in conditions {
         put_condition(out, condition);
@@ -55,7 +63,14 @@ pub(super) fn put_txn(out: &mut BytesMut, Txn { conditions, then, otherwise, .. 
     }
 }
 
-fn put_condition(out: &mut BytesMut, Condition { keys, relation, operand }: &Condition) {
+fn put_condition(
+    out: &mut BytesMut,
+    Condition {
+        keys,
+        relation,
+        operand,
+    }: &Condition,
+) {
     put_range(out, keys);
     out.put_u8(match relation {
         Relation::Equal => 1,
@@ -150,7 +165,11 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
             put_index(out, *granted);
         }
         TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
-            out.put_u8(if matches!(op, TxnOp::Txn(_)) { TXN } else { BRANCH });
+            out.put_u8(if matches!(op, TxnOp::Txn(_)) {
+                TXN
+            } else {
+                BRANCH
+            });
             put_txn(out, txn);
         }
     }
@@ -184,10 +203,17 @@ impl Decoder<'_> {
             return Err(DecodeError::TooDeep);
         }
         let count = self.count("number of conditions", CONDITION_MIN_BYTES)?;
-        let conditions = (0..count).map(|_| self.condition()).collect::<Result<_, _>>()?;
+        let conditions = (0..count)
+            .map(|_| self.condition())
+            .collect::<Result<_, _>>()?;
         let then = self.ops(depth)?;
         let otherwise = self.ops(depth)?;
-        Ok(Txn { conditions, then, otherwise, ..Txn::default() })
+        Ok(Txn {
+            conditions,
+            then,
+            otherwise,
+            ..Txn::default()
+        })
     }
 
     fn ops(&mut self, depth: u32) -> Result<Vec<TxnOp>, DecodeError> {
@@ -202,61 +228,128 @@ impl Decoder<'_> {
             2 => Relation::NotEqual,
             3 => Relation::Less,
             4 => Relation::Greater,
-            found => return Err(DecodeError::Unknown { what: "relation", found }),
+            found => {
+                return Err(DecodeError::Unknown {
+                    what: "relation",
+                    found,
+                });
+            }
         };
         let field = match self.u8("field")? {
             VALUE => {
                 let operand = Operand::Value(self.value()?);
-                return Ok(Condition { keys, relation, operand });
+                return Ok(Condition {
+                    keys,
+                    relation,
+                    operand,
+                });
             }
             INTEGER => {
                 let operand = Operand::Integer(i64::from_le_bytes(self.array("integer")?));
-                return Ok(Condition { keys, relation, operand });
+                return Ok(Condition {
+                    keys,
+                    relation,
+                    operand,
+                });
             }
             2 => Field::Version,
             3 => Field::CreateIndex,
             4 => Field::ModifyIndex,
             5 => Field::Lease,
-            found => return Err(DecodeError::Unknown { what: "field", found }),
+            found => {
+                return Err(DecodeError::Unknown {
+                    what: "field",
+                    found,
+                });
+            }
         };
         let operand = Operand::Number(field, self.u64("number of a condition")?);
-        Ok(Condition { keys, relation, operand })
+        Ok(Condition {
+            keys,
+            relation,
+            operand,
+        })
     }
 
     fn op(&mut self, depth: u32) -> Result<TxnOp, DecodeError> {
         Ok(match self.u8("operation's kind")? {
-            PUT => TxnOp::Put { key: self.key()?, value: self.value()?, expiry: Expiry::Never },
+            PUT => TxnOp::Put {
+                key: self.key()?,
+                value: self.value()?,
+                expiry: Expiry::Never,
+            },
             PUT_WITH_LEASE => {
                 let expiry = Expiry::WithLease(self.lease()?);
-                TxnOp::Put { key: self.key()?, value: self.value()?, expiry }
+                TxnOp::Put {
+                    key: self.key()?,
+                    value: self.value()?,
+                    expiry,
+                }
             }
             PUT_WITH_TTL => {
-                let expiry = Expiry::After { ttl_ms: self.u64("ttl")? };
-                TxnOp::Put { key: self.key()?, value: self.value()?, expiry }
+                let expiry = Expiry::After {
+                    ttl_ms: self.u64("ttl")?,
+                };
+                TxnOp::Put {
+                    key: self.key()?,
+                    value: self.value()?,
+                    expiry,
+                }
             }
-            GRANT => TxnOp::Grant { lease: self.lease_or_none()?, ttl_ms: self.u64("ttl")? },
-            REVOKE => TxnOp::Revoke { lease: self.lease()?, granted: self.index()? },
+            GRANT => TxnOp::Grant {
+                lease: self.lease_or_none()?,
+                ttl_ms: self.u64("ttl")?,
+            },
+            REVOKE => TxnOp::Revoke {
+                lease: self.lease()?,
+                granted: self.index()?,
+            },
             UPDATE => {
                 let key = self.key()?;
-                let value = if self.flag("value")? { Some(self.value()?) } else { None };
-                let lease = if self.flag("lease")? { Some(self.lease_or_none()?) } else { None };
+                let value = if self.flag("value")? {
+                    Some(self.value()?)
+                } else {
+                    None
+                };
+                let lease = if self.flag("lease")? {
+                    Some(self.lease_or_none()?)
+                } else {
+                    None
+                };
                 TxnOp::Update { key, value, lease }
             }
-            COMPACT => TxnOp::Compact { before: Index::new(self.u64("index")?) },
+            COMPACT => TxnOp::Compact {
+                before: Index::new(self.u64("index")?),
+            },
             ADD => {
                 let key = self.key()?;
-                TxnOp::Add { key, amount: i64::from_le_bytes(self.array("amount")?) }
+                TxnOp::Add {
+                    key,
+                    amount: i64::from_le_bytes(self.array("amount")?),
+                }
             }
-            DELETE => TxnOp::Delete { keys: self.range()? },
-            SCAN => TxnOp::Scan { keys: self.range()? },
+            DELETE => TxnOp::Delete {
+                keys: self.range()?,
+            },
+            SCAN => TxnOp::Scan {
+                keys: self.range()?,
+            },
             GET => TxnOp::Get { key: self.key()? },
             LIST => {
                 let keys = self.range()?;
-                TxnOp::List { keys, limit: u32::from_le_bytes(self.array("limit")?) }
+                TxnOp::List {
+                    keys,
+                    limit: u32::from_le_bytes(self.array("limit")?),
+                }
             }
             TXN => TxnOp::Txn(self.txn(depth.saturating_add(1))?),
             BRANCH => TxnOp::Branch(self.txn(depth.saturating_add(1))?),
-            found => return Err(DecodeError::Unknown { what: "operation", found }),
+            found => {
+                return Err(DecodeError::Unknown {
+                    what: "operation",
+                    found,
+                });
+            }
         })
     }
 
@@ -267,7 +360,9 @@ impl Decoder<'_> {
     pub(super) fn lease_or_none(&mut self) -> Result<Option<LeaseId>, DecodeError> {
         match self.u64("lease")? {
             0 => Ok(None),
-            number => LeaseId::new(number).map(Some).ok_or(DecodeError::InvalidLease),
+            number => LeaseId::new(number)
+                .map(Some)
+                .ok_or(DecodeError::InvalidLease),
         }
     }
 
@@ -277,7 +372,10 @@ impl Decoder<'_> {
         match self.u8(what)? {
             0 => Ok(KeyRange { start, end: None }),
             1 => {
-                let keys = KeyRange { start, end: Some(self.range_bound()?) };
+                let keys = KeyRange {
+                    start,
+                    end: Some(self.range_bound()?),
+                };
                 // Each range has only one encoding.
                 if keys.single_key().is_some() {
                     return Err(DecodeError::Unknown { what, found: 1 });

@@ -41,7 +41,10 @@ pub enum BlockedApply {
 /// the state is confirmed. Any other error is final.
 pub(crate) fn can_retry(error: &io::Error) -> bool {
     disk::is_full(error)
-        || matches!(error.kind(), io::ErrorKind::FileTooLarge | io::ErrorKind::WouldBlock)
+        || matches!(
+            error.kind(),
+            io::ErrorKind::FileTooLarge | io::ErrorKind::WouldBlock
+        )
 }
 
 impl Shared {
@@ -59,7 +62,10 @@ impl Shared {
 
 impl StateMachine {
     pub(crate) fn blocked(&self) -> Option<BlockedApply> {
-        let wanted = self.shared.storage.wanted_bytes(self.with_state(StateView::next_index));
+        let wanted = self
+            .shared
+            .storage
+            .wanted_bytes(self.with_state(StateView::next_index));
         lock(&self.shared.blocked)
             .or(wanted.map(|needed_bytes| BlockedApply::Snapshot { needed_bytes }))
     }
@@ -71,14 +77,17 @@ impl StateMachine {
 
     /// Fails after the commit, so that the node restarts with the snapshot.
     async fn commit_queued_snapshot(&self) -> io::Result<()> {
-        let Some(snapshot) = lock(&self.shared.queued_snapshot).take() else { return Ok(()) };
+        let Some(snapshot) = lock(&self.shared.queued_snapshot).take() else {
+            return Ok(());
+        };
         if snapshot_meta(&snapshot.files)?.last_log_id <= self.last().log_id {
             return Ok(());
         }
         let storage = self.shared.storage.clone();
         let tasks = &self.shared.context.tasks;
-        let install = tasks
-            .spawn_blocking("snapshot-install", move || storage.install(&snapshot.files, None));
+        let install = tasks.spawn_blocking("snapshot-install", move || {
+            storage.install(&snapshot.files, None)
+        });
         match install.await.map_err(io::Error::other).flatten() {
             Ok(()) => Err(io::Error::other("the node restarts to load a snapshot")),
             Err(error) if can_retry(&error) => Ok(()),
@@ -88,7 +97,9 @@ impl StateMachine {
 
     /// Lets the state read from the current tables.
     pub(crate) fn attach_tables(&self) {
-        self.shared.storage.attach(&mut AbortOnPanicGuard::new(self.shared.state.write()));
+        self.shared
+            .storage
+            .attach(&mut AbortOnPanicGuard::new(self.shared.state.write()));
     }
 
     /// Starts the task that flushes before applying has to wait.
@@ -98,7 +109,10 @@ impl StateMachine {
         let stop = tasks.stop_token();
         tasks.spawn("flush", OnError::StopNode, async move {
             while !stop.is_requested() {
-                match this.flush_if(|state| this.shared.storage.is_flush_due(state)).await {
+                match this
+                    .flush_if(|state| this.shared.storage.is_flush_due(state))
+                    .await
+                {
                     Err(error) if can_retry(&error) => {
                         stop.sleep(RETRY_DELAY).await;
                     }
@@ -124,10 +138,20 @@ impl StateMachine {
         let shared = self.shared.clone();
         let view = self.view();
         let started = Instant::now();
-        let flush = self.shared.context.tasks.spawn_blocking("flush", move || shared.flush(&view));
+        let flush = self
+            .shared
+            .context
+            .tasks
+            .spawn_blocking("flush", move || shared.flush(&view));
         let flushed = flush.await.map_err(io::Error::other).flatten();
         match &flushed {
-            Ok(()) => self.shared.context.metrics.state.flush_duration.observe(started.elapsed()),
+            Ok(()) => self
+                .shared
+                .context
+                .metrics
+                .state
+                .flush_duration
+                .observe(started.elapsed()),
             Err(error) if can_retry(error) => {}
             Err(error) => self.shared.report_failure(error),
         }
@@ -138,7 +162,10 @@ impl StateMachine {
     /// Bounds the memory of unflushed values, before the entry `next`.
     pub(super) async fn wait_for_flush(&self, next: Index) -> io::Result<()> {
         loop {
-            match self.flush_if(|state| self.shared.storage.is_flush_overdue(state)).await {
+            match self
+                .flush_if(|state| self.shared.storage.is_flush_overdue(state))
+                .await
+            {
                 Err(error) if can_retry(&error) => {
                     self.block(BlockedApply::Flush(next), error).await?;
                     self.checkpoint_to_free_space().await?;
@@ -170,7 +197,10 @@ impl StateMachine {
 
     /// After a failure: whether applying is blocked, and openraft does not know the newest snapshot.
     pub(crate) fn is_unblocked_by_restart(&self) -> bool {
-        let is_unreported = self.shared.has_unreported_checkpoint.load(Ordering::Relaxed);
+        let is_unreported = self
+            .shared
+            .has_unreported_checkpoint
+            .load(Ordering::Relaxed);
         self.blocked().is_some() && (is_unreported || self.has_unloaded_snapshot())
     }
 
@@ -184,11 +214,15 @@ impl StateMachine {
             let mut next = AbortOnPanicGuard::new(self.shared.state.read()).clone();
             let content = decode_content(entry)?;
             let apply = move || {
-                let cost =
-                    content.command().map_or(0, |it| next.current().apply_cost(it, COST_MAX));
+                let cost = content
+                    .command()
+                    .map_or(0, |it| next.current().apply_cost(it, COST_MAX));
                 Ok::<_, ReadError>((next.apply_blocking(at, content)?, cost, next))
             };
-            let applied = tasks.spawn_blocking("apply", apply).await.map_err(io::Error::other)?;
+            let applied = tasks
+                .spawn_blocking("apply", apply)
+                .await
+                .map_err(io::Error::other)?;
             let replaced = applied.and_then(|(outcome, cost, next)| {
                 self.change_state(entry, |state| {
                     Ok((outcome, cost, std::mem::replace(state, next)))
@@ -203,7 +237,8 @@ impl StateMachine {
                     return Ok(outcome);
                 }
                 Err(error) => {
-                    self.block(BlockedApply::Damaged(at.index), io::Error::other(error)).await?;
+                    self.block(BlockedApply::Damaged(at.index), io::Error::other(error))
+                        .await?;
                 }
             }
         }
@@ -231,7 +266,13 @@ impl StateMachine {
     /// its requests. But the task must end, because it holds the whole state.
     pub(super) async fn pause_before_retry(&self) -> io::Result<()> {
         let mut stopped = self.shared.context.has_stopped.subscribe();
-        let has_stopped = timeout(RETRY_DELAY, stopped.wait_for(|it| *it)).await.is_ok();
-        if has_stopped { Err(io::Error::other("the node has stopped")) } else { Ok(()) }
+        let has_stopped = timeout(RETRY_DELAY, stopped.wait_for(|it| *it))
+            .await
+            .is_ok();
+        if has_stopped {
+            Err(io::Error::other("the node has stopped"))
+        } else {
+            Ok(())
+        }
     }
 }
