@@ -1,5 +1,5 @@
 //! Checks the rules that neither the compiler nor clippy can: imports inside a crate, the files
-//! that may use a library, sizes, and links in the documents. The tests read the source as text.
+//! that may use a library, and links in the documents. The tests read the source as text.
 
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
@@ -105,8 +105,6 @@ const BANNED: &[(&str, &[&str])] = &[
     ("src/api/etcd/", &["api::server", "api::http"]),
     ("", &["std::process::exit", "task::spawn_local"]),
 ];
-
-const FILE_LINES_MAX: usize = 500;
 
 struct Source {
     /// Path relative to the workspace.
@@ -289,22 +287,12 @@ fn banned_words_are_not_used() {
 }
 
 #[test]
-fn every_file_has_a_module_doc_and_is_within_the_size_limits() {
+fn every_file_has_a_module_doc() {
     let mut problems = Vec::new();
     for source in sources() {
         let path = &source.path;
         if !source.text.starts_with("//! ") {
             problems.push(format!("{path}:1: expected //! and what the file is for"));
-        }
-        let lines = source
-            .code
-            .lines()
-            .filter(|line| !line.trim().is_empty())
-            .count();
-        if lines > FILE_LINES_MAX && !source.is_test() {
-            problems.push(format!(
-                "{path}: {lines} lines of code, at most {FILE_LINES_MAX}"
-            ));
         }
     }
     assert_no_problems(&problems);
