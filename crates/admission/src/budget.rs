@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::ledger::{Ledger, Pool, Room};
-use crate::queue::SCANS_MAX;
+use crate::queue::{QueueKind, SCANS_MAX};
 use crate::{Admission, Class, Exhausted, Resource, Scheduled, Tenant, WorkPermit};
 
 /// The memory that a connection without valid credentials may hold.
@@ -21,6 +21,15 @@ const SMALL_BYTES: usize = 4 << 10;
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a stream waits while the process is near its memory limit.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What happens to a new request if there is no memory for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnShortage {
+    /// The request is refused.
+    Refuse,
+    /// The request gets its memory anyway, beyond the limit.
+    Overdraw,
+}
 
 /// What one connection holds. It belongs to the tenant of the connection's last request. Clones
 /// share it.
@@ -50,14 +59,15 @@ impl Account {
         }))
     }
 
-    /// Takes the socket of a new connection, and memory for its buffers. Nobody knows yet what the
-    /// client will send, so it may use the reserves.
+    /// Takes the socket of a new connection, and memory for its buffers, and returns a permit for
+    /// each. The class of its requests is not known yet, so it may use the reserves.
     ///
     /// # Errors
     /// All sockets are busy, and no tenant has more of them than this one.
     pub fn admit_connection(&self, bytes: usize) -> Result<[Permit; 2], Exhausted> {
         let socket = self.acquire(Pool::Sockets, 1, Class::Critical)?;
-        // It may be another node. Otherwise its first request is refused.
+        // The connection may come from another node, so it is admitted even without memory. If it
+        // comes from a client, its first request will be refused.
         let memory = self.acquire(Pool::Memory, bytes as u64, Class::Critical);
         Ok([socket, memory.unwrap_or_else(|_| self.overdraw(bytes))])
     }
@@ -66,10 +76,14 @@ impl Account {
     /// is not idle.
     ///
     /// # Errors
-    /// There is no memory, and `is_exempt` is false.
-    pub fn begin_request(&self, bytes: usize, is_exempt: bool) -> Result<Permit, Exhausted> {
+    /// There is no memory, and `on_shortage` is [`OnShortage::Refuse`].
+    pub fn begin_request(
+        &self,
+        bytes: usize,
+        on_shortage: OnShortage,
+    ) -> Result<Permit, Exhausted> {
         let mut permit = match self.acquire(Pool::Memory, bytes as u64, Class::Critical) {
-            Err(_) if is_exempt => self.overdraw(bytes),
+            Err(_) if on_shortage == OnShortage::Overdraw => self.overdraw(bytes),
             acquired => acquired?,
         };
         self.ledger().begin_request(self.0.id);
@@ -95,9 +109,11 @@ impl Account {
         if tenant != Tenant::Anonymous {
             ledger.transfer(id, &tenant);
         }
-        if class != Class::Critical && !matches!(tenant, Tenant::Anonymous | Tenant::Node) {
+        let is_client = !matches!(tenant, Tenant::Anonymous | Tenant::Node);
+        if is_client && class != Class::Critical {
             ledger.mark_active(&tenant);
         }
+
         let exceeds_allowance = ledger.entry(id).is_some_and(|entry| {
             entry.tenant == Tenant::Anonymous
                 && entry.held(Pool::Memory) > ANONYMOUS_ALLOWANCE_BYTES
@@ -135,11 +151,11 @@ impl Account {
     /// Waits until the connection must end, because others need its resources. Cancel-safe.
     pub async fn evicted(&self) {
         let evicted = pin!(self.0.on_evicted.notified());
-        if !self
+        let is_evicted = self
             .ledger()
             .entry(self.0.id)
-            .is_some_and(|entry| entry.is_evicted)
-        {
+            .is_some_and(|entry| entry.is_evicted);
+        if !is_evicted {
             evicted.await;
         }
     }
@@ -149,10 +165,11 @@ impl Account {
     }
 
     fn acquire(&self, pool: Pool, amount: u64, class: Class) -> Result<Permit, Exhausted> {
-        self.take(pool, amount, class)
-            .map(|()| self.permit(pool, amount, class))
+        self.take(pool, amount, class)?;
+        Ok(self.permit(pool, amount, class))
     }
 
+    /// Charges memory to the account without checking any limit.
     fn overdraw(&self, bytes: usize) -> Permit {
         let bytes = bytes as u64;
         let mut permit = self.permit(Pool::Memory, bytes, Class::Critical);
@@ -174,6 +191,7 @@ impl Account {
         }
     }
 
+    /// Charges `amount` to the account, after evicting other connections if that is necessary.
     fn take(&self, pool: Pool, amount: u64, class: Class) -> Result<(), Exhausted> {
         let mut ledger = self.ledger();
         let room = ledger.make_room(self.0.id, pool, amount, class);
@@ -197,19 +215,22 @@ impl Account {
         pool: Pool,
         room: Room,
     ) -> Result<(), Exhausted> {
-        let (tenant, is_granted) = match (room, ledger.entry(self.0.id)) {
-            (Room::Available, _) => (None, true),
-            (Room::Evicted(victim), _) => (Some(victim), true),
-            (Room::Unavailable, entry) => (entry.map(|entry| entry.tenant.clone()), false),
-        };
-        drop(ledger);
-        if let Some(tenant) = tenant {
-            self.0.admission.record_shortage(pool.into(), &tenant);
-        }
-        if is_granted {
-            Ok(())
-        } else {
-            Err(Exhausted(pool.into()))
+        let resource = Resource::from(pool);
+        match room {
+            Room::Available => Ok(()),
+            Room::Evicted(victim) => {
+                drop(ledger);
+                self.0.admission.record_shortage(resource, &victim);
+                Ok(())
+            }
+            Room::Unavailable => {
+                let tenant = ledger.entry(self.0.id).map(|entry| entry.tenant.clone());
+                drop(ledger);
+                if let Some(tenant) = tenant {
+                    self.0.admission.record_shortage(resource, &tenant);
+                }
+                Err(Exhausted(resource))
+            }
         }
     }
 }
@@ -227,6 +248,7 @@ pub struct Permit {
 }
 
 impl Permit {
+    /// A permit that is charged to no account.
     const UNMETERED: Self = Self {
         account: None,
         pool: Pool::Memory,
@@ -246,9 +268,10 @@ impl Permit {
     /// # Errors
     /// There is no more memory. The permit keeps its size.
     pub fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
-        let (Some(account), bytes) = (&self.account, bytes as u64) else {
+        let Some(account) = &self.account else {
             return Ok(());
         };
+        let bytes = bytes as u64;
         if bytes > self.amount {
             account.take(self.pool, bytes - self.amount, self.class)?;
         } else if bytes < self.amount {
@@ -324,23 +347,22 @@ impl Budget {
     /// The same budget with another priority.
     #[must_use]
     pub fn with_class(&self, class: Class) -> Self {
-        Self(self.0.as_deref().map(
-            |BudgetInner {
-                 account, tenant, ..
-             }| {
-                Arc::new(BudgetInner {
-                    account: account.clone(),
-                    tenant: tenant.clone(),
-                    class,
-                })
-            },
-        ))
+        let Some(inner) = &self.0 else {
+            return Self::default();
+        };
+        Self(Some(Arc::new(BudgetInner {
+            account: inner.account.clone(),
+            tenant: inner.tenant.clone(),
+            class,
+        })))
     }
 
     /// The most memory that a request of this class can ever get.
     pub fn memory_max_bytes(&self) -> u64 {
-        let limit = |it: &BudgetInner| it.account.ledger().limit(Pool::Memory, it.class);
-        self.0.as_deref().map_or(u64::MAX, limit)
+        match &self.0 {
+            Some(inner) => inner.account.ledger().limit(Pool::Memory, inner.class),
+            None => u64::MAX,
+        }
     }
 
     /// Admits the request.
@@ -348,8 +370,8 @@ impl Budget {
     /// # Errors
     /// Those of [`Self::check_process_memory`] and [`Self::check_share`].
     pub fn admit(&self) -> Result<(), Exhausted> {
-        self.check_process_memory()
-            .and_then(|()| self.check_share())
+        self.check_process_memory()?;
+        self.check_share()
     }
 
     /// Checks the measured memory of the process. Critical requests always pass.
@@ -357,21 +379,17 @@ impl Budget {
     /// # Errors
     /// The process is near its limit.
     pub fn check_process_memory(&self) -> Result<(), Exhausted> {
-        let Some(BudgetInner {
-            account,
-            tenant,
-            class,
-        }) = self.0.as_deref()
-        else {
+        let Some(inner) = &self.0 else {
             return Ok(());
         };
-        let shared = &account.0.admission.0;
-        if *class == Class::Critical || *tenant == Tenant::Node || !shared.memory.is_near_limit() {
+        let shared = &inner.account.0.admission.0;
+        let is_exempt = inner.class == Class::Critical || inner.tenant == Tenant::Node;
+        if is_exempt || !shared.memory.is_near_limit() {
             return Ok(());
         }
         shared
             .metrics
-            .count_shed(Resource::ProcessMemory, &tenant.to_string());
+            .count_shed(Resource::ProcessMemory, &inner.tenant.to_string());
         Err(Exhausted(Resource::ProcessMemory))
     }
 
@@ -380,9 +398,12 @@ impl Budget {
     /// # Errors
     /// Memory or sockets are scarce, and no tenant has more than this one.
     pub fn check_share(&self) -> Result<(), Exhausted> {
-        let Some(inner) = self.0.as_ref().filter(|it| it.class != Class::Critical) else {
+        let Some(inner) = &self.0 else {
             return Ok(());
         };
+        if inner.class == Class::Critical {
+            return Ok(());
+        }
         // An idle connection holds a socket too, so long-lived requests have no lower limit.
         inner.account.take(Pool::Sockets, 0, Class::Regular)?;
         inner.account.take(Pool::Memory, 0, inner.class)
@@ -406,8 +427,10 @@ impl Budget {
 
     /// Charges memory that is in use already. Call [`Self::wait_for_memory`] before allocating it.
     pub fn overdraw(&self, bytes: usize) -> Permit {
-        let inner = self.0.as_ref().filter(|_| bytes > SMALL_BYTES);
-        inner.map_or(Permit::UNMETERED, |inner| inner.account.overdraw(bytes))
+        match &self.0 {
+            Some(inner) if bytes > SMALL_BYTES => inner.account.overdraw(bytes),
+            _ => Permit::UNMETERED,
+        }
     }
 
     /// Charges a buffer for as long as it exists, like [`Self::overdraw`].
@@ -417,12 +440,15 @@ impl Budget {
 
     /// Whether a stream may produce its next chunk now.
     pub fn has_memory(&self) -> bool {
-        self.0
-            .as_deref()
-            .is_none_or(|BudgetInner { account, class, .. }| {
-                !account.0.admission.0.memory.is_near_limit()
-                    && account.has_stream_room(Class::Regular.max(*class))
-            })
+        let Some(inner) = &self.0 else {
+            return true;
+        };
+        if inner.account.0.admission.0.memory.is_near_limit() {
+            return false;
+        }
+        inner
+            .account
+            .has_stream_room(inner.class.max(Class::Regular))
     }
 
     /// Waits until [`Self::has_memory`].
@@ -450,7 +476,7 @@ impl Budget {
         cost: u64,
         deadline: Instant,
     ) -> Result<WorkPermit, Exhausted> {
-        self.wait_in_queue(Resource::Work, cost, deadline).await
+        self.wait_in_queue(QueueKind::Work, cost, deadline).await
     }
 
     /// Waits until the tenant may run one more long read on a thread of its own.
@@ -458,17 +484,14 @@ impl Budget {
     /// # Errors
     /// The tenant's earlier reads were not done by the deadline.
     pub async fn acquire_scan(&self, deadline: Instant) -> Result<WorkPermit, Exhausted> {
-        self.wait_in_queue(Resource::Scans, 1, deadline).await
+        self.wait_in_queue(QueueKind::Scans, 1, deadline).await
     }
 
     /// The lane in which the request is polled; `None` for the default budget.
     pub fn scheduled(&self) -> Option<Scheduled> {
-        let BudgetInner {
-            account,
-            tenant,
-            class,
-        } = self.0.as_deref()?;
-        Some(Scheduled::new(account.0.admission.clone(), tenant, *class))
+        let inner = self.0.as_deref()?;
+        let admission = inner.account.0.admission.clone();
+        Some(Scheduled::new(admission, &inner.tenant, inner.class))
     }
 
     /// Runs a future in the lane of the request.
@@ -491,27 +514,21 @@ impl Budget {
 
     async fn wait_in_queue(
         &self,
-        resource: Resource,
+        kind: QueueKind,
         cost: u64,
         deadline: Instant,
     ) -> Result<WorkPermit, Exhausted> {
-        let Some(BudgetInner {
-            account,
-            tenant,
-            class,
-        }) = self.0.as_deref()
-        else {
+        let Some(inner) = &self.0 else {
             return Ok(WorkPermit::default());
         };
-        let admission = &account.0.admission;
-        let rivals = account.ledger().rivals(tenant);
-        let queue = (tenant, *class, resource);
+        let admission = &inner.account.0.admission;
+        let rivals = inner.account.ledger().rivals(&inner.tenant);
         let permit = admission
             .0
             .queues
-            .acquire(queue, cost, rivals, deadline)
+            .acquire(&inner.tenant, inner.class, kind, cost, rivals, deadline)
             .await;
-        permit.ok_or_else(|| admission.record_shortage(resource, tenant))
+        permit.ok_or_else(|| admission.record_shortage(kind.into(), &inner.tenant))
     }
 }
 
@@ -526,11 +543,19 @@ impl Admission {
         class: Class,
         deadline: Instant,
     ) -> Result<WorkPermit, Exhausted> {
-        let queue = (&Tenant::Node, class, Resource::Scans);
+        let cost = u64::from(SCANS_MAX / 2);
+        let rivals = 0;
         let permit = self
             .0
             .queues
-            .acquire(queue, u64::from(SCANS_MAX / 2), 0, deadline)
+            .acquire(
+                &Tenant::Node,
+                class,
+                QueueKind::Scans,
+                cost,
+                rivals,
+                deadline,
+            )
             .await;
         permit.ok_or(Exhausted(Resource::Scans))
     }

@@ -1,8 +1,8 @@
 //! Records which connection holds how much memory and how many sockets, and decides who gives way.
 //!
 //! # Invariants
-//! - The totals are the sums of all accounts that are not evicted. An evicted account counts no
-//!   more, because its connection ends at the next poll.
+//! - The totals are the sums of all accounts that are not evicted. An evicted account no longer
+//!   counts, because its connection ends at the next poll.
 //! - A tenant is evicted by another one only if it holds clearly more.
 
 use std::cmp::Reverse;
@@ -15,9 +15,10 @@ use tokio::time::Instant;
 
 use crate::{Capacity, Class, Resource, Tenant};
 
-/// What anonymous clients hold counts this many times, so their fair share is this much smaller.
+/// What anonymous clients hold is multiplied by this weight, which makes their fair share smaller.
 const ANONYMOUS_WEIGHT: u64 = 16;
-/// The headroom is half of what regular requests may take beyond long-lived ones.
+/// Streams leave at most this fraction of the memory free. It is half the difference between the
+/// limits of regular and of long-lived requests.
 const HEADROOM_DIVISOR: u64 = 16;
 /// A tenant counts as active for one or two of these windows after a request.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(1);
@@ -66,16 +67,20 @@ impl Amounts {
         }
     }
 
-    fn change(&mut self, by: Self, op: fn(u64, u64) -> u64) {
-        *self = Self {
-            memory: op(self.memory, by.memory),
-            sockets: op(self.sockets, by.sockets),
-        };
+    fn add(&mut self, other: Self) {
+        self.memory = self.memory.saturating_add(other.memory);
+        self.sockets = self.sockets.saturating_add(other.sockets);
     }
 
+    fn subtract(&mut self, other: Self) {
+        self.memory = self.memory.saturating_sub(other.memory);
+        self.sockets = self.sockets.saturating_sub(other.sockets);
+    }
+
+    /// Updates a sum, one of whose terms has changed from `before` to `after`.
     fn replace(&mut self, before: Self, after: Self) {
-        self.change(before, u64::saturating_sub);
-        self.change(after, u64::saturating_add);
+        self.subtract(before);
+        self.add(after);
     }
 }
 
@@ -110,8 +115,10 @@ impl Entry {
 #[derive(Clone, Copy, Default)]
 struct Standing {
     held: Amounts,
+    /// `None` if the account is busy, or holds nothing.
     idle_since: Option<u64>,
-    /// The logarithm of its memory, which changes less often than the memory.
+    /// The logarithm of its memory, which changes less often than the memory. `None` if the account
+    /// holds nothing.
     size: Option<Reverse<u32>>,
 }
 
@@ -119,22 +126,93 @@ struct Standing {
 #[derive(Default)]
 struct Holdings {
     held: Amounts,
-    idle: BTreeSet<(u64, u64)>,
-    by_size: BTreeSet<(Reverse<u32>, u64)>,
+    /// The idle accounts, with the one that has been idle longest first.
+    idle: Ranking<u64>,
+    /// All accounts, with the largest one first.
+    by_size: Ranking<Reverse<u32>>,
 }
 
 impl Holdings {
     fn replace(&mut self, id: u64, before: Standing, after: Standing) {
-        fn rekey<K: Ord + Copy>(set: &mut BTreeSet<(K, u64)>, id: u64, keys: [Option<K>; 2]) {
-            let [before, after] = keys.map(|key| Some((key?, id)));
-            if before != after {
-                before.inspect(|key| _ = set.remove(key));
-                set.extend(after);
-            }
-        }
         self.held.replace(before.held, after.held);
-        rekey(&mut self.idle, id, [before.idle_since, after.idle_since]);
-        rekey(&mut self.by_size, id, [before.size, after.size]);
+        self.idle.update(id, before.idle_since, after.idle_since);
+        self.by_size.update(id, before.size, after.size);
+    }
+}
+
+/// The ids of accounts, ordered by a rank and then by id.
+#[derive(Default)]
+struct Ranking<R>(BTreeSet<(R, u64)>);
+
+impl<R: Ord + Copy> Ranking<R> {
+    /// Changes the rank of an account. An account without a rank is not in the ranking.
+    fn update(&mut self, id: u64, before: Option<R>, after: Option<R>) {
+        if before == after {
+            return;
+        }
+        if let Some(rank) = before {
+            self.0.remove(&(rank, id));
+        }
+        if let Some(rank) = after {
+            self.0.insert((rank, id));
+        }
+    }
+
+    fn ids(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().map(|(_, id)| *id)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// What must be evicted to make room for a request.
+struct Eviction {
+    /// The tenant that loses connections.
+    victim: Tenant,
+    /// How much these connections must hold together.
+    needed: u64,
+    evictable: Evictable,
+}
+
+/// Which accounts of a tenant may be evicted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Evictable {
+    All,
+    /// Only those without a request in progress.
+    Idle,
+}
+
+/// An account that may be evicted, and what that would free.
+struct Candidate {
+    id: u64,
+    held: u64,
+}
+
+/// The tenants that have recently sent a request, in windows of [`ACTIVITY_WINDOW`].
+struct Activity {
+    /// The tenants with a request in the current window.
+    tenants: BTreeSet<Tenant>,
+    window_start: Instant,
+    /// The number of tenants in the previous window.
+    previous_count: usize,
+}
+
+impl Activity {
+    /// Starts a new window if the current one has ended.
+    fn rotate(&mut self) {
+        let elapsed = self.window_start.elapsed();
+        if elapsed < ACTIVITY_WINDOW {
+            return;
+        }
+        self.previous_count = if elapsed < 2 * ACTIVITY_WINDOW {
+            self.tenants.len()
+        } else {
+            0
+        };
+        self.window_start += elapsed;
+        self.tenants.clear();
     }
 }
 
@@ -156,25 +234,26 @@ pub(crate) struct Ledger {
     accounts: BTreeMap<u64, Entry>,
     /// A logical clock, which also numbers the accounts.
     clock: u64,
-    /// The tenants with a request in this window, its start, and their number in the last one.
-    active: (BTreeSet<Tenant>, Instant, usize),
+    activity: Activity,
 }
 
 impl Ledger {
-    pub(crate) fn new(
-        Capacity {
-            memory_bytes: memory,
-            sockets,
-        }: Capacity,
-    ) -> Self {
+    pub(crate) fn new(capacity: Capacity) -> Self {
         Self {
-            capacity: Amounts { memory, sockets },
+            capacity: Amounts {
+                memory: capacity.memory_bytes,
+                sockets: capacity.sockets,
+            },
             overdrawn_bytes: 0,
             total: Amounts::default(),
             tenants: BTreeMap::new(),
             accounts: BTreeMap::new(),
             clock: 0,
-            active: (BTreeSet::new(), Instant::now(), 0),
+            activity: Activity {
+                tenants: BTreeSet::new(),
+                window_start: Instant::now(),
+                previous_count: 0,
+            },
         }
     }
 
@@ -190,15 +269,14 @@ impl Ledger {
         self.accounts.get(&id)
     }
 
+    /// Adds an account that holds nothing, and returns its id.
     pub(crate) fn open(&mut self, tenant: Tenant, on_evicted: Arc<Notify>) -> u64 {
         self.clock += 1;
-        let held = Amounts::default();
-        let idle_since = self.clock;
         let entry = Entry {
             tenant,
-            held,
+            held: Amounts::default(),
             requests: 0,
-            idle_since,
+            idle_since: self.clock,
             is_evicted: false,
             on_evicted,
         };
@@ -206,42 +284,37 @@ impl Ledger {
         self.clock
     }
 
-    /// All permits of the account were released before.
+    /// Removes an account. All its permits must have been released.
     pub(crate) fn close(&mut self, id: u64) {
         self.accounts.remove(&id);
     }
 
     pub(crate) fn begin_request(&mut self, id: u64) {
         self.update(id, |entry| {
-            entry.requests = entry.requests.saturating_add(1)
+            entry.requests = entry.requests.saturating_add(1);
         });
     }
 
     pub(crate) fn end_request(&mut self, id: u64) {
         self.clock += 1;
         let now = self.clock;
-        self.update(id, |it| {
-            (it.requests, it.idle_since) = (it.requests.saturating_sub(1), now)
+        self.update(id, |entry| {
+            entry.requests = entry.requests.saturating_sub(1);
+            entry.idle_since = now;
         });
     }
 
     pub(crate) fn add(&mut self, id: u64, pool: Pool, amount: u64) {
-        self.update(id, |it| {
-            it.held
-                .change(Amounts::of(pool, amount), u64::saturating_add)
-        });
+        self.update(id, |entry| entry.held.add(Amounts::of(pool, amount)));
     }
 
     pub(crate) fn subtract(&mut self, id: u64, pool: Pool, amount: u64) {
-        self.update(id, |it| {
-            it.held
-                .change(Amounts::of(pool, amount), u64::saturating_sub)
-        });
+        self.update(id, |entry| entry.held.subtract(Amounts::of(pool, amount)));
     }
 
     /// Changes an account that is not evicted, and keeps the totals current.
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Entry)) {
-        let Some(entry) = self.accounts.get_mut(&id).filter(|it| !it.is_evicted) else {
+        let Some(entry) = self.accounts.get_mut(&id).filter(|entry| !entry.is_evicted) else {
             return;
         };
         let before = entry.standing();
@@ -261,9 +334,9 @@ impl Ledger {
         };
         let held = entry.held;
         self.update(id, |entry| entry.held = Amounts::default());
-        self.accounts
-            .entry(id)
-            .and_modify(|entry| entry.tenant = tenant.clone());
+        if let Some(entry) = self.accounts.get_mut(&id) {
+            entry.tenant = tenant.clone();
+        }
         self.update(id, |entry| entry.held = held);
     }
 
@@ -282,7 +355,7 @@ impl Ledger {
             return Room::Unavailable;
         };
         if entry.is_evicted {
-            // It may still have to leave the queue of a lock.
+            // A request on an evicted connection may still have to leave the queue of a lock.
             return if class == Class::Critical {
                 Room::Available
             } else {
@@ -296,35 +369,67 @@ impl Ledger {
         if excess == 0 || entry.tenant == Tenant::Node {
             return Room::Available;
         }
-        // A higher class or a larger tenant may have caused the excess. Its removal is not the
-        // task of this request.
-        let tenant = entry.tenant.clone();
-        let own_part = excess.min(amount).max(1);
-        let (victim, needed, spares_busy) = match self.larger_tenant(&tenant, pool, amount) {
-            Some(larger) => (larger.clone(), own_part, false),
-            // New connections are anonymous, so others of their kind must not keep them out.
-            None if tenant == Tenant::Anonymous => (tenant, own_part, false),
-            None if class == Class::Critical => (tenant, own_part, true),
-            None => (tenant, excess, true),
-        };
-        let candidates = self.candidates(&victim, pool, spares_busy);
-        let plan = take_until(needed, candidates.filter(|(other, _)| *other != id));
-        let Some(plan) = plan else {
+
+        let eviction = self.choose_victim(&entry.tenant, pool, amount, class, excess);
+        let candidates = self
+            .candidates(&eviction.victim, pool, eviction.evictable)
+            .filter(|candidate| candidate.id != id);
+        let Some(plan) = take_until(eviction.needed, candidates) else {
             return Room::Unavailable;
         };
         for id in plan {
             self.evict(id);
         }
-        Room::Evicted(victim)
+        Room::Evicted(eviction.victim)
     }
 
-    /// The memory that the streams of this account leave free. Otherwise the streams of the largest
-    /// tenant would fill the pool, and the next request of any other tenant would evict one. It is at
-    /// most what is overdrawn, because waiting frees nothing else.
+    /// Decides who gives way to a request of `tenant` for `amount`, which would exceed the limit of
+    /// its class by `excess`.
+    fn choose_victim(
+        &self,
+        tenant: &Tenant,
+        pool: Pool,
+        amount: u64,
+        class: Class,
+        excess: u64,
+    ) -> Eviction {
+        // A higher class or a larger tenant may have caused most of the excess. This request is
+        // responsible only for what it adds.
+        let own_part = excess.min(amount).max(1);
+        if let Some(larger) = self.larger_tenant(tenant, pool, amount) {
+            return Eviction {
+                victim: larger.clone(),
+                needed: own_part,
+                evictable: Evictable::All,
+            };
+        }
+        // New connections are anonymous, so other anonymous ones must not keep them out.
+        if *tenant == Tenant::Anonymous {
+            return Eviction {
+                victim: Tenant::Anonymous,
+                needed: own_part,
+                evictable: Evictable::All,
+            };
+        }
+        Eviction {
+            victim: tenant.clone(),
+            needed: if class == Class::Critical {
+                own_part
+            } else {
+                excess
+            },
+            evictable: Evictable::Idle,
+        }
+    }
+
+    /// The memory that the streams of this account must leave free. Without it, the streams of the
+    /// largest tenant would fill the pool, and the next request of any other tenant would evict one
+    /// of them. The headroom is at most the overdrawn memory, because a stream that waits frees
+    /// nothing else.
     pub(crate) fn stream_headroom(&self, id: u64) -> u64 {
         let larger = self
             .entry(id)
-            .and_then(|it| self.larger_tenant(&it.tenant, Pool::Memory, 0));
+            .and_then(|entry| self.larger_tenant(&entry.tenant, Pool::Memory, 0));
         let max_bytes = self.capacity.get(Pool::Memory) / HEADROOM_DIVISOR;
         if larger.is_some() {
             0
@@ -335,21 +440,16 @@ impl Ledger {
 
     /// The largest tenant, if it holds a quarter more than `tenant` would with `amount`.
     fn larger_tenant(&self, tenant: &Tenant, pool: Pool, amount: u64) -> Option<&Tenant> {
-        let weigh = |tenant: &Tenant, held: u64| {
-            held.saturating_mul(if *tenant == Tenant::Anonymous {
-                ANONYMOUS_WEIGHT
-            } else {
-                1
-            })
-        };
-        let own = self.tenants.get(tenant).map_or(0, |it| it.held.get(pool));
-        let own = weigh(tenant, own.saturating_add(amount));
-        let clients = self
+        let held = self
+            .tenants
+            .get(tenant)
+            .map_or(0, |holdings| holdings.held.get(pool));
+        let own = weighted(tenant, held.saturating_add(amount));
+        let (load, largest) = self
             .tenants
             .iter()
-            .filter(|(other, _)| **other != Tenant::Node);
-        let (load, largest) = clients
-            .map(|(it, all)| (weigh(it, all.held.get(pool)), it))
+            .filter(|(other, _)| **other != Tenant::Node)
+            .map(|(other, holdings)| (weighted(other, holdings.held.get(pool)), other))
             .max()?;
         (load > own.saturating_add(own / 4)).then_some(largest)
     }
@@ -360,63 +460,68 @@ impl Ledger {
         &self,
         tenant: &Tenant,
         pool: Pool,
-        spares_busy: bool,
-    ) -> impl Iterator<Item = (u64, u64)> {
+        evictable: Evictable,
+    ) -> impl Iterator<Item = Candidate> {
         let holdings = self.tenants.get(tenant);
-        let idle_first = spares_busy || pool == Pool::Sockets;
-        let idle = holdings
-            .filter(|_| idle_first)
-            .into_iter()
-            .flat_map(|it| &it.idle);
-        let others = holdings
-            .filter(|_| !spares_busy)
-            .into_iter()
-            .flat_map(|it| &it.by_size);
+        let idle_first = evictable == Evictable::Idle || pool == Pool::Sockets;
+        let mut idle = None;
+        let mut by_size = None;
+        if let Some(holdings) = holdings {
+            if idle_first {
+                idle = Some(holdings.idle.ids());
+            }
+            if evictable == Evictable::All {
+                by_size = Some(holdings.by_size.ids());
+            }
+        }
+
+        // Both rankings have the idle accounts, which must not be returned twice.
         let is_busy = |id: &u64| self.entry(*id).is_some_and(|entry| entry.requests > 0);
-        let others = others
-            .map(|(_, id)| *id)
+        let others = by_size
+            .into_iter()
+            .flatten()
             .filter(move |id| !idle_first || is_busy(id));
-        let ids = idle.map(|(_, id)| *id).chain(others);
-        ids.filter_map(move |id| Some((id, self.entry(id)?.held(pool))).filter(|it| it.1 > 0))
+        idle.into_iter()
+            .flatten()
+            .chain(others)
+            .filter_map(move |id| {
+                let held = self.entry(id)?.held(pool);
+                (held > 0).then_some(Candidate { id, held })
+            })
     }
 
     /// Records a request of this tenant.
     pub(crate) fn mark_active(&mut self, tenant: &Tenant) {
-        self.rotate_activity();
-        if !self.active.0.contains(tenant) {
-            self.active.0.insert(tenant.clone());
+        self.activity.rotate();
+        if !self.activity.tenants.contains(tenant) {
+            self.activity.tenants.insert(tenant.clone());
         }
     }
 
     /// How many tenants other than this one have recently sent a request.
     pub(crate) fn rivals(&mut self, tenant: &Tenant) -> usize {
-        self.rotate_activity();
-        let (current, _, previous) = &self.active;
+        self.activity.rotate();
+        let current = &self.activity.tenants;
         let others = current.len() - usize::from(current.contains(tenant));
-        others.max(previous.saturating_sub(1))
+        others.max(self.activity.previous_count.saturating_sub(1))
     }
+}
 
-    fn rotate_activity(&mut self) {
-        let (current, since, previous) = &mut self.active;
-        let elapsed = since.elapsed();
-        if elapsed >= ACTIVITY_WINDOW {
-            *previous = if elapsed < 2 * ACTIVITY_WINDOW {
-                current.len()
-            } else {
-                0
-            };
-            *since += elapsed;
-            current.clear();
-        }
+/// What a tenant holds, as it counts in a comparison with other tenants.
+fn weighted(tenant: &Tenant, held: u64) -> u64 {
+    if *tenant == Tenant::Anonymous {
+        held.saturating_mul(ANONYMOUS_WEIGHT)
+    } else {
+        held
     }
 }
 
 /// The first accounts that together hold `needed`; `None` if all of them hold less.
-fn take_until(needed: u64, mut accounts: impl Iterator<Item = (u64, u64)>) -> Option<Vec<u64>> {
+fn take_until(needed: u64, mut candidates: impl Iterator<Item = Candidate>) -> Option<Vec<u64>> {
     let mut plan = Vec::new();
     let mut freed = 0_u64;
     while freed < needed {
-        let (id, held) = accounts.next()?;
+        let Candidate { id, held } = candidates.next()?;
         freed = freed.saturating_add(held);
         plan.push(id);
     }

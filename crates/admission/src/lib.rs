@@ -29,7 +29,7 @@ use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
 use tokio::time::Instant;
 
-pub use self::budget::{Account, Budget, Permit};
+pub use self::budget::{Account, Budget, OnShortage, Permit};
 pub use self::process_memory::{HIGH_PERCENT, ProcessMemory, REFUSAL_PERCENT};
 pub use self::queue::{WORK_UNITS_MAX, WorkPermit};
 pub use self::scheduler::Scheduled;
@@ -104,7 +104,7 @@ struct Shortages {
 }
 
 impl Admission {
-    /// Nothing is in use yet.
+    /// Creates the admission control of a node, with all of `capacity` free.
     pub fn new(
         capacity: Capacity,
         memory: ProcessMemory,
@@ -114,17 +114,12 @@ impl Admission {
         metrics.admission.memory_max.set(capacity.memory_bytes);
         metrics.machine.memory_max.set(memory.max_bytes);
         metrics.admission.sockets_max.set(capacity.sockets);
-        let ledger = Mutex::new(Ledger::new(capacity));
-        let memory = Arc::new(memory);
-        let queues = Queues::default();
-        let lanes = Lanes::default();
-        let shortages = Mutex::default();
         Self(Arc::new(Shared {
-            ledger,
-            memory,
-            queues,
-            lanes,
-            shortages,
+            ledger: Mutex::new(Ledger::new(capacity)),
+            memory: Arc::new(memory),
+            queues: Queues::default(),
+            lanes: Lanes::default(),
+            shortages: Mutex::default(),
             metrics,
             tasks,
         }))
@@ -147,11 +142,8 @@ impl Admission {
 
     /// Updates the gauges.
     pub fn update_metrics(&self) {
-        self.0
-            .metrics
-            .machine
-            .memory
-            .set(self.0.memory.used_bytes().unwrap_or_default());
+        let used_bytes = self.0.memory.used_bytes().unwrap_or_default();
+        self.0.metrics.machine.memory.set(used_bytes);
         let ledger = lock(&self.0.ledger);
         let metrics = &self.0.metrics.admission;
         metrics.memory.set(ledger.used(Pool::Memory));
@@ -168,10 +160,10 @@ impl Admission {
             tenant: tenant.clone(),
             at,
         };
-        if shortages
+        let is_warning_due = shortages
             .warned_at
-            .is_none_or(|warned_at| at - warned_at >= WARNING_INTERVAL)
-        {
+            .is_none_or(|warned_at| at - warned_at >= WARNING_INTERVAL);
+        if is_warning_due {
             shortages.warned_at = Some(at);
             tracing::warn!(
                 event = "overloaded",

@@ -15,7 +15,7 @@ pub const HIGH_PERCENT: u64 = 75;
 pub const REFUSAL_PERCENT: u64 = 80;
 /// From this part of the limit on, the kernel is about to kill the process.
 const CRITICAL_PERCENT: u64 = 90;
-/// After refusals for this long, the memory does not belong to requests.
+/// If refusing requests for this long has freed no memory, then requests are not what holds it.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Below this part of the limit, there is room to load a state.
 const RELEASED_PERCENT: u64 = 40;
@@ -28,15 +28,24 @@ const SAMPLE_MAX_AGE: Duration = Duration::from_millis(5);
 pub struct ProcessMemory {
     pub(crate) max_bytes: u64,
     measure: Box<dyn Fn() -> Option<u64> + Send + Sync>,
-    sample: Mutex<(Instant, Option<u64>)>,
+    sample: Mutex<Sample>,
     warned_at: Mutex<Option<Instant>>,
+}
+
+/// The last measurement.
+struct Sample {
+    taken_at: Instant,
+    used_bytes: Option<u64>,
 }
 
 impl ProcessMemory {
     /// `measure` returns the bytes in use, or `None` if the system does not tell. A `max_bytes` of
     /// 0 is no limit.
     pub fn new(max_bytes: u64, measure: impl Fn() -> Option<u64> + Send + Sync + 'static) -> Self {
-        let sample = Mutex::new((Instant::now(), measure()));
+        let sample = Mutex::new(Sample {
+            taken_at: Instant::now(),
+            used_bytes: measure(),
+        });
         Self {
             max_bytes,
             measure: Box::new(measure),
@@ -45,24 +54,33 @@ impl ProcessMemory {
         }
     }
 
-    /// `None` if the system does not tell.
+    /// The bytes that the process uses; `None` if the system does not tell.
     pub fn used_bytes(&self) -> Option<u64> {
         let now = Instant::now();
         let mut sample = lock(&self.sample);
-        if now >= sample.0 + SAMPLE_MAX_AGE {
-            *sample = (now, (self.measure)());
+        if now >= sample.taken_at + SAMPLE_MAX_AGE {
+            *sample = Sample {
+                taken_at: now,
+                used_bytes: (self.measure)(),
+            };
         }
-        sample.1
+        sample.used_bytes
     }
 
+    /// The bytes that the process uses, if they are at least `percent` of its limit.
     fn used_bytes_from(&self, percent: u64) -> Option<u64> {
-        self.used_bytes()
-            .filter(|it| self.max_bytes > 0 && *it >= self.max_bytes / 100 * percent)
+        let used_bytes = self.used_bytes()?;
+        let is_reached = self.max_bytes > 0 && used_bytes >= self.max_bytes / 100 * percent;
+        is_reached.then_some(used_bytes)
+    }
+
+    fn uses_at_least(&self, percent: u64) -> bool {
+        self.used_bytes_from(percent).is_some()
     }
 
     /// Whether the process uses at least [`HIGH_PERCENT`] of its limit.
     pub fn is_high(&self) -> bool {
-        self.used_bytes_from(HIGH_PERCENT).is_some()
+        self.uses_at_least(HIGH_PERCENT)
     }
 
     /// Waits until refusals have not helped: memory stays near the limit, or it grows further on a
@@ -72,7 +90,8 @@ impl ProcessMemory {
         while self.is_high() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // A few requests pass whenever memory dips below the threshold, so that resets nothing.
+        // Whenever memory dips below `REFUSAL_PERCENT`, a few requests pass and raise it again. So
+        // the time is reset only below `HIGH_PERCENT`.
         let mut refused_for = Duration::ZERO;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -82,7 +101,7 @@ impl ProcessMemory {
                 refused_for = Duration::ZERO;
             }
             if refused_for >= REFUSAL_TIMEOUT
-                || (self.used_bytes_from(CRITICAL_PERCENT).is_some() && is_follower())
+                || (self.uses_at_least(CRITICAL_PERCENT) && is_follower())
             {
                 return;
             }
@@ -91,7 +110,7 @@ impl ProcessMemory {
 
     /// Waits until the kernel is about to kill the process.
     pub async fn wait_until_critical(&self) {
-        while self.used_bytes_from(CRITICAL_PERCENT).is_none() {
+        while !self.uses_at_least(CRITICAL_PERCENT) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -99,7 +118,7 @@ impl ProcessMemory {
     /// Waits a few seconds at most until the allocator has returned the pages of a dropped state.
     pub async fn wait_until_released(&self) {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
-        while self.used_bytes_from(RELEASED_PERCENT).is_some() && Instant::now() < deadline {
+        while self.uses_at_least(RELEASED_PERCENT) && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

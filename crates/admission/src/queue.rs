@@ -26,7 +26,42 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const UNUSED_QUEUES_MAX: usize = 256;
 
 #[derive(Default)]
-pub(crate) struct Queues(Mutex<BTreeMap<(Tenant, Class, bool), Arc<Queue>>>);
+pub(crate) struct Queues(Mutex<BTreeMap<QueueKey, Arc<Queue>>>);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct QueueKey {
+    tenant: Tenant,
+    class: Class,
+    kind: QueueKind,
+}
+
+/// What waits in a queue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum QueueKind {
+    /// Writes and forwarded requests.
+    Work,
+    /// Long reads.
+    Scans,
+}
+
+impl QueueKind {
+    /// The units that may be in flight.
+    const fn capacity(self) -> u32 {
+        match self {
+            Self::Work => WORK_UNITS_MAX,
+            Self::Scans => SCANS_MAX,
+        }
+    }
+}
+
+impl From<QueueKind> for Resource {
+    fn from(kind: QueueKind) -> Self {
+        match kind {
+            QueueKind::Work => Self::Work,
+            QueueKind::Scans => Self::Scans,
+        }
+    }
+}
 
 struct Queue {
     units: Arc<Semaphore>,
@@ -39,14 +74,19 @@ struct Queue {
 #[must_use]
 pub struct WorkPermit {
     _units: Option<OwnedSemaphorePermit>,
-    /// For heavy work while others are active: its queue, and its start.
-    heavy: Option<(Arc<Queue>, Instant)>,
+    heavy: Option<HeavyWork>,
+}
+
+/// Work with a high cost that runs while other tenants are active.
+struct HeavyWork {
+    queue: Arc<Queue>,
+    started: Instant,
 }
 
 impl Drop for WorkPermit {
-    /// The other tenants get as much time as the work has taken.
+    /// Pauses the queue after heavy work, so that other tenants get as much time as it has taken.
     fn drop(&mut self) {
-        if let Some((queue, started)) = &self.heavy {
+        if let Some(HeavyWork { queue, started }) = &self.heavy {
             *lock(&queue.paused_until) = Some(Instant::now() + started.elapsed().min(PAUSE_MAX));
         }
     }
@@ -56,58 +96,74 @@ impl Queues {
     /// Waits for `cost` units, first come, first served. `None` at the deadline.
     pub(crate) async fn acquire(
         &self,
-        (tenant, class, resource): (&Tenant, Class, Resource),
+        tenant: &Tenant,
+        class: Class,
+        kind: QueueKind,
         cost: u64,
         rivals: usize,
         deadline: Instant,
     ) -> Option<WorkPermit> {
-        let is_scan = resource == Resource::Scans;
-        let capacity = if is_scan { SCANS_MAX } else { WORK_UNITS_MAX };
-        let queue = self.find((tenant.clone(), class, is_scan), capacity);
-        let factor = match rivals as u64 {
-            0 => 1,
-            rivals => CONTENTION_FACTOR
-                .saturating_mul(rivals + 1)
-                .min(CONTENTION_FACTOR_MAX),
-        };
-        let units = u32::try_from(cost.saturating_mul(factor))
+        let capacity = kind.capacity();
+        let queue = self.find(QueueKey {
+            tenant: tenant.clone(),
+            class,
+            kind,
+        });
+        let units = u32::try_from(cost.saturating_mul(contention_factor(rivals)))
             .unwrap_or(capacity)
             .min(capacity);
         let permit = if let Ok(permit) = queue.units.clone().try_acquire_many_owned(units) {
             permit
         } else {
-            // Boxed: keeps the future of a request small.
+            // Boxed: keeps the future of a request small. The semaphore is never closed, so only
+            // the deadline ends the wait without a permit.
             let permit = timeout_at(deadline, queue.units.clone().acquire_many_owned(units));
             Box::pin(permit).await.ok()?.ok()?
         };
+
         let paused_until = lock(&queue.paused_until).filter(|until| *until > Instant::now());
         if let Some(until) = paused_until {
             Box::pin(timeout_at(deadline, sleep_until(until)))
                 .await
                 .ok()?;
         }
+
         let is_heavy = rivals > 0 && cost >= u64::from(capacity / 4);
         Some(WorkPermit {
             _units: Some(permit),
-            heavy: is_heavy.then(|| (queue, Instant::now())),
+            heavy: is_heavy.then(|| HeavyWork {
+                queue,
+                started: Instant::now(),
+            }),
         })
     }
 
-    fn find(&self, key: (Tenant, Class, bool), capacity: u32) -> Arc<Queue> {
+    /// Returns the queue with this key, and creates it if necessary.
+    fn find(&self, key: QueueKey) -> Arc<Queue> {
         let mut queues = lock(&self.0);
         if let Some(queue) = queues.get(&key) {
             return queue.clone();
         }
         if queues.len() >= UNUSED_QUEUES_MAX {
-            queues.retain(|_, it| Arc::strong_count(it) > 1 || Arc::strong_count(&it.units) > 1);
+            queues.retain(|_, queue| {
+                Arc::strong_count(queue) > 1 || Arc::strong_count(&queue.units) > 1
+            });
         }
-        let units = Arc::new(Semaphore::new(capacity as usize));
-        queues
-            .entry(key)
-            .or_insert(Arc::new(Queue {
-                units,
-                paused_until: Mutex::default(),
-            }))
-            .clone()
+        let queue = Arc::new(Queue {
+            units: Arc::new(Semaphore::new(key.kind.capacity() as usize)),
+            paused_until: Mutex::default(),
+        });
+        queues.insert(key, queue.clone());
+        queue
     }
+}
+
+/// What costs are multiplied by while this many other tenants are active.
+fn contention_factor(rivals: usize) -> u64 {
+    if rivals == 0 {
+        return 1;
+    }
+    CONTENTION_FACTOR
+        .saturating_mul(rivals as u64 + 1)
+        .min(CONTENTION_FACTOR_MAX)
 }

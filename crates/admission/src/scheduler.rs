@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::{Admission, Class, Tenant};
 
-/// A shorter slice would split the batches of writes.
+/// How long a lane may poll before it yields. A shorter slice would split the batches of writes.
 const SLICE: Duration = Duration::from_millis(4);
 /// Watches and streams have smaller slices and batches. This leaves time for writes.
 const LONG_LIVED_DIVISOR: u32 = 4;
@@ -31,7 +31,8 @@ const CONTENTION_DIVISOR: u32 = 32;
 const POLL_OVERHEAD: Duration = Duration::from_micros(10);
 /// How many futures are woken for a slice.
 const WAKE_BATCH: u32 = 128;
-/// A poll cannot be interrupted. After a slice as long as this, a lane with rivals pauses as long.
+/// A poll cannot be interrupted, so a slice can overrun. If a slice took at least this long and
+/// other tenants are active, the lane pauses for as long as the slice took.
 const LONG_SLICE: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// From this number of lanes on, the unused ones are dropped.
@@ -39,7 +40,15 @@ const UNUSED_LANES_MAX: usize = 256;
 
 /// The lanes of all threads.
 #[derive(Default)]
-pub(crate) struct Lanes(Mutex<HashMap<(Id, Tenant, Class), Arc<Lane>>>);
+pub(crate) struct Lanes(Mutex<HashMap<LaneKey, Arc<Lane>>>);
+
+#[derive(PartialEq, Eq, Hash)]
+struct LaneKey {
+    /// Identifies the thread, because each thread has its own runtime.
+    runtime: Id,
+    tenant: Tenant,
+    class: Class,
+}
 
 struct Lane {
     tenant: Tenant,
@@ -53,11 +62,12 @@ struct LaneState {
     slice: u64,
     /// Whether other tenants were active at its start.
     is_contended: bool,
-    /// Of the current slice.
+    /// The time that polls have taken in the current slice.
     spent: Duration,
     /// The waiting futures, oldest first. Each is woken by dropping its sender.
     waiting: VecDeque<oneshot::Sender<Infallible>>,
-    /// How many of them were woken for this slice in vain. They stay in front.
+    /// How many of them were woken for this slice, but found it used up. They stay at the front of
+    /// the queue.
     requeued: usize,
     /// Whether a task runs [`Lane::resume_in_batches`].
     is_throttled: bool,
@@ -66,27 +76,29 @@ struct LaneState {
 impl Lanes {
     fn find(&self, tenant: &Tenant, class: Class) -> Arc<Lane> {
         let mut lanes = lock(&self.0);
-        let key = (Handle::current().id(), tenant.clone(), class);
+        let key = LaneKey {
+            runtime: Handle::current().id(),
+            tenant: tenant.clone(),
+            class,
+        };
         if let Some(lane) = lanes.get(&key) {
             return lane.clone();
         }
         if lanes.len() >= UNUSED_LANES_MAX {
             lanes.retain(|_, lane| Arc::strong_count(lane) > 1);
         }
-        let tenant = tenant.clone();
-        let state = Mutex::default();
-        lanes
-            .entry(key)
-            .or_insert(Arc::new(Lane {
-                tenant,
-                class,
-                state,
-            }))
-            .clone()
+        let lane = Arc::new(Lane {
+            tenant: tenant.clone(),
+            class,
+            state: Mutex::default(),
+        });
+        lanes.insert(key, lane.clone());
+        lane
     }
 }
 
 impl Lane {
+    /// What [`SLICE`] and [`WAKE_BATCH`] are divided by in this lane.
     const fn divisor(&self, state: &LaneState) -> u32 {
         match self.class {
             _ if state.is_contended => CONTENTION_DIVISOR,
@@ -114,12 +126,10 @@ impl Lane {
     /// Wakes the next futures. False if none waits.
     fn start_slice(&self, is_contended: bool) -> bool {
         let mut state = lock(&self.state);
-        state.slice = state.slice + 1;
+        state.slice += 1;
         state.is_contended = is_contended;
-        let batch = state
-            .waiting
-            .len()
-            .min((WAKE_BATCH / self.divisor(&state)) as usize);
+        let batch_max = (WAKE_BATCH / self.divisor(&state)) as usize;
+        let batch = state.waiting.len().min(batch_max);
         state.spent = Duration::ZERO;
         state.requeued = 0;
         state.is_throttled = batch > 0;
@@ -161,13 +171,16 @@ impl Scheduled {
         result
     }
 
+    /// Ready if the lane has time left in its slice. Otherwise queues the future for a later one.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             let was_resumed = self.wait.is_some();
             if let Some(wait) = &mut self.wait {
+                // Nothing is ever sent: the lane wakes the future by dropping the sender.
                 let _ = ready!(Pin::new(wait).poll(cx));
                 self.wait = None;
             }
+
             let mut state = lock(&self.lane.state);
             if was_resumed {
                 self.resumed_in = Some(state.slice);
@@ -176,6 +189,7 @@ impl Scheduled {
             if has_turn && state.spent < SLICE / self.lane.divisor(&state) {
                 return Poll::Ready(());
             }
+
             let (sender, receiver) = oneshot::channel();
             self.wait = Some(receiver);
             if was_resumed {
@@ -186,7 +200,8 @@ impl Scheduled {
             } else {
                 state.waiting.push_back(sender);
             }
-            if !std::mem::replace(&mut state.is_throttled, true) {
+            if !state.is_throttled {
+                state.is_throttled = true;
                 drop(state);
                 let resume = self.lane.clone().resume_in_batches(self.admission.clone());
                 self.admission

@@ -21,7 +21,7 @@ pub enum Tenant {
 }
 
 impl From<IpAddr> for Tenant {
-    /// One IPv6 host may have a whole /64.
+    /// IPv6 addresses are reduced to their /64 prefix, because one host may have all of it.
     fn from(address: IpAddr) -> Self {
         Self::Address(match address.to_canonical() {
             IpAddr::V6(host) if !host.is_loopback() => {
@@ -43,7 +43,7 @@ impl From<PrincipalName> for Tenant {
 }
 
 impl Tenant {
-    /// The tenant of clients that is displayed like this.
+    /// Parses the text that `Display` gives for a token, a certificate or an address.
     pub fn parse_client(text: &str) -> Option<Self> {
         match text.split_once(':')? {
             ("token", name) => name.parse().ok().map(Self::Token),
@@ -92,7 +92,7 @@ impl Class {
     pub fn from_name(name: &str) -> Option<Self> {
         [Self::LongLived, Self::Regular, Self::Critical]
             .into_iter()
-            .find(|it| it.as_str() == name)
+            .find(|class| class.as_str() == name)
     }
 
     /// Up to which total this class may fill a pool.

@@ -30,7 +30,7 @@ fn tenant(name: &str) -> Tenant {
 /// A connection with a request in progress.
 fn request(admission: &Admission, name: &str, class: Class) -> (Account, Budget, Permit) {
     let account = admission.open_account(Tenant::Anonymous);
-    let busy = account.begin_request(1, true).unwrap();
+    let busy = account.begin_request(1, OnShortage::Overdraw).unwrap();
     (account.clone(), account.budget(tenant(name), class), busy)
 }
 
@@ -111,7 +111,7 @@ async fn busy_anonymous_connections_keep_nobody_out_and_nodes_are_never_evicted(
         let account = admission.open_account(Tenant::Anonymous);
         let permits = (
             account.admit_connection(1).unwrap(),
-            account.begin_request(1, false),
+            account.begin_request(1, OnShortage::Refuse),
         );
         (account, permits)
     };
@@ -130,7 +130,7 @@ async fn busy_anonymous_connections_keep_nobody_out_and_nodes_are_never_evicted(
 #[tokio::test]
 async fn an_anonymous_connection_ends_when_it_exceeds_its_allowance() {
     let account = admission().open_account(Tenant::Anonymous);
-    let _requests = account.begin_request(2 * MIB, false).unwrap();
+    let _requests = account.begin_request(2 * MIB, OnShortage::Refuse).unwrap();
     drop(account.budget(Tenant::Anonymous, Class::Critical));
     assert!(is_evicted(&account));
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 use axum::Error;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, header};
-use bitacora_admission::{Admission, Exhausted, Permit, Tenant};
+use bitacora_admission::{Admission, Exhausted, OnShortage, Permit, Tenant};
 use bitacora_config::LimitsConfig;
 use bitacora_os::clock::Clock;
 use bitacora_os::lock;
@@ -300,7 +300,12 @@ impl Server {
         // A handler copies the parameters, and a forwarded request the headers.
         let bytes = REQUEST_BYTES + 4 * target + 2 * headers.sum::<usize>();
         let is_exempt = is_peer_message(request) && self.trust(state).1;
-        state.client.account.begin_request(bytes, is_exempt)
+        let on_shortage = if is_exempt {
+            OnShortage::Overdraw
+        } else {
+            OnShortage::Refuse
+        };
+        state.client.account.begin_request(bytes, on_shortage)
     }
 
     /// Serves a request, which holds its permit until the whole response is consumed.
