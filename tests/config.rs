@@ -13,8 +13,8 @@ use std::time::Duration;
 use bitacora_config::load::{ServeArgs, load};
 use bitacora_config::options::OPTIONS;
 use bitacora_config::{
-    Bootstrap, Config, InsecureMode, LimitsConfig, LogConfig, LogFormat, TelemetryConfig,
-    TimingConfig, docgen,
+    Bootstrap, CertificateFiles, Config, InsecureMode, LimitsConfig, LogConfig, LogFormat,
+    TelemetryConfig, TimingConfig, docgen,
 };
 use clap::{ArgMatches, Args, FromArgMatches};
 
@@ -387,7 +387,11 @@ fn inconsistent_security_options_are_refused() {
     let own = from_environment(&[secret, certificate, key])
         .security
         .custom_certificate;
-    assert_eq!(own, Some(("a.pem".into(), "a.key".into())));
+    let expected = CertificateFiles {
+        chain: "a.pem".into(),
+        key: "a.key".into(),
+    };
+    assert_eq!(own, Some(expected));
 }
 
 #[test]

@@ -76,8 +76,8 @@ fn config_toml(config: &Config) -> String {
     let security = &config.security;
     text("cluster_secret_file", &path(security.secret_file.as_ref()));
     let own = security.custom_certificate.as_ref();
-    text("tls_cert", &path(own.map(|(certificate, _)| certificate)));
-    text("tls_key", &path(own.map(|(_, key)| key)));
+    text("tls_cert", &path(own.map(|files| &files.chain)));
+    text("tls_key", &path(own.map(|files| &files.key)));
     text("client_ca", &path(config.security.client_ca.as_ref()));
     text(
         "credentials_file",

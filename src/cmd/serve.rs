@@ -40,7 +40,7 @@ pub struct ServeCommand {
 
 fn variables_help() -> String {
     let lines = legacy_env::VARIABLES
-        .map(|(name, text)| format!("  {name:<18}  {text}"))
+        .map(|legacy_env::Variable { name, help }| format!("  {name:<18}  {help}"))
         .join("\n");
     format!(
         "Variables of the original Python program (guía en español: docs/es/README.md):\n{lines}"

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bitacora_config::{Config, InsecureMode, SecurityConfig};
 use bitacora_os::Os;
-use bitacora_security::keyring::{Expiries, KeyFiles, Keyring, KeyringError, RELOAD_INTERVAL};
+use bitacora_security::keyring::{
+    CertificateFiles, Expiries, KeyFiles, Keyring, KeyringError, PlaintextPeers, RELOAD_INTERVAL,
+};
 use bitacora_security::secret::is_world_accessible;
 use bitacora_tasks::{OnError, Tasks};
 use bitacora_telemetry::Metrics;
@@ -44,7 +46,10 @@ pub(super) fn open(
     } = config.security.clone();
     let files = KeyFiles {
         secret,
-        custom_certificate,
+        custom_certificate: custom_certificate.map(|files| CertificateFiles {
+            chain: files.chain,
+            key: files.key,
+        }),
         client_ca,
     };
     let names = config
@@ -52,7 +57,11 @@ pub(super) fn open(
         .hosts()
         .chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned))
         .collect();
-    let keyring = Keyring::open(files, names, insecure == InsecureMode::All, os.clone())?;
+    let plaintext = match insecure {
+        InsecureMode::All => PlaintextPeers::Allowed,
+        InsecureMode::Off | InsecureMode::Clients => PlaintextPeers::Refused,
+    };
+    let keyring = Keyring::open(files, names, plaintext, os.clone())?;
     update_expiry_metric(&keyring, metrics);
     Ok(Some(keyring))
 }

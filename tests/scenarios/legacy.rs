@@ -430,7 +430,8 @@ fn the_help_of_serve_names_the_variables() {
         .unwrap()
         .stdout;
     let help = String::from_utf8(help).unwrap();
-    for (name, _) in bitacora_config::legacy_env::VARIABLES {
+    for variable in bitacora_config::legacy_env::VARIABLES {
+        let name = variable.name;
         assert!(help.contains(name), "{name}");
     }
 }

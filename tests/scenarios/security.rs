@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bitacora::api;
 use bitacora_os::Os;
 use bitacora_peer::Rpc;
-use bitacora_security::keyring::{KeyFiles, Keyring};
+use bitacora_security::keyring::{KeyFiles, Keyring, PlaintextPeers};
 use bitacora_security::token::TokenText;
 use serde_json::{Value as Json, json};
 
@@ -401,7 +401,7 @@ fn peer_tls_config(cluster: &Cluster, secret: &str) -> Arc<rustls::ClientConfig>
         custom_certificate: None,
         client_ca: None,
     };
-    let keyring = Keyring::open(files, Vec::new(), false, Os::system()).unwrap();
+    let keyring = Keyring::open(files, Vec::new(), PlaintextPeers::Refused, Os::system()).unwrap();
     Arc::new(keyring.current_tls().peer_client_config())
 }
 

@@ -40,22 +40,7 @@ pub fn parse(text: &str) -> Result<Vec<Declaration>, String> {
     let File {
         tokens,
         certificates,
-    } = toml::from_str(text).map_err(|error| {
-        let offset = error.span().map_or(0, |span| span.start);
-        let is_dotted = text
-            .get(..offset)
-            .is_some_and(|before| before.ends_with('.'));
-        let advice = if is_dotted {
-            "; a name with dots needs quotes"
-        } else {
-            ""
-        };
-        format!(
-            "line {}: {}{advice}",
-            crate::load::line_number(text, offset),
-            error.message()
-        )
-    })?;
+    } = toml::from_str(text).map_err(|error| describe_syntax_error(text, &error))?;
     if !certificates.contains_key("*")
         && let Some(name) = certificates.keys().find(|name| name.contains('*'))
     {
@@ -72,11 +57,25 @@ pub fn parse(text: &str) -> Result<Vec<Declaration>, String> {
     certificates.chain(tokens).collect()
 }
 
+fn describe_syntax_error(text: &str, error: &toml::de::Error) -> String {
+    let offset = error.span().map_or(0, |span| span.start);
+    let line = crate::load::line_number(text, offset);
+    let is_dotted = text
+        .get(..offset)
+        .is_some_and(|before| before.ends_with('.'));
+    let advice = if is_dotted {
+        "; a name with dots needs quotes"
+    } else {
+        ""
+    };
+    format!("line {line}: {}{advice}", error.message())
+}
+
 fn token(name: &str, table: Table) -> Result<Declaration, String> {
     let name = name
         .parse::<TokenName>()
         .map_err(|error| error.to_string())?;
-    // No URL could name the last two, to revoke them.
+    // A token named `.` or `..` could not be revoked, because no URL path can contain its name.
     if name == TokenName::admin() || matches!(name.as_str(), "." | "..") {
         return Err("this name is reserved; use another one".to_owned());
     }
@@ -91,12 +90,12 @@ fn certificate(common_name: &str, table: Table) -> Result<Declaration, String> {
     if table.admin || table.token_file.is_some() {
         return Err("a certificate can only have read, write and metrics".to_owned());
     }
-    // Such a table would limit nobody, and the certificate that was meant would keep all keys.
-    if ["cert:", "CN=", "/CN="]
+    // A name with a prefix or an escape matches no certificate. The certificate that the operator
+    // meant to limit would silently keep its access to all keys.
+    let has_prefix = ["cert:", "CN=", "/CN="]
         .iter()
-        .any(|prefix| common_name.starts_with(prefix))
-        || common_name.contains('%')
-    {
+        .any(|prefix| common_name.starts_with(prefix));
+    if has_prefix || common_name.contains('%') {
         return Err(
             "expected only the common name, without cert:, CN= or escapes like %20".to_owned(),
         );
@@ -116,8 +115,12 @@ impl Table {
             metrics,
             admin,
         } = self;
-        let prefixes =
-            |all: Vec<String>| all.into_iter().map(|it| it.into_bytes().into()).collect();
+        let prefixes = |texts: Vec<String>| {
+            texts
+                .into_iter()
+                .map(|text| text.into_bytes().into())
+                .collect()
+        };
         let rights = Rights {
             read: prefixes(read),
             write: prefixes(write),

@@ -19,33 +19,60 @@ use bitacora_types::NodeUrl;
 use super::validate::RawSettings;
 use super::{Bootstrap, DEFAULT_DATA_DIR, DEFAULT_LISTEN, TimingConfig};
 
-/// All variables, each with its text for `bitacora serve --help`.
-pub const VARIABLES: [(&str, &str); 9] = [
-    ("NODE_ID", "the name of this node"),
-    ("PUERTO", "its port [default: 5000]"),
-    (
-        "ES_LIDER",
-        "1 on the leader, 0 on followers; prints messages in Spanish",
-    ),
-    (
-        "SEGUIDORES",
-        "on the leader: the URLs of the followers, as a JSON list",
-    ),
-    ("URL_LIDER", "on a follower: the URL of the leader"),
-    (
-        "ARCHIVO_LOG",
-        "a text file with each write [default: registro_<NODE_ID>.log]",
-    ),
-    (
-        "MIN_CONFIRMACIONES_REQUERIDAS",
-        "followers that must confirm a write of /escribir",
-    ),
-    ("HEARTBEAT_INTERVAL", "seconds between heartbeats"),
-    (
-        "HEARTBEAT_TIMEOUT",
-        "seconds without a heartbeat until an election",
-    ),
+/// An environment variable of the legacy program.
+#[derive(Debug, Clone, Copy)]
+pub struct Variable {
+    pub name: &'static str,
+    /// Its text for `bitacora serve --help`.
+    pub help: &'static str,
+}
+
+/// All variables.
+pub const VARIABLES: [Variable; 9] = [
+    Variable {
+        name: "NODE_ID",
+        help: "the name of this node",
+    },
+    Variable {
+        name: "PUERTO",
+        help: "its port [default: 5000]",
+    },
+    Variable {
+        name: "ES_LIDER",
+        help: "1 on the leader, 0 on followers; prints messages in Spanish",
+    },
+    Variable {
+        name: "SEGUIDORES",
+        help: "on the leader: the URLs of the followers, as a JSON list",
+    },
+    Variable {
+        name: "URL_LIDER",
+        help: "on a follower: the URL of the leader",
+    },
+    Variable {
+        name: "ARCHIVO_LOG",
+        help: "a text file with each write [default: registro_<NODE_ID>.log]",
+    },
+    Variable {
+        name: "MIN_CONFIRMACIONES_REQUERIDAS",
+        help: "followers that must confirm a write of /escribir",
+    },
+    Variable {
+        name: "HEARTBEAT_INTERVAL",
+        help: "seconds between heartbeats",
+    },
+    Variable {
+        name: "HEARTBEAT_TIMEOUT",
+        help: "seconds without a heartbeat until an election",
+    },
 ];
+
+/// The role that `ES_LIDER` gives to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LegacyRole {
+    Leader,
+    Follower,
+}
 
 /// Maximum of the legacy heartbeat variables, in seconds.
 const SECONDS_MAX: f64 = 600.0;
@@ -60,12 +87,13 @@ pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut
         ),
         file => raw.journal = file.map(Into::into),
     }
-    if ["NODE_ID", "PUERTO", "ES_LIDER"]
+    let is_used = ["NODE_ID", "PUERTO", "ES_LIDER"]
         .iter()
-        .all(|name| legacy.get(name).is_none())
-    {
+        .any(|name| legacy.get(name).is_some());
+    if !is_used {
         return;
     }
+
     let port = legacy.port(raw);
     if legacy.get("PUERTO").is_some() {
         raw.set("listen", "environment PUERTO", format!("127.0.0.1:{port}"));
@@ -81,12 +109,13 @@ pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut
             format!("{DEFAULT_DATA_DIR}/{name}"),
         );
     }
+
     legacy.parse_bootstrap(raw);
-    if raw.legacy_is_leader == Some(true) {
+    if raw.legacy_role == Some(LegacyRole::Leader) {
         raw.set("preferred_leader", "environment ES_LIDER", "true");
     }
-    if raw.legacy_is_leader.is_some() {
-        // People read these lines, also through a pipe.
+    if raw.legacy_role.is_some() {
+        // In this mode the log output is for people, even if it goes through a pipe.
         raw.set("log_format", "environment ES_LIDER", "text");
     }
     legacy.confirmations(raw);
@@ -116,7 +145,7 @@ impl<'a> LegacyEnv<'a> {
         // port.
         let listen = self
             .get("BITACORA_LISTEN")
-            .filter(|it| !it.ends_with(&format!(":{port}")));
+            .filter(|listen| !listen.ends_with(&format!(":{port}")));
         if let Some(listen) = listen {
             let problem =
                 format!("expected the port of BITACORA_LISTEN, which is {listen}; found {port}");
@@ -128,10 +157,10 @@ impl<'a> LegacyEnv<'a> {
     fn parse_bootstrap(&self, raw: &mut RawSettings) {
         let followers = self.followers(raw);
         let leader = self.get("URL_LIDER").filter(|text| !text.is_empty());
-        let is_leader = match self.get("ES_LIDER") {
-            Some("1" | "true" | "True") => true,
-            Some("0" | "false" | "False") => false,
-            None if leader.is_some() => false,
+        let role = match self.get("ES_LIDER") {
+            Some("1" | "true" | "True") => LegacyRole::Leader,
+            Some("0" | "false" | "False") => LegacyRole::Follower,
+            None if leader.is_some() => LegacyRole::Follower,
             // Only a name or a port is set. Then `peers` lists the other nodes.
             None => return,
             Some(other) => {
@@ -142,16 +171,18 @@ impl<'a> LegacyEnv<'a> {
                 return;
             }
         };
-        raw.legacy_is_leader = self.get("ES_LIDER").map(|_| is_leader);
-        raw.legacy_bootstrap = match (is_leader, leader) {
-            (true, _) if followers.is_empty() => Some(Bootstrap::SingleNode),
-            (true, _) => Some(Bootstrap::LegacyLeader(followers)),
-            (false, None) => {
+        if self.get("ES_LIDER").is_some() {
+            raw.legacy_role = Some(role);
+        }
+        raw.legacy_bootstrap = match (role, leader) {
+            (LegacyRole::Leader, _) if followers.is_empty() => Some(Bootstrap::SingleNode),
+            (LegacyRole::Leader, _) => Some(Bootstrap::LegacyLeader(followers)),
+            (LegacyRole::Follower, None) => {
                 let problem = "expected the leader's URL, because ES_LIDER is 0; found none";
                 raw.add_error("environment URL_LIDER", problem);
                 None
             }
-            (false, Some(text)) => raw
+            (LegacyRole::Follower, Some(text)) => raw
                 .ok_or_add_error("environment URL_LIDER", text.parse())
                 .map(Bootstrap::LegacyFollower),
         };
@@ -206,17 +237,14 @@ impl<'a> LegacyEnv<'a> {
     fn heartbeats(&self, raw: &mut RawSettings) {
         let interval = self.seconds("HEARTBEAT_INTERVAL", raw);
         let timeout = self.seconds("HEARTBEAT_TIMEOUT", raw);
-        let (interval, timeout) = match (interval, timeout) {
+        let interval = match (interval, timeout) {
             (None, None) => return,
-            (Some(interval), None) => (interval, interval.saturating_mul(3)),
-            // Same ratio of timeout and interval as by default, but never a longer interval than
-            // the default.
-            (None, Some(timeout)) => (
-                TimingConfig::default().heartbeat_interval.min(timeout / 3),
-                timeout,
-            ),
-            (Some(interval), Some(timeout)) => (interval, timeout.max(interval.saturating_mul(3))),
+            (Some(interval), _) => interval,
+            // Three heartbeats fit into the timeout, but they are never rarer than by default.
+            (None, Some(timeout)) => TimingConfig::default().heartbeat_interval.min(timeout / 3),
         };
+        let timeout_min = interval.saturating_mul(3);
+        let timeout = timeout.map_or(timeout_min, |timeout| timeout.max(timeout_min));
         let longest = timeout.saturating_mul(2);
         let ms = |duration: Duration| format!("{}ms", duration.as_millis());
         raw.set(
@@ -241,7 +269,7 @@ impl<'a> LegacyEnv<'a> {
         let seconds = text
             .parse::<f64>()
             .ok()
-            .filter(|s| (0.001..=SECONDS_MAX).contains(s));
+            .filter(|seconds| (0.001..=SECONDS_MAX).contains(seconds));
         let expected = || format!("expected seconds from 0.001 to {SECONDS_MAX}, found {text:?}");
         let seconds =
             raw.ok_or_add_error(format!("environment {name}"), seconds.ok_or_else(expected));

@@ -279,11 +279,20 @@ pub struct SecurityConfig {
     /// `insecure`: whether clients need no token, and nodes no secret.
     pub insecure: InsecureMode,
     /// `tls_cert` and `tls_key`: the certificate that clients see. `None`: the node issues its own.
-    pub custom_certificate: Option<(PathBuf, PathBuf)>,
+    pub custom_certificate: Option<CertificateFiles>,
     /// `client_ca`: the authorities whose certificates authenticate clients.
     pub client_ca: Option<PathBuf>,
     /// `credentials_file`: see [`credentials`].
     pub credentials_file: Option<PathBuf>,
+}
+
+/// The files of a certificate that the operator provides.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFiles {
+    /// `tls_cert`: the certificate chain.
+    pub chain: PathBuf,
+    /// `tls_key`: the private key.
+    pub key: PathBuf,
 }
 
 /// Which callers may use plain HTTP without authentication.
@@ -392,7 +401,7 @@ impl Default for TelemetryConfig {
     }
 }
 
-/// `memory_max_bytes` divided by the part of it that the index may take.
+/// The bytes of `memory_max_bytes` that a node needs for each byte of its index.
 pub const MEMORY_PER_STATE_BYTE: u64 = 4;
 
 /// Minimum of `memory_max_bytes`.
@@ -410,11 +419,13 @@ pub const DEFAULT_NODE_NAME: &str = "node1";
 
 /// What to tell the operator if the index takes more than its part of `memory_max_bytes`.
 pub fn describe_oversized_state(state_bytes: u64, state_max_bytes: u64) -> String {
-    let [needed_mib, max_mib] = [state_bytes, state_max_bytes].map(|bytes| {
+    let memory_mib = |bytes: u64| {
         bytes
             .saturating_mul(MEMORY_PER_STATE_BYTE)
             .div_ceil(1 << 20)
-    });
+    };
+    let needed_mib = memory_mib(state_bytes);
+    let max_mib = memory_mib(state_max_bytes);
     format!(
         "the index of keys takes at least {} MiB, which needs a memory limit (memory_max_bytes) \
          above {needed_mib} MiB, but it is {max_mib} MiB here. Such a node refuses new keys, and \

@@ -167,6 +167,7 @@ fn build(
     validate::build_config(raw)
 }
 
+/// The number of the line that has the byte at `offset`, counted from 1.
 pub(crate) fn line_number(text: &str, offset: usize) -> usize {
     text.bytes()
         .take(offset)
@@ -218,7 +219,9 @@ fn file_value(row: &OptionSpec, value: &DeValue<'_>) -> Result<String, String> {
         (Switch(_), DeValue::Boolean(on)) => return Ok(on.to_string()),
         (Number(..) | Size(..), DeValue::Integer(number)) => {
             let parsed = i128::from_str_radix(number.as_str(), number.radix());
-            return Ok(parsed.map_or_else(|_| number.as_str().to_owned(), |it| it.to_string()));
+            return Ok(
+                parsed.map_or_else(|_| number.as_str().to_owned(), |parsed| parsed.to_string())
+            );
         }
         (Size(..) | Time(..), _) => format!("{}, in quotes", row.describe_values()),
         (Text(_), _) => format!("a quoted string ({})", row.value_name),
@@ -230,9 +233,10 @@ fn file_value(row: &OptionSpec, value: &DeValue<'_>) -> Result<String, String> {
 
 fn collect_environment(environment: &EnvVars, raw: &mut RawSettings) {
     for (variable, value) in environment {
-        let other = NON_OPTION_VARIABLES.contains(&variable.as_str())
-            || is_service_link_variable(variable, value);
-        if !variable.starts_with(ENV_PREFIX) || other {
+        let is_option = variable.starts_with(ENV_PREFIX)
+            && !NON_OPTION_VARIABLES.contains(&variable.as_str())
+            && !is_service_link_variable(variable, value);
+        if !is_option {
             continue;
         }
         let origin = format!("environment {variable}");
@@ -250,13 +254,15 @@ fn collect_environment(environment: &EnvVars, raw: &mut RawSettings) {
 /// `BITACORA_PORT_5000_TCP_ADDR` and `BITACORA_SERVICE_HOST` in containers if a service is named
 /// `bitacora…`.
 fn is_service_link_variable(variable: &str, value: &str) -> bool {
-    let ends = |suffixes: &[&str]| suffixes.iter().any(|suffix| variable.ends_with(suffix));
-    let address = value.starts_with("tcp://") || value.starts_with("udp://");
-    let protocol = variable.contains("_TCP_") || variable.contains("_UDP_");
-    (address && ends(&["_PORT", "_TCP", "_UDP"]))
-        || (protocol && ends(&["_ADDR", "_PORT", "_PROTO"]))
-        || variable.contains("_SERVICE_PORT")
-        || ends(&["_SERVICE_HOST"])
+    let ends_with_any =
+        |suffixes: &[&str]| suffixes.iter().any(|suffix| variable.ends_with(suffix));
+    let has_address = value.starts_with("tcp://") || value.starts_with("udp://");
+    let names_protocol = variable.contains("_TCP_") || variable.contains("_UDP_");
+
+    let is_address = has_address && ends_with_any(&["_PORT", "_TCP", "_UDP"]);
+    let is_address_part = names_protocol && ends_with_any(&["_ADDR", "_PORT", "_PROTO"]);
+    let is_service = variable.contains("_SERVICE_PORT") || variable.ends_with("_SERVICE_HOST");
+    is_address || is_address_part || is_service
 }
 
 /// The error for an unknown option, with the closest known name.
@@ -265,7 +271,11 @@ fn unknown_option_message(name: &str, option_name: impl Fn(&OptionSpec) -> Strin
     let nearest = known
         .map(|known| (strsim::levenshtein(name, &known), known))
         .min();
-    let nearest = nearest.filter(|(distance, _)| *distance <= 2 + name.len() / 4);
-    let suggestion = nearest.map(|(_, known)| format!("; did you mean {known}?"));
-    format!("unknown option{}", suggestion.unwrap_or_default())
+    let distance_max = 2 + name.len() / 4;
+    match nearest {
+        Some((distance, known)) if distance <= distance_max => {
+            format!("unknown option; did you mean {known}?")
+        }
+        _ => "unknown option".to_owned(),
+    }
 }

@@ -44,7 +44,9 @@ impl Location {
     pub fn split(&self) -> Option<(Self, &str)> {
         match self {
             Self::Local(path) => {
-                let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+                let parent = path
+                    .parent()
+                    .filter(|parent| !parent.as_os_str().is_empty());
                 let parent = parent.unwrap_or(Path::new("."));
                 Some((Self::Local(parent.to_owned()), path.file_name()?.to_str()?))
             }
@@ -54,17 +56,15 @@ impl Location {
                 path,
             } => {
                 let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-                let provider = *provider;
-                let bucket = bucket.clone();
-                let path = parent.to_owned();
-                (!name.is_empty()).then_some((
-                    Self::Remote {
-                        provider,
-                        bucket,
-                        path,
-                    },
-                    name,
-                ))
+                if name.is_empty() {
+                    return None;
+                }
+                let folder = Self::Remote {
+                    provider: *provider,
+                    bucket: bucket.clone(),
+                    path: parent.to_owned(),
+                };
+                Some((folder, name))
             }
         }
     }
@@ -75,9 +75,14 @@ impl FromStr for Location {
 
     /// The error does not quote a URL, which may have a password.
     fn from_str(text: &str) -> Result<Self, String> {
+        const EXPECTED: &str = "expected a path, s3://BUCKET/PATH, gs://BUCKET/PATH or \
+                                az://CONTAINER/PATH. The endpoint and the credentials belong in \
+                                variables such as AWS_ENDPOINT_URL";
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         let providers = [Provider::S3, Provider::Gcs, Provider::Azure];
-        let provider = providers.into_iter().find(|it| it.scheme() == scheme);
+        let provider = providers
+            .into_iter()
+            .find(|provider| provider.scheme() == scheme);
         if provider.is_none() && !text.contains("://") {
             return crate::parse_path(text).map(Self::Local);
         }
@@ -86,17 +91,16 @@ impl FromStr for Location {
             .unwrap_or_default()
             .trim_end_matches('/');
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_valid = bucket
+        let is_valid_bucket = bucket
             .chars()
-            .all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
-            && !rest.split('/').any(|part| matches!(part, "" | "." | ".."))
-            && !path.contains(|it: char| it.is_control() || it == '?');
-        let provider = provider.filter(|_| is_valid).ok_or(
-            "expected a path, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH. The \
-             endpoint and the credentials belong in variables such as AWS_ENDPOINT_URL",
-        )?;
+            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+        let has_invalid_segment = rest.split('/').any(|part| matches!(part, "" | "." | ".."));
+        let has_invalid_char = path.contains(|c: char| c.is_control() || c == '?');
+        if !is_valid_bucket || has_invalid_segment || has_invalid_char {
+            return Err(EXPECTED.to_owned());
+        }
         Ok(Self::Remote {
-            provider,
+            provider: provider.ok_or(EXPECTED)?,
             bucket: bucket.to_owned(),
             path: path.to_owned(),
         })

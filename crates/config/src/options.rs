@@ -60,12 +60,16 @@ impl OptionSpec {
         format!("BITACORA_{}", self.name.to_ascii_uppercase())
     }
 
-    /// Parses, checks and stores a value, or returns an error text.
+    /// Parses and checks a value, and stores it in the draft.
+    ///
+    /// # Errors
+    /// The text is not a value of this option, or is outside its limits. The message says what was
+    /// expected.
     pub fn set(&self, draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
         let invalid = || format!("expected {}, found {text:?}", self.describe_values());
         let within = |number: Option<u64>, min, max| {
             number
-                .filter(|it| (min..=max).contains(it))
+                .filter(|number| (min..=max).contains(number))
                 .ok_or_else(invalid)
         };
         match self.kind {
@@ -299,7 +303,7 @@ pub const OPTIONS: &[OptionSpec] = &[
          and has no files, the cluster starts empty. After any error, the nodes wait."),
     row("restore_to", "\"\"", "INDEX:END",
         Text(|draft, text| {
-            draft.backups.restore_to = (!text.is_empty()).then(|| text.parse()).transpose()?;
+            draft.backups.restore_to = non_empty(text).map(str::parse).transpose()?;
             Ok(())
         }),
         "The restore of a folder stops after the entry INDEX. END is the last index in the folder, \
@@ -330,29 +334,22 @@ fn set_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 }
 
 fn set_etcd_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    draft.etcd_listen = Some(text)
-        .filter(|text| !text.is_empty())
-        .map(address)
-        .transpose()?;
+    draft.etcd_listen = non_empty(text).map(address).transpose()?;
     Ok(())
 }
 
 fn set_advertise_client(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
-    let url = Some(text)
-        .filter(|text| !text.is_empty())
-        .map(str::parse)
-        .transpose();
-    draft.advertise_client = url?;
+    draft.advertise_client = non_empty(text).map(str::parse).transpose()?;
     Ok(())
 }
 
 fn set_peers(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
+    if text.trim().is_empty() {
+        draft.peers.clear();
+        return Ok(());
+    }
     let mut peers: Vec<Peer> = Vec::new();
-    for part in text
-        .split(',')
-        .map(str::trim)
-        .filter(|_| !text.trim().is_empty())
-    {
+    for part in text.split(',').map(str::trim) {
         let Some((name, url)) = part.split_once('=') else {
             return Err(format!("expected name=http://host:port, found {part:?}"));
         };
@@ -383,7 +380,7 @@ fn set_join(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     }
     let mut urls: Vec<NodeUrl> = Vec::new();
     for part in text.split(',').map(str::trim) {
-        // As `--url` takes it, and as `up` prints it.
+        // Also accept `host:port`, the form that `--url` takes and that `up` prints.
         let scheme = if part.contains(':') && !part.contains("://") {
             "http://"
         } else {
@@ -416,11 +413,13 @@ fn set_data_dir(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns `None` for an empty string.
+/// Returns `None` for an empty string, which means that an option is not set.
+fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
 fn optional_path(text: &str) -> Option<PathBuf> {
-    Some(text)
-        .filter(|text| !text.is_empty())
-        .map(PathBuf::from)
+    non_empty(text).map(PathBuf::from)
 }
 
 fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
@@ -434,10 +433,7 @@ fn set_insecure(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 }
 
 fn optional_location(text: &str) -> Result<Option<Location>, String> {
-    Some(text)
-        .filter(|text| !text.is_empty())
-        .map(str::parse)
-        .transpose()
+    non_empty(text).map(str::parse).transpose()
 }
 
 fn set_log_level(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use bitacora_types::{NodeName, NodeUrl};
 
+use super::legacy_env::LegacyRole;
 use super::options::{ConfigDraft, OPTIONS};
 use super::{
-    Bootstrap, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME, InsecureMode,
-    LogLanguage, MEMORY_MIN_BYTES, NodeConfig, SecurityConfig, TelemetryConfig,
+    Bootstrap, CertificateFiles, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME,
+    InsecureMode, LogLanguage, MEMORY_MIN_BYTES, NodeConfig, SecurityConfig, TelemetryConfig,
 };
 
 /// All errors in a configuration.
@@ -21,11 +22,19 @@ use super::{
 #[error("the configuration is not valid:\n  - {}", .0.join("\n  - "))]
 pub struct ConfigError(pub Vec<String>);
 
+/// The value of an option, before it is parsed.
+#[derive(Debug, Clone)]
+pub(super) struct Setting {
+    /// Where the value comes from: a line of a file, a variable or a flag.
+    origin: String,
+    text: String,
+}
+
 /// The collected values. Later sources replace earlier ones.
 #[derive(Debug, Default)]
 pub(super) struct RawSettings {
-    /// For each option: the source of its value, and the value.
-    pub(super) settings: BTreeMap<&'static str, (String, String)>,
+    /// The options that are set, by name.
+    pub(super) settings: BTreeMap<&'static str, Setting>,
     /// Errors found so far.
     pub(super) errors: Vec<String>,
     /// The bootstrap mode from the legacy variables. `peers` overrides it.
@@ -33,14 +42,18 @@ pub(super) struct RawSettings {
     /// The legacy `MIN_CONFIRMACIONES_REQUERIDAS`.
     pub(super) legacy_min_acks: Option<u32>,
     /// `ES_LIDER`.
-    pub(super) legacy_is_leader: Option<bool>,
+    pub(super) legacy_role: Option<LegacyRole>,
     /// `ARCHIVO_LOG`.
     pub(super) journal: Option<PathBuf>,
 }
 
 impl RawSettings {
     pub(super) fn set(&mut self, name: &'static str, origin: &str, text: impl Into<String>) {
-        self.settings.insert(name, (origin.to_owned(), text.into()));
+        let setting = Setting {
+            origin: origin.to_owned(),
+            text: text.into(),
+        };
+        self.settings.insert(name, setting);
     }
 
     /// Reports an error. Its origin is a line of a file, a variable, a flag, or several options
@@ -55,9 +68,13 @@ impl RawSettings {
         origin: impl fmt::Display,
         value: Result<T, impl fmt::Display>,
     ) -> Option<T> {
-        value
-            .map_err(|problem| self.add_error(origin, problem))
-            .ok()
+        match value {
+            Ok(value) => Some(value),
+            Err(problem) => {
+                self.add_error(origin, problem);
+                None
+            }
+        }
     }
 }
 
@@ -74,33 +91,37 @@ pub(super) fn build_config(raw: RawSettings) -> Result<Config, ConfigError> {
     let node = check.build_node();
     let security = check.build_security();
     let Validator { draft, raw, .. } = check;
-    let language = raw
-        .legacy_is_leader
-        .map_or(LogLanguage::English, |_| LogLanguage::Spanish);
-    match node {
-        Some(node) if raw.errors.is_empty() => Ok(Config {
-            // Several nodes start in one directory, so the default has the node's name.
-            journal: raw.journal.or(raw
-                .legacy_is_leader
-                .map(|_| format!("registro_{}.log", node.name).into())),
-            is_preferred_leader: draft.is_preferred_leader,
-            node,
-            timing: draft.timing,
-            log: draft.log,
-            limits: draft.limits,
-            backups: draft.backups,
-            security,
-            telemetry: TelemetryConfig {
-                language,
-                ..draft.telemetry
-            },
-            legacy_min_acks: raw.legacy_min_acks,
-            etcd_listen: draft.etcd_listen,
-            http_threads: draft.http_threads,
-            enable_faults: draft.enable_faults,
-        }),
-        _ => Err(ConfigError(raw.errors)),
-    }
+    let node = match node {
+        Some(node) if raw.errors.is_empty() => node,
+        _ => return Err(ConfigError(raw.errors)),
+    };
+
+    let is_legacy = raw.legacy_role.is_some();
+    let language = if is_legacy {
+        LogLanguage::Spanish
+    } else {
+        LogLanguage::English
+    };
+    // Several nodes start in one directory, so the default has the node's name.
+    let default_journal = is_legacy.then(|| format!("registro_{}.log", node.name).into());
+    Ok(Config {
+        journal: raw.journal.or(default_journal),
+        is_preferred_leader: draft.is_preferred_leader,
+        node,
+        timing: draft.timing,
+        log: draft.log,
+        limits: draft.limits,
+        backups: draft.backups,
+        security,
+        telemetry: TelemetryConfig {
+            language,
+            ..draft.telemetry
+        },
+        legacy_min_acks: raw.legacy_min_acks,
+        etcd_listen: draft.etcd_listen,
+        http_threads: draft.http_threads,
+        enable_faults: draft.enable_faults,
+    })
 }
 
 struct Validator {
@@ -113,14 +134,11 @@ struct Validator {
 impl Validator {
     fn parse_values(&mut self) {
         for row in OPTIONS {
-            let Some((origin, text)) = self.raw.settings.get(row.name).cloned() else {
+            let Some(Setting { origin, text }) = self.raw.settings.get(row.name).cloned() else {
                 continue;
             };
-            if self
-                .raw
-                .ok_or_add_error(origin, row.set(&mut self.draft, &text))
-                .is_none()
-            {
+            if let Err(problem) = row.set(&mut self.draft, &text) {
+                self.raw.add_error(origin, problem);
                 self.invalid.insert(row.name);
             }
         }
@@ -129,142 +147,149 @@ impl Validator {
     /// The sources of these options' values.
     fn origins(&self, names: &[&str]) -> String {
         let origin = |name: &&str| match self.raw.settings.get(*name) {
-            Some((origin, _)) => origin.clone(),
+            Some(setting) => setting.origin.clone(),
             None => format!("{name} (default)"),
         };
         names.iter().map(origin).collect::<Vec<_>>().join(" and ")
     }
 
-    fn require(&mut self, holds: bool, names: &[&'static str], problem: impl FnOnce() -> String) {
-        if !holds && !names.iter().any(|name| self.invalid.contains(name)) {
+    /// Reports a problem with these options. Nothing is reported if one of them is invalid, because
+    /// that has been reported already.
+    fn report(&mut self, names: &[&'static str], problem: impl fmt::Display) {
+        if !names.iter().any(|name| self.invalid.contains(name)) {
             let origins = self.origins(names);
-            self.raw.add_error(origins, problem());
+            self.raw.add_error(origins, problem);
         }
     }
 
     fn check_timing(&mut self) {
-        let timing = self.draft.timing.clone();
-        let heartbeat = timing.heartbeat_interval;
-        let min = timing.election_timeout_min;
-        let max = timing.election_timeout_max;
+        let heartbeat = self.draft.timing.heartbeat_interval;
+        let min = self.draft.timing.election_timeout_min;
+        let max = self.draft.timing.election_timeout_max;
         let ms = |duration: Duration| format!("{} ms", duration.as_millis());
-        let names = ["heartbeat_interval", "election_timeout_min"];
-        self.require(heartbeat.saturating_mul(2) < min, &names, || {
-            let heartbeat = ms(heartbeat);
-            let min = ms(min);
-            format!(
+        if heartbeat.saturating_mul(2) >= min {
+            let problem = format!(
                 "expected an election timeout of more than two heartbeats, so that one lost \
-                 heartbeat does not cause an election; found {heartbeat} and {min}"
-            )
-        });
-        let names = ["election_timeout_min", "election_timeout_max"];
-        self.require(min < max, &names, || {
-            let min = ms(min);
-            let max = ms(max);
-            format!(
+                 heartbeat does not cause an election; found {} and {}",
+                ms(heartbeat),
+                ms(min)
+            );
+            self.report(&["heartbeat_interval", "election_timeout_min"], problem);
+        }
+        if min >= max {
+            let problem = format!(
                 "expected the minimum to be less than the maximum, so that not all nodes start \
-                 an election at the same moment; found {min} and {max}"
-            )
-        });
+                 an election at the same moment; found {} and {}",
+                ms(min),
+                ms(max)
+            );
+            self.report(&["election_timeout_min", "election_timeout_max"], problem);
+        }
     }
 
     fn check_sizes(&mut self) {
         let memory = self.draft.limits.memory_max_bytes;
-        self.require(
-            memory == 0 || memory >= MEMORY_MIN_BYTES,
-            &["memory_max_bytes"],
-            || {
-                format!(
-                    "expected 0 or at least {}MiB, found {memory} bytes",
-                    MEMORY_MIN_BYTES >> 20
-                )
-            },
-        );
+        if memory != 0 && memory < MEMORY_MIN_BYTES {
+            let min_mib = MEMORY_MIN_BYTES >> 20;
+            let problem = format!("expected 0 or at least {min_mib}MiB, found {memory} bytes");
+            self.report(&["memory_max_bytes"], problem);
+        }
+    }
+
+    fn build_security(&mut self) -> SecurityConfig {
+        self.check_authentication();
+        let custom_certificate = self.build_custom_certificate();
+        self.check_url_schemes();
+        self.check_client_files();
+        SecurityConfig {
+            secret_file: self.draft.secret_file.take(),
+            insecure: self.draft.insecure,
+            custom_certificate,
+            client_ca: self.draft.client_ca.take(),
+            credentials_file: self.draft.credentials_file.take(),
+        }
+    }
+
+    fn has_secret(&self) -> bool {
+        self.draft.secret_file.is_some()
+    }
+
+    /// The first listen address that other machines can reach.
+    fn exposed_address(&self) -> Option<SocketAddr> {
+        let listen = self.draft.listen.unwrap_or(DEFAULT_LISTEN);
+        std::iter::once(listen)
+            .chain(self.draft.etcd_listen)
+            .find(|address| !address.ip().is_loopback())
     }
 
     /// Ensures that a node reachable from other machines is never left unauthenticated by accident.
-    fn build_security(&mut self) -> SecurityConfig {
-        let draft = &mut self.draft;
-        let insecure = draft.insecure;
-        // An address that other machines can reach, if there is one.
-        let listens = [
-            Some(draft.listen.unwrap_or(DEFAULT_LISTEN)),
-            draft.etcd_listen,
-        ];
-        let exposed = listens
-            .into_iter()
-            .flatten()
-            .find(|address| !address.ip().is_loopback());
-        let secret_file = draft.secret_file.take();
-        let own = (draft.tls_cert.take(), draft.tls_key.take());
-        let has_secret = secret_file.is_some();
-        let is_guarded = has_secret || exposed.is_none() || insecure == InsecureMode::All;
-        self.require(is_guarded, &["listen", "cluster_secret_file"], || {
-            let exposed = exposed.unwrap_or(DEFAULT_LISTEN);
-            format!(
+    fn check_authentication(&mut self) {
+        if self.has_secret() || self.draft.insecure == InsecureMode::All {
+            return;
+        }
+        if let Some(exposed) = self.exposed_address() {
+            let problem = format!(
                 "other machines can reach {exposed}, so this node needs the secret of its cluster. \
                  Generate it once, and copy the file to all nodes:\n      \
                  bitacora secret new --file cluster.secret\n      \
                  bitacora serve --cluster-secret-file cluster.secret …\n    \
                  Or, if everybody on this network may read and change all data: --insecure all"
-            )
-        });
-        let names = ["insecure", "cluster_secret_file"];
-        self.require(
-            has_secret || insecure != InsecureMode::Clients,
-            &names,
-            || {
-                "expected a cluster secret, with which nodes authenticate; without one, use all, \
-             or nothing on a loopback address"
-                    .to_owned()
-            },
-        );
-        let is_complete = own.0.is_some() == own.1.is_some() && (has_secret || own.0.is_none());
-        self.require(
-            is_complete,
-            &["tls_cert", "tls_key", "cluster_secret_file"],
-            || "expected all three: a certificate, its key, and the cluster secret".to_owned(),
-        );
-        for name in ["advertise", "advertise_client", "peers", "join"] {
-            let text = self
-                .raw
-                .settings
-                .get(name)
-                .map(|(_, text)| text.to_ascii_lowercase());
-            let has_tls = text.is_some_and(|text| text.contains("https://"));
-            self.require(
-                has_secret || !has_tls,
-                &[name, "cluster_secret_file"],
-                || {
-                    "expected the secret of the cluster, because a URL begins with https://"
-                        .to_owned()
-                },
             );
-            // Such a node tells its clients an http:// URL.
-            let is_plaintext = name == "advertise_client" && insecure != InsecureMode::Off;
-            self.require(!(has_tls && is_plaintext), &[name, "insecure"], || {
-                "expected http://, because clients of an insecure node do not use TLS".to_owned()
-            });
+            self.report(&["listen", "cluster_secret_file"], problem);
         }
-        let client_ca = self.draft.client_ca.take();
-        let credentials_file = self.draft.credentials_file.take();
-        for (name, file) in [
-            ("client_ca", &client_ca),
-            ("credentials_file", &credentials_file),
-        ] {
-            self.require(has_secret || file.is_none(), &[name, "cluster_secret_file"], || {
-                "without a cluster secret, a node has no TLS and lets every client in. Generate \
-                 one with: bitacora secret new --file cluster.secret"
-                    .to_owned()
-            });
+        if self.draft.insecure == InsecureMode::Clients {
+            let problem = "expected a cluster secret, with which nodes authenticate; without one, \
+                           use all, or nothing on a loopback address";
+            self.report(&["insecure", "cluster_secret_file"], problem);
         }
-        let custom_certificate = own.0.zip(own.1);
-        SecurityConfig {
-            secret_file,
-            insecure,
-            custom_certificate,
-            client_ca,
-            credentials_file,
+    }
+
+    fn build_custom_certificate(&mut self) -> Option<CertificateFiles> {
+        match (self.draft.tls_cert.take(), self.draft.tls_key.take()) {
+            (None, None) => None,
+            (Some(chain), Some(key)) if self.has_secret() => Some(CertificateFiles { chain, key }),
+            _ => {
+                let problem = "expected all three: a certificate, its key, and the cluster secret";
+                self.report(&["tls_cert", "tls_key", "cluster_secret_file"], problem);
+                None
+            }
+        }
+    }
+
+    /// Checks that a URL begins with `https://` only if TLS is used there.
+    fn check_url_schemes(&mut self) {
+        for name in ["advertise", "advertise_client", "peers", "join"] {
+            let setting = self.raw.settings.get(name);
+            let has_tls = setting
+                .is_some_and(|setting| setting.text.to_ascii_lowercase().contains("https://"));
+            if !has_tls {
+                continue;
+            }
+            if !self.has_secret() {
+                let problem =
+                    "expected the secret of the cluster, because a URL begins with https://";
+                self.report(&[name, "cluster_secret_file"], problem);
+            }
+            if name == "advertise_client" && self.draft.insecure != InsecureMode::Off {
+                let problem =
+                    "expected http://, because clients of an insecure node do not use TLS";
+                self.report(&[name, "insecure"], problem);
+            }
+        }
+    }
+
+    /// Checks that the files with the credentials of clients are set only if they have an effect.
+    fn check_client_files(&mut self) {
+        if self.has_secret() {
+            return;
+        }
+        let problem = "without a cluster secret, a node has no TLS and lets every client in. \
+                       Generate one with: bitacora secret new --file cluster.secret";
+        if self.draft.client_ca.is_some() {
+            self.report(&["client_ca", "cluster_secret_file"], problem);
+        }
+        if self.draft.credentials_file.is_some() {
+            self.report(&["credentials_file", "cluster_secret_file"], problem);
         }
     }
 
@@ -272,26 +297,30 @@ impl Validator {
         let listen = self.draft.listen.unwrap_or(DEFAULT_LISTEN);
         let peers = std::mem::take(&mut self.draft.peers);
         let join = self.draft.join.take();
-        let needed_by = [(!peers.is_empty(), "peers"), (join.is_some(), "join")];
-        let needed_by = needed_by
-            .into_iter()
-            .find_map(|(is_set, name)| is_set.then_some(name));
+        let needed_by = if !peers.is_empty() {
+            Some("peers")
+        } else if join.is_some() {
+            Some("join")
+        } else {
+            None
+        };
         let name = self.name(needed_by)?;
-        let own = peers
+        let own_url = peers
             .iter()
             .find(|peer| peer.name == name)
             .map(|peer| peer.url.clone());
-        let has_cluster = own.is_some() || peers.is_empty() || join.is_some();
-        self.require(has_cluster, &["node_id", "peers"], || {
+        let is_initial_member = own_url.is_some();
+        if !is_initial_member && !peers.is_empty() && join.is_none() {
             let names: Vec<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
-            format!(
+            let problem = format!(
                 "expected this node among the peers {}, or the option join to add it to an \
                  existing cluster; found {name}",
                 names.join(", ")
-            )
-        });
-        let is_initial_member = own.is_some();
-        let given = self.draft.advertise.take().or(own);
+            );
+            self.report(&["node_id", "peers"], problem);
+        }
+
+        let given = self.draft.advertise.take().or(own_url);
         let is_advertised = given.is_some();
         let advertise = given.or_else(|| self.advertise_from(listen))?;
         let bootstrap = match (join, self.raw.legacy_bootstrap.take()) {
@@ -327,16 +356,14 @@ impl Validator {
         let Some(option) = needed_by else {
             return DEFAULT_NODE_NAME.parse().ok();
         };
-        // With a default name, two nodes could get the same name. If `node_id` is invalid, that was
-        // already reported.
-        self.require(false, &["node_id", option], || {
-            let origin = if option == "join" {
-                "the cluster that it joins"
-            } else {
-                option
-            };
-            format!("expected node_id, the name of this node in {origin}; found none")
-        });
+        // With a default name, two nodes could get the same name.
+        let origin = if option == "join" {
+            "the cluster that it joins"
+        } else {
+            option
+        };
+        let problem = format!("expected node_id, the name of this node in {origin}; found none");
+        self.report(&["node_id", option], problem);
         None
     }
 

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
-use super::client_certificate::ClientCertificate;
+use super::client_certificate::{ClientCertificate, Verification};
 use super::keyring::Keyring;
 use super::secret::KeyId;
 use super::tls::{ALPN_HTTP2, ALPN_PEER};
@@ -21,7 +21,8 @@ pub type ServerTlsStream<S> = TlsStream<S>;
 
 /// Whether ALPN selected HTTP/2.
 pub fn negotiated_http2<S>(connection: &ServerTlsStream<S>) -> bool {
-    connection.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2)
+    let (_, session) = connection.get_ref();
+    session.alpn_protocol() == Some(ALPN_HTTP2)
 }
 
 /// What the other side has proved in the handshake.
@@ -32,6 +33,13 @@ pub enum TlsIdentity {
     Client(ClientCertificate),
     /// A node that knows this key.
     Node(KeyId),
+}
+
+/// The protocol that is selected if a client offers both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PreferredProtocol {
+    Http1,
+    Http2,
 }
 
 /// A connection whose `ClientHello` has arrived.
@@ -66,7 +74,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         self,
         keyring: &Keyring,
         local: IpAddr,
-        prefers_http2: bool,
+        preferred: PreferredProtocol,
     ) -> io::Result<(ServerTlsStream<S>, TlsIdentity)> {
         let tls = keyring.current_tls();
         let is_node = self.claims_to_be_peer();
@@ -76,20 +84,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
         } else {
             let config = tls.api_server_config(&self.0.client_hello(), local, now);
             let mut config = config.map_err(io::Error::other)?;
-            if !prefers_http2 {
+            if preferred == PreferredProtocol::Http1 {
                 config.alpn_protocols.reverse();
             }
             config.into()
         };
         let stream = self.0.into_stream(config).await.map_err(|error| {
-            // Hidden from `refusal_reason`, which is about clients.
+            // Only the text of a node's error is kept. Otherwise `refusal_reason` would report it
+            // as a problem with the certificate of a client.
             if is_node {
                 io::Error::other(error.to_string())
             } else {
                 error
             }
         })?;
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+
+        let (_, session) = stream.get_ref();
+        let chain = session.peer_certificates().unwrap_or_default();
         let identity = if is_node {
             let key = chain
                 .first()
@@ -97,7 +108,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
             let unknown = || io::Error::other("the certificate of a node has no known key");
             TlsIdentity::Node(key.ok_or_else(unknown)?)
         } else {
-            let certificate = ClientCertificate::new(chain, (tls.keys_version(), now));
+            let verified = Verification {
+                keys_version: tls.keys_version(),
+                at: now,
+            };
+            let certificate = ClientCertificate::new(chain, verified);
             certificate.map_or(TlsIdentity::Unknown, TlsIdentity::Client)
         };
         Ok((stream, identity))

@@ -16,12 +16,12 @@ use rustls::{
 };
 
 use super::crypto_provider;
-use super::x509::{self, Validity};
+use super::x509::{self, Certificate, Validity};
 
 /// Verifies the certificates of clients. A client may also present none.
 #[derive(Debug)]
 pub(super) struct ClientCa {
-    authorities: Vec<(CertificateDer<'static>, Validity)>,
+    authorities: Vec<Certificate>,
     /// Trusts all authorities, also those that have expired.
     trusting_all: Arc<dyn ClientCertVerifier>,
 }
@@ -34,7 +34,7 @@ impl ClientCa {
     /// `None` if the text has no certificate, or one that cannot be parsed.
     pub(super) fn parse(pem: &[u8]) -> Option<Self> {
         let authorities = x509::parse_pem(pem)?;
-        let trusting_all = verifier(authorities.iter().map(|(der, _)| der))?;
+        let trusting_all = verifier(authorities.iter().map(|authority| &authority.der))?;
         Some(Self {
             authorities,
             trusting_all,
@@ -43,7 +43,7 @@ impl ClientCa {
 
     /// The validity of each authority.
     pub(super) fn validities(&self) -> impl Iterator<Item = Validity> {
-        self.authorities.iter().map(|(_, validity)| *validity)
+        self.authorities.iter().map(|authority| authority.validity)
     }
 
     /// When the first authority expires or has expired, since 1970.
@@ -52,13 +52,14 @@ impl ClientCa {
     }
 }
 
+/// A verifier that trusts these authorities. `None` if there is none, or rustls refuses one.
 fn verifier<'a>(
-    mut authorities: impl Iterator<Item = &'a CertificateDer<'static>>,
+    authorities: impl Iterator<Item = &'a CertificateDer<'static>>,
 ) -> Option<Arc<dyn ClientCertVerifier>> {
     let mut roots = RootCertStore::empty();
-    authorities
-        .try_for_each(|der| roots.add(der.clone()))
-        .ok()?;
+    for der in authorities {
+        roots.add(der.clone()).ok()?;
+    }
     WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider())
         .build()
         .ok()
@@ -75,12 +76,13 @@ impl ClientCertVerifier for ClientCa {
         let valid = || {
             self.authorities
                 .iter()
-                .filter(|it| it.1.contains(time))
-                .map(|it| &it.0)
+                .filter(|authority| authority.validity.contains(time))
+                .map(|authority| &authority.der)
         };
         if valid().any(|der| der == leaf) && x509::allows_client_auth(leaf) {
             return Ok(ClientCertVerified::assertion());
         }
+
         let verified = self
             .trusting_all
             .verify_client_cert(leaf, intermediates, now)?;
@@ -88,8 +90,10 @@ impl ClientCertVerifier for ClientCa {
         if issuers().count() == self.authorities.len() {
             return Ok(verified);
         }
+        // Some authorities do not count now. If the certificate is refused without them, that is
+        // the reason.
         verifier(issuers())
-            .and_then(|it| it.verify_client_cert(leaf, intermediates, now).ok())
+            .and_then(|verifier| verifier.verify_client_cert(leaf, intermediates, now).ok())
             .ok_or_else(|| CertificateError::Other(OtherError(Arc::new(AuthorityNotValid))).into())
     }
 

@@ -15,15 +15,19 @@ use super::x509::{self, SUPPORTED, Validity};
 pub struct ClientCertificate {
     leaf: CertificateDer<'static>,
     intermediates: Vec<CertificateDer<'static>>,
-    /// The version of the keys that have verified it, and when, since 1970.
-    verified: (u64, Duration),
+    verified: Verification,
+}
+
+/// With which keys a certificate was verified, and when.
+#[derive(Clone, Copy)]
+pub(super) struct Verification {
+    pub(super) keys_version: u64,
+    /// The time since 1970.
+    pub(super) at: Duration,
 }
 
 impl ClientCertificate {
-    pub(super) fn new(
-        chain: &[CertificateDer<'static>],
-        verified: (u64, Duration),
-    ) -> Option<Self> {
+    pub(super) fn new(chain: &[CertificateDer<'static>], verified: Verification) -> Option<Self> {
         let (leaf, intermediates) = chain.split_first()?;
         Some(Self {
             leaf: leaf.clone(),
@@ -42,7 +46,7 @@ impl ClientCertificate {
     pub async fn wait_until_invalid(&self, keyring: &Keyring) -> io::Error {
         let chain = self.intermediates.iter().chain([&self.leaf]);
         let chain: Vec<_> = chain.filter_map(Validity::of).collect();
-        let (mut version, mut verified_at) = self.verified;
+        let mut verified = self.verified;
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let tls = keyring.current_tls();
@@ -50,17 +54,20 @@ impl ClientCertificate {
             let Some(client_ca) = tls.client_ca() else {
                 return io::Error::other(Error::from(CertificateError::UnknownIssuer));
             };
-            let has_ended = |it: Validity| it.contains(verified_at) && !it.contains(now);
+            let has_ended =
+                |validity: Validity| validity.contains(verified.at) && !validity.contains(now);
             let has_one_ended = chain
                 .iter()
                 .copied()
                 .chain(client_ca.validities())
                 .any(has_ended);
-            if tls.keys_version() == version && !has_one_ended {
+            if tls.keys_version() == verified.keys_version && !has_one_ended {
                 continue;
             }
-            version = tls.keys_version();
-            verified_at = now;
+            verified = Verification {
+                keys_version: tls.keys_version(),
+                at: now,
+            };
             let now = UnixTime::since_unix_epoch(now);
             if let Err(error) = client_ca.verify_client_cert(&self.leaf, &self.intermediates, now) {
                 return io::Error::other(error);

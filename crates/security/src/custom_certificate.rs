@@ -42,13 +42,19 @@ impl CustomCertificate {
     /// Parses the contents of both files.
     ///
     /// # Errors
-    /// [`CustomCertificateError`].
+    /// A file has no certificate or no key, the two do not match, or rustls does not support them.
     pub fn parse(certificates: &[u8], key: &[u8]) -> Result<Self, CustomCertificateError> {
-        let (chain, validities): (Vec<_>, Vec<_>) =
-            x509::parse_pem(certificates).into_iter().flatten().unzip();
-        let validity = validities.into_iter().reduce(Validity::intersect);
+        let chain = x509::parse_pem(certificates).ok_or(CustomCertificateError::NoCertificate)?;
+        let validity = chain
+            .iter()
+            .map(|certificate| certificate.validity)
+            .reduce(Validity::intersect);
         let validity = validity.ok_or(CustomCertificateError::NoCertificate)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CustomCertificateError::NoKey)?;
+        let chain = chain
+            .into_iter()
+            .map(|certificate| certificate.der)
+            .collect();
         match CertifiedKey::from_der(chain, key, &crypto_provider()) {
             Ok(key) => Ok(Self {
                 key: Arc::new(key),

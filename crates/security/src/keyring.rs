@@ -27,9 +27,24 @@ const FILE_MAX_BYTES: u64 = 1 << 20;
 pub struct KeyFiles {
     /// `cluster_secret_file`.
     pub secret: PathBuf,
-    /// `tls_cert` and `tls_key`.
-    pub custom_certificate: Option<(PathBuf, PathBuf)>,
+    pub custom_certificate: Option<CertificateFiles>,
     pub client_ca: Option<PathBuf>,
+}
+
+/// The files of a certificate that the operator provides.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFiles {
+    /// `tls_cert`: the certificate chain.
+    pub chain: PathBuf,
+    /// `tls_key`: the private key.
+    pub key: PathBuf,
+}
+
+/// Whether other nodes may speak plain HTTP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlaintextPeers {
+    Refused,
+    Allowed,
 }
 
 /// The current keys. Clones share them.
@@ -39,7 +54,7 @@ pub struct Keyring(Arc<Inner>);
 struct Inner {
     /// The names of this node for clients.
     names: Vec<String>,
-    allows_plaintext: bool,
+    plaintext: PlaintextPeers,
     os: Os,
     current: Mutex<LoadedKeys>,
 }
@@ -52,7 +67,7 @@ struct LoadedKeys {
     errors: Vec<String>,
 }
 
-/// What is in use from the [`KeyFiles`].
+/// The parsed contents of the [`KeyFiles`].
 #[derive(Clone)]
 struct Contents {
     secret: Loaded<Secret>,
@@ -65,7 +80,7 @@ struct Contents {
 pub struct Expiries {
     /// The first one of the chain in `tls_cert`.
     pub tls_cert: Option<Duration>,
-    /// The next authority in `client_ca`; the last one if all have expired.
+    /// The first authority in `client_ca`, even if it has expired already.
     pub client_ca: Option<Duration>,
 }
 
@@ -91,14 +106,13 @@ pub enum KeyringError {
 
 impl Keyring {
     /// Reads the files. `names` are host names and addresses at which clients reach this node.
-    /// `allows_plaintext`: other nodes may speak plain HTTP.
     ///
     /// # Errors
-    /// [`KeyringError`].
+    /// A file cannot be read or has no usable key or certificate, or the setup of TLS fails.
     pub fn open(
         files: KeyFiles,
         names: Vec<String>,
-        allows_plaintext: bool,
+        plaintext: PlaintextPeers,
         os: Os,
     ) -> Result<Self, KeyringError> {
         let KeyFiles {
@@ -106,7 +120,7 @@ impl Keyring {
             custom_certificate,
             client_ca,
         } = files;
-        let with_key = |(chain, key)| Loaded::open(&os, chain, Some(key));
+        let with_key = |CertificateFiles { chain, key }| Loaded::open(&os, chain, Some(key));
         let contents = Contents {
             secret: Loaded::open(&os, secret, None)?,
             certificate: custom_certificate.map(with_key).transpose()?,
@@ -115,16 +129,15 @@ impl Keyring {
                 .transpose()?,
         };
         let tls = contents.to_tls(0, &names)?;
-        let errors = Vec::new();
         let current = Mutex::new(LoadedKeys {
             tls,
             contents,
             retired_key: None,
-            errors,
+            errors: Vec::new(),
         });
         Ok(Self(Arc::new(Inner {
             names,
-            allows_plaintext,
+            plaintext,
             os,
             current,
         })))
@@ -142,7 +155,7 @@ impl Keyring {
 
     /// Whether other nodes may speak plain HTTP.
     pub fn allows_plaintext(&self) -> bool {
-        self.0.allows_plaintext
+        self.0.plaintext == PlaintextPeers::Allowed
     }
 
     /// The machine's clock: the time since 1970.
@@ -154,7 +167,9 @@ impl Keyring {
     pub fn expiries(&self) -> Expiries {
         let tls = self.current_tls();
         Expiries {
-            tls_cert: tls.custom_certificate().map(|it| it.validity.not_after),
+            tls_cert: tls
+                .custom_certificate()
+                .map(|certificate| certificate.validity.not_after),
             client_ca: tls.client_ca().and_then(ClientCa::expires_at),
         }
     }
@@ -168,38 +183,43 @@ impl Keyring {
     pub fn reload(&self) -> bool {
         let mut contents = lock(&self.0.current).contents.clone();
         let os = &self.0.os;
-        let results = [
-            contents.secret.reload(os),
-            contents
-                .certificate
-                .as_mut()
-                .map_or(Ok(false), |it| it.reload(os)),
-            contents
-                .client_ca
-                .as_mut()
-                .map_or(Ok(false), |it| it.reload(os)),
-        ];
-        let has_changed = results.iter().any(|result| matches!(result, Ok(true)));
-        let installed = if has_changed {
-            self.install(contents).map(|()| true)
-        } else {
-            Ok(false)
-        };
-        let errors = results
-            .iter()
-            .chain([&installed])
-            .filter_map(|it| it.as_ref().err());
-        lock(&self.0.current).errors = errors.map(ToString::to_string).collect();
-        installed.unwrap_or(false)
+        let mut results = vec![contents.secret.reload(os)];
+        if let Some(certificate) = &mut contents.certificate {
+            results.push(certificate.reload(os));
+        }
+        if let Some(client_ca) = &mut contents.client_ca {
+            results.push(client_ca.reload(os));
+        }
+
+        let mut has_new_keys = false;
+        let mut errors = Vec::new();
+        for result in results {
+            match result {
+                Ok(has_changed) => has_new_keys |= has_changed,
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        if has_new_keys && let Err(error) = self.install(contents) {
+            errors.push(error.to_string());
+            has_new_keys = false;
+        }
+        lock(&self.0.current).errors = errors;
+        has_new_keys
     }
 
     fn install(&self, contents: Contents) -> Result<(), KeyringError> {
         let old = self.current_tls();
         let tls = contents.to_tls(old.keys_version().saturating_add(1), &self.0.names)?;
-        let [before, after] =
-            [&old, &tls].map(|it| it.secret().keys().first().map(CertificateAuthority::id));
+        let signing_key = |tls: &Tls| tls.secret().keys().first().map(CertificateAuthority::id);
+        let old_key = signing_key(&old);
+        let new_key = signing_key(&tls);
+
         let mut current = lock(&self.0.current);
-        current.retired_key = before.filter(|_| before != after).or(current.retired_key);
+        if let Some(old_key) = old_key
+            && new_key != Some(old_key)
+        {
+            current.retired_key = Some(old_key);
+        }
         current.tls = tls;
         current.contents = contents;
         Ok(())
@@ -209,8 +229,8 @@ impl Keyring {
 impl Contents {
     fn to_tls(&self, version: u64, names: &[String]) -> Result<Arc<Tls>, TlsError> {
         let custom = CustomKeys {
-            certificate: self.certificate.as_ref().map(|it| it.value.clone()),
-            client_ca: self.client_ca.as_ref().map(|it| it.value.clone()),
+            certificate: self.certificate.as_ref().map(|loaded| loaded.value.clone()),
+            client_ca: self.client_ca.as_ref().map(|loaded| loaded.value.clone()),
         };
         Tls::new(version, self.secret.value.clone(), custom, names.to_vec()).map(Arc::new)
     }
@@ -291,7 +311,7 @@ impl KeyMaterial for ClientCa {
     }
 }
 
-/// What is in use of one option.
+/// The parsed content of the files of one option, with the bytes from which it was parsed.
 struct Loaded<T> {
     source: Arc<Source>,
     value: Arc<T>,
@@ -320,11 +340,11 @@ impl<T: KeyMaterial> Loaded<T> {
         let source = Source::read(os, self.source.path.clone(), self.source.key_path.clone())?;
         let now = os.clock.wall_unix();
         if source == *self.source {
-            return self
-                .value
-                .is_valid(now)
-                .then_some(false)
-                .ok_or(KeyringError::NotValid(source.path));
+            return if self.value.is_valid(now) {
+                Ok(false)
+            } else {
+                Err(KeyringError::NotValid(source.path))
+            };
         }
         let value = T::from_source(&source)?;
         if self.value.is_valid(now) && !value.is_valid(now) {
@@ -349,7 +369,7 @@ mod tests {
             custom_certificate: None,
             client_ca: None,
         };
-        Keyring::open(files, Vec::new(), false, Os::system()).unwrap()
+        Keyring::open(files, Vec::new(), PlaintextPeers::Refused, Os::system()).unwrap()
     }
 
     #[test]

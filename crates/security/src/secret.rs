@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use super::certificates::CertificateAuthority;
 pub use super::certificates::KeyId;
 
-/// Maximum number of keys in the file. A third one would be a forgotten one.
+/// Maximum number of keys in the file. A rotation needs two, so a third one is a leftover.
 const KEYS_MAX: usize = 2;
 
 /// The comment at the top of a new file.
@@ -63,7 +63,7 @@ impl Secret {
     /// Parses the contents of a secret file.
     ///
     /// # Errors
-    /// [`SecretError`].
+    /// The text has no key, more than two, the same one twice, or one that is not a P-256 key.
     pub fn parse(text: &[u8]) -> Result<Self, SecretError> {
         let found: Result<Vec<_>, _> = PrivatePkcs8KeyDer::pem_slice_iter(text).collect();
         let found = found.map_err(|_| SecretError::NotASecret)?;
@@ -72,13 +72,13 @@ impl Secret {
             1..=KEYS_MAX => {}
             many => return Err(SecretError::TooManyKeys(many)),
         }
-        let key = |(der, number): (&PrivatePkcs8KeyDer<'_>, usize)| {
-            let key = KeyPair::from_pkcs8_der_and_sign_algo(der, &PKCS_ECDSA_P256_SHA256);
-            key.and_then(CertificateAuthority::new)
-                .map_err(|source| SecretError::Key { number, source })
-        };
-        let keys: Vec<CertificateAuthority> =
-            found.iter().zip(1..).map(key).collect::<Result<_, _>>()?;
+        let mut keys = Vec::new();
+        for (der, number) in found.iter().zip(1..) {
+            let authority = KeyPair::from_pkcs8_der_and_sign_algo(der, &PKCS_ECDSA_P256_SHA256)
+                .and_then(CertificateAuthority::new)
+                .map_err(|source| SecretError::Key { number, source })?;
+            keys.push(authority);
+        }
         match &keys[..] {
             [one, other] if one.id() == other.id() => Err(SecretError::DuplicateKey),
             _ => Ok(Self { keys }),

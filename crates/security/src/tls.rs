@@ -52,7 +52,9 @@ pub struct Tls {
     peer_server_config: Arc<ServerConfig>,
     api_server_config: ServerConfig,
     peer_client_config: ClientConfig,
+    /// For each key of the cluster, a verifier that trusts only that key.
     verifiers: Vec<(KeyId, Arc<dyn ClientCertVerifier>)>,
+    /// The certificates for clients, by the server name and the address that a client has used.
     leaves: Mutex<BTreeMap<(String, IpAddr), IssuedCertificate>>,
 }
 
@@ -64,7 +66,12 @@ pub(super) struct CustomKeys {
 }
 
 /// A certificate for clients, and when it was issued.
-type IssuedCertificate = (Duration, Arc<CertifiedKey>);
+#[derive(Clone)]
+struct IssuedCertificate {
+    leaf: Arc<CertifiedKey>,
+    /// The time since 1970.
+    issued_at: Duration,
+}
 
 /// Why the keys cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -104,32 +111,9 @@ impl Tls {
             .map(|first| first.issue_for_peers(&key))
             .transpose()?;
         let chain: Vec<_> = chain.into_iter().collect();
-        let build = || {
-            ServerConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime::FOR_PEERS))
-        };
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots.clone(), crypto_provider());
-        let mut peer_server_config = build()
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(verifier.build()?)
-            .with_single_cert(chain.clone(), private_key_der(&key))?;
-        peer_server_config.alpn_protocols = vec![ALPN_PEER.to_vec()];
-        // A resumed session would present no certificate.
-        peer_server_config.send_tls13_tickets = 0;
-        let client_ca: Arc<dyn ClientCertVerifier> = custom
-            .client_ca
-            .clone()
-            .map_or_else(|| Arc::new(NoClientAuth) as _, |it| it as _);
-        // All of rustls' cipher suites for TLS 1.2 have forward secrecy and AEAD.
-        let mut api_server_config = build()
-            .with_protocol_versions(&[&TLS13, &TLS12])?
-            .with_client_cert_verifier(client_ca)
-            .with_single_cert(chain.clone(), private_key_der(&key))?;
-        api_server_config.alpn_protocols = vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()];
-        if custom.client_ca.is_some() {
-            // A resumed session would not verify the certificate again.
-            api_server_config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-        }
+
+        let peer_server_config = peer_server_config(roots.clone(), chain.clone(), &key)?;
+        let api_server_config = api_server_config(custom.client_ca.clone(), chain.clone(), &key)?;
         let peer_client_config = peer_client_config(roots, chain, &key)?;
         Ok(Self {
             keys_version: version,
@@ -181,7 +165,8 @@ impl Tls {
         local: IpAddr,
         now: Duration,
     ) -> Result<ServerConfig, TlsError> {
-        // Our command line says if it trusts the cluster's authority (RFC 8446, section 4.2.4).
+        // bitacora's CLI lists the authorities that it trusts (RFC 8446, section 4.2.4). If the
+        // cluster's is among them, it gets a certificate from that one, not the operator's.
         let is_ours = |name: &DistinguishedName| {
             self.authorities
                 .iter()
@@ -189,7 +174,7 @@ impl Tls {
         };
         let trusts_cluster = hello
             .certificate_authorities()
-            .is_some_and(|it| it.iter().any(is_ours));
+            .is_some_and(|names| names.iter().any(is_ours));
         let key = match self.custom_certificate() {
             Some(custom_certificate) if !trusts_cluster => custom_certificate.key(),
             _ => self.leaf(hello.server_name().unwrap_or_default(), local, now)?,
@@ -200,8 +185,9 @@ impl Tls {
         Ok(config)
     }
 
-    /// Clients reach a node under names that the node does not know, such as that of a service. The
-    /// node knows the key, so it can issue a certificate for each of them.
+    /// Returns a certificate for the name and the address that a client has used. Clients reach a
+    /// node under names that the node does not know in advance, such as that of a service. The node
+    /// has the key, so it issues a certificate for each of them on demand.
     fn leaf(
         &self,
         server_name: &str,
@@ -210,16 +196,17 @@ impl Tls {
     ) -> Result<Arc<CertifiedKey>, TlsError> {
         let cache_key = (server_name.to_ascii_lowercase(), local);
         let cached = lock(&self.leaves).get(&cache_key).cloned();
-        if let Some((_, leaf)) =
-            cached.filter(|(issued, _)| now.abs_diff(*issued) < REISSUE_INTERVAL)
+        if let Some(cached) = cached
+            && now.abs_diff(cached.issued_at) < REISSUE_INTERVAL
         {
-            return Ok(leaf);
+            return Ok(cached.leaf);
         }
+
         let names = self
             .names
             .iter()
             .cloned()
-            .chain([cache_key.0.clone(), local.to_string()]);
+            .chain([server_name.to_ascii_lowercase(), local.to_string()]);
         let names = names.filter(|name| !name.is_empty());
         let Some(authority) = self.secret.keys().first() else {
             return Err(Error::NoCertificatesPresented.into());
@@ -231,7 +218,13 @@ impl Tls {
         if leaves.len() >= LEAVES_MAX {
             leaves.clear();
         }
-        leaves.insert(cache_key, (now, leaf.clone()));
+        leaves.insert(
+            cache_key,
+            IssuedCertificate {
+                leaf: leaf.clone(),
+                issued_at: now,
+            },
+        );
         Ok(leaf)
     }
 
@@ -256,6 +249,49 @@ impl Tls {
             .map(CertificateAuthority::id)
             .any(|id| id == key)
     }
+}
+
+fn peer_server_config(
+    roots: Arc<RootCertStore>,
+    chain: Vec<CertificateDer<'static>>,
+    key: &KeyPair,
+) -> Result<ServerConfig, TlsError> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider());
+    let mut config =
+        ServerConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime::FOR_PEERS))
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(verifier.build()?)
+            .with_single_cert(chain, private_key_der(key))?;
+    config.alpn_protocols = vec![ALPN_PEER.to_vec()];
+    // A resumed session would present no certificate.
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// The configuration for clients. [`Tls::api_server_config`] replaces its certificate and its clock
+/// for each connection.
+fn api_server_config(
+    client_ca: Option<Arc<ClientCa>>,
+    chain: Vec<CertificateDer<'static>>,
+    key: &KeyPair,
+) -> Result<ServerConfig, TlsError> {
+    let verifies_clients = client_ca.is_some();
+    let verifier: Arc<dyn ClientCertVerifier> = match client_ca {
+        Some(client_ca) => client_ca,
+        None => Arc::new(NoClientAuth),
+    };
+    // All of rustls' cipher suites for TLS 1.2 have forward secrecy and AEAD.
+    let mut config =
+        ServerConfig::builder_with_details(crypto_provider(), Arc::new(FixedTime::FOR_PEERS))
+            .with_protocol_versions(&[&TLS13, &TLS12])?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain, private_key_der(key))?;
+    config.alpn_protocols = vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()];
+    if verifies_clients {
+        // A resumed session would not verify the certificate again.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    }
+    Ok(config)
 }
 
 fn peer_client_config(

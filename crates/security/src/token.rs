@@ -41,7 +41,7 @@ impl TokenText {
     /// A new token with a random secret. `id` names it in the log.
     ///
     /// # Errors
-    /// [`RngError`].
+    /// The system's random number generator failed.
     pub fn generate(id: u64) -> Result<Self, RngError> {
         let mut secret = [0; SECRET_BYTES];
         SystemRandom::new()
@@ -64,17 +64,16 @@ impl TokenText {
     /// Validates the format and the checksum.
     ///
     /// # Errors
-    /// [`ParseTokenError`].
+    /// The prefix, the length, a digit or the checksum is wrong.
     pub fn parse(text: &str) -> Result<Self, ParseTokenError> {
         let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-        let digits = text
-            .strip_prefix(PREFIX)
-            .filter(|digits| digits.bytes().all(is_hex));
-        let is_complete = digits.is_some() && text.len() == LENGTH;
-        let parts = text
+        let digits = text.strip_prefix(PREFIX).ok_or(ParseTokenError)?;
+        if text.len() != LENGTH || !digits.bytes().all(is_hex) {
+            return Err(ParseTokenError);
+        }
+        let (payload, checksum) = text
             .split_at_checked(LENGTH - CHECKSUM_DIGITS)
-            .filter(|_| is_complete);
-        let (payload, checksum) = parts.ok_or(ParseTokenError)?;
+            .ok_or(ParseTokenError)?;
         if format!("{:08x}", crc32c::crc32c(payload.as_bytes())) != checksum {
             return Err(ParseTokenError);
         }

@@ -43,12 +43,22 @@ impl Validity {
     }
 }
 
+/// A certificate, and when it is valid.
+#[derive(Debug)]
+pub(super) struct Certificate {
+    pub(super) der: CertificateDer<'static>,
+    pub(super) validity: Validity,
+}
+
 /// The certificates of a PEM file. `None` if one cannot be parsed.
-pub(super) fn parse_pem(pem: &[u8]) -> Option<Vec<(CertificateDer<'static>, Validity)>> {
-    let with_validity = |der| Validity::of(&der).map(|validity| (der, validity));
-    CertificateDer::pem_slice_iter(pem)
-        .map(|der| with_validity(der.ok()?))
-        .collect()
+pub(super) fn parse_pem(pem: &[u8]) -> Option<Vec<Certificate>> {
+    let mut certificates = Vec::new();
+    for der in CertificateDer::pem_slice_iter(pem) {
+        let der = der.ok()?;
+        let validity = Validity::of(&der)?;
+        certificates.push(Certificate { der, validity });
+    }
+    Some(certificates)
 }
 
 /// The common name of the subject as UTF-8; the last one if it has several, as in etcd.
@@ -68,13 +78,8 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
             .fold(0, |number, byte| number << 8 | u32::from(*byte));
         char::from_u32(number).unwrap_or(char::REPLACEMENT_CHARACTER)
     };
-    Some(
-        name.as_slice()
-            .chunks(char_bytes)
-            .map(decode)
-            .collect::<String>()
-            .into_bytes(),
-    )
+    let text: String = name.as_slice().chunks(char_bytes).map(decode).collect();
+    Some(text.into_bytes())
 }
 
 /// Whether it may issue certificates (RFC 5280, section 4.2.1.9). Version 1 has no constraints.
@@ -82,7 +87,7 @@ pub(super) fn is_authority(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_some_and(|parsed| {
         let may_sign = parsed
             .key_usage()
-            .is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
+            .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
         parsed.version() == X509Version::V1 || (parsed.is_ca() && may_sign)
     })
 }
@@ -91,7 +96,8 @@ pub(super) fn is_authority(certificate: &CertificateDer<'_>) -> bool {
 pub(super) fn allows_client_auth(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_some_and(|parsed| {
         let usage = parsed.extended_key_usage();
-        usage.is_ok_and(|usage| usage.is_none_or(|it| it.value.any || it.value.client_auth))
+        usage
+            .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.any || usage.value.client_auth))
     })
 }
 

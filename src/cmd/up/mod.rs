@@ -88,7 +88,9 @@ pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
 }
 
 fn warn_ignored_variables() {
-    let names = legacy_env::VARIABLES.map(|(name, _)| name).into_iter();
+    let names = legacy_env::VARIABLES
+        .map(|variable| variable.name)
+        .into_iter();
     let set: Vec<_> = names
         .filter(|name| std::env::var_os(name).is_some())
         .collect();

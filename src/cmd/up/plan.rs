@@ -268,7 +268,7 @@ pub fn is_excluded_env_var(variable: &OsStr) -> bool {
         |row: &OptionSpec| row.env_var() == name && !MANAGED_OPTIONS.contains(&row.name);
     legacy_env::VARIABLES
         .iter()
-        .any(|(variable, _)| *variable == name)
+        .any(|variable| variable.name == name)
         || (name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_for_all))
 }
 

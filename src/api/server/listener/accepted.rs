@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use bitacora_admission::{Permit, Tenant};
 use bitacora_os::lock;
-use bitacora_security::accept::{self, TlsIdentity};
+use bitacora_security::accept::{self, PreferredProtocol, TlsIdentity};
 use bitacora_security::client_certificate::refusal_reason;
 use bitacora_tasks::OnError;
 use bitacora_telemetry::GaugeGuard;
@@ -230,8 +230,12 @@ impl ConnectionGuard {
         let hello = accept::read_client_hello(stream).await?;
         let is_node = hello.claims_to_be_peer();
         // HTTP/2 waits until the node has started, but the kubelet's probes must not.
-        let prefers_http2 = self.server.routes.borrow().is_member();
-        let mut finishing = pin!(hello.finish(keyring, local, prefers_http2));
+        let preferred = if self.server.routes.borrow().is_member() {
+            PreferredProtocol::Http2
+        } else {
+            PreferredProtocol::Http1
+        };
+        let mut finishing = pin!(hello.finish(keyring, local, preferred));
         let permit = if is_node {
             None
         } else {
