@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bitacora_config::TimingConfig;
 use bitacora_telemetry::Metrics;
-use bitacora_telemetry::endpoints::EndpointInfo;
+use bitacora_telemetry::endpoints::{EndpointInfo, RequestOrigin};
 use bitacora_telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
 use bitacora_types::{ClusterId, NodeName};
 
@@ -166,13 +166,13 @@ fn a_request_is_counted_by_route_template_and_status() {
     let endpoints = metrics.endpoints([KEY].into_iter());
     endpoints
         .find("GET", "/v1/kv/{key}")
-        .record_response(200, false);
+        .record_response(200, RequestOrigin::Client);
     endpoints
         .find("GET", "/v1/kv/{key}")
-        .record_response(418, false);
+        .record_response(418, RequestOrigin::Client);
     endpoints
         .find("BREW", "/coffee/secret")
-        .record_response(405, false);
+        .record_response(405, RequestOrigin::Client);
     let text = metrics.render();
     let line = |method, route, code| {
         let labels = format!("method=\"{method}\",route=\"{route}\",code=\"{code}\"");
@@ -220,10 +220,12 @@ fn peer_metrics_are_exported_only_by_the_leader() {
 fn probes_and_forwarded_requests_are_not_counted_as_requests_of_clients() {
     let metrics = Metrics::new();
     let endpoints = metrics.endpoints([KEY, LIVEZ].into_iter());
-    endpoints.find("GET", "/livez").record_response(200, false);
+    endpoints
+        .find("GET", "/livez")
+        .record_response(200, RequestOrigin::Client);
     endpoints
         .find("GET", "/v1/kv/{key}")
-        .record_response(200, true);
+        .record_response(200, RequestOrigin::Internal);
     let text = metrics.render();
     let count = |name| {
         text.lines()

@@ -38,7 +38,8 @@ impl TraceContext {
     /// fields, which are ignored.
     pub fn parse(header: &str) -> Option<Self> {
         // The propagator would also accept short and signed numbers.
-        if header.contains('+') || !header.split('-').map(str::len).take(4).eq([2, 32, 16, 2]) {
+        let has_field_lengths = header.split('-').map(str::len).take(4).eq([2, 32, 16, 2]);
+        if header.contains('+') || !has_field_lengths {
             return None;
         }
         let headers = HashMap::from([(TRACEPARENT.to_owned(), header.to_owned())]);
@@ -58,8 +59,16 @@ impl TraceContext {
     }
 }
 
+/// The process in which a span was created.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SpanOrigin {
+    Local,
+    Remote,
+}
+
 /// Converts a trace context to the type of the library.
-pub(super) fn to_span_context(context: TraceContext, is_remote: bool) -> SpanContext {
+pub(super) fn to_span_context(context: TraceContext, origin: SpanOrigin) -> SpanContext {
+    let is_remote = origin == SpanOrigin::Remote;
     let flags = TraceFlags::default().with_sampled(context.is_sampled);
     SpanContext::new(
         context.trace,

@@ -21,6 +21,14 @@ pub struct EndpointInfo {
     pub is_internal: bool,
 }
 
+/// Who has sent a request, which decides the metric that counts it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RequestOrigin {
+    Client,
+    /// Another node, also if it forwards the request of a client; or a scrape or a probe.
+    Internal,
+}
+
 /// Stands for all requests that match no endpoint.
 const OTHER: EndpointInfo = EndpointInfo {
     method: "other",
@@ -38,8 +46,8 @@ pub struct Endpoints {
 /// The metrics of one endpoint.
 pub struct EndpointMetrics {
     pub endpoint: EndpointInfo,
-    /// By status code, and by whether the request is internal. Only that for 200 exists at first.
-    codes: Mutex<BTreeMap<(u16, bool), Counter>>,
+    /// The counters by status code and origin. At first, only the one for 200 exists.
+    codes: Mutex<BTreeMap<(u16, RequestOrigin), Counter>>,
     recorder: Arc<Recorder>,
 }
 
@@ -58,8 +66,9 @@ impl Metrics {
 impl Endpoints {
     /// The metrics of one endpoint. Requests that match none are counted together as `other`.
     pub fn find(&self, method: &str, route: &str) -> &EndpointMetrics {
-        let is_match =
-            |it: &&EndpointMetrics| it.endpoint.route == route && it.endpoint.method == method;
+        let is_match = |metrics: &&EndpointMetrics| {
+            metrics.endpoint.route == route && metrics.endpoint.method == method
+        };
         self.all.iter().find(is_match).unwrap_or(&self.other)
     }
 }
@@ -71,30 +80,34 @@ impl EndpointMetrics {
             codes: Mutex::default(),
             recorder: recorder.clone(),
         };
-        metrics.count(200, endpoint.is_internal, 0);
+        metrics.count(200, RequestOrigin::Client, 0);
         metrics
     }
 
-    fn count(&self, code: u16, is_internal: bool, amount: u64) {
+    fn count(&self, code: u16, origin: RequestOrigin, amount: u64) {
+        let origin = if self.endpoint.is_internal {
+            RequestOrigin::Internal
+        } else {
+            origin
+        };
         let counter = || {
             let code = code.to_string();
             let EndpointInfo { method, route, .. } = self.endpoint;
             let labels = [("method", method), ("route", route), ("code", &code)];
-            let metric = if is_internal {
-                &HTTP_INTERNAL_REQUESTS
-            } else {
-                &HTTP_REQUESTS
+            let metric = match origin {
+                RequestOrigin::Client => &HTTP_REQUESTS,
+                RequestOrigin::Internal => &HTTP_INTERNAL_REQUESTS,
             };
             Counter::new(&self.recorder, metric, &labels)
         };
         lock(&self.codes)
-            .entry((code, is_internal))
+            .entry((code, origin))
             .or_insert_with(counter)
             .add(amount);
     }
 
-    /// Counts a response. A request that another node has forwarded is internal.
-    pub fn record_response(&self, code: u16, is_forwarded: bool) {
-        self.count(code, is_forwarded || self.endpoint.is_internal, 1);
+    /// Counts a response. At an internal endpoint, every request counts as internal.
+    pub fn record_response(&self, code: u16, origin: RequestOrigin) {
+        self.count(code, origin, 1);
     }
 }

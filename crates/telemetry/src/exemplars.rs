@@ -1,5 +1,5 @@
 //! Exemplars: each bucket of a histogram links to the trace of its last traced request.
-//! `metrics-exporter-prometheus` has none, so they are kept here and `text` adds them.
+//! `metrics-exporter-prometheus` has none, so they are kept here and `exposition` adds them.
 //!
 //! # Invariants
 //! - An exemplar belongs to the bucket that counts its value.
@@ -58,7 +58,8 @@ impl Exemplars {
     /// The value and the exemplar of the bucket that this line of text shows, if it has one.
     pub(super) fn find_for_line(&self, line: &str) -> Option<(f64, Exemplar)> {
         let (prefix, rest) = line.rsplit_once("le=\"")?;
-        let bound = rest.split_once('"')?.0.parse().ok()?;
+        let (bound, _) = rest.split_once('"')?;
+        let bound = bound.parse().ok()?;
         let histogram = lock(&self.0).get(prefix)?.clone();
         lock(&histogram.buckets)
             .get(&histogram.bucket_index(bound))

@@ -37,12 +37,12 @@ pub(super) fn render(recorder: &Recorder, format: Format, hidden: &[String]) -> 
             out.push('\n');
         }
         // Writing to a String does not fail.
-        let _ = comments
-            .iter()
-            .try_for_each(|line| write_comment(&mut out, line, format));
-        let _ = series
-            .iter()
-            .try_for_each(|line| write_series(&mut out, line, recorder, format));
+        for line in comments {
+            let _ = write_comment(&mut out, line, format);
+        }
+        for line in series {
+            let _ = write_series(&mut out, line, recorder, format);
+        }
     }
     if format == Format::OpenMetrics {
         out.push_str("# EOF\n");
@@ -53,7 +53,9 @@ pub(super) fn render(recorder: &Recorder, format: Format, hidden: &[String]) -> 
 /// Writes a line like `# TYPE name counter`. Only the names of counters end in `_total`.
 fn write_comment(out: &mut String, line: &str, format: Format) -> fmt::Result {
     let mut words = line.splitn(4, ' ').skip(1);
-    let [keyword, name, text] = [(); 3].map(|()| words.next().unwrap_or_default());
+    let keyword = words.next().unwrap_or_default();
+    let name = words.next().unwrap_or_default();
+    let text = words.next().unwrap_or_default();
     let counter = name.strip_suffix("_total");
     let text = if keyword == "TYPE" && counter.is_some() {
         "counter"

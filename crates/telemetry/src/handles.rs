@@ -41,6 +41,7 @@ pub struct Metrics {
     pub machine: MachineMetrics,
     /// Log lines and traces.
     pub output: OutputMetrics,
+    /// The series of `bitacora_admission_shed_total`, by resource and tenant.
     shed: Mutex<BTreeMap<(&'static str, String), Counter>>,
     pub(super) peers: Mutex<BTreeMap<NodeName, Peer>>,
     pub(super) recorder: Arc<Recorder>,

@@ -57,6 +57,10 @@ pub enum DiagnosticsError {
 /// guard until the process exits.
 ///
 /// Also installs the panic hook, which logs each panic and aborts unless it may unwind.
+///
+/// # Errors
+/// `log_level` is not a valid filter, the thread cannot be started, or this process has a log
+/// output already.
 pub fn start(
     config: &TelemetryConfig,
     node: Option<&NodeName>,
@@ -73,11 +77,12 @@ pub fn start(
     Ok(guard)
 }
 
-/// Runs before anything unwinds, so a lock that the thread holds stays locked until the abort.
+/// Logs a panic, and aborts the process unless the panic may unwind. It runs before anything
+/// unwinds, so a lock that the thread holds stays locked until the abort.
 fn on_panic(info: &PanicHookInfo<'_>, queue: &Queue) {
     let may_unwind = panic::may_unwind();
-    let backtrace =
-        Some(Backtrace::capture()).filter(|it| it.status() == BacktraceStatus::Captured);
+    let backtrace = Some(Backtrace::capture())
+        .filter(|backtrace| backtrace.status() == BacktraceStatus::Captured);
     tracing::error!(
         event = "panic",
         error = info.payload_as_str(),
@@ -116,7 +121,8 @@ fn fmt_layer(
         })?;
     // Spans go to the trace collector only. Without the hint, `tracing` forgets the configured
     // level, and evaluates each `debug!` and `trace!` of all libraries whenever it is reached.
-    let filter = filter.and(filter_fn(|it| !it.is_span()).with_max_level_hint(Level::TRACE));
+    let filter =
+        filter.and(filter_fn(|callsite| !callsite.is_span()).with_max_level_hint(Level::TRACE));
     let queue = Arc::clone(&guard.0);
     let events = metrics.output.log_events.clone();
     let is_json = match config.log_format {
@@ -281,18 +287,21 @@ impl Write for &LineWriter {
         if self.is_json {
             line.push(b'{');
             // Node names and trace ids need no escaping.
-            node.iter()
-                .try_for_each(|node| write!(line, "\"node\":\"{node}\","))?;
-            trace
-                .iter()
-                .try_for_each(|trace| write!(line, "\"trace_id\":\"{trace}\","))?;
+            if let Some(node) = node {
+                write!(line, "\"node\":\"{node}\",")?;
+            }
+            if let Some(trace) = trace {
+                write!(line, "\"trace_id\":\"{trace}\",")?;
+            }
             line.extend_from_slice(event.strip_prefix(b"{").unwrap_or(event));
         } else {
-            node.iter().try_for_each(|node| write!(line, "{node} "))?;
+            if let Some(node) = node {
+                write!(line, "{node} ")?;
+            }
             line.extend_from_slice(event.strip_suffix(b"\n").unwrap_or(event));
-            trace
-                .iter()
-                .try_for_each(|trace| write!(line, " trace_id={trace}"))?;
+            if let Some(trace) = trace {
+                write!(line, " trace_id={trace}")?;
+            }
             line.push(b'\n');
         }
         self.queue.push(&line);

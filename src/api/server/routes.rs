@@ -14,6 +14,7 @@ use axum::routing::{MethodFilter, on, post};
 use bitacora_admission::{Class, Exhausted};
 use bitacora_os::process;
 use bitacora_peer::Rpc;
+use bitacora_telemetry::endpoints::RequestOrigin;
 use bitacora_telemetry::traces::TraceId;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use tokio::time::Instant;
@@ -235,12 +236,17 @@ async fn serve(
     let encoding = etcd::Encoding::from_headers(request.headers());
     let is_forwarded = request.headers().contains_key(FORWARDED_BY)
         && app.auth.may_act_as_node(request.extensions());
+    let request_origin = if is_forwarded {
+        RequestOrigin::Internal
+    } else {
+        RequestOrigin::Client
+    };
     let started = Instant::now();
     let in_flight = app.metrics.api.http_in_flight.increment_scoped();
     let endpoint = app.endpoints.find(method.as_str(), route);
     let traced = RequestTrace::start(&app.traces, &endpoint.endpoint, &mut request);
     // This future is dropped when the client disconnects. The request is counted in that case too.
-    let abandoned = OnDrop::new(|| endpoint.record_response(CLIENT_CLOSED_REQUEST, is_forwarded));
+    let abandoned = OnDrop::new(|| endpoint.record_response(CLIENT_CLOSED_REQUEST, request_origin));
     if let Some(injector) = &app.fault_injector {
         // The main thread pauses too.
         process::sleep_blocking(injector.faults.pause_remaining());
@@ -297,7 +303,7 @@ async fn serve(
     abandoned.disarm();
     drop(in_flight);
     let elapsed = started.elapsed();
-    endpoint.record_response(response.status().as_u16(), is_forwarded);
+    endpoint.record_response(response.status().as_u16(), request_origin);
     let trace = traced.finish(&method, route, &mut response, elapsed);
     // Node names are hidden from unauthenticated clients.
     if !is_unauthenticated && !omits_node_headers(route, &response) {

@@ -37,7 +37,7 @@ pub use self::requests::{RequestLayer, current_trace, request_span};
 pub use self::settings::{Sampler, Settings};
 pub use self::span::{Span, Value};
 
-use super::context::Exemplar;
+use super::context::{Exemplar, SpanOrigin, to_span_context};
 pub use super::context::{TRACEPARENT, TraceContext};
 
 use super::handles::Metrics;
@@ -96,10 +96,9 @@ impl Traces {
         clock: Arc<dyn Clock>,
         random: Random,
     ) -> Self {
-        let wall_offset_ns = AtomicU64::new(0);
         Self(Some(Arc::new(Tracer {
             clock,
-            wall_offset_ns,
+            wall_offset_ns: AtomicU64::new(0),
             random,
             sampler,
             spans,
@@ -114,7 +113,8 @@ impl Traces {
     /// The exemplar for an observation that is made now in this trace; `None` if the trace is not
     /// recorded.
     pub fn exemplar(&self, context: Option<TraceContext>) -> Option<Exemplar> {
-        let (tracer, context) = self.0.as_ref().zip(context)?;
+        let tracer = self.0.as_ref()?;
+        let context = context?;
         let unix = tracer
             .clock
             .monotonic()
@@ -128,7 +128,8 @@ impl Traces {
     /// Whether to record a received request. `incoming` is the trace context that its sender sent.
     pub fn is_sampled(&self, incoming: Option<TraceContext>) -> bool {
         self.0.as_ref().is_some_and(|tracer| {
-            let trace = incoming.map_or_else(|| tracer.random_trace_id(), |it| it.trace);
+            let trace =
+                incoming.map_or_else(|| tracer.random_trace_id(), |incoming| incoming.trace);
             tracer.sampler.is_sampled(incoming, trace)
         })
     }
@@ -142,11 +143,18 @@ impl Traces {
         kind: Kind,
         started: Option<Duration>,
     ) -> Span {
-        let parent = parent.filter(|parent| parent.is_sampled);
-        let Some((tracer, parent)) = self.0.as_ref().zip(parent) else {
+        let Some(tracer) = &self.0 else {
             return Span::none();
         };
-        let parent = crate::context::to_span_context(parent, kind == Kind::Server);
+        let Some(parent) = parent.filter(|parent| parent.is_sampled) else {
+            return Span::none();
+        };
+        let origin = if kind == Kind::Server {
+            SpanOrigin::Remote
+        } else {
+            SpanOrigin::Local
+        };
+        let parent = to_span_context(parent, origin);
         let mut span = tracer.spans.span_builder(name).with_kind(kind);
         span.start_time = started.map(|at| tracer.to_system_time(at));
         let parent = Context::new().with_remote_span_context(parent);
@@ -179,9 +187,9 @@ impl Tracer {
         let wall_offset = self.clock.wall_unix().saturating_sub(before);
         // If the thread was interrupted between the two readings, the difference means nothing.
         let elapsed = self.clock.monotonic().saturating_sub(before);
-        if wall_offset.abs_diff(cached) < CLOCK_STEP_MIN
-            || (elapsed > CLOCK_STEP_MIN / 2 && !cached.is_zero())
-        {
+        let was_interrupted = elapsed > CLOCK_STEP_MIN / 2;
+        let is_unchanged = wall_offset.abs_diff(cached) < CLOCK_STEP_MIN;
+        if is_unchanged || (was_interrupted && !cached.is_zero()) {
             return cached;
         }
         let wall_offset_ns = u64::try_from(wall_offset.as_nanos()).unwrap_or(u64::MAX);

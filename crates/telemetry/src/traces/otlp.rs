@@ -57,12 +57,10 @@ impl Exporter {
                 None => return Err(error.into()),
             },
         };
-        let waiting = AtomicUsize::new(0);
-        let is_failing = AtomicBool::new(false);
         let queue = Arc::new(Queue {
-            waiting,
+            waiting: AtomicUsize::new(0),
             capacity: settings.queue_spans,
-            is_failing,
+            is_failing: AtomicBool::new(false),
             metrics,
         });
         let config = BatchConfigBuilder::default()
@@ -122,6 +120,7 @@ fn client_without_roots() -> Option<Client> {
     let thread = std::thread::Builder::new()
         .name("traces-client".to_owned())
         .spawn(build);
+    // If this client fails too, the caller reports the error of the first one.
     thread.ok()?.join().ok()?.ok()
 }
 

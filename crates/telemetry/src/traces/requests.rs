@@ -15,7 +15,7 @@ use tracing_subscriber::filter::dynamic_filter_fn;
 use tracing_subscriber::{Layer, Registry};
 
 use super::Span;
-use crate::context::TraceContext;
+use crate::context::{SpanOrigin, TraceContext, to_span_context};
 
 /// The part of the process's subscriber that sends spans.
 pub type RequestLayer = Box<dyn Layer<Registry> + Send + Sync>;
@@ -25,13 +25,14 @@ const ROOT_TARGET: &str = "bitacora::request";
 
 /// Creates the layer that sends the spans of recorded requests through `tracer`.
 pub(super) fn layer(tracer: SdkTracer) -> RequestLayer {
-    let is_ours = |it: &Metadata<'_>| it.is_span() && it.target().starts_with("bitacora");
+    let is_ours =
+        |callsite: &Metadata<'_>| callsite.is_span() && callsite.target().starts_with("bitacora");
     let filter = dynamic_filter_fn(move |span, context| {
         is_ours(span) && (span.target() == ROOT_TARGET || context.lookup_current().is_some())
     });
     let filter = filter
-        .with_callsite_filter(move |it| {
-            if is_ours(it) {
+        .with_callsite_filter(move |callsite| {
+            if is_ours(callsite) {
                 Interest::sometimes()
             } else {
                 Interest::never()
@@ -55,8 +56,8 @@ pub fn request_span(name: &str, parent: Option<TraceContext>) -> tracing::Span {
         target: ROOT_TARGET, parent: None, "request", otel.name = name, otel.kind = "server"
     );
     if let Some(parent) = parent {
-        let parent =
-            Context::new().with_remote_span_context(crate::context::to_span_context(parent, true));
+        let parent = to_span_context(parent, SpanOrigin::Remote);
+        let parent = Context::new().with_remote_span_context(parent);
         // Fails only if there is no layer, and then nothing is sent.
         let _ = span.set_parent(parent);
     }

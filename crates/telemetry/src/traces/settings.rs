@@ -22,14 +22,60 @@ const PROTOCOLS: [&str; 2] = [
     "OTEL_EXPORTER_OTLP_PROTOCOL",
 ];
 const PROTOCOL: &str = "http/protobuf";
-/// Maximum number of spans that wait for the exporter: minimum, default and maximum of the option.
-/// The library allocates the memory for them at the start.
-const QUEUE_SPANS: (usize, usize, usize) = (1, 8192, 65_536);
+/// Maximum number of spans that wait for the exporter. The library allocates the memory for them at
+/// the start.
+const QUEUE_SPANS: NumericVariable = NumericVariable {
+    name: "OTEL_BSP_MAX_QUEUE_SIZE",
+    min: 1,
+    default: 8192,
+    max: 65_536,
+};
 /// Maximum number of spans in one export.
-const BATCH_SPANS: (usize, usize, usize) = (1, 512, 8192);
+const BATCH_SPANS: NumericVariable = NumericVariable {
+    name: "OTEL_BSP_MAX_EXPORT_BATCH_SIZE",
+    min: 1,
+    default: 512,
+    max: 8192,
+};
 /// Milliseconds between two exports. Short enough that a trace is visible when a person looks for
 /// it, and never 0.
-const DELAY_MS: (usize, usize, usize) = (10, 1000, 3_600_000);
+const DELAY_MS: NumericVariable = NumericVariable {
+    name: "OTEL_BSP_SCHEDULE_DELAY",
+    min: 10,
+    default: 1000,
+    max: 3_600_000,
+};
+
+/// A variable whose value is a whole number within limits.
+struct NumericVariable {
+    name: &'static str,
+    min: usize,
+    default: usize,
+    max: usize,
+}
+
+impl NumericVariable {
+    /// Reads the variable with `get`. An invalid value adds a warning, and gives the default.
+    fn read(self, get: impl Fn(&str) -> Option<String>, warnings: &mut Vec<String>) -> usize {
+        let Self {
+            name,
+            min,
+            default,
+            max,
+        } = self;
+        let Some(text) = get(name) else {
+            return default;
+        };
+        match text.trim().parse::<usize>() {
+            Ok(number) if (min..=max).contains(&number) => number,
+            _ => {
+                let problem = format!("{name} must be {min} to {max}, found {text:?}");
+                warnings.push(format!("{problem}; using {default}"));
+                default
+            }
+        }
+    }
+}
 
 /// The settings from the environment.
 #[derive(Debug, Clone, PartialEq)]
@@ -74,46 +120,16 @@ impl Settings {
         let name = get("OTEL_TRACES_SAMPLER");
         let arg = get("OTEL_TRACES_SAMPLER_ARG");
         let sampler = sampler(name.as_deref(), arg.as_deref(), &mut warnings);
-        let mut number = |name: &str, (min, default, max): (usize, usize, usize)| {
-            let Some(text) = get(name) else {
-                return default;
-            };
-            match text.trim().parse::<usize>() {
-                Ok(number) if (min..=max).contains(&number) => number,
-                _ => {
-                    let problem = format!("{name} must be {min} to {max}, found {text:?}");
-                    warnings.push(format!("{problem}; using {default}"));
-                    default
-                }
-            }
-        };
-        let queue_spans = number("OTEL_BSP_MAX_QUEUE_SIZE", QUEUE_SPANS);
-        let batch_spans = number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", BATCH_SPANS).min(queue_spans);
-        let delay = Duration::from_millis(number("OTEL_BSP_SCHEDULE_DELAY", DELAY_MS) as u64);
-        let endpoint = ENDPOINTS.iter().find_map(|name| get(name));
-        let protocol = PROTOCOLS.iter().find_map(|name| get(name));
+        let queue_spans = QUEUE_SPANS.read(get, &mut warnings);
+        let batch_spans = BATCH_SPANS.read(get, &mut warnings).min(queue_spans);
+        let delay = Duration::from_millis(DELAY_MS.read(get, &mut warnings) as u64);
+
         let is_disabled = get("OTEL_SDK_DISABLED")
-            .is_some_and(|it| it.eq_ignore_ascii_case("true"))
-            || get("OTEL_TRACES_EXPORTER").is_some_and(|it| it == "none");
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+            || get("OTEL_TRACES_EXPORTER").is_some_and(|value| value == "none");
         // With `always_off`, traces that other nodes record are not recorded here either.
         let is_off = name.as_deref() == Some("always_off");
-        let mut is_enabled = endpoint.is_some() && !is_disabled && !is_off;
-        if let Some(protocol) = protocol.filter(|protocol| is_enabled && protocol != PROTOCOL) {
-            warnings.push(format!(
-                "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but bitacora only \
-                 supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
-                 port (4318 by default)"
-            ));
-            is_enabled = false;
-        }
-        let is_url = |it: &str| it.starts_with("http://") || it.starts_with("https://");
-        if endpoint.is_some_and(|it| is_enabled && !is_url(&it.to_ascii_lowercase())) {
-            warnings.push(
-                "traces are off: the address of the collector must begin with http:// or https://"
-                    .to_owned(),
-            );
-            is_enabled = false;
-        }
+        let is_enabled = !is_disabled && !is_off && has_usable_collector(get, &mut warnings);
         Self {
             is_enabled,
             sampler,
@@ -123,6 +139,33 @@ impl Settings {
             warnings,
         }
     }
+}
+
+/// Whether a collector is configured to which spans can be sent. Adds a warning if one is
+/// configured with a protocol or an address that is not supported.
+fn has_usable_collector(get: impl Fn(&str) -> Option<String>, warnings: &mut Vec<String>) -> bool {
+    let Some(endpoint) = ENDPOINTS.into_iter().find_map(&get) else {
+        return false;
+    };
+    if let Some(protocol) = PROTOCOLS.into_iter().find_map(&get)
+        && protocol != PROTOCOL
+    {
+        warnings.push(format!(
+            "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but bitacora only \
+             supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
+             port (4318 by default)"
+        ));
+        return false;
+    }
+    let endpoint = endpoint.to_ascii_lowercase();
+    if !endpoint.starts_with("http://") && !endpoint.starts_with("https://") {
+        warnings.push(
+            "traces are off: the address of the collector must begin with http:// or https://"
+                .to_owned(),
+        );
+        return false;
+    }
+    true
 }
 
 fn sampler(name: Option<&str>, arg: Option<&str>, warnings: &mut Vec<String>) -> Sampler {

@@ -7,7 +7,7 @@ use opentelemetry::trace::{Status, TraceContextExt};
 use opentelemetry::{Context, KeyValue, time};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-use crate::context::TraceContext;
+use crate::context::{SpanOrigin, TraceContext};
 
 /// The value of an attribute.
 pub struct Value(opentelemetry::Value);
@@ -77,9 +77,10 @@ impl Span {
 
     /// Adds another span for which this operation is done too.
     pub fn add_link(&self, other: TraceContext) {
-        self.0
-            .span()
-            .add_link(crate::context::to_span_context(other, true), Vec::new());
+        self.0.span().add_link(
+            crate::context::to_span_context(other, SpanOrigin::Remote),
+            Vec::new(),
+        );
     }
 
     /// Marks the operation as failed.
