@@ -65,6 +65,17 @@ pub enum MessageDirection {
     Out,
 }
 
+impl MessageDirection {
+    /// The direction of the response to a message in this direction.
+    #[must_use]
+    pub const fn opposite(self) -> Self {
+        match self {
+            Self::In => Self::Out,
+            Self::Out => Self::In,
+        }
+    }
+}
+
 names! {
     /// The directions that a fault affects.
     Direction {
@@ -236,12 +247,11 @@ struct ScheduledFault {
 impl Faults {
     /// Starts without any fault.
     pub fn new(clock: Arc<dyn Clock>, random: Random) -> Self {
-        let next_number = AtomicU64::new(0);
         Self(Arc::new(FaultTable {
             clock,
             random,
             by_kind: Mutex::default(),
-            next_number,
+            next_number: AtomicU64::new(0),
         }))
     }
 
@@ -295,10 +305,10 @@ impl Faults {
     pub fn decide_delivery(&self, direction: MessageDirection, other: PeerRef<'_>) -> Delivery {
         let mut delay = Duration::ZERO;
         for ActiveFault { effect, .. } in self.active() {
-            if !effect
+            let is_affected = effect
                 .link()
-                .is_some_and(|link| link.covers(direction, other))
-            {
+                .is_some_and(|link| link.covers(direction, other));
+            if !is_affected {
                 continue;
             }
             match effect {
@@ -344,11 +354,11 @@ impl Faults {
     /// If a fault for this site is active.
     #[expect(clippy::panic, reason = "the panic is the fault")]
     pub fn panic_if_injected(&self, site: PanicSite) {
-        if self
+        let is_injected = self
             .active()
             .iter()
-            .any(|active| active.effect == Effect::Panic(site))
-        {
+            .any(|active| active.effect == Effect::Panic(site));
+        if is_injected {
             let _locked = (site == PanicSite::Lock).then(|| lock(&self.0.by_kind));
             panic!("injected panic in: {}", site.as_str());
         }

@@ -71,50 +71,124 @@ pub enum EntryKind {
 pub trait Disk: Send + Sync + 'static {
     /// Creates a directory and its parents. Succeeds if it exists. Durable after [`Disk::sync_dir`]
     /// of its parent.
+    ///
+    /// # Errors
+    /// A directory cannot be created, for example because a file has its name.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
+
     /// The names of the regular files in a directory, sorted.
+    ///
+    /// # Errors
+    /// The directory does not exist, or cannot be read.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
+
     /// The entries of a directory, in any order, without devices and pipes.
+    ///
+    /// # Errors
+    /// The directory does not exist, or it or the metadata of an entry cannot be read.
     fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
+
     /// Removes an empty directory. Durable after [`Disk::sync_dir`] of its parent.
+    ///
+    /// # Errors
+    /// The directory does not exist, is not empty, or cannot be removed.
     fn remove_dir(&self, dir: &Path) -> io::Result<()>;
+
     /// Opens a file.
+    ///
+    /// # Errors
+    /// `NotFound` or `AlreadyExists` if the file does not meet the condition of `mode`, or any
+    /// other error of the system.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
+
     /// Renames a file and replaces an existing one. Durable after [`Disk::sync_dir`].
+    ///
+    /// # Errors
+    /// `from` does not exist, or one of the directories cannot be changed.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
     /// Removes a file. Durable after [`Disk::sync_dir`].
+    ///
+    /// # Errors
+    /// `NotFound` if the file does not exist, or any other error of the system.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
     /// Makes the names in a directory durable. An empty path means the current directory.
+    ///
+    /// # Errors
+    /// The directory cannot be opened or synced. Its names may then not be durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+
     /// Free space and size of the file system of a directory.
+    ///
+    /// # Errors
+    /// The directory does not exist, or its file system does not report its space.
     fn space(&self, dir: &Path) -> io::Result<Space>;
+
+    /// The metadata of a file. A symbolic link is not followed.
+    ///
+    /// # Errors
+    /// Nothing has this path, or its metadata cannot be read.
     fn metadata(&self, path: &Path) -> io::Result<FileMetadata>;
+
     /// Locks a file for this process until the guard is dropped, and creates it if necessary.
-    /// Returns `WouldBlock` if another process holds the lock.
+    ///
+    /// # Errors
+    /// `WouldBlock` if another process holds the lock. Other kinds if the file cannot be opened or
+    /// locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 }
 
 /// An open file.
 pub trait DiskFile: Send + Sync + 'static {
     /// Reads up to `buffer.len()` bytes. Returns fewer only at the end of the file.
+    ///
+    /// # Errors
+    /// The disk fails.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+
     /// Writes all of `bytes`. Not durable before [`DiskFile::sync_data`].
+    ///
+    /// # Errors
+    /// The disk fails or is full, the file would be too large, or it is open for reading only. A
+    /// part of the bytes may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
     /// Makes everything written to this file durable, including the metadata needed to read it.
+    ///
+    /// # Errors
+    /// The disk fails or is full. The written bytes may be lost, even if a later sync succeeds.
     fn sync_data(&self) -> io::Result<()>;
+
     /// Extends the file to `length` bytes with zeros, and reserves their space. Not durable before
     /// [`DiskFile::sync_data`]. This is faster than writing zeros, but then the first write to each
     /// block also changes the metadata, which slows down its sync.
+    ///
+    /// # Errors
+    /// The disk fails or is full, or this process may not write a file of this length.
     fn allocate(&self, length: u64) -> io::Result<()> {
         extend_with_zeros(self, length)
     }
+
     /// Starts to write a range to the disk, so that a later sync has less to do. Only a hint.
     fn start_writeback(&self, _range: Range<u64>) {}
+
     /// Shortens the file to `length` bytes. Not durable before [`DiskFile::sync_data`].
+    ///
+    /// # Errors
+    /// The disk fails, or the file is open for reading only.
     fn truncate(&self, length: u64) -> io::Result<()>;
+
     /// Length in bytes.
+    ///
+    /// # Errors
+    /// The metadata of the file cannot be read.
     fn len(&self) -> io::Result<u64>;
+
     /// Whether the length is 0.
+    ///
+    /// # Errors
+    /// Those of [`DiskFile::len`].
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -122,14 +196,11 @@ pub trait DiskFile: Send + Sync + 'static {
 
 fn extend_with_zeros(file: &(impl DiskFile + ?Sized), length: u64) -> io::Result<()> {
     const ZEROS: &[u8] = &[0; 32 << 10];
-    (file.len()?..length)
-        .step_by(ZEROS.len())
-        .try_for_each(|offset| {
-            let rest = usize::try_from(length - offset)
-                .ok()
-                .and_then(|rest| ZEROS.get(..rest));
-            file.write_all_at(rest.unwrap_or(ZEROS), offset)
-        })
+    for offset in (file.len()?..length).step_by(ZEROS.len()) {
+        let remaining = usize::try_from(length - offset).unwrap_or(usize::MAX);
+        file.write_all_at(ZEROS.get(..remaining).unwrap_or(ZEROS), offset)?;
+    }
+    Ok(())
 }
 
 /// A large file is synced at this interval while it is written.
@@ -159,7 +230,10 @@ pub fn no_space_error(needed_bytes: u64, free: u64) -> io::Error {
     io::Error::new(io::ErrorKind::StorageFull, message)
 }
 
-/// Returns an error if this process may not write a file of `needed_bytes` bytes.
+/// Checks that this process may write a file of `needed_bytes` bytes.
+///
+/// # Errors
+/// `FileTooLarge` if the limit (`ulimit -f`) is lower.
 pub fn check_file_size_limit(needed_bytes: u64) -> io::Result<()> {
     if needed_bytes > process::file_size_limit() {
         Err(file_too_large_error(needed_bytes))
@@ -178,8 +252,12 @@ fn file_too_large_error(needed_bytes: u64) -> io::Error {
 }
 
 /// Refuses a file that does not fit, so that no incomplete file uses up the free space.
+///
+/// # Errors
+/// `StorageFull` if the file system has less free space, or the error of [`check_file_size_limit`].
 pub fn check_free_space(disk: &dyn Disk, dir: &Path, needed_bytes: u64) -> io::Result<()> {
     check_file_size_limit(needed_bytes)?;
+    // If the free space is unknown, the write itself will show whether the file fits.
     let Ok(space) = disk.space(dir) else {
         return Ok(());
     };
@@ -197,6 +275,9 @@ pub fn make_new_files_private() {
 
 /// Writes a file of `length` bytes under a temporary name, and syncs it. Replaces an existing file.
 /// An incomplete file is removed. Blocks.
+///
+/// # Errors
+/// The file does not fit, a chunk is an error, or a call to the disk fails.
 pub fn write_temp_file(
     disk: &dyn Disk,
     path: &Path,
@@ -224,6 +305,9 @@ pub fn write_temp_file(
 
 /// Writes the next bytes of a large file and returns the new end offset. Syncs periodically,
 /// because one large sync at the end would stall the log syncs that clients wait for.
+///
+/// # Errors
+/// A write or a sync fails.
 pub fn write_with_periodic_sync(file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<u64> {
     let mut end = offset;
     for chunk in bytes.chunks(usize::try_from(SYNC_INTERVAL_BYTES).unwrap_or(usize::MAX)) {
@@ -238,6 +322,10 @@ pub fn write_with_periodic_sync(file: &dyn DiskFile, bytes: &[u8], offset: u64) 
 }
 
 /// Syncs `dir` and its ancestors, so that the whole path is durable.
+///
+/// # Errors
+/// A sync fails, unless the reason is that the directory may not be opened or cannot be synced at
+/// all.
 pub fn sync_ancestors(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     let is_ignorable = |kind| {
@@ -258,6 +346,9 @@ pub fn sync_ancestors(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// Removes a file, if it exists.
+///
+/// # Errors
+/// The file exists and cannot be removed.
 pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -314,7 +405,10 @@ impl DiskHealth {
     }
 }
 
-/// Reads exactly `length` bytes from `offset`. Returns an error if the file ends earlier.
+/// Reads exactly `length` bytes from `offset`.
+///
+/// # Errors
+/// `UnexpectedEof` if the file ends earlier, or the error of the read.
 pub fn read_exact_at(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut buffer = vec![0; length];
     let read = file.read_at(&mut buffer, offset)?;
@@ -333,7 +427,7 @@ pub struct FileReader<'a> {
 }
 
 impl<'a> FileReader<'a> {
-    /// Not buffered.
+    /// Creates a reader at the beginning of the file. It has no buffer.
     pub fn new(file: &'a dyn DiskFile) -> Self {
         Self { file, offset: 0 }
     }
@@ -349,12 +443,12 @@ impl io::Read for FileReader<'_> {
 
 /// Replaces a small file atomically: after a crash there is either the old or the new file. Writes
 /// and syncs a temporary file, renames it, and syncs the directory.
+///
+/// # Errors
+/// One of these steps fails. The file then has either its old or its new content.
 pub fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
-    match disk.remove(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_exists(disk, &temporary)?;
     let file = disk.open(&temporary, OpenMode::CreateNew)?;
     file.write_all_at(bytes, 0)?;
     file.sync_data()?;
@@ -364,6 +458,9 @@ pub fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io
 
 /// Opens a file for appending, and creates it if necessary. For the output of commands, not for
 /// data of a node.
+///
+/// # Errors
+/// The file cannot be opened or created.
 pub fn open_append(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .create(true)
@@ -373,6 +470,9 @@ pub fn open_append(path: &Path) -> io::Result<File> {
 }
 
 /// Reads a whole file that the user named. Also works with pipes.
+///
+/// # Errors
+/// The file cannot be opened or read.
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path)
 }
@@ -444,13 +544,12 @@ impl Disk for SystemDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        let here = Path::new(".");
-        File::open(if dir.as_os_str().is_empty() {
-            here
+        let dir = if dir.as_os_str().is_empty() {
+            Path::new(".")
         } else {
             dir
-        })?
-        .sync_all()
+        };
+        File::open(dir)?.sync_all()
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -534,10 +633,12 @@ impl DiskFile for SystemFile {
         }
     }
 
-    /// Linux starts the writeback of dirty pages that are not needed, and keeps them in its cache.
+    /// Tells Linux that the range is not needed. For dirty pages, that starts the writeback, and
+    /// leaves them in the cache.
     #[cfg(target_os = "linux")]
     fn start_writeback(&self, range: Range<u64>) {
         let length = std::num::NonZero::new(range.end.saturating_sub(range.start));
+        // This is only a hint. The next sync writes the range in any case.
         let _ = rustix::fs::fadvise(&self.0, range.start, length, rustix::fs::Advice::DontNeed);
     }
 

@@ -3,7 +3,7 @@
 //!
 //! [`MemDisk`] keeps the bytes of each file and how to undo its pending writes, and the pending
 //! name changes of each directory. [`MemDisk::after_crash`] returns the disk after a power loss,
-//! according to a [`TearPolicy`] policy.
+//! according to a [`TearPolicy`].
 //!
 //! # Invariants
 //! - A write of one sector of [`SECTOR_BYTES`] is atomic. Synced bytes survive a torn write in the
@@ -98,6 +98,13 @@ impl DirEntryChange {
     }
 }
 
+/// What happens to a call that changes or syncs something.
+struct CallOutcome {
+    /// Whether the change is made. The call during which the machine crashes makes it, but fails.
+    takes_effect: bool,
+    result: io::Result<()>,
+}
+
 #[derive(Debug, Default)]
 struct DiskState {
     /// Shared with copies of this disk until one of them is changed.
@@ -148,20 +155,29 @@ impl DiskState {
         self.inodes.get_mut(&id).map(Arc::make_mut).ok_or_else(eio)
     }
 
-    /// Counts a call that changes something. Returns whether it has an effect, and its result. If
-    /// the machine crashes during the call, the change may have happened in part.
-    fn count_call(&mut self) -> (bool, io::Result<()>) {
+    /// Counts a call that changes or syncs something, and decides whether it fails.
+    fn count_call(&mut self) -> CallOutcome {
         let call = self.calls;
         self.calls += 1;
-        match self.crash_at {
-            Some(at) if call >= at => return (call == at, Err(eio())),
-            _ => {}
+        if let Some(crash_at) = self.crash_at
+            && call >= crash_at
+        {
+            return CallOutcome {
+                takes_effect: call == crash_at,
+                result: Err(eio()),
+            };
         }
-        if self.fail_at != Some(call) {
-            return (true, Ok(()));
+        if self.fail_at == Some(call) {
+            self.has_failed = true;
+            return CallOutcome {
+                takes_effect: false,
+                result: Err(eio()),
+            };
         }
-        self.has_failed = true;
-        (false, Err(eio()))
+        CallOutcome {
+            takes_effect: true,
+            result: Ok(()),
+        }
     }
 
     fn has_crashed(&self) -> bool {
@@ -184,7 +200,10 @@ impl DiskState {
     }
 
     fn change_dir_entry(&mut self, change: DirEntryChange) -> io::Result<()> {
-        let (takes_effect, result) = self.count_call();
+        let CallOutcome {
+            takes_effect,
+            result,
+        } = self.count_call();
         if takes_effect {
             change.apply(&mut self.names);
             self.pending_names.push(change);
@@ -197,6 +216,25 @@ impl DiskState {
             .get(path)
             .copied()
             .ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// The names that survive a power loss: the durable ones, with some of the pending changes.
+    fn names_after_crash(&self, tear: TearPolicy, random: &mut StdRng) -> BTreeMap<PathBuf, u64> {
+        let mut names = self.durable_names.clone();
+        let prefix = random.random_range(0..=self.pending_names.len());
+        for (at, change) in self.pending_names.iter().enumerate() {
+            let survives = match tear {
+                TearPolicy::Nothing => false,
+                TearPolicy::Prefix => at < prefix,
+                TearPolicy::Sectors | TearPolicy::Zeroed | TearPolicy::Garbage => random.random(),
+                TearPolicy::Everything => true,
+            };
+            if survives {
+                change.apply(&mut names);
+            }
+        }
+        self.drop_lost_directories(&mut names);
+        names
     }
 
     /// Removes the files of directories that are not in `names` any more.
@@ -279,21 +317,7 @@ impl MemDisk {
             return state.after_kill();
         }
         let mut random = StdRng::seed_from_u64(seed);
-        let mut names = state.durable_names.clone();
-        let changes = state.pending_names.len();
-        let prefix = random.random_range(0..=changes);
-        for (at, change) in state.pending_names.iter().enumerate() {
-            let survives = match tear {
-                TearPolicy::Nothing => false,
-                TearPolicy::Prefix => at < prefix,
-                TearPolicy::Sectors | TearPolicy::Zeroed | TearPolicy::Garbage => random.random(),
-                TearPolicy::Everything => true,
-            };
-            if survives {
-                change.apply(&mut names);
-            }
-        }
-        state.drop_lost_directories(&mut names);
+        let names = state.names_after_crash(tear, &mut random);
         let mut inodes = BTreeMap::new();
         let named: BTreeSet<u64> = names.values().copied().collect();
         for (id, inode) in state.inodes.iter().filter(|(id, _)| named.contains(id)) {
@@ -316,6 +340,9 @@ impl MemDisk {
     }
 
     /// The bytes of a file, as programs see them.
+    ///
+    /// # Errors
+    /// The path does not exist, or is a directory.
     pub fn file_content(&self, path: &Path) -> io::Result<Vec<u8>> {
         let state = self.state();
         let inode = state.lookup(path)?;
@@ -339,6 +366,9 @@ impl MemDisk {
     }
 
     /// Flips bits of one byte, also on the disk. Returns the old byte.
+    ///
+    /// # Errors
+    /// The path is not that of a file, or the file ends before `offset`.
     pub fn flip_bits(&self, path: &Path, offset: u64, mask: u8) -> io::Result<u8> {
         let mut state = self.state();
         let inode = state.lookup(path)?;
@@ -347,6 +377,9 @@ impl MemDisk {
     }
 
     /// Shortens a file. Durable at once.
+    ///
+    /// # Errors
+    /// The path does not exist, or is a directory.
     pub fn truncate(&self, path: &Path, length: u64) -> io::Result<()> {
         let mut bytes = self.file_content(path)?;
         bytes.truncate(usize::try_from(length).unwrap_or(usize::MAX));
@@ -392,16 +425,16 @@ impl Disk for MemDisk {
         if state.has_crashed() {
             return Err(eio());
         }
-        let is_here =
-            |(path, inode): &(&PathBuf, &u64)| path.parent() == Some(dir) && **inode != DIRECTORY;
-        let name =
-            |(path, _): (&PathBuf, _)| Some(path.file_name()?.to_string_lossy().into_owned());
-        Ok(state
-            .names
-            .iter()
-            .filter(is_here)
-            .filter_map(name)
-            .collect())
+        let mut names = Vec::new();
+        for (path, inode) in &state.names {
+            if path.parent() == Some(dir)
+                && *inode != DIRECTORY
+                && let Some(name) = path.file_name()
+            {
+                names.push(name.to_string_lossy().into_owned());
+            }
+        }
+        Ok(names)
     }
 
     fn read_dir(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -478,7 +511,7 @@ impl Disk for MemDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.count_call().1?;
+        state.count_call().result?;
         if state.ignores_syncs {
             return Ok(());
         }

@@ -47,6 +47,9 @@ impl Termination {
 }
 
 /// Sends a signal to one process.
+///
+/// # Errors
+/// The id is not valid, the process does not exist, or this process may not signal it.
 pub fn kill(pid: u32, termination: Termination) -> io::Result<()> {
     Ok(rustix::process::kill_process(
         checked_pid(pid)?,
@@ -55,6 +58,9 @@ pub fn kill(pid: u32, termination: Termination) -> io::Result<()> {
 }
 
 /// Sends a signal to the process group that `pid` leads.
+///
+/// # Errors
+/// The id is not valid, the group does not exist, or this process may not signal it.
 pub fn kill_group(pid: u32, termination: Termination) -> io::Result<()> {
     Ok(rustix::process::kill_process_group(
         checked_pid(pid)?,
@@ -63,32 +69,46 @@ pub fn kill_group(pid: u32, termination: Termination) -> io::Result<()> {
 }
 
 /// Sends a signal to a process and to its descendants, if the system can list them.
+///
+/// # Errors
+/// Those of [`kill`], for the process itself. Errors for its descendants are ignored.
 pub fn kill_tree(pid: u32, termination: Termination) -> io::Result<()> {
-    // Linux only. Read first: the children of a process that has exited are reparented.
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let read_children = |thread: std::fs::DirEntry| {
-        std::fs::read_to_string(thread.path().join("children")).unwrap_or_default()
-    };
-    let children: Vec<String> = threads.map(read_children).collect();
+    // Read first: the children of a process that has exited are reparented.
+    let children = child_processes(pid);
     let sent = kill(pid, termination);
-    let children = children
-        .iter()
-        .flat_map(|children| children.split_whitespace());
-    for child in children.filter_map(|child| child.parse().ok()) {
+    for child in children {
         // Fails if the child has just exited.
         let _ = kill_tree(child, termination);
     }
     sent
 }
 
+/// The children of all threads of a process. Empty if the process has exited, and on systems other
+/// than Linux.
+fn child_processes(pid: u32) -> Vec<u32> {
+    let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else {
+        return Vec::new();
+    };
+    let mut children = Vec::new();
+    for thread in threads.flatten() {
+        // The file is gone if the thread has just exited.
+        let ids = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+        children.extend(
+            ids.split_whitespace()
+                .filter_map(|id| id.parse::<u32>().ok()),
+        );
+    }
+    children
+}
+
 /// From now on, this process receives SIGTERM when its parent exits for any reason.
 ///
-/// `parent` is the expected parent. Returns an error if it has already exited. A thread polls for
-/// the parent: Linux could send a signal, but it does so when the thread that started this process
-/// exits, and other systems cannot.
+/// A thread polls for the parent. Linux could send a signal, but it does so when the thread that
+/// started this process exits, and other systems cannot.
+///
+/// # Errors
+/// `NotFound` if `parent` is not the parent of this process, which includes that it has exited.
+/// Also fails if the thread cannot be started.
 pub fn exit_with_parent(parent: u32) -> io::Result<()> {
     let has_parent = move || std::os::unix::process::parent_id() == parent;
     if !has_parent() {
@@ -168,10 +188,15 @@ pub fn cgroup_memory_limit_bytes() -> Option<u64> {
 /// The files that may have a limit, for the lines of `/proc/self/cgroup`: see cgroups(7).
 fn memory_limit_files(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for (controllers, group) in groups
-        .lines()
-        .filter_map(|it| it.split_once(':')?.1.split_once(':'))
-    {
+    for line in groups.lines() {
+        // A line is `hierarchy-id:controllers:group`.
+        let mut fields = line.splitn(3, ':').skip(1);
+        let Some(controllers) = fields.next() else {
+            continue;
+        };
+        let Some(group) = fields.next() else {
+            continue;
+        };
         let (root, name) = match controllers {
             "" => ("/sys/fs/cgroup", "memory.max"),
             "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
@@ -248,6 +273,9 @@ pub fn cpu_time() -> Duration {
 }
 
 /// The current resource usage of this process. Reads small files in `/proc`.
+///
+/// # Errors
+/// One of these files cannot be read or parsed.
 #[cfg(target_os = "linux")]
 pub fn usage() -> io::Result<Usage> {
     let read = || -> procfs::ProcResult<Usage> {
@@ -258,9 +286,7 @@ pub fn usage() -> io::Result<Usage> {
             cpu: cpu_time(),
             // `process` holds one of them.
             open_files: process.fd_count()?.saturating_sub(1) as u64,
-            open_files_max: rustix::process::getrlimit(Resource::Nofile)
-                .current
-                .unwrap_or(u64::MAX),
+            open_files_max: open_files_limit(),
             resident: stat.rss.saturating_mul(procfs::page_size()),
             address_space: stat.vsize,
             threads: stat.num_threads.unsigned_abs(),
@@ -270,7 +296,10 @@ pub fn usage() -> io::Result<Usage> {
     read().map_err(io::Error::other)
 }
 
-/// Fails, because only Linux has `/proc`.
+/// The current resource usage of this process.
+///
+/// # Errors
+/// Always `Unsupported`, because only Linux has `/proc`.
 #[cfg(not(target_os = "linux"))]
 pub fn usage() -> io::Result<Usage> {
     Err(io::ErrorKind::Unsupported.into())
@@ -339,6 +368,7 @@ pub fn sleep_blocking(duration: Duration) {
 /// Makes the sleeps of this thread precise. By default, Linux makes them 50 microseconds longer, to
 /// wake several threads together.
 pub fn minimize_timer_slack() {
+    // If this fails, sleeps are only less precise.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
 }

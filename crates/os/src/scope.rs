@@ -116,21 +116,21 @@ impl SimulatedProcess {
 
     /// Pauses all tasks, like SIGSTOP.
     pub fn pause(&self) {
-        let _ =
-            self.0
-                .state
-                .compare_exchange(RUNNING, PAUSED, Ordering::Relaxed, Ordering::Relaxed);
+        self.change_state(RUNNING, PAUSED);
     }
 
     /// Resumes after [`SimulatedProcess::pause`].
     pub fn resume(&self) {
-        let _ =
-            self.0
-                .state
-                .compare_exchange(PAUSED, RUNNING, Ordering::Relaxed, Ordering::Relaxed);
+        self.change_state(PAUSED, RUNNING);
         for waker in lock(&self.0.deferred_wakers).drain(..) {
             waker.wake();
         }
+    }
+
+    /// Does nothing unless the state is `from`, so that a killed process stays killed.
+    fn change_state(&self, from: u8, to: u8) {
+        let state = &self.0.state;
+        let _ = state.compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Kills all tasks, like SIGKILL.

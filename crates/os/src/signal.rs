@@ -26,6 +26,9 @@ impl StopSignal {
 
 /// Waits for SIGINT or SIGTERM. After the first call, these signals no longer terminate the
 /// process.
+///
+/// # Errors
+/// A signal handler cannot be installed.
 pub async fn wait_for_stop_signal() -> io::Result<StopSignal> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -38,6 +41,9 @@ pub async fn wait_for_stop_signal() -> io::Result<StopSignal> {
 
 /// From now on, a write beyond the maximum file size of this process (`ulimit -f`) returns an
 /// error, as on a full disk. By default the system kills the process with SIGXFSZ.
+///
+/// # Errors
+/// The signal handler cannot be installed.
 pub fn ignore_sigxfsz() -> io::Result<()> {
     // The signal stays handled after the receiver is dropped.
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)

@@ -57,8 +57,8 @@ impl HttpTransport {
         }
     }
 
-    fn pool(&self, lane: TrafficClass) -> Arc<Pool> {
-        match lane {
+    fn pool(&self, class: TrafficClass) -> Arc<Pool> {
+        match class {
             TrafficClass::Log => self.log.clone(),
             TrafficClass::Control => self.control.clone(),
             TrafficClass::Snapshot => self.snapshot.clone(),
@@ -115,7 +115,7 @@ async fn refuses_connections(resolver: &Resolver, to: &NodeUrl) -> bool {
     for address in addresses {
         match TcpStream::connect((address, port)).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refused += 1,
-            // This machine has no IPv6.
+            // Any other error at `::1` means that this machine has no IPv6.
             Err(_) if address == Ipv6Addr::LOCALHOST => {}
             Ok(_) | Err(_) => return false,
         }
@@ -124,7 +124,8 @@ async fn refuses_connections(resolver: &Resolver, to: &NodeUrl) -> bool {
 }
 
 impl From<Message> for HttpRequest {
-    fn from(Message { rpc, body, trace }: Message) -> Self {
+    fn from(message: Message) -> Self {
+        let Message { rpc, body, trace } = message;
         let mut headers = HeaderMap::new();
         if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
             headers.insert(TRACEPARENT, trace);
@@ -151,12 +152,12 @@ impl HttpResponse {
         if (200..300).contains(&self.status) {
             return Ok(self.body);
         }
-        // A server that is no node sends no problem. Its status is still worth reporting.
+        // If the server is not a node, the body is not a problem. The status is still reported.
         let problem: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let text = |name: &str| -> String {
             let text = problem
                 .get(name)
-                .and_then(|v| v.as_str())
+                .and_then(serde_json::Value::as_str)
                 .unwrap_or_default();
             text.chars().take(QUOTE_MAX_CHARS).collect()
         };
@@ -392,7 +393,7 @@ mod tests {
         ] {
             let (response, _) = pair.round_trip(Rpc::Control, &raw).await;
             assert!(
-                matches!(&response, Err(PeerError::Broken(it)) if it.contains(why)),
+                matches!(&response, Err(PeerError::Broken(reason)) if reason.contains(why)),
                 "{response:?}"
             );
         }

@@ -35,23 +35,26 @@ pub fn seal(from: NodeIdentity, to: RaftId, body: &[u8]) -> Bytes {
 }
 
 /// Opens an envelope that is for `me`. Returns the sender and the body.
+///
+/// # Errors
+/// The message is truncated or has another version, or it is for another cluster or another node.
 pub fn open(me: NodeIdentity, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal> {
     let malformed = |why: &str| Refusal::new(RefusalReason::Malformed, why);
-    let Some((magic, rest)) = sealed.split_first_chunk::<4>() else {
-        return Err(malformed("a message between nodes has at least 36 bytes"));
-    };
+    let short = || malformed("a message between nodes has at least 36 bytes");
+    let (magic, rest) = sealed.split_first_chunk::<4>().ok_or_else(short)?;
     if magic != MAGIC {
         return Err(malformed(
             "a message between nodes begins with BPM and version 3; clients write with POST /write \
              or /escribir",
         ));
     }
-    let short = || malformed("a message between nodes has at least 36 bytes");
     let (cluster, rest) = rest.split_first_chunk::<16>().ok_or_else(short)?;
     let (from, rest) = rest.split_first_chunk::<8>().ok_or_else(short)?;
     let (to, body) = rest.split_first_chunk::<8>().ok_or_else(short)?;
     let cluster = ClusterId::from_bytes(*cluster);
+    let from = RaftId::new(u64::from_le_bytes(*from));
     let to = RaftId::new(u64::from_le_bytes(*to));
+
     if cluster != me.cluster {
         let detail = format!("this node belongs to cluster {}, not {cluster}", me.cluster);
         return Err(Refusal::new(RefusalReason::WrongCluster, detail));
@@ -60,10 +63,7 @@ pub fn open(me: NodeIdentity, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal
         let detail = format!("this node has raft id {}, not {to}", me.node);
         return Err(Refusal::new(RefusalReason::WrongNode, detail));
     }
-    Ok((
-        RaftId::new(u64::from_le_bytes(*from)),
-        sealed.slice_ref(body),
-    ))
+    Ok((from, sealed.slice_ref(body)))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ impl LinkFaults {
         self.0.is_some()
     }
 
-    /// Panics if a fault says that consensus must.
+    /// Panics if a fault for [`PanicSite::Consensus`] is active.
     pub(super) fn panic_if_injected(&self) {
         if let Some(faults) = &self.0 {
             faults.panic_if_injected(PanicSite::Consensus);
@@ -47,15 +47,7 @@ impl LinkFaults {
     ) -> T {
         self.delay_or_drop(direction, other).await;
         let response = work.await;
-        self.delay_or_drop(
-            if direction == MessageDirection::In {
-                MessageDirection::Out
-            } else {
-                MessageDirection::In
-            },
-            other,
-        )
-        .await;
+        self.delay_or_drop(direction.opposite(), other).await;
         response
     }
 

@@ -49,6 +49,10 @@ impl Inbox {
     }
 
     /// Handles a message. A refused message changes nothing.
+    ///
+    /// # Errors
+    /// This node belongs to no cluster yet, the envelope is malformed or for another node, the
+    /// handler refuses the message, or fault injection drops it or its response.
     pub async fn receive(&self, sealed: Message) -> Result<Bytes, Refusal> {
         if sealed.rpc == Rpc::Control {
             return self

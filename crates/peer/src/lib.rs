@@ -151,6 +151,7 @@ impl Message {
 pub trait Transport: Send + Sync + 'static {
     /// Sends a message and waits for the response, at most `timeout`.
     ///
+    /// # Errors
     /// After [`PeerError::Unreachable`] and [`PeerError::Refused`] the receiver has not acted.
     /// After other errors it may have acted.
     fn call(
@@ -183,12 +184,18 @@ async fn with_timeout<T>(
 pub trait Handler: Send + Sync + 'static {
     /// Handles a message with a valid envelope. `from` is the sender that the envelope names. The
     /// body is without its envelope.
+    ///
+    /// # Errors
+    /// The body is not valid, or this node cannot handle the message now.
     fn handle(&self, from: RaftId, message: Message) -> BoxFuture<Result<Bytes, Refusal>>;
 
     /// Called whenever more bytes of entries or of a snapshot have arrived.
     fn record_transfer_progress(&self) {}
 
     /// Handles an [`Rpc::Control`].
+    ///
+    /// # Errors
+    /// The body is not valid, or this node refuses the request.
     fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>>;
 }
 

@@ -65,8 +65,14 @@ pub(super) struct Pool {
     limits: Limits,
     schemes: SchemeSelector,
     resolver: Resolver,
-    /// With the versions of the keys and of the addresses for which it was built.
-    client: Mutex<Option<([u64; 2], Client)>>,
+    client: Mutex<Option<CachedClient>>,
+}
+
+/// A client, which is replaced when the keys or the addresses of other nodes change.
+struct CachedClient {
+    client: Client,
+    keys_version: u64,
+    addresses_version: u64,
 }
 
 impl Pool {
@@ -96,13 +102,14 @@ impl Pool {
         &self,
         to: &NodeUrl,
         scheme: Scheme,
-        HttpRequest {
+        request: HttpRequest,
+    ) -> Result<HttpResponse, PeerError> {
+        let HttpRequest {
             method,
             path_and_query,
             mut headers,
             body,
-        }: HttpRequest,
-    ) -> Result<HttpResponse, PeerError> {
+        } = request;
         if self.schemes.keyring.is_some() && scheme == Scheme::Http {
             // A node that speaks no TLS yet needs no token, and others could read it.
             headers.remove(AUTHORIZATION);
@@ -124,6 +131,7 @@ impl Pool {
                 request_error(&error)
             }
         };
+
         let mut response = request.send().await.map_err(failed)?;
         if response.status().is_success()
             && names_receiver(&path_and_query)
@@ -131,6 +139,7 @@ impl Pool {
         {
             self.resolver.confirm(to.host(), address.ip());
         }
+
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if body.len().saturating_add(chunk.len()) > self.limits.response_max_bytes {
@@ -148,16 +157,26 @@ impl Pool {
 
     /// The client for the current keys and addresses.
     fn client(&self) -> reqwest::Result<Client> {
-        let version = [self.schemes.keys_version(), self.resolver.version()];
+        let keys_version = self.schemes.keys_version();
+        let addresses_version = self.resolver.version();
         let mut cached = lock(&self.client);
-        match &*cached {
-            Some((built_for, client)) if *built_for == version => Ok(client.clone()),
-            _ => Ok(cached.insert((version, self.build()?)).1.clone()),
+        if let Some(cached) = &*cached
+            && cached.keys_version == keys_version
+            && cached.addresses_version == addresses_version
+        {
+            return Ok(cached.client.clone());
         }
+        let client = self.build()?;
+        *cached = Some(CachedClient {
+            client: client.clone(),
+            keys_version,
+            addresses_version,
+        });
+        Ok(client)
     }
 
     fn build(&self) -> reqwest::Result<Client> {
-        // Admission control counts only the connections that are in use.
+        // Idle connections need their own limit: admission control counts only those in use.
         let idle_max = bitacora_os::process::open_files_limit() / 16;
         let builder = Client::builder()
             .http1_only()

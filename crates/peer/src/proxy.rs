@@ -31,6 +31,7 @@ const LIMITS: Limits = Limits {
 pub trait Forwarder: Send + Sync + 'static {
     /// Sends the request and waits for the response without a time limit.
     ///
+    /// # Errors
     /// Only [`PeerError::Unreachable`] proves that the leader has not received the request.
     fn forward(
         &self,
@@ -46,15 +47,11 @@ impl HttpForwarder {
     /// Uses TLS if there is a `keyring`. A connection may take `election_timeout`, which operators
     /// raise on slow networks.
     pub fn new(keyring: Option<&Keyring>, resolver: Resolver, election_timeout: Duration) -> Self {
-        let connect_timeout = election_timeout.max(LIMITS.connect_timeout);
-        Self(Arc::new(Pool::new(
-            keyring,
-            resolver,
-            Limits {
-                connect_timeout,
-                ..LIMITS
-            },
-        )))
+        let limits = Limits {
+            connect_timeout: election_timeout.max(LIMITS.connect_timeout),
+            ..LIMITS
+        };
+        Self(Arc::new(Pool::new(keyring, resolver, limits)))
     }
 }
 
@@ -125,6 +122,9 @@ impl Proxy {
     }
 
     /// Like [`Proxy::send`], but bypasses fault injection.
+    ///
+    /// # Errors
+    /// Those of [`Proxy::send`].
     pub async fn send_bypassing_faults(
         &self,
         node: &NodeUrl,

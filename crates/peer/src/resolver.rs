@@ -44,14 +44,23 @@ struct Inner {
     version: AtomicU64,
 }
 
+#[derive(Clone)]
 struct Host {
     /// The last good result.
     addresses: Vec<IpAddr>,
-    /// Runs on a blocking thread once it was polled. Whoever comes next takes its result.
+    /// The lookup in progress. It continues on a blocking thread after its first poll, even if
+    /// nobody waits for it. The next caller takes its result.
     lookup: Option<Shared<BoxFuture<Addresses>>>,
+    /// When the last lookup started.
     started: Instant,
-    /// Where and when the node last responded.
-    confirmed: Option<(IpAddr, Instant)>,
+    confirmed: Option<Confirmation>,
+}
+
+/// Where and when a node last responded.
+#[derive(Clone, Copy)]
+struct Confirmation {
+    address: IpAddr,
+    at: Instant,
 }
 
 impl Host {
@@ -65,9 +74,8 @@ impl Host {
     }
 
     fn confirmed_address(&self) -> Option<IpAddr> {
-        self.confirmed
-            .filter(|(_, at)| at.elapsed() < CONFIRMED_FOR)
-            .map(|(address, _)| address)
+        let Confirmation { address, at } = self.confirmed?;
+        (at.elapsed() < CONFIRMED_FOR).then_some(address)
     }
 }
 
@@ -85,11 +93,10 @@ impl Default for Resolver {
 
 impl Resolver {
     fn new(look_up: impl Fn(String) -> BoxFuture<Addresses> + Send + Sync + 'static) -> Self {
-        let (hosts, version) = Default::default();
         Self(Arc::new(Inner {
             look_up: Box::new(look_up),
-            hosts,
-            version,
+            hosts: Mutex::default(),
+            version: AtomicU64::new(0),
         }))
     }
 
@@ -108,9 +115,11 @@ impl Resolver {
         };
         lock(&self.0.hosts).retain(|name, host| {
             self.take_result(host);
-            host.lookup.is_some() || names().any(|it| it == name)
+            host.lookup.is_some() || names().any(|member| member == name)
         });
-        names().for_each(|name| self.with_lookup(name, REFRESH_INTERVAL, |_| ()));
+        for name in names() {
+            self.start_lookup(&mut lock(&self.0.hosts), name, REFRESH_INTERVAL);
+        }
     }
 
     /// Records that the node with this host name, and no other, has responded at `address`.
@@ -119,7 +128,10 @@ impl Resolver {
         let Some(host) = hosts.get_mut(name) else {
             return;
         };
-        host.confirmed = Some((address, Instant::now()));
+        host.confirmed = Some(Confirmation {
+            address,
+            at: Instant::now(),
+        });
         if !host.addresses.contains(&address) {
             self.set_addresses(host, vec![address]);
         }
@@ -128,7 +140,7 @@ impl Resolver {
     /// The addresses of a host, in the order in which they are tried.
     pub(super) async fn addresses(&self, name: &str) -> Addresses {
         if name == "localhost" {
-            return Ok(LOCALHOST.map(|it| it.ip()).into());
+            return Ok(LOCALHOST.map(|address| address.ip()).into());
         }
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
@@ -139,16 +151,25 @@ impl Resolver {
         {
             return Ok(vec![address]);
         }
-        let inspect = |host: &Host| (host.lookup.clone(), host.addresses.clone(), host.started);
-        let (lookup, known, started) = self.with_lookup(name, Duration::ZERO, inspect);
+        let Host {
+            addresses: known,
+            lookup,
+            started,
+            ..
+        } = self
+            .start_lookup(&mut lock(&self.0.hosts), name, Duration::ZERO)
+            .clone();
         let Some(lookup) = lookup else {
             return Ok(known);
         };
         let result = if known.is_empty() {
             lookup.await
         } else {
-            let fresh = timeout_at(started + FRESH_WAIT, lookup).await;
-            Ok(fresh.ok().and_then(Result::ok).unwrap_or(known))
+            match timeout_at(started + FRESH_WAIT, lookup).await {
+                Ok(Ok(fresh)) => Ok(fresh),
+                // DNS fails or is slow, so the last good addresses are used.
+                Ok(Err(_)) | Err(_) => Ok(known),
+            }
         };
         if let Some(host) = lock(&self.0.hosts).get_mut(name) {
             self.take_result(host);
@@ -157,30 +178,35 @@ impl Resolver {
     }
 
     /// Starts a lookup, unless one runs or the last one is younger than `age_min`.
-    fn with_lookup<T>(&self, name: &str, age_min: Duration, then: impl FnOnce(&Host) -> T) -> T {
-        let mut hosts = lock(&self.0.hosts);
+    fn start_lookup<'a>(
+        &self,
+        hosts: &'a mut BTreeMap<String, Host>,
+        name: &str,
+        age_min: Duration,
+    ) -> &'a Host {
         let is_new = !hosts.contains_key(name);
         let host = hosts.entry(name.to_owned()).or_insert_with(Host::new);
         self.take_result(host);
         if host.lookup.is_none() && (is_new || host.started.elapsed() >= age_min) {
             let lookup = (self.0.look_up)(name.to_owned()).shared();
+            // The first poll starts the lookup. If it ends at once, `Shared` keeps the result.
             let _ = lookup.clone().now_or_never();
             host.lookup = Some(lookup);
             host.started = Instant::now();
         }
-        then(host)
+        host
     }
 
+    /// If the lookup of a host has ended, stores its addresses, unless they lack the confirmed one.
     fn take_result(&self, host: &mut Host) {
         let Some(result) = host.lookup.clone().and_then(FutureExt::now_or_never) else {
             return;
         };
         host.lookup = None;
+        // After a failed lookup, the last good addresses stay.
         let Ok(addresses) = result else { return };
-        if host
-            .confirmed_address()
-            .is_none_or(|confirmed| addresses.contains(&confirmed))
-        {
+        let confirmed = host.confirmed_address();
+        if confirmed.is_none_or(|confirmed| addresses.contains(&confirmed)) {
             self.set_addresses(host, addresses);
         }
     }

@@ -79,7 +79,13 @@ struct Running {
     /// Set when the tasks that were late are aborted. Later tasks are aborted at once.
     is_aborted: bool,
     next_id: u64,
-    tasks: BTreeMap<u64, (&'static str, Option<AbortHandle>)>,
+    tasks: BTreeMap<u64, RunningTask>,
+}
+
+struct RunningTask {
+    name: &'static str,
+    /// `None` for a blocking closure, and for a task that is just being spawned.
+    abort: Option<AbortHandle>,
 }
 
 impl Tasks {
@@ -170,13 +176,16 @@ impl Tasks {
             handle.abort();
         }
         // If the task has already ended, there is nothing to abort.
-        if let Some((_, abort)) = running.tasks.get_mut(&id) {
-            *abort = Some(handle);
+        if let Some(task) = running.tasks.get_mut(&id) {
+            task.abort = Some(handle);
         }
     }
 
     /// Runs a closure that blocks or computes for long on another thread, in the current span. The
     /// closure runs to its end, even if the returned future is dropped.
+    ///
+    /// # Errors
+    /// The closure has panicked, or the runtime has shut down before it ran.
     pub fn spawn_blocking<T, F>(
         &self,
         name: &'static str,
@@ -227,7 +236,7 @@ impl Tasks {
                 .wait_for(Option::is_some)
                 .await
                 .ok()
-                .and_then(|it| it.clone());
+                .and_then(|failure| failure.clone());
             // Until here `tasks` keeps the sender alive, so there is a failure.
             drop(tasks);
             match failure {
@@ -247,20 +256,24 @@ impl Tasks {
         {
             return Vec::new();
         }
-        let mut overdue = Vec::new();
-        {
-            let mut running = lock(&self.shared.running);
-            running.is_aborted = true;
-            for (name, abort) in running.tasks.values() {
-                overdue.push(*name);
-                if let Some(abort) = abort {
-                    abort.abort();
-                }
-            }
-        }
+        let overdue = self.abort_all();
         // A closure that blocks still counts, and may run longer than this.
         let _ = tokio::time::timeout(ABORT_GRACE, self.wait_idle()).await;
         overdue
+    }
+
+    /// Aborts the running tasks and all later ones. Returns the names of the running ones.
+    fn abort_all(&self) -> Vec<&'static str> {
+        let mut running = lock(&self.shared.running);
+        running.is_aborted = true;
+        let mut names = Vec::new();
+        for task in running.tasks.values() {
+            names.push(task.name);
+            if let Some(abort) = &task.abort {
+                abort.abort();
+            }
+        }
+        names
     }
 
     async fn wait_idle(&self) {
@@ -280,7 +293,7 @@ impl Tasks {
         if running.tasks.is_empty() {
             self.shared.is_idle.send_replace(false);
         }
-        running.tasks.insert(id, (name, None));
+        running.tasks.insert(id, RunningTask { name, abort: None });
         drop(running);
         TaskGuard {
             id,

@@ -31,8 +31,22 @@ enum Repr {
     Heap(Arc<[u8]>),
 }
 
+/// A short key as integers, which have the same order as its bytes and need no call of `memcmp`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey {
+    /// The first 16 bytes of the inline buffer.
+    head: u128,
+    /// Its last 8 bytes, which overlap with `head`.
+    tail: u64,
+    /// The bytes after the key are zero, so the length decides between `a` and `a\0`.
+    length: u8,
+}
+
 impl Key {
-    /// Checks the length, and copies the bytes.
+    /// Creates a key from a copy of the bytes.
+    ///
+    /// # Errors
+    /// The key is empty, or longer than [`KEY_MAX_BYTES`].
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, ValidationError> {
         let bytes = bytes.as_ref();
         if bytes.is_empty() {
@@ -70,19 +84,16 @@ impl Repr {
         }
     }
 
-    /// A short key as numbers with the same order, which need no call of `memcmp`. The bytes after
-    /// the key are zero, so the length decides between `a` and `a\0`. The two chunks overlap.
-    fn as_integers(&self) -> Option<(u128, u64, u8)> {
+    /// `None` for a long key.
+    fn sort_key(&self) -> Option<SortKey> {
         let Self::Inline { length, bytes } = self else {
             return None;
         };
-        let first = bytes.first_chunk()?;
-        let last = bytes.last_chunk()?;
-        Some((
-            u128::from_be_bytes(*first),
-            u64::from_be_bytes(*last),
-            *length,
-        ))
+        Some(SortKey {
+            head: u128::from_be_bytes(*bytes.first_chunk()?),
+            tail: u64::from_be_bytes(*bytes.last_chunk()?),
+            length: *length,
+        })
     }
 }
 
@@ -118,7 +129,7 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        match (self.0.as_integers(), other.0.as_integers()) {
+        match (self.0.sort_key(), other.0.sort_key()) {
             (Some(one), Some(other)) => one.cmp(&other),
             _ => self.as_bytes().cmp(other.as_bytes()),
         }

@@ -150,6 +150,10 @@ pub enum ValidationError {
 }
 
 /// Parses a duration like `500ms`, `2s`, `1m`, `24h` or `30d`. The unit is required.
+///
+/// # Errors
+/// The text is not a whole number followed by one of these units, or its milliseconds overflow a
+/// `u64`.
 pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
     let invalid = || ValidationError::Duration(text.to_owned());
     let unit_at = text
@@ -159,7 +163,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, ValidationError> {
     let number: u64 = number.parse().map_err(|_| invalid())?;
     let (_, unit_ms) = TIME_UNITS
         .into_iter()
-        .find(|it| it.0 == unit)
+        .find(|(name, _)| *name == unit)
         .ok_or_else(invalid)?;
     number
         .checked_mul(unit_ms)
@@ -181,17 +185,20 @@ pub fn format_duration(duration: Duration) -> String {
     let ms = whole_ms(duration);
     let (unit, unit_ms) = TIME_UNITS
         .into_iter()
-        .find(|it| ms.is_multiple_of(it.1))
+        .find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms))
         .unwrap_or(("ms", 1));
     format!("{}{unit}", ms / unit_ms)
 }
 
 /// Parses a number of bytes, or a size with a unit, like `4GiB` or `500MB`.
+///
+/// # Errors
+/// The text is neither. The message says what was expected.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let size = text
-        .parse()
-        .map_err(|_| format!("expected a size like 256 or 16KiB, found {text:?}"));
-    size.map(|bytesize::ByteSize(bytes)| bytes)
+    match text.parse() {
+        Ok(bytesize::ByteSize(bytes)) => Ok(bytes),
+        Err(_) => Err(format!("expected a size like 256 or 16KiB, found {text:?}")),
+    }
 }
 
 /// A duration in whole milliseconds.
@@ -256,7 +263,7 @@ impl FromStr for WriteId {
 
     fn from_str(text: &str) -> Result<Self, ValidationError> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_~.:".contains(&byte);
-        // A path with only dots means another directory.
+        // The id appears in the path of a URL, where `.` and `..` have a meaning of their own.
         let is_valid = (1..=WRITE_ID_MAX_BYTES).contains(&text.len())
             && text.bytes().all(is_allowed)
             && text.bytes().any(|byte| byte != b'.');
@@ -274,7 +281,7 @@ impl FromStr for WriteId {
 pub struct LeaseId(NonZeroU64);
 
 impl LeaseId {
-    /// Checks the number.
+    /// Wraps the number; `None` if it is 0.
     pub fn new(number: u64) -> Option<Self> {
         NonZeroU64::new(number).map(Self)
     }
@@ -296,10 +303,12 @@ impl FromStr for LeaseId {
 
     fn from_str(text: &str) -> Result<Self, ValidationError> {
         let is_hex = (1..=16).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_hexdigit());
-        let number = u64::from_str_radix(text, 16).ok().filter(|_| is_hex);
-        number
-            .and_then(Self::new)
-            .ok_or_else(|| ValidationError::LeaseId(text.to_owned()))
+        let invalid = || ValidationError::LeaseId(text.to_owned());
+        if !is_hex {
+            return Err(invalid());
+        }
+        let number = u64::from_str_radix(text, 16).map_err(|_| invalid())?;
+        Self::new(number).ok_or_else(invalid)
     }
 }
 
@@ -480,6 +489,7 @@ impl FromStr for NodeUrl {
             Some((host, port)) if !port.ends_with(']') => (host, port),
             _ => (authority, default_port),
         };
+
         let bare_ipv6 = host.contains(':') && !host.starts_with('[');
         let forbidden = |c: char| c.is_whitespace() || c.is_control() || "/?#@\\".contains(c);
         if host.is_empty() || bare_ipv6 || host.chars().any(forbidden) {
@@ -493,20 +503,26 @@ impl FromStr for NodeUrl {
         let Some(port) = port.parse::<u16>().ok().filter(|port| *port != 0) else {
             return Err(invalid("the port must be a number from 1 to 65535"));
         };
-        let host = host.to_ascii_lowercase();
-        let ipv6 = host
-            .strip_prefix('[')
-            .and_then(|host| host.strip_suffix(']'));
-        let normalized = match ipv6.and_then(|ipv6| ipv6.parse::<Ipv6Addr>().ok()) {
-            // Nodes and clients try all addresses of `localhost`, and a node listens at only one.
-            Some(Ipv6Addr::LOCALHOST) => format!("http://localhost:{port}"),
-            Some(ipv6) => format!("http://[{ipv6}]:{port}"),
-            None => format!("http://{host}:{port}"),
-        };
+
+        let normalized = format!("http://{}:{port}", normalize_host(host));
         match normalized.len() {
             0..=NODE_URL_MAX_BYTES => Ok(Self(normalized.into())),
             long => Err(ValidationError::NodeUrlTooLong(long)),
         }
+    }
+}
+
+/// The host in lower case, or the canonical form of an IPv6 address in brackets.
+fn normalize_host(host: &str) -> String {
+    let host = host.to_ascii_lowercase();
+    let ipv6 = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'));
+    match ipv6.and_then(|ipv6| ipv6.parse::<Ipv6Addr>().ok()) {
+        // Nodes and clients try all addresses of `localhost`, and a node listens at only one.
+        Some(Ipv6Addr::LOCALHOST) => "localhost".to_owned(),
+        Some(ipv6) => format!("[{ipv6}]"),
+        None => host,
     }
 }
 

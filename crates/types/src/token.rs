@@ -127,7 +127,7 @@ impl FromStr for PrincipalName {
 
     fn from_str(text: &str) -> Result<Self, ValidationError> {
         let is_printable =
-            text.len() <= Self::MAX_BYTES && text.bytes().all(|it| it.is_ascii_graphic());
+            text.len() <= Self::MAX_BYTES && text.bytes().all(|byte| byte.is_ascii_graphic());
         if is_printable && text.starts_with(Self::CERTIFICATE_PREFIX) {
             return Ok(Self(text.into()));
         }
@@ -201,22 +201,19 @@ impl Rights {
             return kept;
         }
         both.metrics |= kept.metrics;
-        for (all, more) in [(&mut both.read, &kept.read), (&mut both.write, &kept.write)] {
-            all.extend_from_slice(more);
-            all.sort();
-            all.dedup();
-        }
+        merge_prefixes(&mut both.read, &kept.read);
+        merge_prefixes(&mut both.write, &kept.write);
         both.validated().unwrap_or(kept)
     }
 
+    /// These rights without those that `limit` does not fully allow. A prefix is kept or dropped as
+    /// a whole, never narrowed.
     fn retained_by(&self, limit: &Self) -> Self {
         let retain = |prefixes: &[Prefix], allowed: &[Prefix]| {
-            let is_allowed = |it: &&Prefix| allowed.iter().any(|start| it.starts_with(start));
-            prefixes
-                .iter()
-                .filter(|it| limit.admin || is_allowed(it))
-                .cloned()
-                .collect()
+            let is_allowed = |prefix: &&Prefix| {
+                limit.admin || allowed.iter().any(|start| prefix.starts_with(start))
+            };
+            prefixes.iter().filter(is_allowed).cloned().collect()
         };
         Self {
             read: retain(&self.read, &limit.read),
@@ -227,6 +224,9 @@ impl Rights {
     }
 
     /// Checks the number of the prefixes and their lengths.
+    ///
+    /// # Errors
+    /// There are more than [`PREFIXES_MAX`] prefixes, or one is longer than a key can be.
     pub fn validated(self) -> Result<Self, ValidationError> {
         let count = self.read.len().saturating_add(self.write.len());
         if count > PREFIXES_MAX {
@@ -242,6 +242,13 @@ impl Rights {
             None => Ok(self),
         }
     }
+}
+
+/// Adds `more` to `prefixes`, which are then sorted and without duplicates.
+fn merge_prefixes(prefixes: &mut Vec<Prefix>, more: &[Prefix]) {
+    prefixes.extend_from_slice(more);
+    prefixes.sort();
+    prefixes.dedup();
 }
 
 #[cfg(test)]

@@ -16,6 +16,9 @@ use super::{Index, LeaseId, VALUE_MAX_BYTES, ValidationError};
 /// The highest version that fits into a [`Header`]. No key is set as often.
 const VERSION_MAX: u64 = (1 << 48) - 1;
 
+/// The length of an encoded [`ValueRef`].
+const REFERENCE_BYTES: usize = 8 + 8 + 4 + 1;
+
 /// All empty values without a content type share this buffer.
 static EMPTY: LazyLock<Value> =
     LazyLock::new(|| Value(ThinArc::from_header_and_slice(Header::default(), &[])));
@@ -41,6 +44,13 @@ struct Header {
 #[derive(Clone)]
 pub struct Value(ThinArc<Header, u8>);
 
+/// The two parts of [`Value::stored_bytes`].
+#[derive(PartialEq, Eq)]
+struct Parts<'a> {
+    bytes: &'a [u8],
+    content_type: &'a [u8],
+}
+
 impl Default for Value {
     fn default() -> Self {
         EMPTY.clone()
@@ -56,12 +66,19 @@ impl From<i64> for Value {
 }
 
 impl Value {
-    /// Checks the length, and copies the bytes.
+    /// Creates a value without a content type from a copy of the bytes.
+    ///
+    /// # Errors
+    /// The value is longer than [`VALUE_MAX_BYTES`].
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, ValidationError> {
         Self::from_stored_bytes(bytes.as_ref(), 0)
     }
 
-    /// The same with a content type; empty if it is not known.
+    /// Creates a value with a content type, which is empty if it is not known.
+    ///
+    /// # Errors
+    /// The value is longer than [`VALUE_MAX_BYTES`], or the content type is not printable ASCII of
+    /// at most 255 bytes.
     pub fn with_content_type(
         bytes: impl AsRef<[u8]>,
         content_type: &str,
@@ -75,7 +92,11 @@ impl Value {
         )
     }
 
-    /// A value that is followed by its content type, which has this length.
+    /// Creates a value from the result of [`Self::stored_bytes`], whose last `content_type_len`
+    /// bytes are the content type.
+    ///
+    /// # Errors
+    /// Those of [`Self::with_content_type`].
     pub fn from_stored_bytes(
         both: &[u8],
         content_type_len: usize,
@@ -90,8 +111,11 @@ impl Value {
         let is_text = content_type
             .iter()
             .all(|byte| *byte == b' ' || byte.is_ascii_graphic());
-        let content_type_len = u8::try_from(content_type.len()).ok().filter(|_| is_text);
-        let content_type_len = content_type_len.ok_or(ValidationError::ContentType)?;
+        if !is_text {
+            return Err(ValidationError::ContentType);
+        }
+        let content_type_len =
+            u8::try_from(content_type.len()).map_err(|_| ValidationError::ContentType)?;
         let header = Header {
             content_type_len,
             ..Header::default()
@@ -107,16 +131,19 @@ impl Value {
     /// The content type, like `application/json`; empty if that is not known.
     pub fn content_type(&self) -> &str {
         // Always valid UTF-8, because the constructor accepts only text.
-        std::str::from_utf8(self.parts().1).unwrap_or_default()
+        std::str::from_utf8(self.parts().content_type).unwrap_or_default()
     }
 
-    /// The value and its content type.
-    fn parts(&self) -> (&[u8], &[u8]) {
-        let both = self.stored_bytes();
-        both.split_at(
-            both.len()
-                .saturating_sub(self.header().content_type_len.into()),
-        )
+    fn parts(&self) -> Parts<'_> {
+        let stored = self.stored_bytes();
+        let value_len = stored
+            .len()
+            .saturating_sub(self.header().content_type_len.into());
+        let (bytes, content_type) = stored.split_at(value_len);
+        Parts {
+            bytes,
+            content_type,
+        }
     }
 
     /// The bytes of the value. Shares the buffer.
@@ -126,7 +153,7 @@ impl Value {
 
     /// The value's bytes.
     pub fn as_bytes(&self) -> &[u8] {
-        self.parts().0
+        self.parts().bytes
     }
 
     fn header(&self) -> Header {
@@ -136,9 +163,11 @@ impl Value {
     /// Replaces the header. Copies the buffer if it is shared.
     fn set_header(&mut self, header: Header) {
         let is_set = self.0.with_arc_mut(|buffer| {
-            Arc::get_mut(buffer)
-                .map(|own| *own.header_mut() = header)
-                .is_some()
+            let Some(unshared) = Arc::get_mut(buffer) else {
+                return false;
+            };
+            *unshared.header_mut() = header;
+            true
         });
         if !is_set {
             self.0 = ThinArc::from_header_and_slice(header, self.stored_bytes());
@@ -277,10 +306,11 @@ impl IndexEntry {
 
     /// An entry whose value is stored elsewhere.
     pub fn referring_to(value: ValueRef, metadata: KeyMetadata) -> Self {
-        let mut bytes = [0; 21];
+        let mut bytes = [0; REFERENCE_BYTES];
         let mut out = bytes.as_mut_slice();
         out.put_u64_le(value.id);
-        // The digest omits the id, which a restore changes. A flipped bit must still change it.
+        // The digest of an entry omits the id, because a restore changes it. The id is mixed into
+        // the stored hash, so that a flipped bit in the id still changes the digest.
         out.put_u64_le(value.hash ^ value.id);
         out.put_u32_le(value.value_len);
         out.put_u8(value.content_type_len);
@@ -302,10 +332,11 @@ impl IndexEntry {
     /// `None` if the entry has its value.
     pub fn reference(&self) -> Option<ValueRef> {
         let buffer = self.0.value();
-        let mut bytes = buffer
-            .header()
-            .is_reference
-            .then(|| buffer.stored_bytes())?;
+        if !buffer.header().is_reference {
+            return None;
+        }
+        // The reads cannot fail, because `referring_to` has written all fields.
+        let mut bytes = buffer.stored_bytes();
         let id = bytes.try_get_u64_le().ok()?;
         Some(ValueRef {
             id,
@@ -321,14 +352,20 @@ impl IndexEntry {
 
     /// The length of [`Value::as_bytes`].
     pub fn value_len(&self) -> usize {
-        self.reference()
-            .map_or(self.0.value().as_bytes().len(), |it| it.value_len as usize)
+        match self.reference() {
+            Some(reference) => reference.value_len as usize,
+            None => self.0.value().as_bytes().len(),
+        }
     }
 
     /// The length of [`Value::stored_bytes`].
     pub fn stored_len(&self) -> usize {
-        let length = |it: ValueRef| it.value_len as usize + usize::from(it.content_type_len);
-        self.reference().map_or(self.memory_len(), length)
+        match self.reference() {
+            Some(reference) => {
+                reference.value_len as usize + usize::from(reference.content_type_len)
+            }
+            None => self.memory_len(),
+        }
     }
 
     /// The bytes of the value or of the reference in memory.
@@ -363,10 +400,10 @@ impl fmt::Debug for IndexEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.content() {
             Content::Inline(entry) => entry.fmt(f),
-            Content::Reference(it) => f
+            Content::Reference(reference) => f
                 .debug_tuple("Entry")
                 .field(&self.metadata())
-                .field(&it)
+                .field(&reference)
                 .finish(),
         }
     }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
-use super::{MemDisk, eio};
+use super::{CallOutcome, MemDisk, eio};
 use crate::disk::DiskFile;
 
 /// A write can be torn between units of this size.
 pub const SECTOR_BYTES: u64 = 512;
+
 /// What a crash leaves of the writes and names that were not synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TearPolicy {
@@ -164,6 +165,7 @@ fn corrupt(target: &mut Vec<u8>, offset: u64, written: &[u8], junk: &[u8]) {
     }
 }
 
+/// Writes `bytes` at `offset`, and extends `target` with zeros if it is too short.
 fn overlay(target: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     let start = usize::try_from(offset).unwrap_or(usize::MAX);
     let end = start.saturating_add(bytes.len());
@@ -175,6 +177,8 @@ fn overlay(target: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     }
 }
 
+/// The content of a file after a power loss, in which `tear` decides the fate of its pending
+/// writes.
 pub(super) fn tear_inode(inode: &Inode, tear: TearPolicy, random: &mut StdRng) -> Vec<u8> {
     let (mut bytes, pending) = inode.split_durable_and_pending();
     let prefix = random.random_range(0..=pending.len());
@@ -254,7 +258,10 @@ impl DiskFile for MemFile {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let mut state = self.disk.state();
-        let (takes_effect, result) = state.count_call();
+        let CallOutcome {
+            takes_effect,
+            result,
+        } = state.count_call();
         if takes_effect {
             let old = state.inodes.get(&self.inode).ok_or_else(eio)?.bytes.len();
             if !state.can_grow(old, offset.saturating_add(bytes.len() as u64)) {
@@ -269,7 +276,7 @@ impl DiskFile for MemFile {
         let mut state = self.disk.state();
         let call = state.calls;
         let does_nothing = state.ignores_syncs;
-        let (_, result) = state.count_call();
+        let result = state.count_call().result;
         let has_crashed = state.has_crashed();
         let inode = state.inode_mut(self.inode)?;
         match result {
@@ -289,10 +296,9 @@ impl DiskFile for MemFile {
         let inode = state.inode_mut(self.inode)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         inode.bytes.truncate(length);
-        inode
-            .on_disk
-            .iter_mut()
-            .for_each(|bytes| bytes.truncate(length));
+        if let Some(on_disk) = &mut inode.on_disk {
+            on_disk.truncate(length);
+        }
         Ok(())
     }
 
