@@ -601,7 +601,8 @@ impl Node {
         );
         let server = Server::new(
             routes,
-            (self.config.limits.clone(), self.admission.clone()),
+            self.config.limits.clone(),
+            self.admission.clone(),
             self.os.clock.clone(),
             self.metrics.clone(),
             self.tasks.with_panics_isolated(),

@@ -117,8 +117,10 @@ pub(crate) fn stream_response(
     app: &App,
     budget: Budget,
     feed: impl Feed,
-    (first, subscriber): (Option<Bytes>, Subscriber),
-    (max_staleness, access): (Duration, Access),
+    first: Option<Bytes>,
+    subscriber: Subscriber,
+    max_staleness: Duration,
+    access: Access,
 ) -> Response {
     let content_type = feed.content_type();
     let stop = app.tasks.stop_token();

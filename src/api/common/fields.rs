@@ -12,21 +12,21 @@ pub(crate) const BASE64_CURSOR: &str = "base64:";
 
 /// Only a key.
 pub(crate) fn key_item(key: &[u8]) -> Item {
-    let (key, key_base64) = text_or_base64(key);
+    let key = text_or_base64(key);
     Item {
-        key: key.unwrap_or_default(),
-        key_base64,
+        key: key.text.unwrap_or_default(),
+        key_base64: key.base64,
         ..Item::default()
     }
 }
 
 pub(crate) fn with_value(item: Item, stored: Option<&Value>) -> Item {
     let Some(stored) = stored else { return item };
-    let (value, value_base64) = text_or_base64(stored.as_bytes());
+    let value = text_or_base64(stored.as_bytes());
     let content_type = Some(stored.content_type().to_owned()).filter(|it| !it.is_empty());
     Item {
-        value,
-        value_base64,
+        value: value.text,
+        value_base64: value.base64,
         content_type,
         ..item
     }
@@ -54,11 +54,22 @@ pub(crate) fn metadata_item(key: &Key, metadata: KeyMetadata) -> Item {
     }
 }
 
-/// The fields `name` and `name_base64`.
-pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+/// The fields `name` and `name_base64`. Exactly one of them is set.
+pub(crate) struct TextOrBase64 {
+    pub text: Option<String>,
+    pub base64: Option<String>,
+}
+
+pub(crate) fn text_or_base64(bytes: &[u8]) -> TextOrBase64 {
     match std::str::from_utf8(bytes) {
-        Ok(text) => (Some(text.to_owned()), None),
-        Err(_) => (None, Some(BASE64.encode(bytes))),
+        Ok(text) => TextOrBase64 {
+            text: Some(text.to_owned()),
+            base64: None,
+        },
+        Err(_) => TextOrBase64 {
+            text: None,
+            base64: Some(BASE64.encode(bytes)),
+        },
     }
 }
 

@@ -189,7 +189,9 @@ pub(crate) async fn get_from_leader(
 pub(crate) async fn send_to_member(
     app: &App,
     member: &Member,
-    (method, path, body): (Method, &str, Bytes),
+    method: Method,
+    path: &str,
+    body: Bytes,
     timeout: Duration,
 ) -> Result<HttpResponse, PeerError> {
     let addressee = HeaderValue::from_str(&addressee(app, member.node));

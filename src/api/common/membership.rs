@@ -23,14 +23,21 @@ pub(crate) struct ChangeMode {
     pub is_forced: bool,
 }
 
-/// Makes a change if this node leads, or forwards `request`. Returns the plan, and the index of the
-/// entry unless it is a dry run.
+/// What a change has done, or would do.
+pub(crate) struct ChangeReport {
+    pub plan: ChangePlan,
+    /// The index of its entry; `None` after a dry run.
+    pub applied_at: Option<Index>,
+}
+
+/// Makes a change if this node leads, or forwards `request`.
 pub(crate) async fn change(
     app: &App,
-    (request, access): (&forward::Request<'_>, &Access),
+    request: &forward::Request<'_>,
+    access: &Access,
     change: &MembershipChange,
     mode: ChangeMode,
-) -> Result<Served<(ChangePlan, Option<Index>)>, ApiError> {
+) -> Result<Served<ChangeReport>, ApiError> {
     let cluster = app.store.cluster();
     let deadline = request.deadline;
     let mut may_be_applied = false;
@@ -51,12 +58,18 @@ pub(crate) async fn change(
             cluster
                 .plan_change(change, deadline)
                 .await
-                .map(|plan| (plan, None))
+                .map(|plan| ChangeReport {
+                    plan,
+                    applied_at: None,
+                })
         } else {
             let changed = cluster
                 .change_membership(change, mode.is_forced, deadline)
                 .await;
-            changed.map(|changed| (changed.plan, Some(changed.index)))
+            changed.map(|changed| ChangeReport {
+                plan: changed.plan,
+                applied_at: Some(changed.index),
+            })
         };
         let is_in_time = Instant::now() + RETRY_DELAY < deadline;
         match done {
@@ -126,8 +139,9 @@ impl From<ChangeError> for ApiError {
                 } else {
                     ""
                 };
-                Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}"))
-                    .with_extensions(|it| it.plan = Some(plan::to_json(&plan, false, false, None)))
+                Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}")).with_extensions(|it| {
+                    it.plan = Some(plan::to_json(&plan, ChangeMode::default(), None))
+                })
             }
             ChangeError::Unknown(_) | ChangeError::Deposed => {
                 Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::Unknown)

@@ -39,8 +39,12 @@ pub(crate) struct Param {
 pub(crate) enum ParamKind {
     /// `true` or `false`, with the default.
     Flag(bool),
-    /// A whole number from the first to the second, with the default.
-    Number(u64, u64, Option<u64>),
+    /// A whole number from `min` to `max`.
+    Number {
+        min: u64,
+        max: u64,
+        default: Option<u64>,
+    },
     /// Text of a schema in `schemas`, with the default.
     Text(&'static str, Option<&'static str>),
     /// Text of a schema in `schemas`, which may be given several times.

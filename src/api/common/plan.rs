@@ -3,24 +3,20 @@
 use bitacora_api::{self as api, Objection, Plan};
 use bitacora_types::Index;
 
+use super::membership::ChangeMode;
 use crate::store::{ChangePlan, ClusterHealth};
 
-pub(crate) fn to_json(
-    plan: &ChangePlan,
-    is_dry_run: bool,
-    is_forced: bool,
-    applied_at: Option<Index>,
-) -> Plan {
+pub(crate) fn to_json(plan: &ChangePlan, mode: ChangeMode, applied_at: Option<Index>) -> Plan {
     let objections = plan.objections.iter().map(|objection| Objection {
         reason: objection.reason.clone(),
         may_be_forced: objection.may_be_forced,
     });
     Plan {
         change: plan.change.clone(),
-        dry_run: is_dry_run,
+        dry_run: mode.is_dry_run,
         done: applied_at.is_some(),
         index: applied_at.map(Index::get),
-        allowed: plan.is_allowed(is_forced),
+        allowed: plan.is_allowed(mode.is_forced),
         objections: objections.collect(),
         notes: plan.notes.clone(),
         before: health_json(&plan.before),

@@ -35,6 +35,11 @@ const BUFFERED_CHUNKS: usize = 2;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SlowReader;
 
+/// A transfer has ended before its last chunk. Its cause is logged where it occurs, if an operator
+/// needs to know it.
+#[derive(Debug)]
+pub(crate) struct Aborted;
+
 /// The right to keep an old version of the state in memory.
 pub(crate) struct Transfer {
     app: App,
@@ -45,6 +50,10 @@ pub(crate) struct Transfer {
 
 impl Transfer {
     /// Call this before taking the view.
+    ///
+    /// # Errors
+    /// `overloaded` if this node already sends as many backups as it may, or the tenant has no
+    /// memory left.
     pub(crate) async fn admit(
         app: &App,
         access: &Access,
@@ -72,9 +81,10 @@ impl Transfer {
     /// token is revoked. It counts as a backup if it is complete and `is_current`.
     pub(crate) fn start<T: Send + 'static>(
         self,
-        (at, length): (Index, u64),
+        at: Index,
+        length: u64,
         is_current: bool,
-        encode: impl FnOnce(&mut ChunkSender<T>) -> Option<()> + Send + 'static,
+        encode: impl FnOnce(&mut ChunkSender<T>) -> Result<(), Aborted> + Send + 'static,
     ) -> impl Stream<Item = io::Result<T>> + Send + 'static {
         let Self {
             app,
@@ -102,37 +112,37 @@ impl Transfer {
             if is_current {
                 metrics.state.backup_timestamp.set_unix_ms(taken_unix_ms);
             }
-            Some(())
+            Ok(())
         });
         let revoked = async move { access.wait_until_revoked(&app).await };
-        let aborted = || Some(Err(io::Error::other("the backup was aborted")));
-        let end = encoding.map(move |done| {
-            if let Ok(Some(())) = done {
-                None
-            } else {
-                aborted()
-            }
+        let final_error = encoding.map(|encoded| match encoded {
+            Ok(Ok(())) => None,
+            Ok(Err(Aborted)) | Err(_) => Some(Err(io::Error::other("the backup was aborted"))),
         });
         let chunks = stream::poll_fn(move |cx| receiver.poll_recv(cx)).take_until(revoked);
         chunks
             .map(Ok)
-            .chain(stream::once(end).filter_map(std::future::ready))
+            .chain(stream::once(final_error).filter_map(std::future::ready))
     }
 }
 
 /// Verifies the chunks of a backup while it passes them to `send`. The last one is passed only if
 /// the backup is valid, so that a client never gets a corrupt one in full. Blocks.
+///
+/// # Errors
+/// `send` has failed, or the backup cannot be read or is corrupt.
 pub(crate) fn send_verified(
     chunks: impl Iterator<Item = io::Result<Bytes>>,
-    mut send: impl FnMut(Bytes) -> Option<()>,
-) -> Option<()> {
-    let mut last = None;
+    mut send: impl FnMut(Bytes) -> Result<(), Aborted>,
+) -> Result<(), Aborted> {
+    let mut held_back = None;
     let mut is_aborted = false;
     let verified = verify_chunks(chunks.take_while(|chunk| {
+        // The verifier reports an error of the source.
         let Ok(chunk) = chunk else { return true };
-        is_aborted = last
-            .replace(chunk.clone())
-            .is_some_and(|before| send(before).is_none());
+        if let Some(previous) = held_back.replace(chunk.clone()) {
+            is_aborted = send(previous).is_err();
+        }
         !is_aborted
     }));
     match verified {
@@ -143,12 +153,13 @@ pub(crate) fn send_verified(
                     "a backup lacks older records"
                 );
             }
-            send(last?)
+            send(held_back.ok_or(Aborted)?)
         }
-        Err(_) if is_aborted => None,
+        // The verifier has seen only a part of the backup.
+        Err(_) if is_aborted => Err(Aborted),
         Err(error) => {
             tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");
-            None
+            Err(Aborted)
         }
     }
 }
@@ -167,12 +178,16 @@ pub(crate) struct ChunkSender<T> {
 }
 
 impl<T> ChunkSender<T> {
-    /// `None` if the client has disconnected or reads too slowly. Blocks.
-    pub(crate) fn send(&mut self, chunk: T) -> Option<()> {
+    /// Blocks until the response has room for the chunk.
+    ///
+    /// # Errors
+    /// The client has disconnected or reads too slowly, or the values that only this transfer keeps
+    /// in memory exceed its budget.
+    pub(crate) fn send(&mut self, chunk: T) -> Result<(), Aborted> {
         Handle::current().block_on(self.charge_and_send(chunk))
     }
 
-    async fn charge_and_send(&mut self, chunk: T) -> Option<()> {
+    async fn charge_and_send(&mut self, chunk: T) -> Result<(), Aborted> {
         while Instant::now() < self.deadline {
             let bytes = usize::try_from(self.retained.bytes()).unwrap_or(usize::MAX);
             if self.memory.resize(bytes).is_err() {
@@ -182,13 +197,15 @@ impl<T> ChunkSender<T> {
                     "writes have replaced too many keys while a backup was sent; read it faster, \
                      or give the node more memory"
                 );
-                return None;
+                return Err(Aborted);
             }
             if let Ok(slot) = timeout(CHARGE_INTERVAL, self.sender.reserve()).await {
-                return slot.ok().map(|slot| slot.send(chunk));
+                // The channel closes when the response is dropped.
+                slot.map_err(|_| Aborted)?.send(chunk);
+                return Ok(());
             }
         }
-        None
+        Err(Aborted)
     }
 }
 

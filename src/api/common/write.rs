@@ -16,11 +16,11 @@ use crate::store::{ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
 /// Memory of a condition or an operation, in all its copies and without its key and value.
 const ELEMENT_BYTES: usize = 512;
 
-/// Performs the command of a client's request, whose body has `bytes` bytes. With `redirect`, only
-/// if this node leads.
+/// Performs the command of a client's request. With `redirect`, only if this node leads.
 pub(crate) async fn submit(
     app: &App,
-    (command, bytes): (&Command, usize),
+    command: &Command,
+    body_bytes: usize,
     options: &WriteOptions,
     redirect: Option<&Uri>,
     meter: &mut WriteMeter,
@@ -31,7 +31,7 @@ pub(crate) async fn submit(
     } else {
         None
     };
-    let routing = Routing::new(options.deadline, &options.budget, bytes);
+    let routing = Routing::new(options.deadline, &options.budget, body_bytes);
     let retry = if id.is_some() {
         Retry::IdempotentWrite
     } else {

@@ -248,7 +248,7 @@ impl Call {
             revision,
             previous_revision,
             ..
-        } = write::submit(app, (command, self.body.len()), &options, None, &mut meter).await?;
+        } = write::submit(app, command, self.body.len(), &options, None, &mut meter).await?;
         drop(meter);
         if app.store.next_index() <= position.index {
             // An etcd member applies a write before it responds, so clients expect it in the

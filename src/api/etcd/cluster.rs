@@ -40,7 +40,7 @@ pub(super) async fn remove(
     let request = call.to_forward(false);
     let mode = ChangeMode::default();
     Ok(
-        match membership::change(&call.app, (&request, &call.access), &change, mode).await? {
+        match membership::change(&call.app, &request, &call.access, &change, mode).await? {
             Served::Local(_) => Reply::new(member_list(&call)),
             Served::Forwarded(response) => Reply::Encoded(response),
         },

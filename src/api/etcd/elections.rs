@@ -152,13 +152,14 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
         .subscribe(lock_key_range(&observer.name), app.store.next_index());
     let leader = observer.new_leader()?;
     let first = observer.announce(Vec::from_iter(leader)).try_next().await?;
-    let limits = (MAX_STALENESS_DEFAULT, call.access);
     Ok(feed::stream_response(
         app,
         call.budget,
         observer,
-        (first, subscriber),
-        limits,
+        first,
+        subscriber,
+        MAX_STALENESS_DEFAULT,
+        call.access,
     ))
 }
 

@@ -17,7 +17,7 @@ use super::grpc::ok_trailers;
 use super::proto::{Empty, ResponseHeader, SnapshotResponse};
 use super::reply::Reply;
 use super::status::Status;
-use crate::api::common::transfer::{ChunkSender, Transfer};
+use crate::api::common::transfer::{Aborted, ChunkSender, Transfer};
 use crate::store::{
     CORRUPT_BACKUP_ADVICE, Consistency, Content, STREAM_READ_TIMEOUT, Store, StoreError,
 };
@@ -55,10 +55,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     // This fails on a node that has not received the data of its cluster yet.
     let length = app.store.backup(Content::Keys)?.header.estimated_bytes();
     let view = app.store.state_view(Consistency::Stale).value;
-    let extent = (
-        view.applied().map(|at| at.index).unwrap_or_default(),
-        length,
-    );
+    let applied = view.applied().map(|at| at.index).unwrap_or_default();
     let deadline = Instant::now() + STREAM_READ_TIMEOUT;
     let export = app
         .store
@@ -66,7 +63,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
         .await?;
     let memory = call.budget.acquire(export.memory_bytes())?;
     let header = Some(call.header_at(export.revision()));
-    let frames = transfer.start(extent, is_current, move |sender| {
+    let frames = transfer.start(applied, length, is_current, move |sender| {
         let _memory = memory;
 
         let written = export.write(|remaining_bytes| {
@@ -85,10 +82,10 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
         {
             tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");
         }
-        written.ok()?;
+        written.map_err(|_| Aborted)?;
         match encoding {
             Encoding::Grpc => sender.send(Frame::trailers(ok_trailers())),
-            Encoding::Json => Some(()),
+            Encoding::Json => Ok(()),
         }
     });
     let body = Body::new(StreamBody::new(frames));
@@ -129,7 +126,7 @@ impl Write for Responses<'_> {
             .sender
             .send(Frame::data(self.encoding.encode_stream_item(&response)));
         sent.map(|()| length)
-            .ok_or_else(|| io::ErrorKind::BrokenPipe.into())
+            .map_err(|Aborted| io::ErrorKind::BrokenPipe.into())
     }
 
     fn flush(&mut self) -> io::Result<()> {

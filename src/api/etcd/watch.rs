@@ -73,13 +73,15 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
     } else {
         MAX_STALENESS_DEFAULT
     };
-    let limits = (max_staleness, watches.access.clone());
+    let access = watches.access.clone();
     Ok(feed::stream_response(
         &app,
         budget,
         watches,
-        (first, subscriber),
-        limits,
+        first,
+        subscriber,
+        max_staleness,
+        access,
     ))
 }
 

@@ -230,7 +230,7 @@ impl WriteRequest {
         }
         let command = command.with_write_id(params::idempotency_key(&head.headers)?);
         let redirect = (!*may_forward).then_some(&head.uri);
-        let receipt = write::submit(app, (&command, bytes), options, redirect, meter).await?;
+        let receipt = write::submit(app, &command, bytes, options, redirect, meter).await?;
         Ok(Written {
             receipt,
             is_minimal: params::prefers_minimal(&head.headers),

@@ -20,7 +20,11 @@ const TTL_MAX: Duration = Duration::from_hours(24 * 365);
 /// `limit=` of a page.
 pub(crate) const LIMIT: Param = Param::new(
     "limit",
-    ParamKind::Number(1, LIMIT_MAX, Some(LIMIT_DEFAULT)),
+    ParamKind::Number {
+        min: 1,
+        max: LIMIT_MAX,
+        default: Some(LIMIT_DEFAULT),
+    },
     "Maximum length of the page.",
 );
 const LIMIT_DEFAULT: u64 = 100;

@@ -130,7 +130,8 @@ impl Server {
     /// Creates a server. The routes may be replaced while it runs.
     pub fn new(
         routes: watch::Receiver<Routes>,
-        (limits, admission): (LimitsConfig, Admission),
+        limits: LimitsConfig,
+        admission: Admission,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
         tasks: Tasks,

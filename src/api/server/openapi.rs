@@ -113,7 +113,11 @@ const ALWAYS_SENT: &[&str] = &[
 pub(super) const PATH_PARAMS: &[Param] = &[
     Param::new(
         "index",
-        ParamKind::Number(0, u64::MAX, None),
+        ParamKind::Number {
+            min: 0,
+            max: u64::MAX,
+            default: None,
+        },
         "The index of a record.",
     ),
     Param::new(
@@ -216,7 +220,7 @@ fn operation(endpoint: &Endpoint, is_auth_optional: bool) -> Json {
 fn parameter(param: &Param, location: &str) -> Json {
     let (mut schema, default) = match param.kind {
         ParamKind::Flag(default) => (json!({"type": "boolean"}), json!(default)),
-        ParamKind::Number(min, max, default) => (
+        ParamKind::Number { min, max, default } => (
             json!({"type": "integer", "minimum": min, "maximum": max}),
             json!(default),
         ),

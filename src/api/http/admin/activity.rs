@@ -152,7 +152,14 @@ async fn fetch_activity(app: &App, member: &Member) -> Result<Activity, String> 
     if member.node == app.store.identity().node {
         return Ok(local_activity(app));
     }
-    let request = (Method::GET, NODE_ACTIVITY_PATH, Bytes::new());
-    let response = forward::send_to_member(app, member, request, MEMBER_TIMEOUT).await;
+    let response = forward::send_to_member(
+        app,
+        member,
+        Method::GET,
+        NODE_ACTIVITY_PATH,
+        Bytes::new(),
+        MEMBER_TIMEOUT,
+    )
+    .await;
     doctor::parse_member_response(&response.map_err(|error| error.to_string())?)
 }

@@ -46,7 +46,8 @@ pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
     let length = backup.encoded_len();
     let head = backup.header.clone();
     let chunks = transfer.start(
-        (Index::new(head.index), head.estimated_bytes()),
+        Index::new(head.index),
+        head.estimated_bytes(),
         head.current,
         move |sender| send_verified(backup.chunks(), |chunk| sender.send(chunk)),
     );

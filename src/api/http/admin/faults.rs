@@ -132,7 +132,7 @@ async fn forward_to_member(
     };
     let remaining = deadline.saturating_duration_since(Instant::now());
     let response =
-        forward::send_to_member(app, member, (head.method.clone(), PATH, body), remaining).await;
+        forward::send_to_member(app, member, head.method.clone(), PATH, body, remaining).await;
     let response = response.map_err(|error| {
         let is_unsent = matches!(error, PeerError::Unreachable(_));
         let outcome = if is_unsent {

@@ -72,16 +72,10 @@ impl ChangeRequest {
             body,
             mode,
         } = self;
-        let request = (&context.to_forward(body), &context.access);
-        let served = membership::change(&context.app, request, &change, mode).await?;
-        served.try_map(|(plan, index)| {
-            Ok(Json(plan::to_json(
-                &plan,
-                mode.is_dry_run,
-                mode.is_forced,
-                index,
-            )))
-        })
+        let request = context.to_forward(body);
+        let served =
+            membership::change(&context.app, &request, &context.access, &change, mode).await?;
+        served.try_map(|report| Ok(Json(plan::to_json(&report.plan, mode, report.applied_at))))
     }
 }
 
@@ -139,7 +133,7 @@ pub(crate) async fn transfer_leadership(
             .store
             .plan_leadership_transfer(target)
             .map_err(|_| StoreError::NoLeader)?;
-        return Ok(Json(plan::to_json(&plan, true, mode.is_forced, None)).into_response());
+        return Ok(Json(plan::to_json(&plan, mode, None)).into_response());
     }
     let leader = match to {
         Some(to) if to == app.node_info.name => to,

@@ -16,7 +16,11 @@ pub(crate) const DISCARD_PARAMS: &[Param] = &[
         is_required: true,
         ..Param::new(
             "until",
-            ParamKind::Number(0, u64::MAX, None),
+            ParamKind::Number {
+                min: 0,
+                max: u64::MAX,
+                default: None,
+            },
             "The index of the last record to discard.",
         )
     },

@@ -24,7 +24,11 @@ pub(crate) const MAX_STALENESS: Param = Param::new(
 /// Header of a stream.
 pub(crate) const RESUME_HEADERS: &[Param] = &[Param::new(
     "Last-Event-ID",
-    ParamKind::Number(0, u64::MAX, None),
+    ParamKind::Number {
+        min: 0,
+        max: u64::MAX,
+        default: None,
+    },
     "The response starts after this index. Overrides `from`.",
 )];
 

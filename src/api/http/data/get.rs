@@ -39,7 +39,11 @@ pub(crate) const MAX_STALENESS: Param = Param::new(
 );
 pub(super) const MIN_INDEX: Param = Param::new(
     "min_index",
-    ParamKind::Number(0, u64::MAX, None),
+    ParamKind::Number {
+        min: 0,
+        max: u64::MAX,
+        default: None,
+    },
     "The read waits until this index is applied.",
 );
 const AT: Param = Param::new(
@@ -454,7 +458,10 @@ fn encode_json(
         .iter()
         .map(|(lease, ttl_ms)| (lease.to_string(), *ttl_ms));
     let folders = folders.iter().map(|(prefix, count)| {
-        let (prefix, prefix_base64) = fields::text_or_base64(prefix);
+        let fields::TextOrBase64 {
+            text: prefix,
+            base64: prefix_base64,
+        } = fields::text_or_base64(prefix);
         Folder {
             prefix,
             prefix_base64,

@@ -21,7 +21,11 @@ pub(crate) const HISTORY_PARAMS: &[Param] = &[
     params::LIMIT,
     Param::new(
         "before",
-        ParamKind::Number(0, u64::MAX, None),
+        ParamKind::Number {
+            min: 0,
+            max: u64::MAX,
+            default: None,
+        },
         "The `next_before` of the previous page.",
     ),
     params::CONSISTENCY,

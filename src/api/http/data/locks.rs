@@ -58,7 +58,11 @@ pub(crate) const ACQUIRE_PARAMS: &[Param] = &[
     ),
     Param::new(
         "slots",
-        ParamKind::Number(1, SLOTS_MAX, Some(1)),
+        ParamKind::Number {
+            min: 1,
+            max: SLOTS_MAX,
+            default: Some(1),
+        },
         "How many clients may have the lock at the same time.",
     ),
     params::TIMEOUT,

@@ -135,8 +135,8 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     let mut response = if follow {
         let first = page.items.first().map(HistoryItem::index).or(page.large);
         let start = first.unwrap_or(page.rest.start);
-        let start = (None, app.store.subscribe(Topic::log(), start));
-        feed::stream_response(&app, budget, feed, start, (max_staleness, access))
+        let subscriber = app.store.subscribe(Topic::log(), start);
+        feed::stream_response(&app, budget, feed, None, subscriber, max_staleness, access)
     } else {
         let rest = page.rest.clone();
         let mut response = feed.page_response(page).await?;

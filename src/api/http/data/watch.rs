@@ -109,8 +109,9 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
     app.store
         .with_state(|state| state.check_retained(next))
         .map_err(StoreError::from)?;
-    let start = (None, app.store.subscribe(feed.keys.clone(), next));
-    let mut response = feed::stream_response(&app, budget, feed, start, (max_staleness, access));
+    let subscriber = app.store.subscribe(feed.keys.clone(), next);
+    let mut response =
+        feed::stream_response(&app, budget, feed, None, subscriber, max_staleness, access);
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
