@@ -18,7 +18,8 @@ const CLUSTER_CA_NAME: &[u8] = b"bitacora cluster";
 #[derive(Debug)]
 pub(crate) struct CaVerifier {
     inner: Arc<WebPkiServerVerifier>,
-    /// Only the cluster's CA: a bundle of public ones would make each handshake large.
+    /// The CA that the handshake names as trusted. It names only the cluster's CA, because a bundle
+    /// of public ones would make each handshake large.
     hint: Option<[DistinguishedName; 1]>,
 }
 
@@ -27,7 +28,7 @@ impl CaVerifier {
         let hint = roots
             .subjects()
             .into_iter()
-            .find(|it| it.as_ref().ends_with(CLUSTER_CA_NAME));
+            .find(|subject| subject.as_ref().ends_with(CLUSTER_CA_NAME));
         let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
         let inner = inner.map_err(|error| Error::NotSent(format!("cannot use the CA: {error}")))?;
         Ok(Self {

@@ -53,6 +53,8 @@ const NODE_HEADER_PREFIX: &str = "bitacora-";
 /// At these paths, the response has no such header if the node belongs to no cluster yet, or if the
 /// client sends no token.
 const PATHS_WITHOUT_NODE_HEADER: [&str; 3] = ["/livez", "/readyz", "/heartbeat"];
+/// An error quotes this many characters of a body that is not a problem document.
+const EXCERPT_CHARS: usize = 200;
 
 /// A cluster client that fails over to the next node if one does not respond. Clones share
 /// connections.
@@ -95,11 +97,17 @@ impl RawResponse {
 
     /// The outcome of a write, if this is an error.
     fn outcome(&self) -> Outcome {
+        // Without a problem document, the status alone decides.
         let problem = serde_json::from_slice::<Problem>(&self.body).unwrap_or_default();
         infer_outcome(&Problem {
             status: self.status,
             ..problem
         })
+    }
+
+    /// Whether this response to a write holds for all attempts with the same `Idempotency-Key`.
+    fn is_conclusive(&self) -> bool {
+        is_status_from_log(self.status) || self.outcome() == Outcome::Applied
     }
 }
 
@@ -125,6 +133,9 @@ impl Response {
     }
 
     /// Parses the body as JSON.
+    ///
+    /// # Errors
+    /// Returns [`Error::InvalidResponse`] if the body is not the JSON of a `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
         serde_json::from_slice(&self.body).map_err(|error| Error::InvalidResponse {
             url: self.url.clone(),
@@ -149,6 +160,9 @@ impl Client {
     /// A client for the nodes in the variable `BITACORA_URL`, separated by commas; without it, for
     /// those that `bitacora up` starts. [`Credentials::from_env`] supplies the credentials.
     /// Each request takes at most 10 seconds.
+    ///
+    /// # Errors
+    /// Fails like [`Credentials::from_env`] and [`Client::with_credentials`].
     pub fn connect() -> Result<Self, Error> {
         let urls = env_var("BITACORA_URL");
         let urls = urls.as_deref().unwrap_or(LOCAL_NODES).split(',');
@@ -157,6 +171,9 @@ impl Client {
 
     /// A client for the nodes at `urls`, like `host1:5000`. Name them all. Each request takes at
     /// most `timeout`, and never more than a minute.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotSent`] if a URL is invalid, or if TLS cannot be set up.
     pub fn new(
         urls: impl IntoIterator<Item = impl ToString>,
         timeout: Duration,
@@ -166,6 +183,10 @@ impl Client {
 
     /// Like [`Client::new`], for nodes that have a cluster secret. A client with a token or a CA
     /// uses TLS for remote hosts, even if a URL starts with `http://`.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotSent`] if a URL, the token or the CA is invalid, or if TLS cannot be set
+    /// up.
     pub fn with_credentials(
         urls: impl IntoIterator<Item = impl ToString>,
         timeout: Duration,
@@ -199,6 +220,9 @@ impl Client {
     }
 
     /// The same client for other nodes of the cluster, with another timeout.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotSent`] if a URL is invalid.
     pub fn with_urls(
         &self,
         urls: impl IntoIterator<Item = impl ToString>,
@@ -248,6 +272,9 @@ impl Client {
     }
 
     /// The URL at which this client reaches a member. It uses TLS if this client does.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotSent`] if the member advertises an invalid URL.
     pub fn member_url(&self, member: &ClusterMember) -> Result<String, Error> {
         let uses_tls = self.urls.iter().any(|url| url.starts_with(HTTPS));
         let url = &member.url;
@@ -259,19 +286,30 @@ impl Client {
         normalize_url(&url, &self.credentials)
     }
 
-    /// Sends a request to a node that can serve it. A response that is not a success is an error.
+    /// Sends a request to a node that can serve it.
+    ///
+    /// # Errors
+    /// - [`Error::Refused`] if the response is not a success.
+    /// - [`Error::Unreachable`] if no node responds in time, and none can have applied a change.
+    /// - [`Error::ConnectionLost`] if a node may have applied a change, but no response confirms
+    ///   it.
+    /// - [`Error::NotSent`] if the system has no random numbers for the `Idempotency-Key`.
     pub async fn send(&self, request: &Request) -> Result<Response, Error> {
         // A node without a leader describes the cluster as it last knew it.
         let is_about_cluster = request.path.starts_with("/v1/cluster");
         let is_stale = |reply: &RawResponse| {
             is_about_cluster
-                && serde_json::from_slice::<Cluster>(&reply.body).is_ok_and(|it| it.view == "own")
+                && serde_json::from_slice::<Cluster>(&reply.body)
+                    .is_ok_and(|cluster| cluster.view == "own")
         };
         self.send_with_failover(request, |reply| reply.status < 500 && !is_stale(reply))
             .await
     }
 
     /// Like `send`, but accepts the first response, even if that node cannot serve.
+    ///
+    /// # Errors
+    /// Fails like [`Client::send`].
     pub async fn send_to_any(&self, request: &Request) -> Result<Response, Error> {
         self.send_with_failover(request, |_| true).await
     }
@@ -313,10 +351,7 @@ impl Client {
         request: &Request,
         deadline: Instant,
     ) -> Result<(String, RawResponse), Error> {
-        let mut id = [0_u8; 16];
-        getrandom::fill(&mut id)
-            .map_err(|error| Error::NotSent(format!("no random numbers: {error}")))?;
-        let id = u128::from_be_bytes(id);
+        let id = random_write_id()?;
         let kind = match request.kind {
             RequestKind::Write => RequestKind::WriteWithId(id),
             other => other,
@@ -324,46 +359,30 @@ impl Client {
         let request = &request
             .clone()
             .header("Idempotency-Key", Some(format!("{id:032x}")));
-        // One URL and reason for each attempt that may still apply the write. A response proves
-        // nothing about other attempts, unless it comes from the log.
-        let in_doubt = Mutex::new(Vec::new());
+
+        let in_doubt = AttemptsInDoubt::default();
         let try_node = async |url: String| {
-            lock(&in_doubt).push((url.clone(), "deadline exceeded".to_owned()));
-            let reply = self.fetch(request, url.clone(), deadline).await;
-            let doubt = match &reply {
-                Ok(reply) if reply.outcome() == Outcome::Unknown => {
-                    Some(format!("HTTP {}", reply.status))
-                }
-                Err(lost) if lost.sent => Some(lost.reason.clone()),
-                Ok(_) | Err(_) => None,
-            };
-            let mut in_doubt = lock(&in_doubt);
-            if let Some(position) = in_doubt.iter().rposition(|(other, _)| *other == url) {
-                in_doubt.swap_remove(position);
-            }
-            in_doubt.extend(doubt.map(|reason| (url, reason)));
-            reply
+            in_doubt.start(&url);
+            let result = self.fetch(request, url.clone(), deadline).await;
+            in_doubt.finish(url, &result);
+            result
         };
         loop {
-            let is_conclusive = |reply: &RawResponse| {
-                is_status_from_log(reply.status) || reply.outcome() == Outcome::Applied
-            };
-            let is_final = |reply: &RawResponse| is_conclusive(reply) || is_denied(reply.status);
-            let first = hedge::first_good_response(&self.urls, deadline, try_node, is_final).await;
-            let is_last = first
-                .as_ref()
-                .is_ok_and(|(_, reply)| is_denied(reply.status))
-                || Instant::now() + WRITE_RETRY_DELAY >= deadline;
-            let first_in_doubt = lock(&in_doubt).first().cloned();
-            match (first, first_in_doubt) {
-                (Ok(first), _) if is_conclusive(&first.1) => return Ok(first),
-                (first, None) => {
-                    return first.map_err(|attempts| Error::Unreachable { attempts, kind });
+            let is_final = |reply: &RawResponse| reply.is_conclusive() || is_denied(reply.status);
+            let result = hedge::first_good_response(&self.urls, deadline, try_node, is_final).await;
+            let was_denied = matches!(&result, Ok((_, reply)) if is_denied(reply.status));
+            let is_last_round = was_denied || Instant::now() + WRITE_RETRY_DELAY >= deadline;
+
+            match (result, in_doubt.first()) {
+                (Ok((url, reply)), _) if reply.is_conclusive() => return Ok((url, reply)),
+                // No attempt can still apply the write, so this failure is its outcome.
+                (result, None) => {
+                    return result.map_err(|attempts| Error::Unreachable { attempts, kind });
                 }
-                (Ok((url, reply)), _) if is_last && reply.outcome() == Outcome::Unknown => {
+                (Ok((url, reply)), _) if is_last_round && reply.outcome() == Outcome::Unknown => {
                     return Err(error_from_response(url, &reply, kind));
                 }
-                (_, Some((url, reason))) if is_last => {
+                (_, Some(Attempt { url, reason })) if is_last_round => {
                     return Err(Error::ConnectionLost { url, reason, kind });
                 }
                 _ => {}
@@ -386,12 +405,12 @@ impl Client {
             let ready = Request::new(Method::GET, "/readyz");
             let ready_deadline = Instant::now() + self.timeout / 2;
             let try_node = |url| self.fetch(&ready, url, deadline);
-            let first = hedge::first_good_response(&urls, ready_deadline, try_node, |reply| {
-                reply.status == 200
-            })
-            .await;
-            let (ready, _) = first.map_err(|attempts| Error::Unreachable { attempts, kind })?;
-            urls.sort_by_key(|url| *url != ready);
+            let is_ready = |reply: &RawResponse| reply.status == 200;
+            let (ready_url, _) =
+                hedge::first_good_response(&urls, ready_deadline, try_node, is_ready)
+                    .await
+                    .map_err(|attempts| Error::Unreachable { attempts, kind })?;
+            urls.sort_by_key(|url| *url != ready_url);
         }
         let mut attempts = Vec::new();
         for url in urls {
@@ -436,6 +455,9 @@ impl Client {
     }
 
     /// Sends a request to one node, once, and returns any response.
+    ///
+    /// # Errors
+    /// Fails if no complete response arrives in time, or if it does not come from a node.
     pub async fn send_once(
         &self,
         url: impl Display,
@@ -447,6 +469,10 @@ impl Client {
 
     /// Opens a response that may be long or endless. It may take any time, but after `idle_timeout`
     /// without data it counts as lost.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unreachable`] if no node begins a response in time, and [`Error::Refused`]
+    /// if the response is not a success.
     pub async fn download(
         &self,
         request: &Request,
@@ -456,19 +482,18 @@ impl Client {
         let request = &request.with_remaining_time(self.timeout);
         let try_node = async |url: String| {
             let started = timeout_at(deadline, self.send_http(request, &url, None)).await;
-            let late = |_| TransportError {
+            started.map_err(|_elapsed| TransportError {
                 sent: true,
                 reason: "no response in time".to_owned(),
-            };
-            started.map_err(late)?
+            })?
         };
         let is_acceptable = |response: &reqwest::Response| response.status().as_u16() < 500;
         let first = hedge::first_good_response(&self.urls, deadline, try_node, is_acceptable).await;
-        let unreachable = |attempts| Error::Unreachable {
+        let (url, response) = first.map_err(|attempts| Error::Unreachable {
             attempts,
             kind: request.kind,
-        };
-        let (url, response) = first.map_err(unreachable)?;
+        })?;
+
         if response.status().is_success() {
             let length = response.content_length();
             return Ok(Download {
@@ -479,23 +504,27 @@ impl Client {
                 buffer: BytesMut::new(),
             });
         }
+
         let status = response.status().as_u16();
         let headers = response.headers().clone();
-        let body = timeout(self.timeout, response.bytes()).await;
-        let body = body.ok().and_then(Result::ok).unwrap_or_default();
-        Err(error_from_response(
-            url,
-            &RawResponse {
-                status,
-                headers,
-                body,
-            },
-            request.kind,
-        ))
+        let body = match timeout(self.timeout, response.bytes()).await {
+            Ok(Ok(body)) => body,
+            // The status already says that the request has failed. The body only adds details.
+            Ok(Err(_)) | Err(_) => Bytes::new(),
+        };
+        let reply = RawResponse {
+            status,
+            headers,
+            body,
+        };
+        Err(error_from_response(url, &reply, request.kind))
     }
 
-    /// The heartbeat of the node at `url`, or why there is none. If nothing listens there, the
-    /// request was not sent.
+    /// The heartbeat of the node at `url`.
+    ///
+    /// # Errors
+    /// Fails if there is no response within `timeout`, if access is denied, or if the response is
+    /// not a heartbeat. If nothing listens at `url`, [`TransportError::sent`] is false.
     pub async fn heartbeat(
         &self,
         url: impl Display,
@@ -513,6 +542,7 @@ impl Client {
         let status = response.status();
         let body = response.bytes().await.map_err(lost)?;
         if is_denied(status.as_u16()) {
+            // Access is denied even if the body is not a problem document.
             let Problem { code, detail, .. } = serde_json::from_slice(&body).unwrap_or_default();
             return Err(TransportError {
                 sent: true,
@@ -527,15 +557,17 @@ impl Client {
 
     /// The heartbeat at each URL of this client, in their order.
     pub async fn heartbeats(&self) -> Vec<Result<Heartbeat, TransportError>> {
-        join_all(
-            self.urls
-                .iter()
-                .map(|url| self.heartbeat(url, HEARTBEAT_TIMEOUT)),
-        )
-        .await
+        let requests = self
+            .urls
+            .iter()
+            .map(|url| self.heartbeat(url, HEARTBEAT_TIMEOUT));
+        join_all(requests).await
     }
 
     /// The cluster as its leader describes it. Without a leader: as a node last knew it.
+    ///
+    /// # Errors
+    /// Fails like [`Client::send`] and [`Response::json`].
     pub async fn cluster(&self) -> Result<Cluster, Error> {
         self.send(&Request::new(Method::GET, "/v1/cluster"))
             .await?
@@ -623,6 +655,61 @@ impl Client {
     }
 }
 
+/// An attempt to send a write, whose outcome is not known.
+#[derive(Clone)]
+struct Attempt {
+    url: String,
+    /// Why the outcome is not known.
+    reason: String,
+}
+
+/// The attempts that may still apply a write.
+///
+/// They are tracked because a response proves nothing about other attempts, unless it comes from
+/// the log.
+#[derive(Default)]
+struct AttemptsInDoubt(Mutex<Vec<Attempt>>);
+
+impl AttemptsInDoubt {
+    /// Records an attempt before it is sent, so that it stays in doubt if it is cancelled.
+    fn start(&self, url: &str) {
+        lock(&self.0).push(Attempt {
+            url: url.to_owned(),
+            reason: "deadline exceeded".to_owned(),
+        });
+    }
+
+    /// Records the result of the latest attempt at `url`.
+    fn finish(&self, url: String, result: &Result<RawResponse, TransportError>) {
+        let doubt = match result {
+            Ok(reply) if reply.outcome() == Outcome::Unknown => {
+                Some(format!("HTTP {}", reply.status))
+            }
+            Err(error) if error.sent => Some(error.reason.clone()),
+            Ok(_) | Err(_) => None,
+        };
+        let mut attempts = lock(&self.0);
+        if let Some(position) = attempts.iter().rposition(|attempt| attempt.url == url) {
+            attempts.swap_remove(position);
+        }
+        if let Some(reason) = doubt {
+            attempts.push(Attempt { url, reason });
+        }
+    }
+
+    fn first(&self) -> Option<Attempt> {
+        lock(&self.0).first().cloned()
+    }
+}
+
+/// A new value for the `Idempotency-Key` of a write.
+fn random_write_id() -> Result<u128, Error> {
+    let mut bytes = [0_u8; 16];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Error::NotSent(format!("no random numbers: {error}")))?;
+    Ok(u128::from_be_bytes(bytes))
+}
+
 /// A long or endless response, read in parts.
 pub struct Download {
     /// The responding node.
@@ -636,7 +723,11 @@ pub struct Download {
 }
 
 impl Download {
-    /// The next chunk; `None` at the end. A truncated response is an error.
+    /// The next chunk; `None` at the end.
+    ///
+    /// # Errors
+    /// Returns [`Error::ConnectionLost`] if the response is truncated, or if no data arrives within
+    /// the idle timeout.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         let lost = |reason| Error::ConnectionLost {
             url: self.url.clone(),
@@ -652,6 +743,9 @@ impl Download {
 
     /// The next complete line without its line end; `None` when the response has ended. An
     /// incomplete last line is dropped: the server sends it again when the reader resumes.
+    ///
+    /// # Errors
+    /// Fails like [`Download::next_chunk`].
     pub async fn next_line(&mut self) -> Result<Option<Bytes>, Error> {
         let mut searched = 0;
         loop {
@@ -667,13 +761,13 @@ impl Download {
     }
 }
 
-/// The first `searched` bytes have no line end. Searching them again would take quadratic time.
+/// Removes the first line from `buffer`, and returns it without its line end.
+///
+/// The first `searched` bytes are known to have no line end. Searching them again for each chunk
+/// would take quadratic time.
 fn take_line(buffer: &mut BytesMut, searched: usize) -> Option<Bytes> {
-    let end = searched
-        + buffer
-            .get(searched..)?
-            .iter()
-            .position(|byte| *byte == b'\n')?;
+    let unsearched = buffer.get(searched..)?;
+    let end = searched + unsearched.iter().position(|byte| *byte == b'\n')?;
     let line = buffer.split_to(end.saturating_add(1)).freeze();
     Some(line.slice(..end))
 }
@@ -681,10 +775,8 @@ fn take_line(buffer: &mut BytesMut, searched: usize) -> Option<Bytes> {
 /// Whether the user listed the nodes explicitly. A single URL or the default is only used to
 /// discover the members.
 pub fn is_explicit_node_list(urls: &[impl AsRef<str>]) -> bool {
-    urls.len() > 1
-        && !LOCAL_NODES
-            .split(',')
-            .eq(urls.iter().map(|url| authority(url.as_ref())))
+    let authorities = urls.iter().map(|url| authority(url.as_ref()));
+    urls.len() > 1 && !authorities.eq(LOCAL_NODES.split(','))
 }
 
 /// What follows the scheme of a URL, like `host1:5000`.
@@ -717,17 +809,19 @@ fn error_from_response(url: String, reply: &RawResponse, kind: RequestKind) -> E
         .header("content-type")
         .is_some_and(|text| text.starts_with("application/problem+json"));
     let body = String::from_utf8_lossy(&reply.body).into_owned();
-    let parsed = serde_json::from_str::<Problem>(&body)
-        .ok()
-        .filter(|_| is_problem);
-    let excerpt = || body.chars().take(200).collect::<String>();
-    let mut problem = parsed.unwrap_or_else(|| Problem {
-        title: "The response is an error that does not come from bitacora".to_owned(),
-        // Quoted, because the body may have control characters.
-        detail: format!("{:?}", excerpt()),
-        code: "no_problem_document".to_owned(),
-        ..Problem::default()
-    });
+    let mut problem = match serde_json::from_str::<Problem>(&body) {
+        Ok(problem) if is_problem => problem,
+        _ => {
+            let excerpt: String = body.chars().take(EXCERPT_CHARS).collect();
+            Problem {
+                title: "The response is an error that does not come from bitacora".to_owned(),
+                // Quoted, because the body may have control characters.
+                detail: format!("{excerpt:?}"),
+                code: "no_problem_document".to_owned(),
+                ..Problem::default()
+            }
+        }
+    };
     problem.status = reply.status;
     Error::Refused {
         url,

@@ -34,6 +34,9 @@ impl fmt::Debug for Credentials {
 impl Credentials {
     /// Reads the token from `BITACORA_TOKEN` or the file in `BITACORA_TOKEN_FILE`, and the CA from
     /// the file in `BITACORA_CA_FILE`.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotSent`] if one of these files cannot be read.
     pub fn from_env() -> Result<Self, Error> {
         let token = match env_var("BITACORA_TOKEN") {
             None => read_file_from_env("BITACORA_TOKEN_FILE")?,
@@ -51,9 +54,13 @@ impl Credentials {
     }
 
     /// Builds the TLS configuration, also for callers that open their own connections. Set
-    /// `is_needed` if a URL starts with `https://`; otherwise the slow loading of the system
+    /// `uses_tls` if a URL starts with `https://`; otherwise the slow loading of the system
     /// certificates is skipped.
-    pub fn tls_config(&self, is_needed: bool) -> Result<ClientConfig, Error> {
+    ///
+    /// # Errors
+    /// Returns [`Error::NotSent`] if the CA is not a certificate, or if the system certificates are
+    /// needed and cannot be loaded.
+    pub fn tls_config(&self, uses_tls: bool) -> Result<ClientConfig, Error> {
         let tls_error = |error: rustls::Error| {
             Error::NotSent(format!("TLS requires a CA (set BITACORA_CA_FILE): {error}"))
         };
@@ -69,7 +76,7 @@ impl Credentials {
                     .dangerous()
                     .with_custom_certificate_verifier(Arc::new(verifier))
             }
-            None if is_needed => builder.with_platform_verifier().map_err(tls_error)?,
+            None if uses_tls => builder.with_platform_verifier().map_err(tls_error)?,
             None => builder.with_root_certificates(RootCertStore::empty()),
         };
         Ok(builder.with_no_client_auth())
@@ -142,10 +149,8 @@ fn find_tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls:
             return Some(found);
         }
         // `source` of an I/O error leaves out the error that it contains.
-        next = match error
-            .downcast_ref::<io::Error>()
-            .and_then(io::Error::get_ref)
-        {
+        let io_error = error.downcast_ref::<io::Error>();
+        next = match io_error.and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => error.source(),
         };
@@ -163,13 +168,13 @@ mod tests {
             "",
             "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
         ] {
-            let access = Credentials {
+            let credentials = Credentials {
                 token: Some("bita_secret".into()),
                 ca: Some(wrong.into()),
             };
-            let error = access.tls_config(true).err().unwrap().to_string();
+            let error = credentials.tls_config(true).err().unwrap().to_string();
             assert!(error.contains("bitacora secret ca"), "{error}");
-            assert!(!format!("{access:?}").contains("secret"));
+            assert!(!format!("{credentials:?}").contains("secret"));
         }
     }
 

@@ -120,18 +120,15 @@ impl Error {
     pub fn summary(&self) -> String {
         match self {
             Self::Unreachable { attempts, .. } => {
-                let reason = |(_, TransportError { sent, reason }): &(String, TransportError)| {
-                    if *sent {
-                        reason.clone()
+                let mut reasons = Vec::new();
+                for (_, cause) in group_by_cause(attempts.iter().cloned()) {
+                    reasons.push(if cause.sent {
+                        cause.reason
                     } else {
-                        format!("cannot connect: {reason}")
-                    }
-                };
-                group_by_cause(attempts.iter().cloned())
-                    .iter()
-                    .map(reason)
-                    .collect::<Vec<_>>()
-                    .join("; ")
+                        format!("cannot connect: {}", cause.reason)
+                    });
+                }
+                reasons.join("; ")
             }
             error => error.to_string(),
         }
@@ -160,7 +157,8 @@ pub(crate) fn infer_outcome(problem: &Problem) -> Outcome {
     })
 }
 
-/// Groups the node URLs by the cause of their failure.
+/// Groups the node URLs by the cause of their failure. Returns the comma-separated URLs of each
+/// group, and its cause.
 pub fn group_by_cause<T: PartialEq>(
     attempts: impl IntoIterator<Item = (impl Display, T)>,
 ) -> Vec<(String, T)> {
@@ -212,23 +210,20 @@ fn format_refused(url: &str, problem: &Problem, kind: RequestKind) -> String {
 }
 
 fn format_unreachable(attempts: &[(String, TransportError)], kind: RequestKind) -> String {
-    let text = |(urls, TransportError { sent, reason }): &(String, TransportError)| {
-        let what = if *sent {
+    let mut lines = Vec::new();
+    for (urls, cause) in group_by_cause(attempts.iter().cloned()) {
+        let failure = if cause.sent {
             "no response from"
         } else {
             "cannot connect to"
         };
-        format!("{what} {urls}: {reason}")
-    };
-    let mut lines: Vec<String> = group_by_cause(attempts.iter().cloned())
+        lines.push(format!("{failure} {urls}: {}", cause.reason));
+    }
+    // A TLS error shows that something listens there, without TLS or with the wrong certificate.
+    let nothing_listens = attempts
         .iter()
-        .map(text)
-        .collect();
-    // Something that does not speak TLS, or has the wrong certificate, runs there.
-    if attempts
-        .iter()
-        .all(|(_, no)| !no.sent && !no.reason.starts_with(TLS_FAILED))
-    {
+        .all(|(_, cause)| !cause.sent && !cause.reason.starts_with(TLS_FAILED));
+    if nothing_listens {
         lines.push(
             "is a node running there? `bitacora up` starts three nodes on this machine; \
              BITACORA_URL names other nodes"

@@ -43,19 +43,24 @@ impl<T> Feed<T> {
         }
     }
 
-    /// Waits for the next change or record. Fails if no node sends anything within the client's
-    /// timeout; the next call tries to resume. This method is cancel safe.
+    /// Waits for the next change or record. This method is cancel safe.
+    ///
+    /// # Errors
+    /// Fails with a [transient](Error::is_transient) error if no node sends anything within the
+    /// client's timeout; the next call tries to resume. Returns [`Error::Refused`] if a node
+    /// refuses the request or no longer retains the next record, and [`Error::InvalidResponse`] if
+    /// an event is malformed or out of order.
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
             if let Some(next) = self.pending.pop_front() {
                 return Ok(next);
             }
             let StreamEvent { url, text } = self.lines.next().await?;
-            let bad = |error: serde_json::Error| Error::InvalidResponse {
+            let events = (self.parse)(&text).map_err(|error| Error::InvalidResponse {
                 url,
                 reason: error.to_string(),
-            };
-            self.pending.extend((self.parse)(&text).map_err(bad)?);
+            })?;
+            self.pending.extend(events);
         }
     }
 }
@@ -79,13 +84,16 @@ pub struct ResumableStream {
     client: Client,
     knows_all_members: bool,
     request: Request,
+    /// The index at which the stream resumes. `None` until a line has had an index.
     next: Option<u64>,
     /// Lines not returned yet. The initial state is buffered until it is complete: if its node
     /// fails first, the next node starts over.
     pending: VecDeque<StreamEvent>,
     stream: Option<Download>,
-    /// When the last stream was opened, and the next index at that time.
-    opened: (Instant, Option<u64>),
+    /// When the last stream was opened.
+    opened_at: Instant,
+    /// The value of `next` at that time.
+    next_when_opened: Option<u64>,
     /// How many streams in a row have sent nothing.
     empty_streak: usize,
     /// When to give up, while no node sends anything.
@@ -102,7 +110,8 @@ impl ResumableStream {
             next: from,
             pending: VecDeque::new(),
             stream: None,
-            opened: (Instant::now(), from),
+            opened_at: Instant::now(),
+            next_when_opened: from,
             empty_streak: 0,
             deadline: None,
         }
@@ -120,7 +129,10 @@ impl ResumableStream {
         request.query("from", self.next)
     }
 
-    /// The next line: see [`Feed::next`].
+    /// Waits for the next line. This method is cancel safe.
+    ///
+    /// # Errors
+    /// Fails like [`Feed::next`].
     pub async fn next(&mut self) -> Result<StreamEvent, Error> {
         loop {
             if self.next.is_some()
@@ -139,8 +151,11 @@ impl ResumableStream {
     /// The next line of one node; `None` if it has no data.
     async fn read(&mut self) -> Result<Option<StreamEvent>, Error> {
         if self.stream.is_none() {
-            self.knows_all_members = self.knows_all_members || self.client.discover_members().await;
-            self.opened = (Instant::now(), self.next);
+            if !self.knows_all_members {
+                self.knows_all_members = self.client.discover_members().await;
+            }
+            self.opened_at = Instant::now();
+            self.next_when_opened = self.next;
             self.stream = Some(self.client.download(&self.request(), IDLE_TIMEOUT).await?);
         }
         let Some(stream) = &mut self.stream else {
@@ -163,19 +178,28 @@ impl ResumableStream {
             return Err(convert_stream_error(url, stream_error));
         }
         self.deadline = None;
-        let bad = |reason| Error::InvalidResponse {
-            url: url.clone(),
+        let event = StreamEvent { url, text };
+        self.advance_past(&event)?;
+        Ok(Some(event))
+    }
+
+    /// Moves the index at which the stream resumes past `event`, if that has an index.
+    fn advance_past(&mut self, event: &StreamEvent) -> Result<(), Error> {
+        let invalid = |reason| Error::InvalidResponse {
+            url: event.url.clone(),
             reason,
         };
-        let position = serde_json::from_slice::<EventIndex>(&text);
-        if let Some(index) = position.map_err(|error| bad(error.to_string()))?.index {
-            let after = index.saturating_add(1);
-            if self.next.is_some_and(|next| after < next) {
-                return Err(bad(format!("index {index} is out of order")));
-            }
-            self.next = Some(after);
+        let EventIndex { index } =
+            serde_json::from_slice(&event.text).map_err(|error| invalid(error.to_string()))?;
+        let Some(index) = index else {
+            return Ok(());
+        };
+        let after = index.saturating_add(1);
+        if self.next.is_some_and(|next| after < next) {
+            return Err(invalid(format!("index {index} is out of order")));
         }
-        Ok(Some(StreamEvent { url, text }))
+        self.next = Some(after);
+        Ok(())
     }
 
     /// Prepares to resume on another node. Returns the error once the deadline has passed.
@@ -189,17 +213,18 @@ impl ResumableStream {
         };
         let urls = &mut self.client.urls;
         // The node that failed is tried after all others.
-        if let Some(at) = urls.iter().position(|other| Some(other) == url) {
-            urls.rotate_left(at.saturating_add(1));
+        if let Some(position) = urls.iter().position(|other| Some(other) == url) {
+            urls.rotate_left(position.saturating_add(1));
         }
-        let (opened, before) = self.opened;
-        let made_progress = self.next != before || opened.elapsed() > IDLE_TIMEOUT;
+
+        let made_progress =
+            self.next != self.next_when_opened || self.opened_at.elapsed() > IDLE_TIMEOUT;
         self.empty_streak = if made_progress {
             0
         } else {
             self.empty_streak.saturating_add(1)
         };
-        // One line for each node, and no more until something works again.
+        // Warns once for each node, and then stays silent until a stream makes progress.
         if self.empty_streak <= urls.len() {
             let node = url.map_or_else(String::new, |url| format!("{url}: "));
             let resume = self
@@ -207,8 +232,10 @@ impl ResumableStream {
                 .map_or_else(String::new, |next| format!(" at index {next}"));
             (self.client.on_warning)(&format!("-- {node}{reason}; resuming{resume}"));
         }
+
         let now = Instant::now();
-        if now >= *self.deadline.get_or_insert(now + self.client.timeout) {
+        let deadline = *self.deadline.get_or_insert(now + self.client.timeout);
+        if now >= deadline {
             self.deadline = None;
             return Err(error);
         }
@@ -220,7 +247,8 @@ impl ResumableStream {
 }
 
 /// Converts the error line with which a node closed its stream.
-fn convert_stream_error(url: String, InlineError { error, detail, .. }: InlineError) -> Error {
+fn convert_stream_error(url: String, stream_error: InlineError) -> Error {
+    let InlineError { error, detail, .. } = stream_error;
     let kind = RequestKind::Read;
     if error != FATAL_ERROR_CODE {
         return Error::ConnectionLost {

@@ -44,12 +44,12 @@ where
             let response = send(url.clone());
             in_flight.push(async move { (url, response.await) });
         }
-        let next_is_due = if untried.len() == 0 {
+        let next_attempt_at = if untried.len() == 0 {
             deadline
         } else {
             Instant::now() + hedge_delay
         };
-        match timeout_at(next_is_due.min(deadline), in_flight.next()).await {
+        match timeout_at(next_attempt_at.min(deadline), in_flight.next()).await {
             Ok(Some((url, response))) => {
                 silent.retain(|other| *other != url);
                 match response {
@@ -58,6 +58,7 @@ where
                     Err(reason) => failed.push((url, reason)),
                 }
             }
+            // The nodes are silent so far: the next round tries one more.
             Err(_) if Instant::now() < deadline => {}
             // All nodes have responded or failed, or the deadline has passed.
             Ok(None) | Err(_) => break,

@@ -12,6 +12,9 @@ use bitacora_api::{Item, KeyChange, LogEvent, PAGE_MAX, Page, Receipt, WatchEven
 
 impl Client {
     /// The value of a key; `None` if there is no such key. Sees every write acknowledged before.
+    ///
+    /// # Errors
+    /// Fails like [`Client::send`], and with [`Error::NotSent`] for the keys `.` and `..`.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let request = Request::new(Method::GET, path(key)?).timeout(self.timeout);
         match self.send(&request).await {
@@ -22,6 +25,10 @@ impl Client {
     }
 
     /// Sets a key.
+    ///
+    /// # Errors
+    /// Fails like [`Client::send`], and with [`Error::NotSent`] for the keys `.` and `..`.
+    /// [`Error::outcome`] says whether the write happened.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -35,12 +42,18 @@ impl Client {
     }
 
     /// Deletes a key, if it exists. The receipt says whether it did.
+    ///
+    /// # Errors
+    /// Fails like [`Client::put`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Receipt, Error> {
         let request = Request::new(Method::DELETE, path(key)?).timeout(self.timeout);
         self.send(&request).await?.json()
     }
 
     /// All keys with a prefix and their values, in order.
+    ///
+    /// # Errors
+    /// Fails like [`Client::send`] if a page cannot be read.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Item>, Error> {
         let mut items = Vec::new();
         let mut cursor = None;
@@ -60,12 +73,20 @@ impl Client {
     }
 
     /// Appends one entry to the log, which sets each field of a JSON object as a key.
+    ///
+    /// # Errors
+    /// Fails like [`Client::send`], and with [`Error::NotSent`] if `object` cannot be serialized.
+    /// [`Error::outcome`] says whether the write happened.
     pub async fn write(&self, object: &impl Serialize) -> Result<Receipt, Error> {
         self.post("/write", object).await
     }
 
     /// Changes several keys together, if conditions hold:
     /// `{"if":[{"key":"a","value":"1"}],"then":[{"key":"a","value":"2"}]}`.
+    ///
+    /// # Errors
+    /// Fails like [`Client::write`]. A condition that does not hold is not an error: the receipt
+    /// reports it.
     pub async fn txn(&self, transaction: &impl Serialize) -> Result<Receipt, Error> {
         self.post("/v1/txn", transaction).await
     }
@@ -94,8 +115,11 @@ impl Client {
         )
     }
 
-    /// Reverts the write with this index. Fails with the code `undo_refused` if one of its keys has
-    /// changed since.
+    /// Reverts the write with this index.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with the code `undo_refused` if one of its keys has changed
+    /// since. Otherwise it fails like [`Client::send`].
     pub async fn undo(&self, index: u64) -> Result<Receipt, Error> {
         let request = Request::new(Method::POST, format!("/v1/log/{index}/undo"));
         self.send(&request.timeout(self.timeout)).await?.json()
@@ -106,21 +130,25 @@ impl Client {
         let request = Request::new(Method::GET, "/v1/watch")
             .query("prefix", Some(prefix))
             .query("state", Some(true));
-        Feed::new(ResumableStream::new(self.clone(), request, None), changes)
+        Feed::new(
+            ResumableStream::new(self.clone(), request, None),
+            parse_changes,
+        )
     }
 
     /// A lock. [`Lock::run`] waits for it.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotSent`] for the names `.` and `..`, which cannot be in a URL.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
-        Ok(Lock::new(
-            self.clone(),
-            path(name)?.replacen("/kv/", "/locks/", 1),
-        ))
+        let lock_path = path(name)?.replacen("/kv/", "/locks/", 1);
+        Ok(Lock::new(self.clone(), lock_path))
     }
 }
 
 fn path(key: impl AsRef<[u8]>) -> Result<String, Error> {
-    let why = "the keys . and .. cannot be in a URL; a transaction can set them";
-    key_path(key).ok_or_else(|| Error::NotSent(why.to_owned()))
+    let reason = "the keys . and .. cannot be in a URL; a transaction can set them";
+    key_path(key).ok_or_else(|| Error::NotSent(reason.to_owned()))
 }
 
 fn parse_event(line: &[u8]) -> serde_json::Result<Vec<LogEvent>> {
@@ -128,7 +156,7 @@ fn parse_event(line: &[u8]) -> serde_json::Result<Vec<LogEvent>> {
 }
 
 /// The changes in a line of a watch.
-fn changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
+fn parse_changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
     let WatchEvent {
         index,
         time_ms,
@@ -161,10 +189,10 @@ mod tests {
 
     #[test]
     fn a_watch_gives_one_change_after_the_other_each_with_its_index() {
-        let text = |one: KeyChange| {
+        let text = |change: KeyChange| {
             let KeyChange {
                 index, op, item, ..
-            } = one;
+            } = change;
             format!(
                 "{} {op} {} {}",
                 index.unwrap(),
@@ -173,7 +201,7 @@ mod tests {
             )
         };
         let seen = |line: &str| -> Vec<String> {
-            changes(line.as_bytes())
+            parse_changes(line.as_bytes())
                 .unwrap()
                 .into_iter()
                 .map(text)

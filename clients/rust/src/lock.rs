@@ -85,31 +85,40 @@ impl Lock {
     /// Acquires the lock, runs `work`, and releases the lock. `work` receives a fencing token that
     /// grows with each owner: other systems can refuse a smaller one than they have seen.
     ///
-    /// If the lock is lost, the work is dropped at its next `.await`. The error is
-    /// [`Error::LockLost`], also if the work has finished by then. If others have the lock for too
-    /// long, the error is [`Error::Refused`] with the code `lock_held`. If this call is cancelled,
+    /// If the lock is lost, the work is dropped at its next `.await`. If this call is cancelled,
     /// the lock expires after its `ttl`.
+    ///
+    /// # Errors
+    /// Returns [`Error::LockLost`] if the lock is lost, also if the work has finished by then.
+    /// Otherwise it fails like [`Lock::acquire`].
     pub async fn run<T>(mut self, work: impl AsyncFnOnce(u64) -> T) -> Result<T, Error> {
-        let done = match self.acquire().await {
+        let result = match self.acquire().await {
             // The work may be dropped: the error says that it did not end.
             Ok(token) => tokio::select! {
-                done = work(token) => Ok(done),
+                output = work(token) => Ok(output),
                 reason = self.keep_alive_until_lost() => Err(Error::LockLost(reason)),
             },
             Err(error) => Err(error),
         };
-        // Work without an `.await` holds up the keep-alives.
+        // Work without an `.await` blocks the keep-alives, so only the release may notice a loss.
         let released = self.release().await;
-        done.and_then(|done| released.map(|()| done))
+        let output = result?;
+        released?;
+        Ok(output)
     }
 
     /// Acquires the lock and returns its fencing token. From then on, and also if
     /// this call is cancelled, call [`Lock::keep_alive_until_lost`] and [`Lock::release`].
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with the code `lock_held` if others hold the lock for longer than
+    /// [`Lock::wait`] allows. Fails like [`Client::send`] if the first lease is not granted. After
+    /// that, transient errors are retried as long as the wait lasts.
     pub async fn acquire(&mut self) -> Result<u64, Error> {
         if !is_explicit_node_list(self.client.urls()) {
             self.client.discover_members().await;
         }
-        // `None`: for ever. `Duration::MAX` means that too.
+        // There is no deadline without a limit, or with one as large as `Duration::MAX`.
         let deadline = self.wait.and_then(|wait| Instant::now().checked_add(wait));
         let mut has_warned = false;
         loop {
@@ -141,8 +150,14 @@ impl Lock {
             .send(&lease::grant(&format_millis(self.ttl)))
             .await?;
         self.lease = Some(granted.json::<Lease>()?.id);
-        self.valid_until = Mutex::new(sent_at + self.ttl * 9 / 10);
+        self.valid_until = Mutex::new(self.safe_expiry(sent_at));
         Ok(())
+    }
+
+    /// Until when a lease is valid, if its grant or keep-alive was sent at `sent_at`. A tenth of
+    /// the TTL is kept as a safety margin.
+    fn safe_expiry(&self, sent_at: Instant) -> Instant {
+        sent_at + self.ttl * 9 / 10
     }
 
     /// Waits for the lock and returns the fencing token; `None` if the client is no longer queued.
@@ -163,10 +178,10 @@ impl Lock {
                 .with_kind(RequestKind::Read);
             match self.client.send(&request).await {
                 Ok(response) => {
-                    return Ok(Some(
-                        response.json::<Item>()?.create_index.unwrap_or_default(),
-                    ));
+                    let item: Item = response.json()?;
+                    return Ok(Some(item.create_index.unwrap_or_default()));
                 }
+                // Others still hold the lock. The next request continues the wait.
                 Err(Error::Refused { problem, .. })
                     if problem.code == "lock_held"
                         && deadline.is_none_or(|deadline| Instant::now() < deadline) => {}
@@ -176,7 +191,7 @@ impl Lock {
                 }
                 Err(error) => {
                     self.back_off(error, retry_deadline, &mut has_warned)
-                        .await?
+                        .await?;
                 }
             }
         }
@@ -198,10 +213,10 @@ impl Lock {
             if sent_at >= valid_until {
                 return reason;
             }
-            let pause = match timeout_at(valid_until, client.send(&lease::keep_alive(lease))).await
-            {
+            let request = lease::keep_alive(lease);
+            let pause = match timeout_at(valid_until, client.send(&request)).await {
                 Ok(Ok(_)) => {
-                    *lock(&self.valid_until) = sent_at + self.ttl * 9 / 10;
+                    *lock(&self.valid_until) = self.safe_expiry(sent_at);
                     (self.ttl / 3).min(KEEP_ALIVE_INTERVAL_MAX)
                 }
                 Ok(Err(Error::Refused { problem, .. }))
@@ -213,7 +228,7 @@ impl Lock {
                     reason = error.to_string();
                     RETRY_DELAY
                 }
-                Err(_) => return reason,
+                Err(_elapsed) => return reason,
             };
             let valid_until = *lock(&self.valid_until);
             sleep_until((Instant::now() + pause).min(valid_until)).await;
@@ -221,7 +236,9 @@ impl Lock {
     }
 
     /// Releases the lock or leaves the queue. If no node responds, the lease expires by itself.
-    /// [`Error::LockLost`] means that the lease may have expired earlier.
+    ///
+    /// # Errors
+    /// Returns [`Error::LockLost`] if the lease may have expired before this call.
     pub async fn release(self) -> Result<(), Error> {
         let Some(lease) = &self.lease else {
             return Ok(());
@@ -237,6 +254,7 @@ impl Lock {
                 Err(Error::LockLost(problem.detail))
             }
             Err(_) if !was_valid => Err(Error::LockLost(UNCONFIRMED_REASON.to_owned())),
+            // The lock was held until this call. A lease that was not revoked expires by itself.
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -251,7 +269,8 @@ impl Lock {
         if !error.is_transient() || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(error);
         }
-        if !std::mem::replace(has_warned, true) {
+        if !*has_warned {
+            *has_warned = true;
             (self.client.on_warning)(&format!("-- {error}; trying again"));
         }
         tokio::time::sleep(RETRY_DELAY).await;

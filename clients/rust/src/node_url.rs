@@ -36,10 +36,8 @@ pub(crate) fn normalize_url(url: &str, credentials: &Credentials) -> Result<Stri
         "" => credentials.ca.is_some() || (!is_local && credentials.token.is_some()),
         _ => return Err(invalid()),
     };
-    Ok(format!(
-        "{}{authority}",
-        if uses_tls { HTTPS } else { "http://" }
-    ))
+    let prefix = if uses_tls { HTTPS } else { "http://" };
+    Ok(format!("{prefix}{authority}"))
 }
 
 fn is_loopback(host: &str) -> bool {

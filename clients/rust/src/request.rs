@@ -65,8 +65,9 @@ impl Request {
     /// Adds a query parameter if it has a value.
     #[must_use]
     pub fn query<T: ToString>(mut self, name: &'static str, value: Option<T>) -> Self {
-        self.query
-            .extend(value.map(|value| (name, value.to_string())));
+        if let Some(value) = value {
+            self.query.push((name, value.to_string()));
+        }
         self
     }
 
@@ -82,8 +83,9 @@ impl Request {
     /// Adds a header if it has a value.
     #[must_use]
     pub fn header<T: ToString>(mut self, name: &'static str, value: Option<T>) -> Self {
-        self.headers
-            .extend(value.map(|value| (name, value.to_string())));
+        if let Some(value) = value {
+            self.headers.push((name, value.to_string()));
+        }
         self
     }
 
@@ -113,8 +115,8 @@ impl Request {
             .timeout
             .map(|timeout| ("timeout", format_millis(timeout)));
         let mut target = self.path.clone();
-        for (at, (name, value)) in self.query.iter().chain(&timeout).enumerate() {
-            target.push(if at == 0 { '?' } else { '&' });
+        for (position, (name, value)) in self.query.iter().chain(&timeout).enumerate() {
+            target.push(if position == 0 { '?' } else { '&' });
             target.push_str(name);
             target.push('=');
             target.extend(utf8_percent_encode(value, &EVERYTHING_RESERVED));
