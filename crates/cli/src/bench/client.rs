@@ -9,9 +9,14 @@ use tokio::time::{Instant, timeout};
 use super::BenchContext;
 use super::connection::{BufferedResponse, ConnectionError};
 use super::reconnect::{ConnectionState, ReconnectingConnection};
+use super::workload::Access;
 use crate::error::CliError;
 
 /// Sends requests until the run is over.
+///
+/// # Errors
+/// Fails if a request cannot be built, or if the server does not speak HTTP. All other failures are
+/// only counted.
 pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), CliError> {
     let mut link = ReconnectingConnection::new(&shared, number).await;
     // Connects first: in an open loop, a client that takes a request must be able to send it.
@@ -35,7 +40,7 @@ pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), 
         let response = timeout(shared.workload.args.timeout, connection.round_trip(request)).await;
         let response =
             response.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-        let state = record_response(&shared, spec.is_write, started, response)?;
+        let state = record_response(&shared, spec.access, started, response)?;
         link.reroute(state).await;
     }
     Ok(())
@@ -43,7 +48,7 @@ pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), 
 
 fn record_response(
     shared: &BenchContext,
-    is_write: bool,
+    access: Access,
     started: Instant,
     response: Result<BufferedResponse, ConnectionError>,
 ) -> Result<ConnectionState, CliError> {
@@ -61,8 +66,9 @@ fn record_response(
         }
     };
     if (200..300).contains(&reply.status) {
-        shared.record_success(is_write, started, finished);
+        shared.record_success(access, started, finished);
     } else {
+        // A response without a problem document is counted by its status alone.
         let problem: Problem = serde_json::from_slice(&reply.body).unwrap_or_default();
         shared.record_failure(&format!("{} {}", reply.status, problem.code), finished);
     }

@@ -50,6 +50,9 @@ pub struct Connection {
 
 impl Connection {
     /// Starts HTTP on a connected socket.
+    ///
+    /// # Errors
+    /// Fails if hyper cannot set up the connection.
     pub async fn new(stream: Box<dyn ByteStream>) -> io::Result<Self> {
         let (sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
@@ -66,6 +69,10 @@ impl Connection {
     }
 
     /// Sends a request and reads the whole response.
+    ///
+    /// # Errors
+    /// Returns [`ConnectionError::Protocol`] if the response is not HTTP, and
+    /// [`ConnectionError::Io`] if the connection fails or the body is too large.
     pub async fn round_trip(
         &mut self,
         request: Request<Vec<u8>>,

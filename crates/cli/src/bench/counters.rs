@@ -6,6 +6,7 @@ use hdrhistogram::Histogram;
 
 use super::pacer::Phase;
 use super::report::{Latencies, Report, Summary, as_float};
+use super::workload::Access;
 
 /// All counters of a run.
 #[derive(Default)]
@@ -24,8 +25,8 @@ pub struct Counters {
 /// Successful reads, or successful writes.
 #[derive(Default)]
 pub struct ResponseStats {
-    /// Of all responses after the warm-up. Responses after the end count too, because they are the
-    /// slow ones.
+    /// The latencies of all responses after the warm-up. Responses after the end count too, because
+    /// they are the slow ones.
     latencies: LatencyHistogram,
     /// The number of responses during the measurement.
     count: u64,
@@ -43,11 +44,32 @@ impl Default for LatencyHistogram {
 }
 
 impl LatencyHistogram {
-    fn record(&mut self, time: Duration) {
+    fn record(&mut self, latency: Duration) {
+        let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
         // Cannot fail, because the histogram grows.
-        let _ = self
-            .0
-            .record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+        let _ = self.0.record(nanoseconds);
+    }
+
+    fn count(&self) -> u64 {
+        self.0.len()
+    }
+
+    fn merge(&mut self, other: &Self) {
+        self.0 += &other.0;
+    }
+
+    /// The quantiles of a report; `None` if nothing was recorded.
+    fn quantiles(&self) -> Option<Latencies> {
+        if self.0.is_empty() {
+            return None;
+        }
+        Some(Latencies {
+            p50: self.quantile_ms(0.5),
+            p90: self.quantile_ms(0.9),
+            p99: self.quantile_ms(0.99),
+            p99_9: self.quantile_ms(0.999),
+            max: self.quantile_ms(1.0),
+        })
     }
 
     /// A quantile of the durations, in milliseconds.
@@ -58,14 +80,15 @@ impl LatencyHistogram {
 
 impl Counters {
     /// Counts a successful request. `phase`: when the response came.
-    pub fn record_success(&mut self, is_write: bool, latency: Duration, phase: Phase) {
+    pub fn record_success(&mut self, access: Access, latency: Duration, phase: Phase) {
         self.interval_latencies.record(latency);
-        let responses = if is_write {
-            &mut self.writes
-        } else {
-            &mut self.reads
+        let responses = match access {
+            Access::Read => &mut self.reads,
+            Access::Write => &mut self.writes,
         };
-        responses.count += u64::from(phase == Phase::Measured);
+        if phase == Phase::Measured {
+            responses.count += 1;
+        }
         if phase != Phase::WarmUp {
             responses.latencies.record(latency);
         }
@@ -93,10 +116,10 @@ impl Counters {
 
     /// The progress of the last second, in one line.
     pub fn take_progress_line(&mut self, elapsed: Duration) -> String {
-        let times = std::mem::take(&mut self.interval_latencies);
+        let latencies = std::mem::take(&mut self.interval_latencies);
         let seconds = elapsed.as_secs();
-        let count = times.0.len();
-        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| times.quantile_ms(quantile));
+        let count = latencies.count();
+        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| latencies.quantile_ms(quantile));
         let errors = std::mem::take(&mut self.interval_errors);
         format!(
             "{seconds:>4} s  {count:>8} requests/s  p50 {p50:.3} ms  p99 {p99:.3} ms  \
@@ -107,7 +130,7 @@ impl Counters {
     /// The summary of reads and writes together.
     pub fn combined_summary(&self, measured: Duration, keys: u32) -> Summary {
         let mut latencies = self.reads.latencies.clone();
-        latencies.0 += &self.writes.latencies.0;
+        latencies.merge(&self.writes.latencies);
         let count = self.reads.count.saturating_add(self.writes.count);
         ResponseStats { latencies, count }.summary(measured, keys)
     }
@@ -124,19 +147,12 @@ impl ResponseStats {
                 as_float(count) / measured.as_secs_f64()
             }
         };
-        let times = &self.latencies;
         Summary {
             ops,
             ops_per_second: rate(ops),
             requests: self.count,
             requests_per_second: rate(self.count),
-            latency_ms: (!times.0.is_empty()).then(|| Latencies {
-                p50: times.quantile_ms(0.5),
-                p90: times.quantile_ms(0.9),
-                p99: times.quantile_ms(0.99),
-                p99_9: times.quantile_ms(0.999),
-                max: times.quantile_ms(1.0),
-            }),
+            latency_ms: self.latencies.quantiles(),
         }
     }
 }
@@ -155,8 +171,8 @@ mod tests {
     #[test]
     fn warmup_counts_in_progress_but_not_in_summary() {
         let mut counters = Counters::default();
-        counters.record_success(true, MS, Phase::WarmUp);
-        counters.record_success(true, MS, Phase::Measured);
+        counters.record_success(Access::Write, MS, Phase::WarmUp);
+        counters.record_success(Access::Write, MS, Phase::Measured);
         counters.record_error("503 no_leader", Phase::WarmUp);
         let summary = counters.writes.summary(2 * SECOND, 1);
         assert_eq!(
@@ -185,7 +201,7 @@ mod tests {
     #[test]
     fn late_response_counts_for_latency_but_not_throughput() {
         let mut counters = Counters::default();
-        counters.record_success(true, 5 * MS, Phase::Drain);
+        counters.record_success(Access::Write, 5 * MS, Phase::Drain);
         let summary = counters.writes.summary(SECOND, 1);
         assert_eq!((summary.ops, max(&summary)), (0, 5.0));
     }
@@ -193,8 +209,8 @@ mod tests {
     #[test]
     fn reads_and_writes_are_separate_and_ops_count_keys() {
         let mut counters = Counters::default();
-        counters.record_success(true, 4 * MS, Phase::Measured);
-        counters.record_success(false, MS, Phase::Measured);
+        counters.record_success(Access::Write, 4 * MS, Phase::Measured);
+        counters.record_success(Access::Read, MS, Phase::Measured);
         let reads = counters.reads.summary(SECOND, 1);
         assert_eq!((reads.ops, max(&reads)), (1, 1.0));
         let writes = counters.writes.summary(SECOND, 16);

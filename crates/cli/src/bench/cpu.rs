@@ -34,8 +34,12 @@ impl CpuUsage {
         };
         for (name, response) in nodes.keys().cloned().zip(responses) {
             match response {
-                Ok(seconds) => drop(used.nodes_s.insert(name, seconds)),
-                Err(reason) => drop(used.not_known.insert(name, reason)),
+                Ok(seconds) => {
+                    used.nodes_s.insert(name, seconds);
+                }
+                Err(reason) => {
+                    used.not_known.insert(name, reason);
+                }
             }
         }
         used
@@ -55,11 +59,14 @@ impl CpuUsage {
         };
         for (name, now) in self.nodes_s {
             match before.nodes_s.get(&name) {
-                Some(before) if now >= *before => drop(used.nodes_s.insert(name, now - before)),
+                Some(before) if now >= *before => {
+                    used.nodes_s.insert(name, now - before);
+                }
                 Some(_) => {
                     let reason = "it was restarted during the measurement".to_owned();
                     used.not_known.insert(name, reason);
                 }
+                // The earlier reading says why this node is not known.
                 None => {}
             }
         }
@@ -77,7 +84,7 @@ async fn fetch_cpu_seconds(client: &Client, url: &str) -> Result<f64, String> {
     let reply = client
         .send_once(url, &Request::new(Method::GET, "/metrics"))
         .await;
-    let reply = reply.map_err(|no_reply| format!("{url}: {}", no_reply.reason))?;
+    let reply = reply.map_err(|error| format!("{url}: {}", error.reason))?;
     let text = String::from_utf8_lossy(&reply.body);
     let seconds = text
         .lines()

@@ -17,6 +17,7 @@ pub mod router;
 mod tests;
 pub mod workload;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,7 +41,7 @@ use options::Op;
 use pacer::Pacer;
 use report::Report;
 use router::NodeRouter;
-use workload::Workload;
+use workload::{Access, Workload};
 
 /// Open files that the process needs in addition to the connections of the clients.
 const RESERVED_FILE_DESCRIPTORS: u64 = 32;
@@ -68,10 +69,10 @@ impl BenchContext {
     }
 
     /// Counts a successful request. `from`: when it was sent or, in an open loop, when it was due.
-    pub fn record_success(&self, is_write: bool, from: Instant, finished: Instant) {
+    pub fn record_success(&self, access: Access, from: Instant, finished: Instant) {
         let latency = finished.saturating_duration_since(from);
         self.counters()
-            .record_success(is_write, latency, self.pacer.phase(finished));
+            .record_success(access, latency, self.pacer.phase(finished));
     }
 
     /// Counts a failed request under the name `label`.
@@ -82,11 +83,15 @@ impl BenchContext {
 }
 
 /// Measures a cluster and prints the report.
+///
+/// # Errors
+/// Fails like [`measure`].
 pub async fn bench(args: BenchArgs) -> Result<Exit, CliError> {
     let report = measure(&args, output::print_stderr).await?;
     if args.output == OutputFormat::Json {
-        let json = serde_json::to_string(&report);
-        output::print_line(&json.map_err(|error| CliError::Other(format!("no JSON: {error}")))?);
+        let json = serde_json::to_string(&report)
+            .map_err(|error| CliError::Other(format!("no JSON: {error}")))?;
+        output::print_line(&json);
     } else {
         output::print_line(&report.to_text(&args.title()));
     }
@@ -101,23 +106,28 @@ pub async fn bench(args: BenchArgs) -> Result<Exit, CliError> {
 }
 
 /// Measures a cluster.
+///
+/// # Errors
+/// Fails if the options are inconsistent or need too many open files, if no leader is found, if the
+/// keys cannot be written before the run, or if a client fails ([`client::run_client`]).
 pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report, CliError> {
     check_open_file_limit(args.clients)?;
-    let mut load = Workload::new(args)?;
-    let route = NodeRouter::discover(args).await?;
-    load.credentials = route.client.credentials().clone();
+    let mut workload = Workload::new(args)?;
+    let router = NodeRouter::discover(args).await?;
+    workload.credentials = router.client.credentials().clone();
     if args.needs_prefill() {
         progress(&format!("writing {} keys first", args.keys));
-        prefill(&route.client, &load).await?;
+        prefill(&router.client, &workload).await?;
     }
-    let pace = Arc::new(Pacer::new(args));
-    pace.spawn_scheduler();
+
+    let pacer = Arc::new(Pacer::new(args));
+    pacer.spawn_scheduler();
     let random = Random::from_system();
     let counters = Mutex::default();
     let shared = Arc::new(BenchContext {
-        workload: load,
-        pacer: pace,
-        router: route,
+        workload,
+        pacer,
+        router,
         random,
         counters,
     });
@@ -126,6 +136,16 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
         clients.spawn(client::run_client(Arc::clone(&shared), number));
     }
     let (end, cpu) = monitor_clients(&shared, &mut clients, progress).await?;
+    Ok(build_report(args, &shared, end, cpu))
+}
+
+/// Takes the counters of a run whose measurement ended at `end`, and summarizes them.
+fn build_report(
+    args: &BenchArgs,
+    shared: &BenchContext,
+    end: Instant,
+    cpu: Option<CpuUsage>,
+) -> Report {
     let counters = std::mem::take(&mut *shared.counters());
     let measured = end.saturating_duration_since(shared.pacer.measured_from);
     let keys = args.keys_per_request();
@@ -138,14 +158,15 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
         ..counters.report
     };
     if args.op == Op::Mixed {
-        let both = [("get", counters.reads), ("put", counters.writes)];
-        report.by_op = both
-            .map(|(op, stats)| (op.to_owned(), stats.summary(measured, keys)))
-            .into();
+        report.by_op = BTreeMap::from([
+            ("get".to_owned(), counters.reads.summary(measured, keys)),
+            ("put".to_owned(), counters.writes.summary(measured, keys)),
+        ]);
     }
-    let servers_s = report.cpu.as_ref().and_then(CpuUsage::server_total_seconds);
-    report.server_cpu_ms_per_1000_ops = servers_s.and_then(|s| report.cpu_ms_per_1000_ops(s));
-    Ok(report)
+    let server_seconds = report.cpu.as_ref().and_then(CpuUsage::server_total_seconds);
+    report.server_cpu_ms_per_1000_ops =
+        server_seconds.and_then(|seconds| report.cpu_ms_per_1000_ops(seconds));
+    report
 }
 
 /// Waits for all clients and prints the progress. Returns the end of the measurement and the CPU
@@ -155,23 +176,19 @@ async fn monitor_clients(
     clients: &mut JoinSet<Result<(), CliError>>,
     progress: impl Fn(&str),
 ) -> Result<(Instant, Option<CpuUsage>), CliError> {
-    let BenchContext {
-        pacer: pace,
-        router: route,
-        ..
-    } = shared;
-    let mut ticks = tokio::time::interval_at(pace.start + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+    let BenchContext { pacer, router, .. } = shared;
+    let mut ticks = tokio::time::interval_at(pacer.start + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
     let mut stop = pin!(wait_for_stop_signal().fuse());
     let mut before = None;
     let mut after = None;
     loop {
         // All branches are cancel-safe.
         tokio::select! {
-            () = sleep_until(pace.measured_from), if before.is_none() => {
-                before = Some(CpuUsage::read(&route.client, &route.members).await);
+            () = sleep_until(pacer.measured_from), if before.is_none() => {
+                before = Some(CpuUsage::read(&router.client, &router.members).await);
             }
-            () = sleep_until(pace.end), if before.is_some() && after.is_none() => {
-                after = Some(CpuUsage::read(&route.client, &route.members).await);
+            () = sleep_until(pacer.end), if before.is_some() && after.is_none() => {
+                after = Some(CpuUsage::read(&router.client, &router.members).await);
             }
             ended = clients.join_next() => match ended {
                 None => break,
@@ -180,36 +197,36 @@ async fn monitor_clients(
                 Some(Err(error)) => return Err(CliError::Other(format!("client failed: {error}"))),
             },
             now = ticks.tick() => {
-                let line = shared.counters().take_progress_line(now - pace.start);
+                let line = shared.counters().take_progress_line(now - pacer.start);
                 progress(&line);
             }
             Ok(_) = &mut stop => clients.abort_all(),
         }
     }
-    let end = pace.end.min(Instant::now());
+    let end = pacer.end.min(Instant::now());
     let Some(before) = before else {
         return Ok((end, None));
     };
     let after = match after {
         Some(after) => after,
         // The clients may end just before the timer.
-        None => CpuUsage::read(&route.client, &route.members).await,
+        None => CpuUsage::read(&router.client, &router.members).await,
     };
     Ok((end, Some(after.since(&before))))
 }
 
 fn check_open_file_limit(clients: u16) -> Result<(), CliError> {
-    let open = raise_open_files_limit();
-    if open >= u64::from(clients) + RESERVED_FILE_DESCRIPTORS {
+    let limit = raise_open_files_limit();
+    if limit >= u64::from(clients) + RESERVED_FILE_DESCRIPTORS {
         return Ok(());
     }
-    let reason = format!("{clients} clients need more open files than `ulimit -n` allows: {open}");
+    let reason = format!("{clients} clients need more open files than `ulimit -n` allows: {limit}");
     Err(CliError::Usage(reason))
 }
 
-async fn prefill(client: &Client, load: &Workload) -> Result<(), CliError> {
+async fn prefill(client: &Client, workload: &Workload) -> Result<(), CliError> {
     let client = client.with_urls(client.urls(), PREFILL_TIMEOUT)?;
-    for body in load.prefill_bodies() {
+    for body in workload.prefill_bodies() {
         let request = Request::new(Method::POST, "/write")
             .header("Content-Type", Some("application/json"))
             .body(body);

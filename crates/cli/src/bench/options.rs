@@ -9,6 +9,9 @@ use crate::kv::Consistency;
 use crate::options::parse_acks;
 use crate::output::OutputFormat;
 
+/// The limit of `--value-size`.
+const VALUE_MAX_BYTES: u32 = 512 << 10;
+
 const EXAMPLES: &str = "\
 Examples:
   bitacora bench                                 puts per second, 64 clients
@@ -88,10 +91,10 @@ pub struct BenchArgs {
 }
 
 fn parse_value_size(text: &str) -> Result<u32, String> {
-    let bytes = u32::try_from(parse_size(text)?)
-        .ok()
-        .filter(|bytes| *bytes <= 512 << 10);
-    bytes.ok_or_else(|| "expected at most 512KiB".to_owned())
+    match u32::try_from(parse_size(text)?) {
+        Ok(bytes) if bytes <= VALUE_MAX_BYTES => Ok(bytes),
+        _ => Err("expected at most 512KiB".to_owned()),
+    }
 }
 
 impl BenchArgs {
@@ -110,7 +113,7 @@ impl BenchArgs {
 
     /// The run in one line.
     pub fn title(&self) -> String {
-        let many = match self.op {
+        let details = match self.op {
             Op::Write | Op::Txn => format!(" of {} keys", self.pairs),
             Op::Mixed => format!(" ({} % reads)", self.reads),
             Op::Put | Op::Get => String::new(),
@@ -118,7 +121,7 @@ impl BenchArgs {
         let op = self.op.as_str();
         let clients = self.clients;
         let size = self.value_size;
-        format!("{op}{many}, {clients} clients, {size} bytes")
+        format!("{op}{details}, {clients} clients, {size} bytes")
     }
 
     /// All parameters that decide what is measured.

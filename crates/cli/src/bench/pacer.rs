@@ -24,8 +24,8 @@ use tokio::time::Instant;
 
 use super::options::BenchArgs;
 
-/// Requests that are due within this time become due together, because each time costs two
-/// wake-ups.
+/// The shortest tick of the scheduler. Requests within one tick become due together, because each
+/// tick costs two wake-ups.
 const TICK_MIN: Duration = Duration::from_micros(100);
 
 /// Tells the clients when to send.
@@ -36,7 +36,8 @@ pub struct Pacer {
     pub measured_from: Instant,
     /// The time from which on no request is due.
     pub end: Instant,
-    open: Option<OpenLoopSchedule>,
+    /// `None` in a closed loop.
+    schedule: Option<OpenLoopSchedule>,
 }
 
 /// A part of a run.
@@ -87,7 +88,7 @@ impl Pacer {
     pub fn new(args: &BenchArgs) -> Self {
         let start = Instant::now();
         let measured_from = start + args.warmup;
-        let open = args.rate.map(|rate| OpenLoopSchedule {
+        let schedule = args.rate.map(|rate| OpenLoopSchedule {
             rate,
             interval: Duration::from_secs(1) / rate.max(1),
             queue_timeout: args.timeout,
@@ -99,7 +100,7 @@ impl Pacer {
             start,
             measured_from,
             end: measured_from + args.duration,
-            open,
+            schedule,
         }
     }
 
@@ -116,7 +117,7 @@ impl Pacer {
 
     /// Whether this is an open loop.
     pub const fn is_open_loop(&self) -> bool {
-        self.open.is_some()
+        self.schedule.is_some()
     }
 
     /// Whether the run is over.
@@ -127,79 +128,86 @@ impl Pacer {
     /// Makes requests due until the end of the run. Does nothing in a closed loop. This needs a
     /// thread, because the timers of the runtime have a resolution of one millisecond.
     pub fn spawn_scheduler(self: &Arc<Self>) {
-        let pace = Arc::clone(self);
-        drop(Tasks::new().spawn_blocking("bench-schedule", move || pace.run_scheduler()));
+        let pacer = Arc::clone(self);
+        drop(Tasks::new().spawn_blocking("bench-schedule", move || pacer.run_scheduler()));
     }
 
     fn run_scheduler(&self) {
-        let Some(open) = &self.open else {
+        let Some(schedule) = &self.schedule else {
             return;
         };
         minimize_timer_slack();
-        let tick = open.interval.max(TICK_MIN);
+        let tick = schedule.interval.max(TICK_MIN);
         let mut issued = 0;
         while !self.is_finished() {
             // Stays in step with the schedule, even if this thread is late.
             let since_tick = self.start.elapsed().as_nanos() % tick.as_nanos().max(1);
             sleep_blocking(tick.saturating_sub(nanoseconds(since_tick)));
-            let due = open.due_between(self.start, Instant::now().min(self.end));
+            let due = schedule.due_between(self.start, Instant::now().min(self.end));
             let more = usize::try_from(due.saturating_sub(issued)).unwrap_or(usize::MAX);
-            open.due.add_permits(more.min(Semaphore::MAX_PERMITS / 2));
+            schedule
+                .due
+                .add_permits(more.min(Semaphore::MAX_PERMITS / 2));
             issued = due;
         }
-        open.due.close();
+        schedule.due.close();
     }
 
     /// Waits until a request is due and takes it. `None` when the run is over. Cancel-safe.
     pub async fn next_due(&self) -> Option<Instant> {
-        let Some(open) = &self.open else {
+        let Some(schedule) = &self.schedule else {
             return self.try_next_due();
         };
         loop {
-            open.due.acquire().await.ok()?.forget();
-            if let Some(due) = self.take(open) {
+            // The scheduler closes the semaphore when the run is over.
+            schedule.due.acquire().await.ok()?.forget();
+            if let Some(due) = self.take(schedule) {
                 return Some(due);
             }
         }
     }
 
-    /// Takes a request that is already due.
+    /// Takes a request that is already due. `None` if there is none, or if the run is over.
     pub fn try_next_due(&self) -> Option<Instant> {
-        let Some(open) = &self.open else {
-            return Some(Instant::now()).filter(|now| *now < self.end);
+        let Some(schedule) = &self.schedule else {
+            let now = Instant::now();
+            return (now < self.end).then_some(now);
         };
         loop {
-            open.due.try_acquire().ok()?.forget();
-            if let Some(due) = self.take(open) {
+            schedule.due.try_acquire().ok()?.forget();
+            if let Some(due) = self.take(schedule) {
                 return Some(due);
             }
         }
     }
 
     /// The time at which the next request was due. `None` if it has waited too long.
-    fn take(&self, open: &OpenLoopSchedule) -> Option<Instant> {
-        let number = open.taken.fetch_add(1, Ordering::Relaxed).saturating_add(1);
-        let due = self.start + nanoseconds(open.interval.as_nanos() * u128::from(number));
-        if due.elapsed() <= open.queue_timeout {
+    fn take(&self, schedule: &OpenLoopSchedule) -> Option<Instant> {
+        let number = schedule
+            .taken
+            .fetch_add(1, Ordering::Relaxed)
+            .saturating_add(1);
+        let due = self.start + nanoseconds(schedule.interval.as_nanos() * u128::from(number));
+        if due.elapsed() <= schedule.queue_timeout {
             return Some(due);
         }
         if due >= self.measured_from {
-            open.expired.fetch_add(1, Ordering::Relaxed);
+            schedule.expired.fetch_add(1, Ordering::Relaxed);
         }
         None
     }
 
     /// How well the schedule was followed until `end`; `None` in a closed loop.
     pub fn schedule_stats(&self, end: Instant) -> Option<ScheduleStats> {
-        let open = self.open.as_ref()?;
-        let before = open.due_between(self.start, self.measured_from);
-        let all = open.due_between(self.start, end).max(before);
+        let schedule = self.schedule.as_ref()?;
+        let before = schedule.due_between(self.start, self.measured_from);
+        let all = schedule.due_between(self.start, end).max(before);
         // What was never taken was still waiting at the end.
-        let left = all.saturating_sub(open.taken.load(Ordering::Relaxed).max(before));
+        let left = all.saturating_sub(schedule.taken.load(Ordering::Relaxed).max(before));
         Some(ScheduleStats {
-            rate: open.rate,
+            rate: schedule.rate,
             due: all.saturating_sub(before),
-            never_sent: left.saturating_add(open.expired.load(Ordering::Relaxed)),
+            never_sent: left.saturating_add(schedule.expired.load(Ordering::Relaxed)),
         })
     }
 }
@@ -231,20 +239,20 @@ mod tests {
 
     #[tokio::test]
     async fn an_open_loop_makes_every_request_due_once_at_its_time() {
-        let pace = begin("--rate 1000");
-        pace.spawn_scheduler();
+        let pacer = begin("--rate 1000");
+        pacer.spawn_scheduler();
         let mut all = Vec::new();
-        while let Some(due) = pace.next_due().await {
+        while let Some(due) = pacer.next_due().await {
             assert!(due <= Instant::now(), "early");
             all.push(due);
         }
         assert!(all.windows(2).all(|two| two[1] - two[0] == MS), "{all:?}");
-        assert_eq!(all[0] - pace.start, MS);
-        let kept = pace.schedule_stats(pace.end).unwrap();
-        assert_eq!((kept.rate, kept.due), (1_000, 80));
+        assert_eq!(all[0] - pacer.start, MS);
+        let stats = pacer.schedule_stats(pacer.end).unwrap();
+        assert_eq!((stats.rate, stats.due), (1_000, 80));
         let taken = all.len() as u64;
         assert_eq!(
-            kept.never_sent,
+            stats.never_sent,
             100_u64.saturating_sub(taken.max(20)),
             "{taken} taken"
         );
@@ -252,30 +260,30 @@ mod tests {
 
     #[tokio::test]
     async fn untaken_and_expired_requests_count_as_never_sent() {
-        let pace = begin("--rate 1000 --timeout 60ms");
-        pace.spawn_scheduler();
+        let pacer = begin("--rate 1000 --timeout 60ms");
+        pacer.spawn_scheduler();
         // The schedule is 100 ms long. After 85 ms, the requests of the first 25 ms have waited too
         // long.
-        tokio::time::sleep_until(pace.start + 85 * MS).await;
-        let first = pace.try_next_due();
+        tokio::time::sleep_until(pacer.start + 85 * MS).await;
+        let first = pacer.try_next_due();
         // If the machine stalls for longer, no request is left to take.
-        assert!(first.is_none_or(|due| due >= pace.start + 25 * MS));
-        let kept = pace.schedule_stats(pace.end).unwrap();
+        assert!(first.is_none_or(|due| due >= pacer.start + 25 * MS));
+        let stats = pacer.schedule_stats(pacer.end).unwrap();
         assert!(
-            kept.never_sent >= 79 && kept.never_sent <= kept.due,
-            "{kept:?}"
+            stats.never_sent >= 79 && stats.never_sent <= stats.due,
+            "{stats:?}"
         );
-        assert!(!kept.reached_target_rate());
+        assert!(!stats.reached_target_rate());
     }
 
     #[tokio::test(start_paused = true)]
     async fn closed_loop_sends_immediately_until_the_end() {
-        let pace = begin("");
-        assert!(pace.next_due().await.is_some() && pace.try_next_due().is_some());
-        assert_eq!(pace.schedule_stats(pace.end), None);
-        let phases = [pace.start, pace.measured_from, pace.end + MS].map(|at| pace.phase(at));
+        let pacer = begin("");
+        assert!(pacer.next_due().await.is_some() && pacer.try_next_due().is_some());
+        assert_eq!(pacer.schedule_stats(pacer.end), None);
+        let phases = [pacer.start, pacer.measured_from, pacer.end + MS].map(|at| pacer.phase(at));
         assert_eq!(phases, [Phase::WarmUp, Phase::Measured, Phase::Drain]);
-        tokio::time::sleep_until(pace.end).await;
-        assert_eq!(pace.next_due().await, None);
+        tokio::time::sleep_until(pacer.end).await;
+        assert_eq!(pacer.next_due().await, None);
     }
 }

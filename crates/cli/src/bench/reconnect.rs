@@ -46,15 +46,15 @@ impl<'a> ReconnectingConnection<'a> {
 
     /// The connection and its host. Connects if necessary. `None` if the run ended before that.
     pub async fn ensure_connected(&mut self) -> Option<(&mut Connection, &str)> {
-        if let Some(connection) = &mut self.connection
-            && timeout(
+        if let Some(connection) = &mut self.connection {
+            let ready = timeout(
                 self.shared.workload.args.timeout,
                 connection.wait_until_ready(),
             )
-            .await
-                != Ok(true)
-        {
-            self.connection = None;
+            .await;
+            if ready != Ok(true) {
+                self.connection = None;
+            }
         }
         while self.connection.is_none() {
             if self.shared.pacer.is_finished() {
@@ -84,33 +84,28 @@ impl<'a> ReconnectingConnection<'a> {
 
     /// Decides where the next request goes.
     pub async fn reroute(&mut self, state: ConnectionState) {
-        let BenchContext {
-            router: route,
-            pacer: pace,
-            ..
-        } = self.shared;
+        let BenchContext { router, pacer, .. } = self.shared;
         match state {
             ConnectionState::Good => return,
             ConnectionState::Lost => self.connection = None,
             ConnectionState::Busy => {
-                if !pace.is_open_loop() {
+                if !pacer.is_open_loop() {
                     tokio::time::sleep(BUSY_BACKOFF).await;
                 }
                 // When the clients are distributed, each stays at its node: busy nodes are part of
                 // the result.
-                if route.uses_multiple_nodes() {
+                if router.uses_multiple_nodes() {
                     return;
                 }
             }
         }
-        if let Some(target) = route
-            .failover_target(self.client, &self.target, pace.end)
-            .await
-        {
-            if target.url != self.target.url {
-                self.connection = None;
-            }
-            self.target = target;
+        let failover = router.failover_target(self.client, &self.target, pacer.end);
+        let Some(target) = failover.await else {
+            return;
+        };
+        if target.url != self.target.url {
+            self.connection = None;
         }
+        self.target = target;
     }
 }

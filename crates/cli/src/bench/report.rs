@@ -67,21 +67,6 @@ pub struct Latencies {
     pub max: f64,
 }
 
-/// A row of a table: its name, and its value for a column.
-type Row = (&'static str, fn(&Summary) -> String);
-
-/// Only shown if one request concerns several keys.
-const REQUESTS: Row = ("requests/s", |f| format!("{:.0}", f.requests_per_second));
-const ROWS: [Row; 7] = [
-    ("ops/s", |f| format!("{:.0}", f.ops_per_second)),
-    ("ops", |f| f.ops.to_string()),
-    ("p50", |f| format_latency(f, |l| l.p50)),
-    ("p90", |f| format_latency(f, |l| l.p90)),
-    ("p99", |f| format_latency(f, |l| l.p99)),
-    ("p99.9", |f| format_latency(f, |l| l.p99_9)),
-    ("max", |f| format_latency(f, |l| l.max)),
-];
-
 impl Report {
     /// The CPU time `seconds` for each 1,000 operations, in milliseconds.
     pub fn cpu_ms_per_1000_ops(&self, seconds: f64) -> Option<f64> {
@@ -90,67 +75,78 @@ impl Report {
 
     /// The report as text.
     pub fn to_text(&self, title: &str) -> String {
-        let mut head = vec![title, if self.by_op.is_empty() { "" } else { "all" }];
-        head.extend(self.by_op.keys().map(String::as_str));
-        let columns: Vec<&Summary> = [&self.all].into_iter().chain(self.by_op.values()).collect();
-        let row = |(name, cell): &Row| {
-            let cells = columns.iter().map(|summary| cell(summary));
-            [(*name).to_owned()].into_iter().chain(cells).collect()
-        };
-        let requests = Some(&REQUESTS).filter(|_| self.all.ops > self.all.requests);
-        let rows: Vec<Vec<String>> = ROWS.iter().chain(requests).map(row).collect();
-        // The heading of the second table is an empty line.
-        let tables = [
-            output::format_table(&head, &rows),
-            output::format_table(&["", ""], &self.error_and_cpu_rows()),
-        ];
-        format!("{}\n\n{}", tables.join("\n"), self.explanation())
+        let summaries = self.summary_table(title);
+        // Its heading is an empty line, which separates the two tables.
+        let errors_and_cpu = output::format_table(&["", ""], &self.error_and_cpu_rows());
+        format!("{summaries}\n{errors_and_cpu}\n\n{}", self.explanation())
     }
 
-    /// Errors, and the CPU time of the nodes and of the bench. The bench takes it from nodes on the
-    /// same machine.
+    /// Throughput and latency, with a column for all requests and one for each entry of `by_op`.
+    fn summary_table(&self, title: &str) -> String {
+        let mut head = vec![title, if self.by_op.is_empty() { "" } else { "all" }];
+        head.extend(self.by_op.keys().map(String::as_str));
+
+        let row = |name: &str, cell: fn(&Summary) -> String| {
+            let mut cells = vec![name.to_owned(), cell(&self.all)];
+            cells.extend(self.by_op.values().map(cell));
+            cells
+        };
+        let mut rows = vec![
+            row("ops/s", |summary| format!("{:.0}", summary.ops_per_second)),
+            row("ops", |summary| summary.ops.to_string()),
+            row("p50", |summary| format_latency(summary, |ms| ms.p50)),
+            row("p90", |summary| format_latency(summary, |ms| ms.p90)),
+            row("p99", |summary| format_latency(summary, |ms| ms.p99)),
+            row("p99.9", |summary| format_latency(summary, |ms| ms.p99_9)),
+            row("max", |summary| format_latency(summary, |ms| ms.max)),
+        ];
+        let has_several_keys_per_request = self.all.ops > self.all.requests;
+        if has_several_keys_per_request {
+            rows.push(row("requests/s", |summary| {
+                format!("{:.0}", summary.requests_per_second)
+            }));
+        }
+        output::format_table(&head, &rows)
+    }
+
+    /// The errors, and the CPU time of the nodes and of the bench. The latter matters because the
+    /// bench competes with nodes on the same machine.
     fn error_and_cpu_rows(&self) -> Vec<Vec<String>> {
         let row = |name: &str, cell: String| vec![name.to_owned(), cell];
         let total: u64 = self.errors.values().sum();
         let mut rows = vec![row("errors", total.to_string())];
-        rows.extend(
-            self.errors
-                .iter()
-                .map(|(label, n)| row(&format!("  {label}"), n.to_string())),
-        );
+        for (label, count) in &self.errors {
+            rows.push(row(&format!("  {label}"), count.to_string()));
+        }
         rows.push(row("connections lost", self.connections_lost.to_string()));
         rows.push(row("connects failed", self.connects_failed.to_string()));
-        rows.extend(
-            self.last_connection_error
-                .clone()
-                .map(|why| row("  last cause", why)),
-        );
+        if let Some(cause) = &self.last_connection_error {
+            rows.push(row("  last cause", cause.clone()));
+        }
+
         let Some(cpu) = &self.cpu else {
             return rows;
         };
-        let cell = |seconds: f64| match self.cpu_ms_per_1000_ops(seconds) {
-            Some(each) => format!("{} per 1,000 ops ({seconds:.2} s)", format_ms(each)),
-            None => format!("{seconds:.2} s"),
+        let server_total = match cpu.server_total_seconds() {
+            Some(seconds) => self.format_cpu_time(seconds),
+            None => "not known for all nodes".to_owned(),
         };
-        let sum = cpu
-            .server_total_seconds()
-            .map_or_else(|| "not known for all nodes".to_owned(), cell);
-        rows.push(row("server CPU", sum));
-        let known = cpu
-            .nodes_s
-            .iter()
-            .map(|(name, seconds)| (name, cell(*seconds)));
-        let unknown = cpu
-            .not_known
-            .iter()
-            .map(|(name, why)| (name, format!("not known: {why}")));
-        rows.extend(
-            known
-                .chain(unknown)
-                .map(|(name, cell)| row(&format!("  {name}"), cell)),
-        );
-        rows.push(row("bench CPU", cell(cpu.bench_s)));
+        rows.push(row("server CPU", server_total));
+        for (name, seconds) in &cpu.nodes_s {
+            rows.push(row(&format!("  {name}"), self.format_cpu_time(*seconds)));
+        }
+        for (name, reason) in &cpu.not_known {
+            rows.push(row(&format!("  {name}"), format!("not known: {reason}")));
+        }
+        rows.push(row("bench CPU", self.format_cpu_time(cpu.bench_s)));
         rows
+    }
+
+    fn format_cpu_time(&self, seconds: f64) -> String {
+        match self.cpu_ms_per_1000_ops(seconds) {
+            Some(ms) => format!("{} per 1,000 ops ({seconds:.2} s)", format_ms(ms)),
+            None => format!("{seconds:.2} s"),
+        }
     }
 
     /// Explains what the latencies contain.
@@ -180,8 +176,8 @@ impl Report {
     }
 }
 
-fn format_latency(summary: &Summary, which: fn(&Latencies) -> f64) -> String {
-    output::or_dash(summary.latency_ms.as_ref().map(which).map(format_ms))
+fn format_latency(summary: &Summary, quantile: fn(&Latencies) -> f64) -> String {
+    output::or_dash(summary.latency_ms.as_ref().map(quantile).map(format_ms))
 }
 
 fn format_ms(value: f64) -> String {

@@ -45,6 +45,10 @@ pub struct NodeRouter {
 
 impl NodeRouter {
     /// Discovers the members and the leader.
+    ///
+    /// # Errors
+    /// Fails if the URLs or the credentials are invalid, if no node describes the cluster, or if it
+    /// has no leader and `--any-node` is not set.
     pub async fn discover(args: &BenchArgs) -> Result<Self, CliError> {
         let client = build_client(&args.urls, LOOKUP_TIMEOUT)?;
         let cluster = client.cluster().await?;
@@ -61,8 +65,8 @@ impl NodeRouter {
         let spread = if args.any_node { known } else { Vec::new() };
         let leader = cluster.leader.and_then(|name| members.get(&name).cloned());
         let Some(url) = leader.or(spread.first().cloned()) else {
-            let why = "this cluster has no leader; `bitacora status` shows why";
-            return Err(CliError::Other(why.to_owned()));
+            let reason = "this cluster has no leader; `bitacora status` shows why";
+            return Err(CliError::Other(reason.to_owned()));
         };
         let leader = Mutex::new(TargetNode { url, generation: 0 });
         Ok(Self {
@@ -118,21 +122,24 @@ impl NodeRouter {
     }
 
     fn round_robin_target(&self, client: usize, generation: usize) -> Option<TargetNode> {
-        let at = client
+        let position = client
             .wrapping_add(generation)
             .checked_rem(self.spread.len())?;
         Some(TargetNode {
-            url: self.spread.get(at)?.clone(),
+            url: self.spread.get(position)?.clone(),
             generation,
         })
     }
 
+    /// The URL of the current leader. `None` if it is not known yet: the caller then asks again.
     async fn find_leader(&self) -> Option<String> {
         let cluster = self.client.cluster().await.ok()?;
         let name = cluster.leader?;
-        let listed = cluster.members.iter().find(|member| member.name == name);
-        let known = self.members.get(&name).cloned();
-        known.or_else(|| self.client.member_url(listed?).ok())
+        if let Some(url) = self.members.get(&name) {
+            return Some(url.clone());
+        }
+        let member = cluster.members.iter().find(|member| member.name == name)?;
+        self.client.member_url(member).ok()
     }
 }
 
@@ -149,18 +156,20 @@ mod tests {
         });
         let client = Client::new(&spread, LOOKUP_TIMEOUT).unwrap();
         let connector = Connector::new(client.credentials().tls_config(false).unwrap());
-        let route = NodeRouter {
+        let router = NodeRouter {
             client,
             members: BTreeMap::new(),
             connector,
             spread,
             leader,
         };
-        let first: Vec<TargetNode> =
-            vec![route.initial_target(0).await, route.initial_target(1).await];
+        let first: Vec<TargetNode> = vec![
+            router.initial_target(0).await,
+            router.initial_target(1).await,
+        ];
         assert_ne!(first[0].url, first[1].url);
         tokio::time::pause();
-        let next = route
+        let next = router
             .failover_target(0, &first[0], Instant::now())
             .await
             .unwrap();

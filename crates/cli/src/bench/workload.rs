@@ -11,6 +11,13 @@ use serde_json::json;
 use super::options::{BenchArgs, Op};
 use crate::error::CliError;
 
+/// The target size of one write before the run, far below the server's limit for a body.
+const PREFILL_BODY_BYTES: usize = 256 << 10;
+/// The largest number of keys in such a write.
+const PREFILL_KEYS_MAX: usize = 500;
+/// An upper bound for the JSON of one key, without its value.
+const PREFILL_KEY_OVERHEAD_BYTES: usize = 64;
+
 /// What all requests of a run have in common.
 #[derive(Debug)]
 pub struct Workload {
@@ -22,23 +29,34 @@ pub struct Workload {
     value: String,
 }
 
+/// Whether a request reads or changes keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    Write,
+}
+
 /// One request.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestSpec {
     /// Whether it changes keys.
-    pub is_write: bool,
+    pub access: Access,
     /// The number of the key; with several keys, that of the first one.
     pub key: u64,
 }
 
 impl Workload {
     /// Checks the options.
+    ///
+    /// # Errors
+    /// Returns [`CliError::Usage`] if a request needs more keys than there are.
     pub fn new(args: &BenchArgs) -> Result<Self, CliError> {
-        let each = args.keys_per_request();
+        let keys_per_request = args.keys_per_request();
         let keys = args.keys;
-        if u64::from(each) > keys {
+        if u64::from(keys_per_request) > keys {
             return Err(CliError::Usage(format!(
-                "each request sets {each} different keys, but there are only {keys}: raise --keys"
+                "each request sets {keys_per_request} different keys, but there are only {keys}: \
+                 raise --keys"
             )));
         }
         let value = "x".repeat(args.value_size as usize);
@@ -51,26 +69,32 @@ impl Workload {
 
     /// A request for a random key.
     pub fn random_spec(&self, random: &Random) -> RequestSpec {
-        let is_write = match self.args.op {
-            Op::Get => false,
-            Op::Mixed => random.next_u64() % 100 >= u64::from(self.args.reads),
-            Op::Put | Op::Write | Op::Txn => true,
+        let access = match self.args.op {
+            Op::Get => Access::Read,
+            Op::Mixed if random.next_u64() % 100 < u64::from(self.args.reads) => Access::Read,
+            Op::Mixed | Op::Put | Op::Write | Op::Txn => Access::Write,
         };
         RequestSpec {
-            is_write,
+            access,
             key: random.next_u64() % self.args.keys,
         }
     }
 
-    /// Builds a request. Fails if an option or the token has characters that HTTP forbids.
+    /// Builds a request.
+    ///
+    /// # Errors
+    /// Fails if an option or the token has characters that HTTP forbids.
     pub fn build_request(
         &self,
         host: &str,
-        RequestSpec { is_write, key }: RequestSpec,
+        spec: RequestSpec,
     ) -> Result<Request<Vec<u8>>, CliError> {
-        let query = match (is_write, &self.args.acks, self.args.consistency) {
-            (true, Some(acks), _) => format!("?acks={acks}"),
-            (false, _, Some(consistency)) => format!("?consistency={}", consistency.as_str()),
+        let RequestSpec { access, key } = spec;
+        let query = match (access, &self.args.acks, self.args.consistency) {
+            (Access::Write, Some(acks), _) => format!("?acks={acks}"),
+            (Access::Read, _, Some(consistency)) => {
+                format!("?consistency={}", consistency.as_str())
+            }
             _ => String::new(),
         };
         let mut body = Vec::new();
@@ -85,7 +109,7 @@ impl Workload {
                 body = json!({"then": then}).to_string().into_bytes();
                 Request::post(format!("/v1/txn{query}")).header(CONTENT_TYPE, "application/json")
             }
-            _ if is_write => {
+            _ if access == Access::Write => {
                 body.extend_from_slice(self.value.as_bytes());
                 // hyper would omit a length of 0.
                 Request::put(format!("/v1/kv/bench-{key:08}{query}"))
@@ -102,10 +126,10 @@ impl Workload {
 
     /// Appends a JSON object that sets these keys.
     fn append_object(&self, out: &mut Vec<u8>, keys: impl Iterator<Item = u64>) {
-        let mut before = '{';
+        let mut separator = '{';
         for key in keys {
-            let _ = write!(out, "{before}\"bench-{key:08}\":\"{}\"", self.value);
-            before = ',';
+            let _ = write!(out, "{separator}\"bench-{key:08}\":\"{}\"", self.value);
+            separator = ',';
         }
         out.push(b'}');
     }
@@ -113,13 +137,14 @@ impl Workload {
     /// The keys of a request. All are different.
     fn keys_from(&self, first: u64) -> impl Iterator<Item = u64> {
         let keys = self.args.keys;
-        (0..u64::from(self.args.keys_per_request())).map(move |n| first.wrapping_add(n) % keys)
+        (0..u64::from(self.args.keys_per_request()))
+            .map(move |offset| first.wrapping_add(offset) % keys)
     }
 
     /// The bodies of the writes that set every key once before the run, so that reads find a value.
     pub fn prefill_bodies(&self) -> impl Iterator<Item = Vec<u8>> {
-        // Far below the limit of the server for a body.
-        let batch = (256 * 1024 / (self.value.len() + 64)).clamp(1, 500);
+        let bytes_per_key = self.value.len() + PREFILL_KEY_OVERHEAD_BYTES;
+        let batch = (PREFILL_BODY_BYTES / bytes_per_key).clamp(1, PREFILL_KEYS_MAX);
         let keys = self.args.keys;
         (0..keys).step_by(batch).map(move |first| {
             let mut body = Vec::new();
@@ -148,7 +173,11 @@ mod tests {
     /// The method with the URI, and the body.
     fn request(op: Op) -> [String; 2] {
         let spec = RequestSpec {
-            is_write: op != Op::Get,
+            access: if op == Op::Get {
+                Access::Read
+            } else {
+                Access::Write
+            },
             key: 9,
         };
         let (head, body) = load(op, OPTIONS)
@@ -195,7 +224,8 @@ mod tests {
         let mixed = load(Op::Mixed, "--reads 90");
         let random = Random::from_seed(7);
         let reads = (0..10_000)
-            .filter(|_| !mixed.random_spec(&random).is_write)
+            .map(|_| mixed.random_spec(&random))
+            .filter(|spec| spec.access == Access::Read)
             .count();
         assert!((8_800..9_200).contains(&reads), "{reads}");
     }

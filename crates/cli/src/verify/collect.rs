@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bitacora_api::{PAGE_MAX, Page, Record};
+use bitacora_api::{Heartbeat, PAGE_MAX, Page, Record};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_verify::{Action, Change, Condition, Entry, NodeLog, Outcome, Scan};
@@ -27,7 +27,7 @@ const SCANS_MAX: usize = 5;
 pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        for node in &run.nodes.0 {
+        for node in run.nodes.all() {
             let key = format!("{}served", run.prefix);
             let value = run.unique_value();
             let condition = Condition::None;
@@ -58,28 +58,22 @@ pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> 
 /// was not checked.
 pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String>, CliError> {
     let target = highest_seen_index(run);
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    let ready = loop {
-        let mut ready = run.nodes.fetch_heartbeats(run.client).await;
-        ready.retain(|(_, heartbeat)| heartbeat.applied_index >= Some(target));
-        if ready.len() == run.nodes.0.len() || Instant::now() >= deadline {
-            break ready;
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    };
+    let ready = wait_until_applied(run, target).await;
     if ready.is_empty() {
         return Err(CliError::Other(
             "no node has applied all acknowledged writes".to_owned(),
         ));
     }
+
     let mut notes = Vec::new();
-    for Node { name, .. } in &run.nodes.0 {
-        if ready.iter().all(|(one, _)| one.name != *name) {
+    for Node { name, .. } in run.nodes.all() {
+        if ready.iter().all(|(node, _)| node.name != *name) {
             notes.push(format!(
                 "{name} did not catch up: its keys and its log were not checked"
             ));
         }
     }
+
     let mut upto = target;
     for (node, _) in &ready {
         match scan(run, node).await? {
@@ -93,6 +87,7 @@ pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String
             )),
         }
     }
+
     let from = run.history.borrow().head.log_from.unwrap_or(0);
     for (node, _) in ready {
         let node_client = run.client.with_urls([&node.url], run.args.timeout)?;
@@ -105,6 +100,19 @@ pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String
     Ok(notes)
 }
 
+/// Waits until all nodes have applied `index`, or the time is up. Returns those that have.
+async fn wait_until_applied(run: &VerifyRun<'_>, index: u64) -> Vec<(Node, Heartbeat)> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        let mut ready = run.nodes.fetch_heartbeats(run.client).await;
+        ready.retain(|(_, heartbeat)| heartbeat.applied_index >= Some(index));
+        if ready.len() == run.nodes.all().len() || Instant::now() >= deadline {
+            return ready;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
 /// The highest index in any response.
 fn highest_seen_index(run: &VerifyRun<'_>) -> u64 {
     let history = run.history.borrow();
@@ -115,7 +123,7 @@ fn highest_seen_index(run: &VerifyRun<'_>) -> u64 {
     history
         .operations
         .iter()
-        .filter_map(|one| index(&one.outcome))
+        .filter_map(|operation| index(&operation.outcome))
         .max()
         .unwrap_or(0)
 }
@@ -163,11 +171,10 @@ async fn read_log(
 ) -> Result<Vec<Entry>, CliError> {
     let mut entries: Vec<Entry> = Vec::new();
     while from <= upto {
-        let request = Request::new(Method::GET, "/v1/log").query("from", Some(from));
-        let response = match node_client
-            .send(&request.query("limit", Some(PAGE_MAX)))
-            .await
-        {
+        let request = Request::new(Method::GET, "/v1/log")
+            .query("from", Some(from))
+            .query("limit", Some(PAGE_MAX));
+        let response = match node_client.send(&request).await {
             Ok(response) => response,
             // The history was pruned after the run began. Starts again at its oldest record.
             Err(error) => {
@@ -178,7 +185,7 @@ async fn read_log(
                 continue;
             }
         };
-        let bad = |reason| Error::InvalidResponse {
+        let invalid = |reason| Error::InvalidResponse {
             url: response.url.clone(),
             reason,
         };
@@ -187,7 +194,8 @@ async fn read_log(
             .filter(|next| *next > from);
         let Some(next) = next else { break };
         for line in response.lines() {
-            let record = serde_json::from_slice(line).map_err(|error| bad(error.to_string()))?;
+            let record =
+                serde_json::from_slice(line).map_err(|error| invalid(error.to_string()))?;
             let entry = entry(record, prefix);
             fill_gap(&mut entries, from..entry.index);
             from = entry.index.saturating_add(1);
@@ -199,7 +207,8 @@ async fn read_log(
     Ok(entries)
 }
 
-/// The records that the token may not see have changed no key of this run.
+/// Adds entries without a change for `indexes`. Their records are hidden from the token, so they
+/// have changed no key of this run.
 fn fill_gap(entries: &mut Vec<Entry>, indexes: Range<u64>) {
     let term = entries.last().map_or(0, |last| last.term);
     entries.extend(indexes.map(|index| Entry {
@@ -211,13 +220,10 @@ fn fill_gap(entries: &mut Vec<Entry>, indexes: Range<u64>) {
 
 /// The first entry that a node still has, if it refused a request for an older one.
 fn first_retained_index(error: &Error) -> Option<u64> {
-    let Error::Refused { problem, .. } = error else {
-        return None;
-    };
-    problem
-        .more
-        .first_index
-        .filter(|_| problem.code == "compacted")
+    match error {
+        Error::Refused { problem, .. } if problem.code == "compacted" => problem.more.first_index,
+        _ => None,
+    }
 }
 
 /// Converts an entry for the verdict. Entries of other clients keep only their index and term.
@@ -242,7 +248,7 @@ pub(super) async fn delete_run_keys(run: &VerifyRun<'_>) {
 async fn try_remove_keys(run: &VerifyRun<'_>) -> Result<(), CliError> {
     let client = run
         .client
-        .with_urls(run.nodes.0.iter().map(|node| &node.url), SETTLE_TIMEOUT)?;
+        .with_urls(run.nodes.all().iter().map(|node| &node.url), SETTLE_TIMEOUT)?;
     loop {
         let request = Request::new(Method::GET, "/v1/kv")
             .query("prefix", Some(&run.prefix))

@@ -39,7 +39,7 @@ pub(super) async fn check_faults_possible(run: &VerifyRun<'_>) -> Result<(), Cli
         );
         return Err(CliError::Usage(reason));
     }
-    for node in &run.nodes.0 {
+    for node in run.nodes.all() {
         let reply = run
             .client
             .send_once(&node.url, &Request::new(Method::GET, "/v1/faults"))
@@ -66,9 +66,9 @@ pub(super) async fn inject_faults(run: &VerifyRun<'_>) -> Vec<String> {
         tokio::time::sleep(duration.min(run.remaining_time())).await;
         // Each kind at least once, but no fault that cannot end within the run.
         if run.is_over() || (round >= kinds.len() && run.remaining_time() < duration * 2) {
-            let left_out = kinds.iter().skip(round).map(|kind| kind.as_str());
-            inconclusive
-                .extend(left_out.map(|kind| format!("there was no time for the fault {kind}")));
+            for kind in kinds.iter().skip(round) {
+                inconclusive.push(format!("there was no time for the fault {}", kind.as_str()));
+            }
             break;
         }
         if let Err(reason) = inject_one(run, *kind, duration, round).await {
@@ -107,62 +107,65 @@ async fn inject_one(
         "a follower"
     };
     run.record_event(format!("{kind_name}: {name}, {role}"));
-    let observed = wait_for(duration, async || {
-        let seen = run
-            .client
+
+    // A missing heartbeat is expected here: it is how a pause or a crash shows.
+    let heartbeat = async || {
+        run.client
             .heartbeat(&node.url, HEARTBEAT_TIMEOUT)
             .await
-            .ok();
-        is_fault_visible(kind, &before, seen.as_ref()).then_some(())
-    });
-    observed
-        .await
-        .ok_or_else(|| format!("{name} shows no sign of the fault {kind_name}"))?;
-    let recovered = wait_for(RECOVERY_TIMEOUT, async || {
-        let heartbeat = run
-            .client
-            .heartbeat(&node.url, HEARTBEAT_TIMEOUT)
-            .await
-            .ok()?;
-        heartbeat
-            .faults
-            .is_none_or(|faults| faults.is_empty())
-            .then_some(())
-    });
-    let seconds = RECOVERY_TIMEOUT.as_secs();
-    let reason =
-        || format!("{name} did not come back within {seconds} s after the fault {kind_name}");
-    recovered.await.ok_or_else(reason)?;
+            .ok()
+    };
+    let shows_fault = async || is_fault_visible(kind, &before, heartbeat().await.as_ref());
+    if !wait_until(duration, shows_fault).await {
+        return Err(format!("{name} shows no sign of the fault {kind_name}"));
+    }
+
+    let has_recovered = async || heartbeat().await.as_ref().is_some_and(has_no_faults);
+    if !wait_until(RECOVERY_TIMEOUT, has_recovered).await {
+        let seconds = RECOVERY_TIMEOUT.as_secs();
+        return Err(format!(
+            "{name} did not come back within {seconds} s after the fault {kind_name}"
+        ));
+    }
     run.record_event(format!("{name} is back"));
     Ok(())
 }
 
-/// Polls until the callback returns a value or the timeout elapses.
-async fn wait_for<T>(timeout: Duration, mut check: impl AsyncFnMut() -> Option<T>) -> Option<T> {
+/// Polls until `condition` holds. Returns `false` if the timeout elapses first.
+async fn wait_until(timeout: Duration, mut condition: impl AsyncFnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
-        if let Some(found) = check().await {
-            return Some(found);
+        if condition().await {
+            return true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    None
+    false
 }
 
-/// The leader in every second round, otherwise another node.
+/// The node for a fault: the leader in every second round, otherwise another node. `None` if there
+/// is no leader in time.
 async fn target(run: &VerifyRun<'_>, round: usize) -> Option<(Node, Heartbeat)> {
-    let found = wait_for(RECOVERY_TIMEOUT, async || {
-        let alive = run.nodes.fetch_heartbeats(run.client).await.into_iter();
-        let (mut leaders, mut others): (Vec<_>, Vec<_>) =
-            alive.partition(|(_, heartbeat)| heartbeat.role == "leader");
-        let leader = leaders.pop()?;
-        if round.is_multiple_of(2) || others.is_empty() {
-            return Some(leader);
-        }
-        let at = run.random_below(others.len());
-        Some(others.swap_remove(at))
-    });
-    found.await
+    let mut alive = Vec::new();
+    let is_leader = |(_, heartbeat): &(Node, Heartbeat)| heartbeat.role == "leader";
+    let has_leader = async || {
+        alive = run.nodes.fetch_heartbeats(run.client).await;
+        alive.iter().any(is_leader)
+    };
+    if !wait_until(RECOVERY_TIMEOUT, has_leader).await {
+        return None;
+    }
+
+    let (mut leaders, mut others): (Vec<_>, Vec<_>) = alive.into_iter().partition(is_leader);
+    if round.is_multiple_of(2) || others.is_empty() {
+        return leaders.pop();
+    }
+    let position = run.random_below(others.len());
+    Some(others.swap_remove(position))
+}
+
+fn has_no_faults(heartbeat: &Heartbeat) -> bool {
+    heartbeat.faults.as_ref().is_none_or(Vec::is_empty)
 }
 
 /// Whether a heartbeat, or its absence, shows the fault.

@@ -38,6 +38,10 @@ const REQUESTS_MAX: u64 = 1_000_000;
 const OPERATIONS_MIN: usize = 100;
 
 /// Verifies a cluster or a history.
+///
+/// # Errors
+/// Fails if the options do not allow a run, if the cluster accepts no write or its nodes cannot be
+/// read, or if a history cannot be read or saved. A violated guarantee only changes the exit code.
 pub async fn verify(args: VerifyArgs) -> Result<Exit, CliError> {
     let report = if let Some(file) = &args.check {
         check_saved_history(file)?
@@ -80,7 +84,8 @@ fn check_saved_history(file: &Path) -> Result<Report, CliError> {
     })
 }
 
-async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
+/// Checks that the history can be saved under its name, and that it will fit into memory.
+fn check_options(args: &VerifyArgs) -> Result<(), CliError> {
     if let Some(file) = &args.history
         && fs::symlink_metadata(file).is_ok()
     {
@@ -97,16 +102,23 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
         );
         return Err(CliError::Usage(reason));
     }
+    Ok(())
+}
+
+async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
+    check_options(args)?;
     let id = format!("{:012x}", Random::from_system().next_u64() >> 16);
     let prefix = format!("{}{id}/", args.prefix);
-    let longest = format!("{prefix}1000-1000000");
-    longest
+    let longest_key = format!("{prefix}1000-1000000");
+    longest_key
         .parse::<Key>()
         .map_err(|error| CliError::Usage(format!("--prefix: {error}")))?;
+
     let client = build_client(&args.urls, args.timeout)?;
     let nodes = Nodes::discover(&client).await?;
     let run = VerifyRun::new(&client, &nodes, args, prefix);
     faults::check_faults_possible(&run).await?;
+
     let seconds = args.duration.as_secs();
     let names = nodes.names();
     let prefix = &run.prefix;
@@ -131,7 +143,7 @@ async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError
         log_from,
         ..RunInfo::default()
     };
-    let default = || PathBuf::from(format!("bitacora-verify-{id}.jsonl"));
+    let default_file = || PathBuf::from(format!("bitacora-verify-{id}.jsonl"));
     let result = async {
         let inconclusive = traffic::run_traffic(run).await?;
         collect::write_barrier(run).await?;
@@ -141,7 +153,7 @@ async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError
     let (mut inconclusive, notes) = match result.await {
         Ok(result) => result,
         Err(failure) => {
-            let file = run.args.history.clone().unwrap_or_else(default);
+            let file = run.args.history.clone().unwrap_or_else(default_file);
             save_history(&run.history.take(), &file)?;
             output::print_stderr(&format!(
                 "the history up to this error is in {}",
@@ -150,6 +162,7 @@ async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError
             return Err(failure);
         }
     };
+
     let history = run.history.take();
     output::print_stderr(&format!("checking {} operations", history.operations.len()));
     let verdict = check_history(&history);
@@ -168,7 +181,7 @@ async fn run_and_check(run: &VerifyRun<'_>, id: &str) -> Result<Report, CliError
         .args
         .history
         .clone()
-        .or_else(|| (!verdict.holds()).then(default));
+        .or_else(|| (!verdict.holds()).then(default_file));
     if let Some(file) = &history_file {
         save_history(&history, file)?;
     }

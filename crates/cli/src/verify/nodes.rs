@@ -23,7 +23,7 @@ pub(super) struct Node {
 
 /// All nodes that responded.
 #[derive(Debug)]
-pub(super) struct Nodes(pub Vec<Node>);
+pub(super) struct Nodes(Vec<Node>);
 
 impl Nodes {
     /// Finds the nodes that the user has chosen, or all members.
@@ -31,16 +31,19 @@ impl Nodes {
         let urls = if is_explicit_node_list(client.urls()) {
             client.urls().to_vec()
         } else {
-            resolve_member_urls(client, &client.cluster().await?)
-                .await
-                .into_values()
-                .collect()
+            let cluster = client.cluster().await?;
+            let members = resolve_member_urls(client, &cluster).await;
+            members.into_values().collect()
         };
         let nodes = responding_nodes(client, &urls).await?;
         if nodes.is_empty() {
             return Err(CliError::Other("no node reported its name".to_owned()));
         }
         Ok(Self(nodes))
+    }
+
+    pub(super) fn all(&self) -> &[Node] {
+        &self.0
     }
 
     pub(super) fn names(&self) -> String {
@@ -59,14 +62,13 @@ impl Nodes {
 }
 
 async fn responding_nodes(client: &Client, urls: &[String]) -> Result<Vec<Node>, CliError> {
-    let result = join_all(
-        urls.iter()
-            .map(|url| client.heartbeat(url, HEARTBEAT_TIMEOUT)),
-    )
-    .await;
+    let requests = urls
+        .iter()
+        .map(|url| client.heartbeat(url, HEARTBEAT_TIMEOUT));
+    let results = join_all(requests).await;
     let mut nodes: Vec<Node> = Vec::new();
     let mut cluster: Option<String> = None;
-    for (url, result) in urls.iter().zip(result) {
+    for (url, result) in urls.iter().zip(results) {
         let heartbeat = match result {
             Ok(heartbeat) => heartbeat,
             Err(error) => {
@@ -79,8 +81,8 @@ async fn responding_nodes(client: &Client, urls: &[String]) -> Result<Vec<Node>,
             continue;
         };
         if *cluster.get_or_insert_with(|| id.clone()) != id {
-            let why = format!("{url} belongs to another cluster than the URLs before it");
-            return Err(CliError::Usage(why));
+            let reason = format!("{url} belongs to another cluster than the URLs before it");
+            return Err(CliError::Usage(reason));
         }
         let name = heartbeat.node;
         if nodes.iter().all(|node| node.name != name) {

@@ -105,12 +105,19 @@ impl FromStr for FaultKinds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let kind = |word: &str| {
-            let mut all = [FaultKind::Disconnect, FaultKind::Pause, FaultKind::Crash].into_iter();
-            let wrong = || format!("expected disconnect, pause or crash, found {word:?}");
-            all.find(|kind| kind.as_str() == word).ok_or_else(wrong)
-        };
-        let mut kinds = text.split(',').map(kind).collect::<Result<Vec<_>, _>>()?;
+        let mut kinds = Vec::new();
+        for word in text.split(',') {
+            kinds.push(match word {
+                "disconnect" => FaultKind::Disconnect,
+                "pause" => FaultKind::Pause,
+                "crash" => FaultKind::Crash,
+                _ => {
+                    return Err(format!(
+                        "expected disconnect, pause or crash, found {word:?}"
+                    ));
+                }
+            });
+        }
         kinds.sort_unstable();
         kinds.dedup();
         Ok(Self(kinds))

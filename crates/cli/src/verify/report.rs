@@ -8,6 +8,9 @@ use serde_json::json;
 use crate::exit::Exit;
 use crate::output::{self, OutputFormat};
 
+/// A longer description of an event is truncated.
+const EVENT_CHARS_SHOWN: usize = 200;
+
 const VIOLATION_MESSAGE: &str = "\
 A GUARANTEE WAS VIOLATED. Keep the history and the data directories, and report this bug.";
 const SUCCESS_MESSAGE: &str = "\
@@ -26,66 +29,103 @@ pub(super) struct Report {
     pub history_file: Option<PathBuf>,
 }
 
+/// What a report amounts to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Conclusion {
+    Violated,
+    Inconclusive,
+    NotProven,
+    Holds,
+}
+
+impl Conclusion {
+    /// The name in the JSON report.
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Violated => "violated",
+            Self::Inconclusive => "void",
+            Self::NotProven => "not_proven",
+            Self::Holds => "holds",
+        }
+    }
+
+    /// The explanation in the text report.
+    const fn message(self) -> &'static str {
+        match self {
+            Self::Violated => VIOLATION_MESSAGE,
+            Self::Inconclusive => "This run is inconclusive, for the reason above.",
+            Self::NotProven => "No error was found, but not all checks were completed.",
+            Self::Holds => SUCCESS_MESSAGE,
+        }
+    }
+}
+
 impl Report {
-    /// The exit code, the result in one word, and what it means. A violation counts even if the run
-    /// was too short to prove anything else.
-    fn result(&self) -> (Exit, &'static str, &'static str) {
+    fn conclusion(&self) -> Conclusion {
+        // A violation counts even if the run was too short to prove anything else.
         if !self.verdict.violations.is_empty() {
-            (Exit::Unknown, "violated", VIOLATION_MESSAGE)
+            Conclusion::Violated
         } else if !self.inconclusive.is_empty() {
-            (
-                Exit::Error,
-                "void",
-                "This run is inconclusive, for the reason above.",
-            )
+            Conclusion::Inconclusive
         } else if !self.verdict.holds() {
-            let message = "No error was found, but not all checks were completed.";
-            (Exit::Error, "not_proven", message)
+            Conclusion::NotProven
         } else {
-            (Exit::Ok, "holds", SUCCESS_MESSAGE)
+            Conclusion::Holds
         }
     }
 
     pub(super) fn exit_code(&self) -> Exit {
-        self.result().0
+        match self.conclusion() {
+            Conclusion::Violated => Exit::Unknown,
+            Conclusion::Inconclusive | Conclusion::NotProven => Exit::Error,
+            Conclusion::Holds => Exit::Ok,
+        }
     }
 
     pub(super) fn print(&self, format: OutputFormat) {
+        match format {
+            OutputFormat::Json => output::print_line(&self.to_json()),
+            OutputFormat::Table => output::print_message(&self.to_text()),
+        };
+    }
+
+    fn to_json(&self) -> String {
         let history_file = self
             .history_file
             .as_ref()
             .map(|file| file.display().to_string());
-        let (_, result, message) = self.result();
-        if format == OutputFormat::Json {
-            let document = json!({
-                "result": result,
-                "void": self.inconclusive,
-                "notes": self.notes,
-                "events": self.events,
-                "history": history_file,
-                "verdict": self.verdict,
-            });
-            output::print_line(&document.to_string());
-            return;
-        }
+        let document = json!({
+            "result": self.conclusion().as_str(),
+            "void": self.inconclusive,
+            "notes": self.notes,
+            "events": self.events,
+            "history": history_file,
+            "verdict": self.verdict,
+        });
+        document.to_string()
+    }
+
+    fn to_text(&self) -> String {
         let mut lines = vec![self.verdict.to_string().trim_end().to_owned()];
-        lines.extend(self.events.iter().map(|Event { at_ns, what }| {
-            let seconds = at_ns / 1_000_000_000;
-            format!(
-                "at {seconds:>3} s  {}",
-                output::escape_and_truncate(what, 200)
-            )
-        }));
-        lines.extend(self.notes.iter().map(|note| format!("note      {note}")));
-        lines.extend(self.inconclusive.iter().map(|why| format!("\nVOID: {why}")));
-        lines.push(format!("\n{message}"));
-        lines.extend(history_file.map(|history_file| {
-            format!(
-                "The history is in {history_file}; `bitacora verify --check {history_file}` \
-                     checks it again."
-            )
-        }));
-        output::print_message(&lines.join("\n"));
+        for event in &self.events {
+            let seconds = event.at_ns / 1_000_000_000;
+            let text = output::escape_and_truncate(&event.what, EVENT_CHARS_SHOWN);
+            lines.push(format!("at {seconds:>3} s  {text}"));
+        }
+        for note in &self.notes {
+            lines.push(format!("note      {note}"));
+        }
+        for reason in &self.inconclusive {
+            lines.push(format!("\nVOID: {reason}"));
+        }
+        lines.push(format!("\n{}", self.conclusion().message()));
+        if let Some(file) = &self.history_file {
+            let file = file.display();
+            lines.push(format!(
+                "The history is in {file}; `bitacora verify --check {file}` checks it again."
+            ));
+        }
+        lines.join("\n")
     }
 }
 
@@ -109,15 +149,18 @@ mod tests {
     #[test]
     fn violation_takes_precedence_in_exit_code() {
         let mut report = report();
-        assert_eq!((report.result().1, report.exit_code()), ("holds", Exit::Ok));
+        assert_eq!(
+            (report.conclusion().as_str(), report.exit_code()),
+            ("holds", Exit::Ok)
+        );
         report.verdict.keys_given_up.push("k".to_owned());
         assert_eq!(
-            (report.result().1, report.exit_code()),
+            (report.conclusion().as_str(), report.exit_code()),
             ("not_proven", Exit::Error)
         );
         report.inconclusive.push("too little".to_owned());
         assert_eq!(
-            (report.result().1, report.exit_code()),
+            (report.conclusion().as_str(), report.exit_code()),
             ("void", Exit::Error)
         );
         report
@@ -125,7 +168,7 @@ mod tests {
             .violations
             .push(Violation::new(Rule::Lost, [], "x"));
         assert_eq!(
-            (report.result().1, report.exit_code().code()),
+            (report.conclusion().as_str(), report.exit_code().code()),
             ("violated", 2)
         );
     }

@@ -47,7 +47,7 @@ pub(super) fn classify_response(
     let reply = match reply {
         Ok(reply) => reply,
         // Nothing was sent.
-        Err(no_reply) if !no_reply.sent => return Ok(Outcome::NotApplied),
+        Err(error) if !error.sent => return Ok(Outcome::NotApplied),
         Err(_) => return Ok(Outcome::Unknown),
     };
     Outcome::from_response(action, reply.status, |name| reply.header(name), &reply.body)

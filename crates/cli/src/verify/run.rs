@@ -14,6 +14,9 @@ use super::{OPERATIONS_MIN, requests};
 use crate::error::CliError;
 use crate::output;
 
+/// A run with too few operations is extended up to this many times its duration.
+const EXTENSION_FACTOR: u32 = 4;
+
 /// A run in progress.
 pub(super) struct VerifyRun<'a> {
     pub client: &'a Client,
@@ -68,21 +71,29 @@ impl<'a> VerifyRun<'a> {
     /// Whether the traffic continues. A slow cluster gets up to four times as long, because a run
     /// with few operations is inconclusive.
     pub(super) fn should_continue(&self) -> bool {
-        let is_late = self.start.elapsed() >= self.args.duration.saturating_mul(4);
-        !self.is_over() || !(self.is_stopped.get() || is_late || self.has_enough_operations())
+        let is_late = self.start.elapsed() >= self.args.duration.saturating_mul(EXTENSION_FACTOR);
+        if !self.is_over() {
+            return true;
+        }
+        if self.is_stopped.get() || is_late {
+            return false;
+        }
+        !self.has_enough_operations()
     }
 
     fn has_enough_operations(&self) -> bool {
+        let writes = self.count_outcomes(|outcome| matches!(outcome, Outcome::Changed { .. }));
+        let reads = self.count_outcomes(|outcome| matches!(outcome, Outcome::Read { .. }));
+        writes >= OPERATIONS_MIN && reads >= OPERATIONS_MIN
+    }
+
+    /// The number of operations so far whose outcome satisfies `predicate`.
+    pub(super) fn count_outcomes(&self, predicate: fn(&Outcome) -> bool) -> usize {
         let history = self.history.borrow();
-        let count = |predicate: fn(&Outcome) -> bool| {
-            history
-                .operations
-                .iter()
-                .filter(|one| predicate(&one.outcome))
-                .count()
-        };
-        count(|outcome| matches!(outcome, Outcome::Changed { .. })) >= OPERATIONS_MIN
-            && count(|outcome| matches!(outcome, Outcome::Read { .. })) >= OPERATIONS_MIN
+        let operations = history.operations.iter();
+        operations
+            .filter(|operation| predicate(&operation.outcome))
+            .count()
     }
 
     /// Prints an event and adds it to the report.
@@ -121,22 +132,18 @@ impl<'a> VerifyRun<'a> {
         let reply = self.client.send_once(&node.url, &request).await;
         let return_ns = self.now_ns();
         let outcome = requests::classify_response(&action, &reply);
-        let outcome = outcome.map_err(|why| Error::InvalidResponse {
+        let outcome = outcome.map_err(|reason| Error::InvalidResponse {
             url: node.url.clone(),
-            reason: why,
+            reason,
         })?;
-        let client = client.into();
-        let name = Some(node.name.clone());
-        let result = outcome.clone();
-        let operation = Operation {
-            client,
-            node: name,
+        self.history.borrow_mut().operations.push(Operation {
+            client: client.into(),
+            node: Some(node.name.clone()),
             call_ns,
             return_ns,
             action,
-            outcome,
-        };
-        self.history.borrow_mut().operations.push(operation);
-        Ok(result)
+            outcome: outcome.clone(),
+        });
+        Ok(outcome)
     }
 }

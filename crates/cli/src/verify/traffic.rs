@@ -54,10 +54,10 @@ pub(super) async fn run_traffic(run: &VerifyRun<'_>) -> Result<Vec<String>, CliE
     let clients = join_all((0..run.args.clients).map(|number| traffic.run_client(number)));
     let workload = async {
         let (results, inconclusive) = tokio::join!(clients, faults::inject_faults(run));
-        results
-            .into_iter()
-            .collect::<Result<(), CliError>>()
-            .map(|()| inconclusive)
+        for result in results {
+            result?;
+        }
+        Ok(inconclusive)
     };
     // Ticks and signals never cancel the traffic. A signal only tells the clients to end.
     tokio::pin!(workload);
@@ -77,18 +77,10 @@ pub(super) async fn run_traffic(run: &VerifyRun<'_>) -> Result<Vec<String>, CliE
 }
 
 fn print_progress(run: &VerifyRun<'_>) {
-    let history = run.history.borrow();
-    let count = |wanted: fn(&Outcome) -> bool| {
-        history
-            .operations
-            .iter()
-            .filter(|one| wanted(&one.outcome))
-            .count()
-    };
-    let acknowledged = count(|outcome| matches!(outcome, Outcome::Changed { .. }));
-    let unknown = count(|outcome| *outcome == Outcome::Unknown);
+    let acknowledged = run.count_outcomes(|outcome| matches!(outcome, Outcome::Changed { .. }));
+    let unknown = run.count_outcomes(|outcome| *outcome == Outcome::Unknown);
     let seconds = run.start.elapsed().as_secs();
-    let requests = history.operations.len();
+    let requests = run.history.borrow().operations.len();
     output::print_stderr(&format!(
         "{seconds} s: {requests} requests, {acknowledged} writes acknowledged, {unknown} unknown"
     ));
@@ -100,7 +92,8 @@ impl Traffic<'_> {
         let period = Duration::from_secs(1) * u32::from(run.args.clients) / run.args.rate;
         let mut next_send = run.start;
         while run.should_continue() {
-            let Some(node) = run.nodes.0.get(run.random_below(run.nodes.0.len())) else {
+            let nodes = run.nodes.all();
+            let Some(node) = nodes.get(run.random_below(nodes.len())) else {
                 return Ok(());
             };
             let slot = self.pick_slot(number);
@@ -117,12 +110,13 @@ impl Traffic<'_> {
         Ok(())
     }
 
-    /// A random key among those of this client's group.
+    /// A random key among those of this client's group. The slots are dealt out in turn, so a group
+    /// has every `groups`th slot, beginning at its own number.
     fn pick_slot(&self, number: u16) -> usize {
         let group = usize::from(number) / CLIENTS_PER_KEY;
         let slots = self.slots.borrow().len();
-        let own = slots.saturating_sub(group).div_ceil(self.groups);
-        group.saturating_add(self.run.random_below(own).saturating_mul(self.groups))
+        let own_slots = slots.saturating_sub(group).div_ceil(self.groups);
+        group.saturating_add(self.run.random_below(own_slots).saturating_mul(self.groups))
     }
 
     fn pick_action(&self, slot: usize) -> Action {
@@ -152,6 +146,7 @@ impl Traffic<'_> {
                 condition,
             })
         };
+        // The width of each range is the share of that action, in percent.
         match run.random_below(100) {
             0..=34 => put(key, Condition::None),
             35..=49 => put(key, guarded),
