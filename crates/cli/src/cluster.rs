@@ -4,7 +4,7 @@ mod checks;
 
 use std::time::Duration;
 
-use bitacora_api::{Cluster, ClusterHealth, ClusterMember, Heartbeat, Objection, Plan};
+use bitacora_api::{Cluster, ClusterHealth, ClusterMember, Heartbeat, Plan};
 use bitacora_client::{Error, Method, Request, RequestKind};
 use bitacora_types::{NodeName, parse_duration};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -118,30 +118,18 @@ struct TransferArgs {
 }
 
 /// Runs the chosen subcommand.
+///
+/// # Errors
+/// Fails if a request fails, or if the cluster refuses the change.
 pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
     match args.command {
         ClusterCommand::Members(client) => members(client).await,
         ClusterCommand::OkToStop { name, client } => checks::ok_to_stop(name, &client).await,
         ClusterCommand::OkToScale { names, client } => checks::ok_to_scale(&names, &client).await,
-        ClusterCommand::Remove { name, change } => {
-            let is_sent = !change.client.curl;
-            let has_secret = is_sent && change.client.client()?.credentials().token.is_some();
-            let exit =
-                submit_change(Request::new(Method::DELETE, member_path(&name, "")), change).await?;
-            if has_secret {
-                output::print_stderr(&format!(
-                    "while {name} has the cluster secret, it can rejoin. To lock it out, rotate \
-                     the secret: `bitacora secret add`"
-                ));
-            }
-            Ok(exit)
-        }
+        ClusterCommand::Remove { name, change } => remove(&name, change).await,
         ClusterCommand::Promote { name, change } => {
-            submit_change(
-                Request::new(Method::POST, member_path(&name, "/promote")),
-                change,
-            )
-            .await
+            let request = Request::new(Method::POST, member_path(&name, "/promote"));
+            submit_change(request, change).await
         }
         ClusterCommand::Replace { old, new, change } => {
             let request = Request::new(Method::POST, member_path(&old, "/replace"));
@@ -150,11 +138,25 @@ pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
         }
         ClusterCommand::Transfer(args) => {
             let linger = args.linger.unwrap_or_default();
-            let done = transfer(args).await;
+            let result = transfer(args).await;
             tokio::time::sleep(linger).await;
-            done
+            result
         }
     }
+}
+
+async fn remove(name: &NodeName, change: MembershipChangeArgs) -> Result<Exit, CliError> {
+    let is_sent = !change.client.curl;
+    let has_secret = is_sent && change.client.client()?.credentials().token.is_some();
+    let request = Request::new(Method::DELETE, member_path(name, ""));
+    let exit = submit_change(request, change).await?;
+    if has_secret {
+        output::print_stderr(&format!(
+            "while {name} has the cluster secret, it can rejoin. To lock it out, rotate the \
+             secret: `bitacora secret add`"
+        ));
+    }
+    Ok(exit)
 }
 
 fn member_path(name: &NodeName, rest: &str) -> String {
@@ -228,22 +230,23 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let mut client = if args.if_leader {
-        args.client.single_node_client()?
-    } else {
-        args.client.client()?
-    };
-    if args.if_leader {
+
+    let client = if args.if_leader {
+        let client = args.client.single_node_client()?;
         let response = client
             .send(&Request::new(Method::GET, "/heartbeat"))
             .await?;
         let heartbeat: Heartbeat = response.json()?;
-        client = client.with_urls([response.url], args.client.timeout)?;
+        let client = client.with_urls([response.url], args.client.timeout)?;
         if heartbeat.role != "leader" {
             let reason = format!("{} is not the leader: nothing to transfer", heartbeat.node);
             return Ok(report_no_op(&reason, args.client.output));
         }
-    }
+        client
+    } else {
+        args.client.client()?
+    };
+
     let response = match client.send(&request).await {
         // The node has lost leadership since its heartbeat.
         Err(Error::Refused { problem, .. }) if args.if_leader && problem.code == "not_leader" => {
@@ -259,11 +262,8 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
             format!("done: {}", plan.change)
         }
     };
-    Ok(exit_code(&print_response(
-        &response,
-        args.client.output,
-        render,
-    )?))
+    let plan = print_response(&response, args.client.output, render)?;
+    Ok(exit_code(&plan))
 }
 
 fn report_no_op(reason: &str, format: OutputFormat) -> Exit {
@@ -306,17 +306,13 @@ fn describe_plan(plan: &Plan) -> String {
     let mut lines = vec![format!("{verdict}: {}", plan.change)];
     lines.push(format!("  before: {}", describe_health(&plan.before)));
     lines.push(format!("  after:  {}", describe_health(&plan.after)));
-    for Objection {
-        reason,
-        may_be_forced,
-    } in &plan.objections
-    {
-        let hint = if *may_be_forced {
+    for objection in &plan.objections {
+        let hint = if objection.may_be_forced {
             " (--force overrides this)"
         } else {
             ""
         };
-        lines.push(format!("  objection: {reason}{hint}"));
+        lines.push(format!("  objection: {}{hint}", objection.reason));
     }
     lines.extend(plan.notes.iter().map(|note| format!("  note: {note}")));
     lines.join("\n")
@@ -336,13 +332,13 @@ mod tests {
             "after": {"voters": ["a"], "learners": ["c"], "quorum": 1, "active_voters": 1},
         }))
         .unwrap();
-        let told = describe_plan(&plan);
+        let text = describe_plan(&plan);
         assert!(
-            told.starts_with("would be refused: node3 is removed\n"),
-            "{told}"
+            text.starts_with("would be refused: node3 is removed\n"),
+            "{text}"
         );
-        assert!(told.contains("before: voters a, b (2 responding, quorum 2, failure tolerance 0)"));
-        assert!(told.contains("objection: writes would stop (--force overrides this)"));
+        assert!(text.contains("before: voters a, b (2 responding, quorum 2, failure tolerance 0)"));
+        assert!(text.contains("objection: writes would stop (--force overrides this)"));
         let seen = |text: &str| serde_json::from_str::<Cluster>(text).unwrap();
         let own = local_view_warning(&seen(
             r#"{"served_by":"n2","leader":"n1","term":3,"view":"own"}"#,
@@ -352,8 +348,8 @@ mod tests {
             "{own}"
         );
         assert!(
-            told.contains("; learners c") && told.ends_with("note: node3 leads"),
-            "{told}"
+            text.contains("; learners c") && text.ends_with("note: node3 leads"),
+            "{text}"
         );
     }
 }

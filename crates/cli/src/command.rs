@@ -179,8 +179,12 @@ pub enum ClientCommand {
 impl ClientCommand {
     /// Runs the command, and returns its exit code.
     ///
-    /// The future is boxed, because Rust compiles an `async fn` in the crate that awaits it, and the
-    /// crate of the node is optimised for speed.
+    /// The future is boxed, because Rust compiles an `async fn` in the crate that awaits it, and
+    /// the crate of the node is optimised for speed.
+    ///
+    /// # Errors
+    /// The future fails with the error of the command, which [`CliError::exit_code`] maps to an
+    /// exit code.
     pub fn run(self) -> LocalBoxFuture<'static, Result<Exit, CliError>> {
         Box::pin(self.dispatch())
     }

@@ -3,7 +3,7 @@
 
 use std::env::var_os;
 use std::fs::DirBuilder;
-use std::io::{self};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -39,13 +39,18 @@ pub(super) fn urls_or_default(mut urls: Vec<String>) -> Vec<String> {
 
 /// The directory of the login.
 pub(super) fn config_dir() -> Option<PathBuf> {
-    let variable = |name| {
-        var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
+    let base = match path_from_env("XDG_CONFIG_HOME") {
+        Some(dir) => dir,
+        None => path_from_env("HOME")?.join(".config"),
     };
-    let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
-    Some(config?.join("bitacora"))
+    Some(base.join("bitacora"))
+}
+
+/// The path in an environment variable. An empty one counts as not set.
+fn path_from_env(name: &str) -> Option<PathBuf> {
+    var_os(name)
+        .filter(|value| !value.is_empty())
+        .map(PathBuf::from)
 }
 
 impl SavedLogin {
@@ -71,6 +76,7 @@ impl SavedLogin {
         let Some(file) = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE)) else {
             return Ok(None);
         };
+        // Usually there is no such file. One that this user cannot read counts as no login too.
         let Ok(bytes) = read_file(&file) else {
             return Ok(None);
         };
@@ -109,10 +115,8 @@ pub(super) fn resolve_urls_and_credentials(
         .filter(|url| !url.is_empty())
         .cloned()
         .collect();
-    let from_node_secret = || match var_os(CLUSTER_SECRET_ENV).filter(|file| !file.is_empty()) {
-        Some(file) => {
-            admin_credentials(Path::new(&file)).map_err(|reason| Error::NotSent(reason.to_string()))
-        }
+    let from_node_secret = || match path_from_env(CLUSTER_SECRET_ENV) {
+        Some(file) => admin_credentials(&file).map_err(|reason| Error::NotSent(reason.to_string())),
         None => Ok(Credentials::default()),
     };
     merge_sources(
@@ -123,6 +127,9 @@ pub(super) fn resolve_urls_and_credentials(
     )
 }
 
+/// Combines the sources of credentials. The environment has precedence. The rest comes from the
+/// login if it was made for the `named` nodes, and otherwise from the cluster secret of a local
+/// node.
 fn merge_sources(
     named: Vec<String>,
     from_env: Credentials,
@@ -130,17 +137,15 @@ fn merge_sources(
     from_node_secret: impl FnOnce() -> Result<Credentials, Error>,
 ) -> Result<(Vec<String>, Credentials), Error> {
     let from_login = login.and_then(|login| Some((login.urls_for(&named)?, login)));
-    let (urls, other) = match from_login {
+    let (urls, fallback) = match from_login {
         Some((urls, SavedLogin { token, ca, .. })) => (urls, Credentials { token, ca }),
         None => (urls_or_default(named), from_node_secret()?),
     };
-    Ok((
-        urls,
-        Credentials {
-            token: from_env.token.or(other.token),
-            ca: from_env.ca.or(other.ca),
-        },
-    ))
+    let credentials = Credentials {
+        token: from_env.token.or(fallback.token),
+        ca: from_env.ca.or(fallback.ca),
+    };
+    Ok((urls, credentials))
 }
 
 /// The admin token and the CA of the secret in a file.

@@ -24,6 +24,9 @@ pub enum BodySource {
 
 impl BodySource {
     /// Reads the body.
+    ///
+    /// # Errors
+    /// Fails if the file or stdin cannot be read, or has more bytes than a node accepts.
     pub fn read(self) -> Result<Bytes, CliError> {
         match self {
             Self::Inline(bytes) => Ok(bytes),
@@ -42,12 +45,12 @@ impl BodySource {
 
 fn read_body(source: std::io::Result<impl Read>, name: &str) -> Result<Bytes, CliError> {
     let mut bytes = Vec::new();
-    let read = source.and_then(|source| source.take(BODY_MAX_BYTES + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| CliError::io(format!("cannot read {name}"), error))? as u64
-        > BODY_MAX_BYTES
-    {
-        let limit = format!("{name} has more than {BODY_MAX_BYTES} bytes, which no node accepts");
-        return Err(CliError::Other(limit));
+    source
+        .and_then(|source| source.take(BODY_MAX_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| CliError::io(format!("cannot read {name}"), error))?;
+    if bytes.len() as u64 > BODY_MAX_BYTES {
+        let reason = format!("{name} has more than {BODY_MAX_BYTES} bytes, which no node accepts");
+        return Err(CliError::Other(reason));
     }
     Ok(bytes.into())
 }
@@ -58,8 +61,10 @@ pub fn curl_command(request: &Request, client: &Client) -> String {
     curl_command_with_body(request, body.as_ref(), client)
 }
 
-/// The command for a request. A body in a file or on stdin is named and not read. Variables stand
-/// for the token and the CA. Other users see the arguments of a process, but curl hides this one.
+/// The command for a request. A body in a file or on stdin is named and not read.
+///
+/// Variables stand for the token and the CA. Other users can see the arguments of a process, but
+/// curl hides that of `--oauth2-bearer`.
 pub fn curl_command_with_body(
     request: &Request,
     body: Option<&BodySource>,
@@ -74,11 +79,11 @@ pub fn curl_command_with_body(
         words.push(r#"--oauth2-bearer "$BITACORA_TOKEN""#.to_owned());
     }
     // Event streams are endless, so curl must not buffer them.
-    if request
+    let is_event_stream = request
         .headers
         .iter()
-        .any(|(_, value)| value == "text/event-stream")
-    {
+        .any(|(_, value)| value == "text/event-stream");
+    if is_event_stream {
         words.push("-N".to_owned());
     }
     if request.method != Method::GET {
@@ -87,23 +92,24 @@ pub fn curl_command_with_body(
     for (name, value) in &request.headers {
         words.push(format!("-H {}", shell_quote(&format!("{name}: {value}"))));
     }
-    words.extend(body.map(|body| match body {
-        BodySource::Inline(bytes) => {
-            format!(
-                "--data-raw {}",
-                shell_quote(&String::from_utf8_lossy(bytes))
-            )
-        }
-        BodySource::File(path) => {
-            format!(
-                "--data-binary {}",
-                shell_quote(&format!("@{}", path.display()))
-            )
-        }
-        BodySource::Stdin => "--data-binary @-".to_owned(),
-    }));
+    words.extend(body.map(body_option));
     words.push(shell_quote(&format!("{node}{}", request.target())));
     words.join(" ")
+}
+
+/// The option with which curl sends this body.
+fn body_option(body: &BodySource) -> String {
+    match body {
+        BodySource::Inline(bytes) => {
+            let text = String::from_utf8_lossy(bytes);
+            format!("--data-raw {}", shell_quote(&text))
+        }
+        BodySource::File(path) => {
+            let reference = format!("@{}", path.display());
+            format!("--data-binary {}", shell_quote(&reference))
+        }
+        BodySource::Stdin => "--data-binary @-".to_owned(),
+    }
 }
 
 #[cfg(test)]

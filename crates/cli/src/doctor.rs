@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bitacora_api::{Diagnosis, Finding, Severity};
 use bitacora_client::tools::{group_by_cause, is_explicit_node_list};
-use bitacora_client::{Client, Error, Method, Request};
+use bitacora_client::{Client, Error, Method, Request, Response};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
@@ -34,6 +34,9 @@ pub fn short_default_timeout(timeout: clap::Arg) -> clap::Arg {
 }
 
 /// Prints the diagnosis with the next step for each problem.
+///
+/// # Errors
+/// Fails like [`run_diagnosis`].
 pub async fn doctor(args: ClientArgs) -> Result<Exit, CliError> {
     run_diagnosis(
         &args,
@@ -45,6 +48,10 @@ pub async fn doctor(args: ClientArgs) -> Result<Exit, CliError> {
 
 /// Queries all nodes and prints the best-informed diagnosis. The formatter also receives the
 /// queried URLs. Reports nodes that did not respond or belong to another cluster.
+///
+/// # Errors
+/// Fails if the URLs or the credentials are invalid, or if a node denies access and none returns a
+/// diagnosis. If no node responds, that is reported through the exit code instead.
 pub async fn run_diagnosis(
     args: &ClientArgs,
     render: impl Fn(&Diagnosis, &[String]) -> String,
@@ -56,47 +63,78 @@ pub async fn run_diagnosis(
         return Ok(exit_code);
     }
     let client = args.client()?;
-    let (mut views, unresponsive) = query_all_nodes(&client, &request, args.timeout).await?;
-    let Some((diagnosis, text)) = take_best_diagnosis(&mut views) else {
+    let QueryResults {
+        mut views,
+        unresponsive,
+    } = query_all_nodes(&client, &request, args.timeout).await?;
+    let Some(NodeView { diagnosis, json }) = take_best_diagnosis(&mut views) else {
         report_no_diagnosis(&unresponsive.join("\n  "), args.output);
         return Ok(exit_code(&Diagnosis::default()));
     };
+
     // Not every default URL has a node. A member that is silent has a finding anyway.
-    for one in unresponsive
-        .iter()
-        .filter(|_| is_explicit_node_list(client.urls()))
-    {
-        output::print_stderr(&format!("no diagnosis from {one}"));
+    if is_explicit_node_list(client.urls()) {
+        for nodes in &unresponsive {
+            output::print_stderr(&format!("no diagnosis from {nodes}"));
+        }
     }
-    views.retain(|(view, _)| view.cluster_id != diagnosis.cluster_id);
-    for (
-        Diagnosis {
-            served_by,
-            cluster_id,
-            status,
-            ..
-        },
-        _,
-    ) in &views
-    {
-        let cluster = if cluster_id.is_empty() {
-            "none"
-        } else {
-            cluster_id
-        };
-        output::print_stderr(&format!(
-            "bitacora: warning: {served_by} belongs to another cluster, {cluster}, whose status is \
-             {status}. This report does not cover it: query it separately"
-        ));
+    let mut has_other_cluster = false;
+    for view in &views {
+        if view.diagnosis.cluster_id != diagnosis.cluster_id {
+            warn_of_other_cluster(&view.diagnosis);
+            has_other_cluster = true;
+        }
     }
+
     match args.output {
-        OutputFormat::Json => output::print_line(&text),
+        OutputFormat::Json => output::print_line(&json),
         OutputFormat::Table => output::print_message(&render(&diagnosis, client.urls())),
     };
     Ok(match exit_code(&diagnosis) {
-        Exit::Ok if !views.is_empty() => Exit::Error,
+        Exit::Ok if has_other_cluster => Exit::Error,
         exit_code => exit_code,
     })
+}
+
+fn warn_of_other_cluster(diagnosis: &Diagnosis) {
+    let Diagnosis {
+        served_by,
+        cluster_id,
+        status,
+        ..
+    } = diagnosis;
+    let cluster = if cluster_id.is_empty() {
+        "none"
+    } else {
+        cluster_id
+    };
+    output::print_stderr(&format!(
+        "bitacora: warning: {served_by} belongs to another cluster, {cluster}, whose status is \
+         {status}. This report does not cover it: query it separately"
+    ));
+}
+
+/// The diagnosis of one node.
+struct NodeView {
+    diagnosis: Diagnosis,
+    /// The document as the node has sent it.
+    json: String,
+}
+
+impl NodeView {
+    fn parse(response: &Response) -> Result<Self, Error> {
+        Ok(Self {
+            diagnosis: response.json()?,
+            json: response.text().trim_end().to_owned(),
+        })
+    }
+}
+
+/// The result of asking all nodes for their diagnosis.
+struct QueryResults {
+    views: Vec<NodeView>,
+    /// The nodes that sent no diagnosis: one line for each cause, with their URLs.
+    unresponsive: Vec<String>,
 }
 
 /// The diagnosis of each node, and why the other nodes sent none. Does not wait for a node that
@@ -105,7 +143,7 @@ async fn query_all_nodes(
     client: &Client,
     request: &Request,
     timeout: Duration,
-) -> Result<NodeDiagnoses, Error> {
+) -> Result<QueryResults, Error> {
     let query = async |url: String| {
         let client = client.with_urls([&url], timeout);
         let response = async { client?.send(request).await };
@@ -122,36 +160,42 @@ async fn query_all_nodes(
     // Each request has its own, shorter deadline.
     let mut deadline = Instant::now() + Duration::from_mins(1);
     while let Ok(Some((url, response))) = timeout_at(deadline, pending.next()).await {
-        match response.and_then(|response| Ok((response.json::<Diagnosis>()?, response.text()))) {
-            Ok((view, text)) => {
+        match response.and_then(|response| NodeView::parse(&response)) {
+            Ok(view) => {
                 unresponsive.remove(&url);
-                if view.leader.is_some() {
+                if view.diagnosis.leader.is_some() {
                     deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
                 }
-                views.push((view, text.trim_end().to_owned()));
+                views.push(view);
             }
             Err(error) => {
                 unresponsive.insert(url, error.summary());
-                denied = denied.or(Some(error).filter(is_denied));
+                if denied.is_none() && is_denied(&error) {
+                    denied = Some(error);
+                }
             }
         }
     }
-    if let Some(error) = denied.filter(|_| views.is_empty()) {
+
+    if let Some(error) = denied
+        && views.is_empty()
+    {
         return Err(error);
     }
     let unresponsive = group_by_cause(unresponsive)
         .into_iter()
-        .map(|(urls, why)| format!("{urls}: {why}"));
-    Ok((views, unresponsive.collect()))
+        .map(|(urls, reason)| format!("{urls}: {reason}"))
+        .collect();
+    Ok(QueryResults {
+        views,
+        unresponsive,
+    })
 }
-
-/// Diagnoses with their texts, and the nodes that sent none.
-type NodeDiagnoses = (Vec<(Diagnosis, String)>, Vec<String>);
 
 /// The diagnosis of the leader in the newest term. A node that is cut off knows no leader, or one
 /// of an older term.
-fn take_best_diagnosis(views: &mut Vec<(Diagnosis, String)>) -> Option<(Diagnosis, String)> {
-    views.sort_by_key(|(view, _)| (view.leader.is_some(), view.term));
+fn take_best_diagnosis(views: &mut Vec<NodeView>) -> Option<NodeView> {
+    views.sort_by_key(|view| (view.diagnosis.leader.is_some(), view.diagnosis.term));
     views.pop()
 }
 
@@ -187,28 +231,26 @@ fn exit_code(status: Severity) -> Exit {
 }
 
 /// The first line: the status and the leader.
-pub fn format_heading(
-    Diagnosis {
+pub fn format_heading(diagnosis: &Diagnosis) -> String {
+    let Diagnosis {
         status,
         served_by,
         leader,
         term,
         ..
-    }: &Diagnosis,
-) -> String {
+    } = diagnosis;
     let leader = leader.as_deref().unwrap_or("no node");
     format!("{status}: {leader} leads in term {term}, according to {served_by}")
 }
 
 /// A finding, without the next step.
-pub fn format_finding(
-    Finding {
+pub fn format_finding(finding: &Finding) -> String {
+    let Finding {
         severity,
         node,
         message,
         ..
-    }: &Finding,
-) -> String {
+    } = finding;
     let node = node
         .as_ref()
         .map(|node| format!("{node}: "))
@@ -218,10 +260,10 @@ pub fn format_finding(
 
 fn format_diagnosis(diagnosis: &Diagnosis) -> String {
     let mut lines = vec![format_heading(diagnosis)];
-    for found in &diagnosis.findings {
-        lines.push(format_finding(found));
-        if found.severity != Severity::Ok {
-            lines.push(format!("            next: {}", found.action));
+    for finding in &diagnosis.findings {
+        lines.push(format_finding(finding));
+        if finding.severity != Severity::Ok {
+            lines.push(format!("            next: {}", finding.action));
         }
     }
     lines.join("\n")
@@ -258,17 +300,18 @@ mod tests {
         let view = |served_by: &str, leader: Option<&str>, term| {
             let served_by = served_by.to_owned();
             let leader = leader.map(str::to_owned);
-            (
-                Diagnosis {
+            NodeView {
+                diagnosis: Diagnosis {
                     served_by,
                     leader,
                     term,
                     ..Diagnosis::default()
                 },
-                String::new(),
-            )
+                json: String::new(),
+            }
         };
-        let chosen = |mut views| take_best_diagnosis(&mut views).map(|(view, _)| view.served_by);
+        let chosen =
+            |mut views| take_best_diagnosis(&mut views).map(|view| view.diagnosis.served_by);
         let cut_off = || view("n1", None, 9);
         let old = || view("n2", Some("n2"), 4);
         let new = || view("n3", Some("n3"), 5);

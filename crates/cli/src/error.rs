@@ -98,7 +98,9 @@ impl CliError {
             Self::Other(_) => "failed",
         };
         let mut document = json!({"code": code, "detail": self.to_string()});
-        if let (Some(outcome), Some(fields)) = (self.outcome(), document.as_object_mut()) {
+        if let Some(outcome) = self.outcome()
+            && let Some(fields) = document.as_object_mut()
+        {
             fields.insert("outcome".to_owned(), json!(outcome));
         }
         document.to_string()
@@ -108,12 +110,15 @@ impl CliError {
     pub fn exit_code(&self) -> Exit {
         match self {
             Self::Request(Error::Refused { problem, .. })
-                if ["key_not_found", "record_not_found"].contains(&&*problem.code) =>
+                if matches!(problem.code.as_str(), "key_not_found" | "record_not_found") =>
             {
                 Exit::NotFound
             }
             Self::Request(Error::Refused { problem, .. })
-                if ["precondition_failed", "undo_refused"].contains(&&*problem.code) =>
+                if matches!(
+                    problem.code.as_str(),
+                    "precondition_failed" | "undo_refused"
+                ) =>
             {
                 Exit::ConditionFailed
             }

@@ -64,12 +64,11 @@ impl Exit {
 
     /// The exit code of another process, as a shell reports it.
     pub fn from_exit_status(status: ExitStatus) -> Self {
-        let signal = || {
-            status
-                .signal()
-                .map_or(1, |signal| signal.saturating_add(128))
+        let code = match (status.code(), status.signal()) {
+            (Some(code), _) => code,
+            (None, Some(signal)) => signal.saturating_add(128),
+            (None, None) => 1,
         };
-        let code = status.code().unwrap_or_else(signal);
         if code == 0 {
             Self::Ok
         } else {
@@ -95,6 +94,9 @@ impl From<StopSignal> for Exit {
 
 /// Runs a long command until a stop signal arrives, then drops its resources, such as a temporary
 /// file. PID 1 of a container terminates only this way.
+///
+/// # Errors
+/// Returns the error of `command`.
 pub async fn run_until_signal<E>(
     command: impl Future<Output = Result<Exit, E>>,
 ) -> Result<Exit, E> {

@@ -24,7 +24,7 @@ pub(super) const VERSION: u64 = 1;
 /// The last line. Without it, an export is incomplete.
 pub(super) const END_LINE: &str = r#"{"end":true}"#;
 
-/// Each print flushes stdout.
+/// Lines are printed in chunks of this size, because each print flushes stdout.
 const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 
 /// `bitacora export`.
@@ -46,7 +46,7 @@ pub(super) struct Header {
     pub cluster_id: String,
     pub index: u64,
     pub prefix: String,
-    /// It has only some of the keys with this prefix.
+    /// Whether the export has only some of the keys with this prefix.
     #[serde(
         rename = "partial",
         default,
@@ -74,14 +74,14 @@ pub(super) struct KeyLine {
     /// The TTL of the lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// `ttl=` has created the lease for this key.
+    /// Whether `ttl=` has created the lease for this key.
     #[serde(
         rename = "implicit",
         default,
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub is_implicit: bool,
-    /// Only of a key that was just read from a node.
+    /// The index of the last change. Only a key that was just read from a node has one.
     #[serde(skip)]
     pub modify_index: Option<u64>,
 }
@@ -91,7 +91,7 @@ pub(super) struct Entry {
     pub key: Key,
     pub value: Value,
     pub expiry: Expiry,
-    /// The same, to show it.
+    /// The key and the value in the form from which they are displayed.
     pub item: Item,
 }
 
@@ -130,16 +130,10 @@ impl Entry {
 
 impl KeyLine {
     fn new(item: Item, page: &Page) -> Self {
+        let lease = item.lease.as_ref();
         Self {
-            ttl_ms: item
-                .lease
-                .as_ref()
-                .and_then(|lease| page.lease_ttls_ms.get(lease))
-                .copied(),
-            is_implicit: item
-                .lease
-                .as_ref()
-                .is_some_and(|it| page.implicit_leases.contains(it)),
+            ttl_ms: lease.and_then(|id| page.lease_ttls_ms.get(id)).copied(),
+            is_implicit: lease.is_some_and(|id| page.implicit_leases.contains(id)),
             key: item.key_base64.is_none().then_some(item.key),
             key_base64: item.key_base64,
             value: item.value,
@@ -154,7 +148,7 @@ impl KeyLine {
         decode_field("key", self.key.clone(), self.key_base64.clone())
     }
 
-    /// The error says which field is not valid.
+    /// Validates the line. The error says which field is not valid.
     pub(super) fn decode(self) -> Result<Entry, String> {
         let key = Key::new(self.key_bytes()?)?;
         let bytes = decode_field("value", self.value.clone(), self.value_base64.clone())?;
@@ -189,7 +183,9 @@ impl KeyLine {
 
 /// A key in base64, as [`format_key`] shows it.
 pub(super) fn display_key(base64: &str) -> String {
-    let item = match String::from_utf8(BASE64.decode(base64).unwrap_or_default()) {
+    // The planner has encoded this key itself, so it can be decoded.
+    let bytes = BASE64.decode(base64).unwrap_or_default();
+    let item = match String::from_utf8(bytes) {
         Ok(key) => Item {
             key,
             ..Item::default()
@@ -212,7 +208,7 @@ fn decode_field(
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(text)) => BASE64
             .decode(text)
-            .map_err(|why| format!("{name}_base64: {why}")),
+            .map_err(|error| format!("{name}_base64: {error}")),
         _ => Err(format!("expected either {name} or {name}_base64")),
     }
 }
@@ -227,13 +223,15 @@ pub(super) struct KeyReader<'a> {
     at: Option<String>,
     is_selected: KeyFilter,
     lines: VecDeque<KeyLine>,
-    /// Both are known after the first page.
+    /// The id of the cluster, which is known after the first page.
     cluster_id: String,
+    /// The index at which all keys are read, which is known after the first page.
     index: u64,
 }
 
 impl<'a> KeyReader<'a> {
-    /// Without `at`, it reads the current keys.
+    /// A reader for the keys of `lists`, as they were at `at`. Without `at`, it reads the current
+    /// keys.
     pub(super) fn new(client: &'a Client, lists: Vec<Request>, at: Option<String>) -> Self {
         Self {
             client,
@@ -265,12 +263,12 @@ impl<'a> KeyReader<'a> {
         Ok(self.lines.pop_front())
     }
 
-    /// Call [`Self::next`] first.
+    /// The id of the cluster. It is empty until [`Self::next`] has been called.
     pub(super) fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
 
-    /// Call [`Self::next`] first.
+    /// The header for an export of these keys. Call [`Self::next`] first.
     pub(super) fn header(&self, prefix: String) -> Header {
         Header {
             format: FORMAT.to_owned(),
@@ -311,16 +309,19 @@ impl<'a> KeyReader<'a> {
 }
 
 /// Prints an export to stdout.
+///
+/// # Errors
+/// Fails if a page of keys cannot be read. The output then lacks its last line, so that `import`
+/// refuses it.
 pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     let prefix = args.prefix.unwrap_or_default();
     let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&prefix));
     let list = list.timeout(args.client.timeout);
-    if let Some(exit) = args
-        .client
-        .print_curl_if_requested(&list.clone().query("at", args.at.as_ref()))?
-    {
+    let first_page = list.clone().query("at", args.at.as_ref());
+    if let Some(exit) = args.client.print_curl_if_requested(&first_page)? {
         return Ok(exit);
     }
+
     let client = args.client.client()?;
     let mut reader = KeyReader::new(&client, vec![list], args.at);
     // On a terminal, the lines themselves show the progress.
@@ -331,10 +332,11 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     let mut keys = 0_u64;
     while let Some(line) = next {
         text.push_str(&to_line(&line));
-        if text.len() >= OUTPUT_BUFFER_BYTES
-            && !output::print_bytes(std::mem::take(&mut text).as_bytes())
-        {
-            return Ok(Exit::Ok);
+        if text.len() >= OUTPUT_BUFFER_BYTES {
+            if !output::print_bytes(text.as_bytes()) {
+                return Ok(Exit::Ok);
+            }
+            text.clear();
         }
         keys += 1;
         if let Some(progress) = &mut progress {
@@ -343,6 +345,7 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
         next = reader.next().await?;
     }
     drop(progress);
+
     if !output::print_bytes(text.as_bytes()) {
         return Ok(Exit::Ok);
     }
@@ -351,6 +354,8 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
+/// A header or a key as one line of an export.
 pub(super) fn to_line(document: &impl Serialize) -> String {
+    // These documents have only strings, numbers and flags, so serializing them cannot fail.
     serde_json::to_string(document).unwrap_or_default() + "\n"
 }

@@ -90,12 +90,16 @@ enum FaultCommand {
 }
 
 /// Injects, lists or clears faults.
+///
+/// # Errors
+/// Fails if the node is not named, is not a member or does not respond, or if it refuses the
+/// request.
 pub async fn fault(args: FaultArgs) -> Result<Exit, CliError> {
     let client = args.client.client()?;
     match &args.node {
         Some(node) => {
-            let done = run_on_node(&args, &client, node).await;
-            done.map_err(|failure| add_pause_hint(args.what, node, failure))
+            let result = run_on_node(&args, &client, node).await;
+            result.map_err(|failure| add_pause_hint(args.what, node, failure))
         }
         None if args.what == FaultCommand::List => list_all(&args.client, &client).await,
         None => Err(CliError::Usage(
@@ -105,24 +109,27 @@ pub async fn fault(args: FaultArgs) -> Result<Exit, CliError> {
 }
 
 async fn run_on_node(args: &FaultArgs, client: &Client, node: &str) -> Result<Exit, CliError> {
-    let at = client.with_urls([resolve_node_url(client, node).await?], args.client.timeout)?;
+    let url = resolve_node_url(client, node).await?;
+    let node_client = client.with_urls([url], args.client.timeout)?;
     let request = request(args);
     if args.client.curl {
-        output::print_line(&curl_command(&request, &at));
+        output::print_line(&curl_command(&request, &node_client));
         return Ok(Exit::Ok);
     }
     let render = |faults: &FaultList| output::with_invocation_path(&format_faults(faults));
-    print_response(&at.send(&request).await?, args.client.output, render)?;
+    let response = node_client.send(&request).await?;
+    print_response(&response, args.client.output, render)?;
     Ok(Exit::Ok)
 }
 
-/// A paused process receives nothing, so it cannot be told to end the pause.
+/// Explains why `heal` may have got no response: a paused process receives nothing, so it cannot be
+/// told to end the pause.
 fn add_pause_hint(command: FaultCommand, node: &str, failure: CliError) -> CliError {
     let is_silent = match &failure {
         CliError::Request(Error::ConnectionLost { .. }) => true,
-        CliError::Request(Error::Unreachable {
-            attempts: tries, ..
-        }) => tries.iter().any(|(_, no_reply)| no_reply.sent),
+        CliError::Request(Error::Unreachable { attempts, .. }) => {
+            attempts.iter().any(|(_, error)| error.sent)
+        }
         _ => false,
     };
     if command != FaultCommand::Heal || !is_silent {
@@ -170,15 +177,18 @@ async fn resolve_node_url(client: &Client, node: &str) -> Result<String, CliErro
         node
     };
     let mut urls = resolve_member_urls(client, &cluster).await;
-    urls.remove(name).ok_or_else(|| {
-        if cluster.members.iter().any(|it| it.name == name) {
-            return CliError::Other(format!("{name} does not respond; see `bitacora status`"));
-        }
-        let names = urls.into_keys().collect::<Vec<_>>().join(", ");
-        CliError::Usage(format!(
-            "no member is called {name}: use {names}, or `leader` for the current leader"
-        ))
-    })
+    if let Some(url) = urls.remove(name) {
+        return Ok(url);
+    }
+    if cluster.members.iter().any(|member| member.name == name) {
+        return Err(CliError::Other(format!(
+            "{name} does not respond; see `bitacora status`"
+        )));
+    }
+    let names = urls.into_keys().collect::<Vec<_>>().join(", ");
+    Err(CliError::Usage(format!(
+        "no member is called {name}: use {names}, or `leader` for the current leader"
+    )))
 }
 
 async fn list_all(args: &ClientArgs, client: &Client) -> Result<Exit, CliError> {
@@ -190,14 +200,14 @@ async fn list_all(args: &ClientArgs, client: &Client) -> Result<Exit, CliError> 
     let mut exit = Exit::Ok;
     for (name, url) in resolve_member_urls(client, &cluster).await {
         let response = client.with_urls([url], args.timeout)?.send(&request).await;
-        let Err(error) =
-            response.and_then(|response| print_response(&response, args.output, format_faults))
-        else {
+        let printed =
+            response.and_then(|response| print_response(&response, args.output, format_faults));
+        let Err(error) = printed else {
             continue;
         };
         if args.output == OutputFormat::Json {
-            let why = error.to_string();
-            output::print_line(&json!({"node": name, "active": null, "reason": why}).to_string());
+            let document = json!({"node": name, "active": null, "reason": error.to_string()});
+            output::print_line(&document.to_string());
         }
         output::print_stderr(&format!("{name}: {}", error.summary()));
         exit = Exit::Error;

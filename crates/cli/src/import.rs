@@ -45,11 +45,15 @@ pub struct ImportArgs {
 struct Export {
     header: Header,
     lines: Spool<KeyLine>,
-    /// People edit exports, so the lines may be in any order.
+    /// Where each key is in `lines`. People edit exports, so the lines may be in any order.
     offsets: BTreeMap<Key, Offset>,
 }
 
 /// Imports an export.
+///
+/// # Errors
+/// Fails before any write if the export cannot be read, is invalid or incomplete, or does not allow
+/// `--prune`. If a request or a temporary file fails later, some keys may have been written.
 pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
     if args.client.curl {
         let reason = "an import takes many requests, so there is no curl command for it";
@@ -64,6 +68,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         mut lines,
         offsets,
     } = export;
+
     let client = args.message.add_to_client(args.client.client()?);
     let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&header.prefix));
     let current = KeyReader::new(&client, vec![list.timeout(args.client.timeout)], None);
@@ -76,6 +81,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, CliError> {
         plan.summary.print(args.client.output, "dry run: ");
         return Ok(Exit::Ok);
     }
+
     let mut writer = Writer::new(&client, args.client.timeout, &plan);
     let written = writer.write_in_batches(&mut plan).await;
     let summary = writer.summary;
@@ -154,30 +160,32 @@ fn read_export(file: &Path) -> Result<Export, CliError> {
     } else {
         let failed = |error| CliError::io(format!("cannot read {name}"), error);
         let file = File::open(file).map_err(failed)?;
-        let length = file.metadata().ok().map(|it| it.len());
-        parse_export(BufReader::new(
-            Progress::bytes("reading", length).wrap_read(file),
-        ))
+        // The length is only for the progress bar, which also works without it.
+        let length = file.metadata().ok().map(|metadata| metadata.len());
+        let reader = Progress::bytes("reading", length).wrap_read(file);
+        parse_export(BufReader::new(reader))
     };
     parsed.map_err(|reason| CliError::Other(format!("{name}: {reason}. Nothing was imported")))
 }
 
 fn parse_export(reader: impl BufRead) -> Result<Export, String> {
     let mut lines = reader.lines().zip(1_u64..);
-    let first = lines
-        .next()
-        .and_then(|(line, _)| line.ok())
-        .unwrap_or_default();
-    let header = serde_json::from_str(&first)
-        .ok()
-        .filter(|it: &Header| it.format == FORMAT);
-    let header = header.ok_or("this is not the output of `bitacora export`")?;
+    // Input whose first line cannot be read as text is no export either.
+    let first = match lines.next() {
+        Some((Ok(line), _)) => line,
+        _ => String::new(),
+    };
+    let header = match serde_json::from_str::<Header>(&first) {
+        Ok(header) if header.format == FORMAT => header,
+        _ => return Err("this is not the output of `bitacora export`".to_owned()),
+    };
     if header.version != VERSION {
         return Err(format!(
             "the export has version {}: use a newer release",
             header.version
         ));
     }
+
     let mut export = Export {
         header,
         lines: Spool::new(),

@@ -24,6 +24,8 @@ pub(super) const AT_HELP: &str = "Read an earlier state: after a log index, this
                                   on a date in UTC, or at a time (2026-12-31T23:59:00Z)";
 /// The value of options like `--at`.
 pub(super) const MOMENT: &str = "INDEX|AGE|TIME";
+/// A list or a watch shows this many characters of each value.
+pub(super) const VALUE_CHARS_SHOWN: usize = 60;
 
 /// The body of a write. It has no default, so a variable that is not set overwrites nothing.
 #[derive(Debug, clap::Args)]
@@ -209,6 +211,9 @@ impl Consistency {
 }
 
 /// Sets a key.
+///
+/// # Errors
+/// Fails if the key cannot be in a URL, if the value cannot be read, or if the write fails.
 pub async fn put(args: PutArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::PUT, checked_key_path(&args.key)?)
         .header("If-Match", args.if_match.map(etag))
@@ -223,32 +228,40 @@ pub async fn put(args: PutArgs) -> Result<Exit, CliError> {
 }
 
 /// Deletes a key, or the keys with a prefix.
+///
+/// # Errors
+/// Fails if the key cannot be in a URL, or if the write fails.
 pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
-    if let Some(key) = &args.key {
-        let request = Request::new(Method::DELETE, checked_key_path(key)?);
-        let request = request.header("If-Match", args.if_match.map(etag));
-        args.write.send(request, None, describe_receipt).await?;
-        return Ok(Exit::Ok);
-    }
-    let prefix = args.prefix.unwrap_or_default();
-    let body = serde_json::json!({"then": [{"op": "delete", "prefix": prefix}]}).to_string();
-    let count = |receipt: &Receipt| match receipt.effect.results.as_deref()? {
-        [OperationResult::Delete { deleted }] => *deleted,
-        _ => None,
+    let Some(key) = &args.key else {
+        return delete_prefix(&args).await;
     };
-    let describe = |receipt: &Receipt| format!("{} keys deleted", or_dash(count(receipt)));
-    let body = Some(BodySource::Inline(body.into()));
+    let request = Request::new(Method::DELETE, checked_key_path(key)?)
+        .header("If-Match", args.if_match.map(etag));
+    args.write.send(request, None, describe_receipt).await?;
+    Ok(Exit::Ok)
+}
+
+/// Deletes the keys of `--prefix` or `--all`, and prints the command that brings them back.
+async fn delete_prefix(args: &DelArgs) -> Result<Exit, CliError> {
+    let prefix = args.prefix.as_deref().unwrap_or_default();
+    let transaction = json!({"then": [{"op": "delete", "prefix": prefix}]});
+    let body = BodySource::Inline(transaction.to_string().into());
+    let describe =
+        |receipt: &Receipt| Some(format!("{} keys deleted", or_dash(deleted_count(receipt))));
     let receipt = args
         .write
-        .send(json_request("/v1/txn"), body, |it| Some(describe(it)))
+        .send(json_request("/v1/txn"), Some(body), describe)
         .await?;
-    if let Some(receipt) = receipt.filter(|receipt| count(receipt) != Some(0)) {
+
+    if let Some(receipt) = receipt
+        && deleted_count(&receipt) != Some(0)
+    {
         let before = receipt.index.saturating_sub(1);
         let urls = args.write.client.url_option();
         let keys = if args.all {
             "--all".to_owned()
         } else {
-            format!("--prefix={}", shell_quote(&prefix))
+            format!("--prefix={}", shell_quote(prefix))
         };
         output::print_stderr(&format!(
             "to undo: bitacora rollback --to {before}{urls} {keys}"
@@ -257,31 +270,34 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
+/// The number of keys that a transaction with one delete has removed.
+fn deleted_count(receipt: &Receipt) -> Option<u64> {
+    match receipt.effect.results.as_deref()? {
+        [OperationResult::Delete { deleted }] => *deleted,
+        _ => None,
+    }
+}
+
 /// Sends a JSON object that changes several keys in one entry of the log.
+///
+/// # Errors
+/// Fails if the body cannot be read, or if the write fails. A condition that does not hold only
+/// changes the exit code.
 pub async fn send_json_write(path: &str, args: JsonWriteArgs) -> Result<Exit, CliError> {
-    let receipt = args
-        .write
-        .send(json_request(path), Some(args.body.into()), describe_receipt);
-    let Some(Receipt {
-        effect: Effect {
-            succeeded, results, ..
-        },
-        ..
-    }) = receipt.await?
-    else {
+    let JsonWriteArgs { body, write } = args;
+    let receipt = write
+        .send(json_request(path), Some(body.into()), describe_receipt)
+        .await?;
+    let Some(Receipt { effect, .. }) = receipt else {
         return Ok(Exit::Ok);
     };
-    for result in results
-        .iter()
-        .flatten()
-        .filter(|_| args.write.client.output == OutputFormat::Table)
-    {
-        output::print_line(&format!(
-            "  {}",
-            escape_and_truncate(&json!(result).to_string(), usize::MAX)
-        ));
+    if write.client.output == OutputFormat::Table {
+        for result in effect.results.iter().flatten() {
+            let text = output::escape(&json!(result).to_string());
+            output::print_line(&format!("  {text}"));
+        }
     }
-    Ok(if succeeded == Some(false) {
+    Ok(if effect.succeeded == Some(false) {
         Exit::ConditionFailed
     } else {
         Exit::Ok
@@ -300,33 +316,36 @@ impl WriteArgs {
         body: Option<BodySource>,
         effect: impl FnOnce(&Receipt) -> Option<String>,
     ) -> Result<Option<Receipt>, CliError> {
-        let Self {
-            acks,
-            receipt: has_table,
-            message,
-            client,
-        } = self;
-        let mut request = message
+        let client = &self.client;
+        let mut request = self
+            .message
             .add_to(request)
-            .query("acks", acks.as_ref())
+            .query("acks", self.acks.as_ref())
             .timeout(client.timeout);
         if client.curl {
-            output::print_line(&curl_command_with_body(
-                &request,
-                body.as_ref(),
-                &client.client()?,
-            ));
+            let command = curl_command_with_body(&request, body.as_ref(), &client.client()?);
+            output::print_line(&command);
             return Ok(None);
         }
         if let Some(body) = body {
             request = request.body(body.read()?);
         }
-        let format = |receipt: &Receipt| format_receipt(receipt, effect(receipt), *has_table);
+
+        let detail = if self.receipt {
+            ReceiptDetail::Voters
+        } else {
+            ReceiptDetail::Summary
+        };
+        let format = |receipt: &Receipt| format_receipt(receipt, effect(receipt), detail);
         client.send_and_print(&request, format).await
     }
 }
 
 /// Prints the bytes of a value.
+///
+/// # Errors
+/// Fails if the key cannot be in a URL, or if the read fails. A missing key is an error too, except
+/// with `-o json`, where it only changes the exit code.
 pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
     let request = match read.client.output {
         OutputFormat::Table => Request::new(Method::GET, checked_key_path(&key)?),
@@ -346,11 +365,9 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
     }
     let page: Page = response.json()?;
     let Some(item) = page.items.first() else {
-        let why = "there is no such key";
-        output::print_line(
-            &serde_json::json!({"code": "key_not_found", "detail": why}).to_string(),
-        );
-        output::print_stderr(why);
+        let reason = "there is no such key";
+        output::print_line(&json!({"code": "key_not_found", "detail": reason}).to_string());
+        output::print_stderr(reason);
         return Ok(Exit::NotFound);
     };
     output::print_line(&json!(item).to_string());
@@ -358,6 +375,10 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
 }
 
 /// Lists keys, one page after another.
+///
+/// # Errors
+/// Fails if a page cannot be read. Without a prefix, a token that may read only some prefixes gets
+/// their keys instead of an error.
 pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
     let limit = args.limit.unwrap_or(u64::MAX);
     let first = args.request(args.prefix.as_deref(), limit, args.read.at.as_ref());
@@ -370,10 +391,10 @@ pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
         client,
         left: limit,
         at: args.read.at.clone(),
-        is_first: true,
+        heading: Heading::Shown,
     };
     let denied = match lister.print(args.prefix.as_deref()).await {
-        Err(error) if is_denied(&error) && args.prefix.is_none() && lister.is_first => error,
+        Err(error) if is_denied(&error) && args.prefix.is_none() && lister.is_at_start() => error,
         listed => return Ok(listed.map(|()| Exit::Ok)?),
     };
     let prefixes = readable_prefixes(&lister.client).await?;
@@ -402,6 +423,14 @@ async fn readable_prefixes(client: &Client) -> Result<Vec<String>, Error> {
 }
 
 impl ListArgs {
+    const fn format(&self) -> ListFormat {
+        match self.read.client.output {
+            OutputFormat::Json => ListFormat::Json,
+            OutputFormat::Table if self.keys_only => ListFormat::Keys,
+            OutputFormat::Table => ListFormat::Table,
+        }
+    }
+
     fn request(&self, prefix: Option<&str>, limit: u64, at: Option<&String>) -> Request {
         let request = Request::new(Method::GET, "/v1/kv")
             .query("prefix", prefix)
@@ -413,16 +442,42 @@ impl ListArgs {
     }
 }
 
+/// Prints the pages of one or more lists as a single list.
 struct Lister<'a> {
     args: &'a ListArgs,
     client: Client,
     /// How many more keys to print.
     left: u64,
     at: Option<String>,
-    is_first: bool,
+    /// Only the first page has a heading.
+    heading: Heading,
+}
+
+/// How a list shows its keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ListFormat {
+    /// One JSON object for each key.
+    Json,
+    /// One key on each line.
+    Keys,
+    /// A table of the keys with their values.
+    Table,
+}
+
+/// Whether a table begins with the names of its columns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Heading {
+    Shown,
+    Omitted,
 }
 
 impl Lister<'_> {
+    /// Whether no page has been printed yet.
+    fn is_at_start(&self) -> bool {
+        self.heading == Heading::Shown
+    }
+
+    /// Prints the keys with a prefix, until the limit is reached or stdout accepts no more.
     async fn print(&mut self, prefix: Option<&str>) -> Result<(), Error> {
         let args = self.args;
         let mut cursor = None;
@@ -432,13 +487,8 @@ impl Lister<'_> {
                 .query("cursor", cursor);
             let page: Page = self.client.send(&request).await?.json()?;
             self.left = self.left.saturating_sub(page.items.len() as u64);
-            let text = format_page(
-                &page,
-                args.read.client.output,
-                args.keys_only,
-                self.is_first,
-            );
-            self.is_first = false;
+            let text = format_page(&page, args.format(), self.heading);
+            self.heading = Heading::Omitted;
             if !text.is_empty() && !output::print_line(&text) {
                 self.left = 0;
             }
@@ -455,27 +505,26 @@ impl Lister<'_> {
     }
 }
 
-fn format_page(page: &Page, format: OutputFormat, keys_only: bool, is_first: bool) -> String {
-    if format == OutputFormat::Json {
-        return page
-            .items
-            .iter()
-            .map(|item| json!(item).to_string())
-            .collect::<Vec<_>>()
-            .join("\n");
-    }
+fn format_page(page: &Page, format: ListFormat, heading: Heading) -> String {
     let items = page.items.iter();
-    if keys_only {
-        return items.map(format_key).collect::<Vec<_>>().join("\n");
-    }
-    let rows: Vec<Vec<String>> = items.map(item_row).collect();
-    let text = output::format_table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
-    let without_head = || {
-        text.split_once('\n')
-            .map_or("", |(_, rows)| rows)
-            .to_owned()
+    let lines: Vec<String> = match format {
+        ListFormat::Json => items.map(|item| json!(item).to_string()).collect(),
+        ListFormat::Keys => items.map(format_key).collect(),
+        ListFormat::Table => return format_items_table(&page.items, heading),
     };
-    if is_first { text } else { without_head() }
+    lines.join("\n")
+}
+
+fn format_items_table(items: &[Item], heading: Heading) -> String {
+    let rows: Vec<_> = items.iter().map(item_row).collect();
+    let table = output::format_table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
+    match heading {
+        Heading::Shown => table,
+        Heading::Omitted => table
+            .split_once('\n')
+            .map_or("", |(_, rows)| rows)
+            .to_owned(),
+    }
 }
 
 fn item_row(item: &Item) -> Vec<String> {
@@ -483,7 +532,7 @@ fn item_row(item: &Item) -> Vec<String> {
         format_key(item),
         or_dash(item.modify_index),
         or_dash(item.version),
-        format_value(item, 60),
+        format_value(item, VALUE_CHARS_SHOWN),
     ]
 }
 
@@ -517,24 +566,39 @@ fn decoded_length(base64: &str) -> usize {
 
 /// The effect of a write, if its receipt has one.
 fn describe_receipt(receipt: &Receipt) -> Option<String> {
-    let Effect {
-        created,
-        deleted,
-        succeeded,
-        ..
-    } = receipt.effect;
-    let effect = match (created, deleted, succeeded) {
-        (Some(true), ..) => "new key",
-        (_, Some(false), _) => "the key did not exist",
-        (.., Some(true)) => "all conditions hold",
-        (.., Some(false)) => "a condition does not hold",
+    let effect = match receipt.effect {
+        Effect {
+            created: Some(true),
+            ..
+        } => "new key",
+        Effect {
+            deleted: Some(false),
+            ..
+        } => "the key did not exist",
+        Effect {
+            succeeded: Some(true),
+            ..
+        } => "all conditions hold",
+        Effect {
+            succeeded: Some(false),
+            ..
+        } => "a condition does not hold",
         _ => return None,
     };
     Some(effect.to_owned())
 }
 
+/// How much of a receipt is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReceiptDetail {
+    /// One line.
+    Summary,
+    /// That line, and a table with the acknowledgement of each voter.
+    Voters,
+}
+
 /// A receipt as one line, and perhaps a table of the voters.
-fn format_receipt(receipt: &Receipt, effect: Option<String>, has_table: bool) -> String {
+fn format_receipt(receipt: &Receipt, effect: Option<String>, detail: ReceiptDetail) -> String {
     let Receipt {
         index,
         term,
@@ -554,7 +618,7 @@ fn format_receipt(receipt: &Receipt, effect: Option<String>, has_table: bool) ->
         .count();
     let line =
         format!("index {index}, term {term}{effect}, on disk on {durable} of {voters} voters");
-    if !has_table {
+    if detail == ReceiptDetail::Summary {
         return line;
     }
     let rows: Vec<Vec<String>> = receipt
@@ -577,8 +641,8 @@ fn etag(index: u64) -> String {
 
 fn checked_key_path(key: &Key) -> Result<String, CliError> {
     key_path(key.as_bytes()).ok_or_else(|| {
-        let why = "the keys . and .. cannot be in a URL; `bitacora write` can set them";
-        CliError::Usage(why.to_owned())
+        let reason = "the keys . and .. cannot be in a URL; `bitacora write` can set them";
+        CliError::Usage(reason.to_owned())
     })
 }
 
@@ -621,9 +685,12 @@ mod tests {
                         node1  leader    durable  0.21\n\
                         node2  follower  durable  0.48\n\
                         node3  follower  pending  -";
-        let format = |has_table| format_receipt(&receipt, describe_receipt(&receipt), has_table);
-        assert_eq!(format(true), expected);
-        assert_eq!(Some(&*format(false)), expected.lines().next());
+        let format = |detail| format_receipt(&receipt, describe_receipt(&receipt), detail);
+        assert_eq!(format(ReceiptDetail::Voters), expected);
+        assert_eq!(
+            Some(&*format(ReceiptDetail::Summary)),
+            expected.lines().next()
+        );
     }
 
     #[test]
@@ -648,18 +715,18 @@ mod tests {
             items: serde_json::from_value(items).unwrap(),
             ..Page::default()
         };
-        let text = format_page(&page, OutputFormat::Table, false, false);
+        let text = format_page(&page, ListFormat::Table, Heading::Omitted);
         assert_eq!(
             text,
             "a     4      1        x\\u{1b}\nb%FF  5      2        (1 bytes, not text)"
         );
-        assert!(format_page(&page, OutputFormat::Table, false, true).starts_with("KEY"));
+        assert!(format_page(&page, ListFormat::Table, Heading::Shown).starts_with("KEY"));
         assert_eq!(
-            format_page(&page, OutputFormat::Table, true, true),
+            format_page(&page, ListFormat::Keys, Heading::Shown),
             "a\nb%FF"
         );
         assert_eq!(
-            format_page(&page, OutputFormat::Json, false, true)
+            format_page(&page, ListFormat::Json, Heading::Shown)
                 .lines()
                 .count(),
             2

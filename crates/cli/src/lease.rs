@@ -47,6 +47,9 @@ enum LeaseCommand {
 }
 
 /// Runs the chosen subcommand.
+///
+/// # Errors
+/// Fails if a request fails, for example because the lease has expired.
 pub async fn lease(args: LeaseArgs) -> Result<Exit, CliError> {
     let (request, client) = match args.command {
         LeaseCommand::Grant { ttl, client } => (grant(&ttl), client),
@@ -76,11 +79,11 @@ async fn list(client: ClientArgs) -> Result<Exit, CliError> {
         if client.output == OutputFormat::Json {
             output::print_line(response.text().trim_end());
         }
-        let row = |it: Lease| {
+        let row = |lease: Lease| {
             vec![
-                it.id,
-                format_seconds(it.ttl_ms),
-                format_seconds(it.remaining_ms),
+                lease.id,
+                format_seconds(lease.ttl_ms),
+                format_seconds(lease.remaining_ms),
             ]
         };
         rows.extend(page.leases.into_iter().map(row));

@@ -38,6 +38,10 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
+///
+/// # Errors
+/// Fails if the lock is not acquired, if the command cannot be started, or if the lock is lost
+/// before the command ends. `--curl` is a usage error.
 pub async fn run_with_lock(args: LockArgs) -> Result<Exit, CliError> {
     if args.client.curl {
         let reason = "a lock takes many requests, so there is no curl command for it";
@@ -51,24 +55,23 @@ pub async fn run_with_lock(args: LockArgs) -> Result<Exit, CliError> {
     if let Some(wait) = args.wait {
         lock = lock.wait(wait);
     }
+
+    // The lock is also released after an error or a signal, so that this client leaves the queue.
     let mut token = None;
     let acquire = async {
-        token = Some(
-            lock.acquire()
-                .await
-                .map_err(|error| acquire_error(error, &args.name))?,
-        );
+        let acquired = lock.acquire().await;
+        token = Some(acquired.map_err(|error| acquire_error(error, &args.name))?);
         Ok(Exit::Ok)
     };
-    let stopped = run_until_signal(acquire).await;
-    let done = match token {
+    let acquire_result = run_until_signal(acquire).await;
+    let result = match token {
         Some(token) => run_child(&args.command, &lock, token).await,
-        None => stopped,
+        None => acquire_result,
     };
     match lock.release().await {
         // The command ended before this program noticed the loss.
-        Err(lost) if token.is_some() && done.is_ok() => Err(lost.into()),
-        _ => done,
+        Err(lost) if token.is_some() && result.is_ok() => Err(lost.into()),
+        _ => result,
     }
 }
 
@@ -92,6 +95,15 @@ fn acquire_error(error: Error, name: &Key) -> CliError {
     }
 }
 
+/// The process group in which the command runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProcessGroup {
+    /// A group of its own.
+    Own,
+    /// The group of this process.
+    Shared,
+}
+
 /// Runs the command. Kills it if the lock is lost.
 async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, CliError> {
     let Some((program, arguments)) = command.split_first() else {
@@ -105,10 +117,12 @@ async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, 
         .kill_on_drop(true);
     // In a process group of its own, the command and its children can be ended together. But a
     // terminal suspends a command in another group when the command asks for a password.
-    let has_group = !has_terminal();
-    if has_group {
+    let group = if has_terminal() {
+        ProcessGroup::Shared
+    } else {
         command.process_group(0);
-    }
+        ProcessGroup::Own
+    };
     let mut child = command.spawn().map_err(failed)?;
     let mut lost = std::pin::pin!(lock.keep_alive_until_lost());
     loop {
@@ -116,27 +130,27 @@ async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, 
         tokio::select! {
             status = child.wait() => return Ok(Exit::from_exit_status(status.map_err(failed)?)),
             reason = &mut lost => {
-                signal_child(&child, has_group, Termination::Kill);
+                signal_child(&child, group, Termination::Kill);
+                // The exit status of a killed command does not matter.
                 let _ = child.wait().await;
                 let reason = format!("the lock is lost, so the command was killed: {reason}");
                 return Err(CliError::NotRun(reason));
             }
             // Ctrl-C in a terminal reaches the command too.
             Ok(signal) = wait_for_stop_signal() => {
-                if has_group || signal == StopSignal::Terminate {
-                    signal_child(&child, has_group, Termination::Terminate);
+                if group == ProcessGroup::Own || signal == StopSignal::Terminate {
+                    signal_child(&child, group, Termination::Terminate);
                 }
             }
         }
     }
 }
 
-fn signal_child(child: &Child, has_group: bool, signal: Termination) {
+fn signal_child(child: &Child, group: ProcessGroup, signal: Termination) {
     let Some(pid) = child.id() else { return };
     // Fails if the command has just ended, which is fine.
-    let _ = if has_group {
-        kill_group(pid, signal)
-    } else {
-        kill_tree(pid, signal)
+    let _ = match group {
+        ProcessGroup::Own => kill_group(pid, signal),
+        ProcessGroup::Shared => kill_tree(pid, signal),
     };
 }

@@ -12,7 +12,7 @@ use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
 use bitacora_types::{Key, format_duration};
 
-pub(crate) use self::format::format_record;
+pub(crate) use self::format::{ChangeFormat, format_record};
 use super::diff::{format_change, format_diff};
 use super::error::CliError;
 use super::exit::Exit;
@@ -103,6 +103,10 @@ fn parse_last_index(text: &str) -> Result<u64, String> {
 }
 
 /// Prints the log.
+///
+/// # Errors
+/// Fails if a page of the log cannot be read or parsed. A stream that is followed fails only with
+/// an error that is not transient.
 pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
     args.key = args.key.or(args.key_option.take());
     let mut client = args.client.client()?;
@@ -116,51 +120,24 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
     if args.follow && !is_explicit_node_list(client.urls()) {
         client.discover_members().await;
     }
-    let is_reverse = args.reverse || args.from.is_none();
-    let mut pages = Pages {
-        args: &args,
-        client: client.clone(),
-        is_reverse,
-        since: args.since.clone(),
-        from: args.from.clone(),
-        applied: None,
-    };
-    if let Some(exit) = args
-        .client
-        .print_curl_if_requested(&pages.request(args.limit))?
-    {
+
+    let mut pages = Pages::new(&args, client.clone());
+    let first_page = pages.request(args.limit);
+    if let Some(exit) = args.client.print_curl_if_requested(&first_page)? {
         return Ok(exit);
     }
-    let mut newest_first = Vec::new();
-    let mut is_empty = true;
-    let is_open = pages
-        .for_each(|text| {
-            is_empty = false;
-            if is_reverse == args.reverse {
-                return output::print_line(&text);
-            }
-            newest_first.push(text);
-            true
-        })
-        .await?;
-    if !is_open
-        || !newest_first
-            .iter()
-            .rev()
-            .all(|text| output::print_line(text))
-    {
+    let printed = pages.print().await?;
+    if printed == Printed::StdoutClosed {
         return Ok(Exit::Ok);
     }
     if args.follow {
-        return args
-            .follow(
-                client,
-                args.request(None),
-                Some(pages.applied.map_or(0, |it| it + 1)),
-            )
-            .await;
+        let next = pages.applied.map_or(0, |applied| applied + 1);
+        return args.follow(client, args.request(None), Some(next)).await;
     }
-    if is_empty && args.limit > 0 {
+
+    if printed == Printed::Records {
+        pages.report_continuation();
+    } else if args.limit > 0 {
         let hint = if args.key.is_some() {
             "; for several keys, use --prefix"
         } else {
@@ -168,16 +145,6 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
         };
         output::print_stderr(&format!("no record matches{hint}"));
         report_history_start(&pages.client).await?;
-    }
-    if let Some(next) = pages.from.filter(|_| !is_empty) {
-        let option = if is_reverse == args.reverse {
-            "--from"
-        } else {
-            "--until"
-        };
-        output::print_stderr(&format!(
-            "there may be more: repeat this with {option} {next}"
-        ));
     }
     Ok(Exit::Ok)
 }
@@ -205,9 +172,9 @@ impl LogArgs {
             ("kind", &self.kind),
             ("outcome", &self.outcome),
         ] {
-            request
-                .query
-                .extend(values.iter().map(|value| (name, value.clone())));
+            for value in values {
+                request = request.query(name, Some(value));
+            }
         }
         request
             .query("key", self.key.as_ref().map(Key::to_string_lossy))
@@ -224,16 +191,15 @@ impl LogArgs {
         request: Request,
         from: Option<u64>,
     ) -> Result<Exit, CliError> {
-        let print = |StreamEvent { url, text }| {
-            Ok(self
-                .format_line(&text, &url)?
-                .is_none_or(|text| output::print_line(&text)))
+        let print = |StreamEvent { url, text }| match self.format_line(&text, &url)? {
+            Some(record) => Ok(output::print_line(&record)),
+            None => Ok(true),
         };
         let lines = ResumableStream::new(client, request.query("follow", Some(true)), from);
         self.client.follow_stream(lines, print).await
     }
 
-    /// `None` for a bookmark.
+    /// Formats a line of the log that `url` has sent. Returns `None` for a bookmark.
     fn format_line(&self, line: &[u8], url: &str) -> Result<Option<String>, Error> {
         let event = serde_json::from_slice(line).map_err(|error| Error::InvalidResponse {
             url: url.to_owned(),
@@ -244,7 +210,8 @@ impl LogArgs {
         };
         Ok(Some(match self.client.output {
             OutputFormat::Json => String::from_utf8_lossy(line).into_owned(),
-            OutputFormat::Table => format_record(&record, self.diff),
+            OutputFormat::Table if self.diff => format_record(&record, ChangeFormat::Diff),
+            OutputFormat::Table => format_record(&record, ChangeFormat::Inline),
         }))
     }
 }
@@ -253,6 +220,7 @@ impl LogArgs {
 struct Pages<'a> {
     args: &'a LogArgs,
     client: Client,
+    /// Whether the records are read from the newest to the oldest.
     is_reverse: bool,
     since: Option<String>,
     /// Where the next page begins. `None` after the last one.
@@ -261,37 +229,88 @@ struct Pages<'a> {
     applied: Option<u64>,
 }
 
-impl Pages<'_> {
+/// The result of printing the pages of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Printed {
+    Nothing,
+    Records,
+    /// Stdout has stopped accepting output.
+    StdoutClosed,
+}
+
+impl<'a> Pages<'a> {
+    fn new(args: &'a LogArgs, client: Client) -> Self {
+        Self {
+            args,
+            client,
+            // Without `--from`, the newest records are wanted, so reading begins at the end.
+            is_reverse: args.reverse || args.from.is_none(),
+            since: args.since.clone(),
+            from: args.from.clone(),
+            applied: None,
+        }
+    }
+
+    /// Whether the records are shown in the order in which they are read.
+    const fn is_in_display_order(&self) -> bool {
+        self.is_reverse == self.args.reverse
+    }
+
     fn request(&self, limit: u64) -> Request {
-        (self.args.request(self.since.as_ref()))
+        self.args
+            .request(self.since.as_ref())
             .query("reverse", self.is_reverse.then_some(true))
             .query("from", self.from.as_ref())
             .query("limit", Some(limit.clamp(1, PAGE_MAX)))
     }
 
-    /// False if `on_record` accepts no more.
-    async fn for_each(&mut self, mut on_record: impl FnMut(String) -> bool) -> Result<bool, Error> {
+    /// Reads and prints the records. If they are read in the opposite order, they are buffered.
+    async fn print(&mut self) -> Result<Printed, Error> {
+        let mut printed = Printed::Nothing;
+        let mut newest_first = Vec::new();
         let mut left = self.args.limit;
         loop {
             let response = self.next_page(left).await?;
-            for line in response
-                .lines()
-                .take(usize::try_from(left).unwrap_or(usize::MAX))
-            {
+            let lines_max = usize::try_from(left).unwrap_or(usize::MAX);
+            for line in response.lines().take(lines_max) {
                 left -= 1;
-                if !self
-                    .args
-                    .format_line(line, &response.url)?
-                    .is_none_or(&mut on_record)
-                {
-                    return Ok(false);
+                let Some(record) = self.args.format_line(line, &response.url)? else {
+                    continue;
+                };
+                printed = Printed::Records;
+                if !self.is_in_display_order() {
+                    newest_first.push(record);
+                } else if !output::print_line(&record) {
+                    return Ok(Printed::StdoutClosed);
                 }
             }
             if left == 0 || self.from.is_none() {
                 warn_if_stale(&response);
-                return Ok(true);
+                break;
             }
         }
+
+        for record in newest_first.iter().rev() {
+            if !output::print_line(record) {
+                return Ok(Printed::StdoutClosed);
+            }
+        }
+        Ok(printed)
+    }
+
+    /// Says how to see the next records, if there may be more.
+    fn report_continuation(&self) {
+        let Some(next) = &self.from else {
+            return;
+        };
+        let option = if self.is_in_display_order() {
+            "--from"
+        } else {
+            "--until"
+        };
+        output::print_stderr(&format!(
+            "there may be more: repeat this with {option} {next}"
+        ));
     }
 
     async fn next_page(&mut self, limit: u64) -> Result<Response, Error> {
@@ -312,7 +331,11 @@ impl Pages<'_> {
                 .with_urls([&response.url], self.args.client.timeout)?;
         }
         let has_more = response.header("bitacora-has-more") == Some(true);
-        self.from = response.header("bitacora-next-index").filter(|_| has_more);
+        self.from = if has_more {
+            response.header("bitacora-next-index")
+        } else {
+            None
+        };
         self.applied = self.applied.or_else(|| response.header("bitacora-index"));
         Ok(response)
     }
@@ -320,28 +343,31 @@ impl Pages<'_> {
 
 fn warn_if_stale(response: &Response) {
     let url = &response.url;
-    let why = match response.header::<u64>("bitacora-staleness-ms") {
+    let reason = match response.header::<u64>("bitacora-staleness-ms") {
         Some(age_ms) if age_ms <= STALENESS_WARNING_MS => return,
         Some(age_ms) => format!("the data of {url} may be {age_ms} ms old"),
         None => format!("{url} has not caught up yet"),
     };
-    output::print_stderr(&format!("bitacora: {why}: records may be missing"));
+    output::print_stderr(&format!("bitacora: {reason}: records may be missing"));
 }
 
 /// Reverts a write, or shows what that would change.
-pub async fn undo(
-    UndoArgs {
+///
+/// # Errors
+/// Fails if a request fails, for example because the record is gone or one of its keys has changed
+/// since.
+pub async fn undo(args: UndoArgs) -> Result<Exit, CliError> {
+    let UndoArgs {
         index,
         dry_run,
         write,
-    }: UndoArgs,
-) -> Result<Exit, CliError> {
+    } = args;
     let request = Request::new(Method::POST, format!("/v1/log/{index}/undo"));
     let plan_request = request
         .clone()
         .query("dry_run", Some(true))
-        .timeout(write.client.timeout);
-    let plan_request = plan_request.with_kind(RequestKind::Read);
+        .timeout(write.client.timeout)
+        .with_kind(RequestKind::Read);
     let with_urls = |error| add_url_option(error, &write.client);
     if dry_run {
         let format = |plan: &UndoPlan| {
@@ -356,6 +382,7 @@ pub async fn undo(
         output::print_stderr("this was a dry run: nothing was changed");
         return Ok(Exit::Ok);
     }
+
     // The record determines the changes, so the undo makes exactly these, or none.
     let mut plan = UndoPlan::default();
     if write.client.output == OutputFormat::Table && !write.client.curl {
@@ -365,12 +392,11 @@ pub async fn undo(
     let effect = |_: &Receipt| Some(format!("index {index} is undone"));
     write.send(request, None, effect).await.map_err(with_urls)?;
     for change in &plan.changes {
-        let expiry = new_expiry(change).map(|expiry| format!(", {expiry}"));
-        output::print_line(&format!(
-            "  {}{}",
-            format_change(change),
-            expiry.unwrap_or_default()
-        ));
+        let line = format_change(change);
+        match new_expiry(change) {
+            Some(expiry) => output::print_line(&format!("  {line}, {expiry}")),
+            None => output::print_line(&format!("  {line}")),
+        };
     }
     Ok(Exit::Ok)
 }
@@ -384,25 +410,17 @@ fn format_planned_diff(change: &KeyChange) -> String {
 }
 
 /// How an undo changes the expiry of a key.
-fn new_expiry(
-    KeyChange {
-        item,
-        op,
-        prev,
-        ttl_ms,
-        ..
-    }: &KeyChange,
-) -> Option<String> {
-    if let Some(ttl_ms) = ttl_ms {
-        return Some(format!(
-            "expires in {}",
-            format_duration(Duration::from_millis(*ttl_ms))
-        ));
+fn new_expiry(change: &KeyChange) -> Option<String> {
+    if let Some(ttl_ms) = change.ttl_ms {
+        let ttl = format_duration(Duration::from_millis(ttl_ms));
+        return Some(format!("expires in {ttl}"));
     }
-    if op == "delete" || item.lease.as_ref() == prev.as_ref().and_then(|prev| prev.lease.as_ref()) {
+    let old_lease = change.prev.as_ref().and_then(|prev| prev.lease.as_ref());
+    let new_lease = change.item.lease.as_ref();
+    if change.op == "delete" || new_lease == old_lease {
         return None;
     }
-    Some(match &item.lease {
+    Some(match new_lease {
         Some(lease) => format!("expires with lease {lease}"),
         None => "no longer expires".to_owned(),
     })
@@ -423,6 +441,9 @@ fn add_url_option(mut error: CliError, client: &ClientArgs) -> CliError {
 }
 
 /// Discards the older records.
+///
+/// # Errors
+/// Fails if the write fails, for example because the token lacks the right `admin`.
 pub async fn discard(DiscardArgs { until, write }: DiscardArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::DELETE, "/v1/log").query("until", Some(until));
     let effect = |_: &Receipt| Some(format!("all records up to index {until} are discarded"));

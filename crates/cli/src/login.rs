@@ -4,7 +4,7 @@
 //! the command, as in a container.
 
 use std::env::var_os;
-use std::fs::{self};
+use std::fs;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -40,6 +40,10 @@ pub struct LoginArgs {
 }
 
 /// Validates the token and saves it.
+///
+/// # Errors
+/// Fails if the token, the CA or the secret cannot be read, if no node accepts the token, or if the
+/// login cannot be saved.
 pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
     let credentials = match &args.secret {
         Some(file) => admin_credentials(file)?,
@@ -52,27 +56,23 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
     let response = client.send(&whoami_request()).await?;
     let token: bitacora_api::Token = response.json()?;
     let details: serde_json::Value = response.json()?;
-    let urls = client.urls().to_vec();
-    let Credentials {
-        token: token_text,
-        ca,
-    } = client.credentials().clone();
-    let nodes = urls.join(",");
-    SavedLogin {
-        urls,
-        token: token_text,
-        ca,
-    }
-    .save()?;
-    args.format.print(
-        &serde_json::json!({"urls": client.urls(), "token": details}),
-        || {
-            let rights = describe(&token);
-            output::print_message(&format!(
-                "{rights}\ncommands now use {nodes}, until `bitacora logout`"
-            ));
-        },
-    );
+
+    let credentials = client.credentials();
+    let saved = SavedLogin {
+        urls: client.urls().to_vec(),
+        token: credentials.token.clone(),
+        ca: credentials.ca.clone(),
+    };
+    saved.save()?;
+
+    let document = serde_json::json!({"urls": client.urls(), "token": details});
+    args.format.print(&document, || {
+        let rights = describe(&token);
+        let nodes = client.urls().join(",");
+        output::print_message(&format!(
+            "{rights}\ncommands now use {nodes}, until `bitacora logout`"
+        ));
+    });
     for name in ["BITACORA_TOKEN", "BITACORA_TOKEN_FILE"] {
         if var_os(name).is_some_and(|value| !value.is_empty()) {
             output::print_stderr(&format!(
@@ -84,19 +84,28 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
 }
 
 /// Deletes the saved login.
+///
+/// # Errors
+/// Fails if the file of the login exists and cannot be removed.
 pub fn logout(format: &OutputArgs) -> Result<Exit, CliError> {
-    let file = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE));
-    let is_removed = match file
-        .as_ref()
-        .map(|file| (fs::remove_file(file), file.display()))
-    {
-        Some((Err(error), file)) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(CliError::io(format!("cannot remove {file}"), error));
-        }
-        removed => removed.is_some_and(|(result, _)| result.is_ok()),
+    let is_removed = match config_dir() {
+        Some(dir) => remove_if_exists(&dir.join(LOGIN_FILE))?,
+        None => false,
     };
     format.print(&serde_json::json!({"removed": is_removed}), || ());
     Ok(Exit::Ok)
+}
+
+/// Removes a file, and returns whether it existed.
+fn remove_if_exists(file: &Path) -> Result<bool, CliError> {
+    match fs::remove_file(file) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(CliError::io(
+            format!("cannot remove {}", file.display()),
+            error,
+        )),
+    }
 }
 
 /// Reads a token. It is not an argument, because other users see the arguments of a process.

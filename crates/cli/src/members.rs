@@ -8,25 +8,27 @@ use bitacora_client::Client;
 /// The URL of each member, by name. A URL that the user has given replaces the one that the member
 /// advertises: outside of a container, the advertised URL may not work.
 pub async fn resolve_member_urls(client: &Client, cluster: &Cluster) -> BTreeMap<String, String> {
-    let listed = cluster.members.iter();
-    let mut urls: BTreeMap<String, String> = listed
-        .filter_map(|member| Some((member.name.clone(), client.member_url(member).ok()?)))
-        .collect();
+    let mut urls = BTreeMap::new();
+    for member in &cluster.members {
+        // A member that advertises an invalid URL may still respond at a given one.
+        if let Ok(url) = client.member_url(member) {
+            urls.insert(member.name.clone(), url);
+        }
+    }
+
     let heartbeats = client.heartbeats().await;
-    let given = client
-        .urls()
-        .iter()
-        .zip(heartbeats)
-        .filter_map(|(url, heartbeat)| {
-            let heartbeat = heartbeat.ok()?;
-            // Another cluster may run at one of the default URLs.
-            let is_member = heartbeat.cluster_id.as_ref() == Some(&cluster.cluster_id);
-            Some((heartbeat.node, url.clone())).filter(|_| is_member)
-        });
-    for (name, url) in given {
+    for (url, heartbeat) in client.urls().iter().zip(heartbeats) {
+        // Without a heartbeat, it is not known which member this URL belongs to.
+        let Ok(heartbeat) = heartbeat else {
+            continue;
+        };
+        // Another cluster may run at one of the default URLs.
+        if heartbeat.cluster_id.as_ref() != Some(&cluster.cluster_id) {
+            continue;
+        }
         // In a container, the port that another member has published may be that of this one.
-        urls.retain(|_, advertised| *advertised != url);
-        urls.insert(name, url);
+        urls.retain(|_, advertised| advertised != url);
+        urls.insert(heartbeat.node, url.clone());
     }
     urls
 }

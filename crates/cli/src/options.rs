@@ -26,10 +26,12 @@ pub struct OutputArgs {
 impl OutputArgs {
     /// Prints the document if the format is JSON, and otherwise calls `print_text`.
     pub fn print(&self, document: &serde_json::Value, print_text: impl FnOnce()) {
-        if self.output == OutputFormat::Table {
-            return print_text();
+        match self.output {
+            OutputFormat::Table => print_text(),
+            OutputFormat::Json => {
+                output::print_line(&document.to_string());
+            }
         }
-        output::print_line(&document.to_string());
     }
 }
 
@@ -87,11 +89,15 @@ pub struct ClientArgs {
 
 impl ClientArgs {
     /// Creates the client.
+    ///
+    /// # Errors
+    /// Fails like [`build_client`].
     pub fn client(&self) -> Result<Client, Error> {
         build_client(&self.urls, self.timeout)
     }
 
-    /// The same nodes for a command that is printed as the next step: empty, or with a space first.
+    /// The `--url` option for a command that is printed as the next step, with a space before it.
+    /// Empty if the user has named no nodes.
     pub fn url_option(&self) -> String {
         let urls = self.urls.join(",");
         if urls.is_empty() {
@@ -103,11 +109,18 @@ impl ClientArgs {
 
     /// A client for the first node only, unless the user listed several. For queries about one
     /// node, which must not fail over.
+    ///
+    /// # Errors
+    /// Fails like [`build_client`].
     pub fn single_node_client(&self) -> Result<Client, Error> {
         let is_named = self.urls.iter().any(|url| !url.is_empty());
         // The login may be for nodes of other machines.
-        let here = LOCAL_NODES.split(',').take(1).map(str::to_owned).collect();
-        let named = if is_named { self.urls.clone() } else { here };
+        let first_local = LOCAL_NODES.split(',').take(1).map(str::to_owned).collect();
+        let named = if is_named {
+            self.urls.clone()
+        } else {
+            first_local
+        };
         let client = build_client(&named, self.timeout)?;
         if is_explicit_node_list(client.urls()) {
             return Ok(client);
@@ -116,6 +129,9 @@ impl ClientArgs {
     }
 
     /// Prints the request as a curl command if `--curl` is set. `None`: the request must be sent.
+    ///
+    /// # Errors
+    /// With `--curl`, fails like [`build_client`].
     pub fn print_curl_if_requested(&self, request: &Request) -> Result<Option<Exit>, Error> {
         if !self.curl {
             return Ok(None);
@@ -126,6 +142,10 @@ impl ClientArgs {
 
     /// Sends a request and prints the response, as JSON or formatted by the callback. Returns
     /// the parsed response; `None` if `--curl` is set.
+    ///
+    /// # Errors
+    /// Fails if the client cannot be built, if the request fails, or if the response is not the
+    /// JSON of a `T`.
     pub async fn send_and_print<T: DeserializeOwned>(
         &self,
         request: &Request,
@@ -140,6 +160,10 @@ impl ClientArgs {
 
     /// Follows a stream from an index until a permanent error. The callback prints a line, and
     /// returns `false` if stdout accepts no more output.
+    ///
+    /// # Errors
+    /// Returns the first error of the stream that is not transient, or the first error of the
+    /// callback.
     pub async fn follow_stream(
         &self,
         mut lines: ResumableStream,
@@ -164,6 +188,10 @@ impl ClientArgs {
 }
 
 /// The client for the nodes that the user has named, or else for those of the login.
+///
+/// # Errors
+/// Returns [`Error::NotSent`] if a URL is invalid, if the saved login is corrupt, or if the
+/// credentials cannot be read or are invalid.
 pub fn build_client(named: &[String], timeout: Duration) -> Result<Client, Error> {
     let (urls, credentials) = resolve_urls_and_credentials(named)?;
     Ok(Client::with_credentials(urls, timeout, credentials)?
@@ -171,6 +199,10 @@ pub fn build_client(named: &[String], timeout: Duration) -> Result<Client, Error
 }
 
 /// Prints a response, as JSON or formatted by the callback. Returns the parsed response.
+///
+/// # Errors
+/// Returns [`Error::InvalidResponse`] if the body is not the JSON of a `T`. Nothing is printed
+/// then.
 pub fn print_response<T: DeserializeOwned>(
     response: &Response,
     format: OutputFormat,
@@ -185,6 +217,9 @@ pub fn print_response<T: DeserializeOwned>(
 }
 
 /// Parses the URL that a node has for other nodes. `http://` may be left out.
+///
+/// # Errors
+/// Fails if the text is not a valid [`NodeUrl`].
 pub fn parse_url(text: &str) -> Result<NodeUrl, String> {
     let full = if text.contains("://") {
         text.to_owned()
@@ -196,11 +231,17 @@ pub fn parse_url(text: &str) -> Result<NodeUrl, String> {
 }
 
 /// Parses a timeout within the limits of the server.
+///
+/// # Errors
+/// Fails unless the text is a duration from 1 ms to 60 s.
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     parse_duration_within(text, Duration::from_millis(1)..=Duration::from_mins(1))
 }
 
 /// Parses a duration within limits.
+///
+/// # Errors
+/// Fails if the text is not a duration, or is outside of `limits`.
 pub fn parse_duration_within(
     text: &str,
     limits: RangeInclusive<Duration>,
@@ -217,9 +258,12 @@ pub fn parse_duration_within(
 }
 
 /// Parses `--acks`.
+///
+/// # Errors
+/// Fails unless the text is `quorum`, `all` or a positive number.
 pub fn parse_acks(text: &str) -> Result<String, String> {
-    let number = text.parse::<u32>().is_ok_and(|number| number > 0);
-    if number || matches!(text, "quorum" | "all") {
+    let is_count = text.parse::<u32>().is_ok_and(|count| count > 0);
+    if is_count || matches!(text, "quorum" | "all") {
         return Ok(text.to_owned());
     }
     Err(format!(

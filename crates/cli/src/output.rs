@@ -45,7 +45,8 @@ pub fn print_bytes(bytes: &[u8]) -> bool {
     record_stdout_result(written.and_then(|()| stdout.flush()))
 }
 
-/// Keeps lines and tabs. The escapes are those of JSON, so that a document stays valid.
+/// Makes bytes safe to show on a terminal: escapes hidden characters other than line ends and tabs.
+/// The escapes are those of JSON, so that a document stays valid.
 fn for_terminal(bytes: &[u8]) -> String {
     let Ok(text) = str::from_utf8(bytes) else {
         return describe_binary(bytes.len());

@@ -18,6 +18,7 @@ pub fn format_bytes(bytes: u64) -> String {
 pub struct Progress {
     bar: ProgressBar,
     format: fn(u64) -> String,
+    /// The elapsed time at which the last line was printed in place of the bar.
     last_line: Duration,
 }
 
@@ -101,7 +102,10 @@ impl Progress {
 
     /// Counts the bytes that are read.
     pub fn wrap_read(self, reader: impl Read) -> impl Read {
-        ProgressReader(self, reader)
+        ProgressReader {
+            progress: self,
+            reader,
+        }
     }
 }
 
@@ -111,12 +115,16 @@ impl Drop for Progress {
     }
 }
 
-struct ProgressReader<R>(Progress, R);
+/// Advances a progress by the bytes that are read.
+struct ProgressReader<R> {
+    progress: Progress,
+    reader: R,
+}
 
 impl<R: Read> Read for ProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.1
-            .read(buffer)
-            .inspect(|length| self.0.advance(*length))
+        let length = self.reader.read(buffer)?;
+        self.progress.advance(length);
+        Ok(length)
     }
 }

@@ -16,7 +16,7 @@ use super::error::CliError;
 use super::exit::Exit;
 use super::export::{END_LINE, Header, KeyLine, KeyReader, to_line};
 use super::kv::{MOMENT, parse_prefix};
-use super::log::format_record;
+use super::log::{ChangeFormat, format_record};
 use super::options::{ClientArgs, MessageArgs};
 use super::output::{self, shell_quote};
 use super::progress::Progress;
@@ -75,14 +75,21 @@ struct OldKeys {
 }
 
 /// Puts keys back as they were.
+///
+/// # Errors
+/// Fails if it cannot ask for confirmation or the user declines, if the keys cannot be read or
+/// written, or if a temporary file cannot be used. Returns [`CliError::Conflict`] if a key changes
+/// between the diff and a single transaction.
 pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     args.check()?;
     let client = args.message.add_to_client(args.client.client()?);
     let filter = Rc::new(Filter::new(&args)?);
     let mut old = args.read_old_keys(&client, &filter).await?;
-    let repeat = args.command(old.header.index);
+    let index = old.header.index;
+    let repeat = args.command(index);
     output::print_stderr_verbatim(&format!("to repeat this: {repeat}"));
-    print_target(&client, old.header.index).await;
+    print_target(&client, index).await;
+
     let current = args.reader(&client, &filter, None);
     let policy = args.policy();
     let mut plan = Plan::compare(
@@ -98,9 +105,10 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
             shell_quote(glob.glob())
         ));
     }
+
     let summary = plan.summary;
-    if plan.len() + summary.unchanged + summary.skipped + summary.kept == 0 {
-        let index = old.header.index;
+    let matched_keys = plan.len() + summary.unchanged + summary.skipped + summary.kept;
+    if matched_keys == 0 {
         output::print_stderr(&format!(
             "no key matches, now or at index {index}{}",
             args.hint()
@@ -122,30 +130,28 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
         summary.print(args.client.output, label);
         return Ok(args.exit(&summary));
     }
+
     let Summary {
         written, deleted, ..
     } = summary;
-    let index = old.header.index;
     args.confirm(&format!(
         "Return to index {index}: write {written} and delete {deleted} keys?"
     ))?;
     args.apply(&client, &mut plan, &mut old).await
 }
 
-/// Shows the last record whose effect stays, so that a wrong `--to` is noticed. The rollback does not
-/// depend on it: the record may be gone, or hidden from this client.
+/// Shows the last record whose effect stays, so that a wrong `--to` is noticed. Errors are ignored:
+/// the record may be gone, or hidden from this client, and the rollback does not depend on it.
 async fn print_target(client: &Client, index: u64) {
     let request = Request::new(Method::GET, "/v1/log")
         .query("from", Some(index))
         .query("reverse", Some(true))
         .query("summary", Some(true))
         .query("limit", Some(1));
-    if let Ok(record) = client
-        .send(&request)
-        .await
-        .and_then(|response| response.json::<Record>())
+    if let Ok(response) = client.send(&request).await
+        && let Ok(record) = response.json::<Record>()
     {
-        let line = format_record(&record, false);
+        let line = format_record(&record, ChangeFormat::Inline);
         output::print_stderr_verbatim(&format!(
             "the last record until then: {}",
             line.trim_start()
@@ -192,7 +198,7 @@ impl RollbackArgs {
         }
     }
 
-    /// It is no success to skip a key that the user has named.
+    /// The exit code. It is no success to skip a key that the user has named.
     fn exit(&self, summary: &Summary) -> Exit {
         match summary.exit() {
             Exit::Ok if summary.skipped > 0 && !self.range.keys.is_empty() => Exit::ConditionFailed,
@@ -227,7 +233,7 @@ impl RollbackArgs {
             .range
             .requests()
             .into_iter()
-            .map(|it| it.timeout(self.client.timeout));
+            .map(|request| request.timeout(self.client.timeout));
         let filter = filter.clone();
         KeyReader::new(client, requests.collect(), at).with_filter(move |key| filter.selects(key))
     }
@@ -263,21 +269,19 @@ impl RollbackArgs {
         let copy = old.save().map_err(spool::failed)?;
         let urls = self.client.url_option();
         let mut writer = Writer::new(client, self.client.timeout, plan);
-        let atomic = if plan.is_atomic() {
-            writer.write_atomically(plan).await
-        } else {
-            Ok(None)
-        };
-        if matches!(atomic, Ok(None)) {
-            if plan.is_atomic() {
-                self.confirm("Write it in batches?")
-                    .inspect_err(|_| remove_copy(&copy))?;
-            }
-            self.apply_in_batches(&mut writer, plan, &copy).await?;
-        } else {
-            remove_copy(&copy);
+        let mut receipt = None;
+        if plan.is_atomic() {
+            receipt = self
+                .try_atomically(&mut writer, plan)
+                .await
+                .inspect_err(|_| remove_copy(&copy))?;
         }
-        let receipt = atomic?;
+        if receipt.is_some() {
+            remove_copy(&copy);
+        } else {
+            self.apply_in_batches(&mut writer, plan, &copy).await?;
+        }
+
         let summary = writer.summary;
         drop(writer);
         summary.print(
@@ -290,6 +294,21 @@ impl RollbackArgs {
         Ok(self.exit(&summary))
     }
 
+    /// Writes the plan in one transaction. Returns `None` if the cluster has no room for that, and
+    /// the user agrees to batches.
+    async fn try_atomically(
+        &self,
+        writer: &mut Writer<'_>,
+        plan: &mut Plan,
+    ) -> Result<Option<Receipt>, CliError> {
+        let receipt = writer.write_atomically(plan).await?;
+        if receipt.is_none() {
+            self.confirm("Write it in batches?")?;
+        }
+        Ok(receipt)
+    }
+
+    /// Writes the plan in batches. The `copy` of the old values is removed only if all succeed.
     async fn apply_in_batches(
         &self,
         writer: &mut Writer<'_>,
@@ -327,39 +346,32 @@ impl RollbackArgs {
             "{program} --to {index}{}",
             self.client.url_option()
         )];
-        words.extend(self.message.text().map(|text| option("message", text)));
-        words.extend(
-            self.range
-                .prefix
-                .iter()
-                .map(|prefix| option("prefix", prefix)),
-        );
-        words.extend(self.range.all.then(|| "--all".to_owned()));
-        words.extend(
-            self.include
-                .iter()
-                .map(|glob| option("include", glob.glob())),
-        );
-        words.extend(
-            self.exclude
-                .iter()
-                .map(|glob| option("exclude", glob.glob())),
-        );
-        words.extend(self.prune.then(|| "--prune".to_owned()));
-        if self
-            .range
-            .keys
-            .iter()
-            .any(|key| key.as_bytes().starts_with(b"-"))
-        {
+        if let Some(text) = self.message.text() {
+            words.push(option("message", text));
+        }
+        if let Some(prefix) = &self.range.prefix {
+            words.push(option("prefix", prefix));
+        }
+        if self.range.all {
+            words.push("--all".to_owned());
+        }
+        for glob in &self.include {
+            words.push(option("include", glob.glob()));
+        }
+        for glob in &self.exclude {
+            words.push(option("exclude", glob.glob()));
+        }
+        if self.prune {
+            words.push("--prune".to_owned());
+        }
+
+        let keys = &self.range.keys;
+        if keys.iter().any(|key| key.as_bytes().starts_with(b"-")) {
             words.push("--".to_owned());
         }
-        words.extend(
-            self.range
-                .keys
-                .iter()
-                .map(|key| shell_quote(&key.to_string_lossy())),
-        );
+        for key in keys {
+            words.push(shell_quote(&key.to_string_lossy()));
+        }
         words.join(" ")
     }
 }
@@ -377,6 +389,7 @@ impl RangeArgs {
             .collect()
     }
 
+    /// The longest prefix that all keys of this range have.
     fn common_prefix(&self) -> String {
         let keys = self
             .keys
@@ -458,13 +471,14 @@ impl Filter {
         excluded_by.is_empty() && (self.include.is_empty() || self.include.is_match_candidate(&key))
     }
 
-    /// A mistyped pattern would protect nothing.
+    /// The `--exclude` patterns that have matched no key. They are reported, because a mistyped
+    /// pattern would protect nothing.
     fn unused_excludes<'a>(&self, globs: &'a [Glob]) -> Vec<&'a Glob> {
         let used = self.used_excludes.borrow();
         globs
             .iter()
             .enumerate()
-            .filter(|(at, _)| !used.contains(at))
+            .filter(|(position, _)| !used.contains(position))
             .map(|(_, glob)| glob)
             .collect()
     }

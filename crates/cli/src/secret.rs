@@ -74,6 +74,10 @@ struct FileArgs {
 }
 
 /// Runs the chosen subcommand.
+///
+/// # Errors
+/// Fails if a key cannot be generated, if the file cannot be read or written or holds no valid
+/// secret, or if the step of a rotation does not fit the number of its keys.
 pub fn secret(SecretArgs { command, format }: SecretArgs) -> Result<Exit, CliError> {
     let print = |name: &str, text: &str| {
         format.print(&json!({name: text}), || {
@@ -145,7 +149,7 @@ enum RotationStep {
     Drop,
 }
 
-/// Returns the next step.
+/// Applies one step of a rotation to the file. Returns the instructions for the next step.
 fn rotate(file: &Path, step: RotationStep) -> Result<String, CliError> {
     let failed = |error| CliError::io(format!("cannot read {}", file.display()), error);
     let text = fs::read_to_string(file).map_err(failed)?;
@@ -154,7 +158,7 @@ fn rotate(file: &Path, step: RotationStep) -> Result<String, CliError> {
         let reason = format!("{}: {reason}; nothing was changed", file.display());
         CliError::Other(reason)
     })?;
-    // The nodes may run as another user.
+    // The file keeps its owner and mode, because the nodes may run as another user.
     let before = fs::metadata(file).map_err(failed)?;
     write(file, &changed)?;
     chown(file, Some(before.uid()), Some(before.gid())).map_err(failed)?;
@@ -186,7 +190,7 @@ fn apply_rotation_step(
     let keys = text
         .split_inclusive(PEM_KEY_FOOTER)
         .filter(|key| key.ends_with(PEM_KEY_FOOTER));
-    // With the comment before it.
+    // Each key keeps the comment before it.
     let mut keys: Vec<String> = keys.map(|key| format!("{}\n", key.trim())).collect();
     match (step, keys.len()) {
         (RotationStep::Add, 1) => keys.push(new),

@@ -14,7 +14,7 @@ const MEMORY_MAX_BYTES: usize = 4 << 20;
 /// Where an element is in a [`Spool`].
 pub(crate) type Offset = u64;
 
-/// Each element is its length and its JSON.
+/// An append-only list. Each element is stored as its length, followed by its JSON.
 pub(crate) struct Spool<T> {
     file: SpooledTempFile,
     end: Offset,
@@ -57,7 +57,7 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
         Ok(())
     }
 
-    /// Moves `offset` to the next element.
+    /// Reads the element at `offset`, and moves `offset` to the next one.
     fn read(&mut self, offset: &mut Offset) -> io::Result<T> {
         let mut length = [0; size_of::<usize>()];
         self.file.seek(SeekFrom::Start(*offset))?;

@@ -31,6 +31,9 @@ enum Probe {
 }
 
 /// Checks the health of the first node that responds. The exit code is the result.
+///
+/// # Errors
+/// Fails if no node responds, or if the node reports that the check has failed.
 pub async fn probe(args: ProbeArgs) -> Result<Exit, CliError> {
     let path = match args.what {
         Probe::Live => "/livez",
@@ -56,6 +59,9 @@ pub async fn probe(args: ProbeArgs) -> Result<Exit, CliError> {
 }
 
 /// Shows all nodes and the findings. The exit code is 0 if the cluster accepts writes, else 1.
+///
+/// # Errors
+/// Fails like [`doctor::run_diagnosis`].
 pub async fn status(args: ClientArgs) -> Result<Exit, CliError> {
     let exit = |diagnosis: &Diagnosis| {
         if diagnosis.writable {
@@ -67,7 +73,7 @@ pub async fn status(args: ClientArgs) -> Result<Exit, CliError> {
     doctor::run_diagnosis(&args, format_status, exit).await
 }
 
-/// `urls` are those of the queried nodes.
+/// The table of the nodes, and the findings. `urls` are those of the queried nodes.
 fn format_status(diagnosis: &Diagnosis, urls: &[String]) -> String {
     let mut lines = vec![
         table(diagnosis),
@@ -103,12 +109,16 @@ fn table(diagnosis: &Diagnosis) -> String {
 }
 
 fn row(node: &DiagnosedMember, diagnosis: &Diagnosis) -> Vec<String> {
-    let report = node.report.as_ref().filter(|_| node.reachable);
+    let report = if node.reachable {
+        node.report.as_ref()
+    } else {
+        None
+    };
     // For a node that does not respond, the column ROLE shows the code of its finding.
     let finding = diagnosis
         .findings
         .iter()
-        .find(|one| one.node.as_ref() == Some(&node.name));
+        .find(|finding| finding.node.as_ref() == Some(&node.name));
     let missing = finding.map_or("missing", |finding| &finding.code);
     let role = match report.map_or(missing, |report| &report.role) {
         // A leader that has lost its majority keeps its role, but leads nobody.

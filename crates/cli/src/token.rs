@@ -14,6 +14,8 @@ use super::output::{self, OutputFormat, escape_and_truncate, or_dash};
 
 /// The path of all tokens.
 const PATH: &str = "/v1/tokens";
+/// A longer prefix is truncated when it is shown.
+const PREFIX_CHARS_SHOWN: usize = 60;
 
 /// `bitacora token`.
 #[derive(Debug, clap::Args)]
@@ -121,6 +123,9 @@ struct RightsArgs {
 }
 
 /// Runs the chosen subcommand.
+///
+/// # Errors
+/// Fails if a request fails, or if no random token can be generated.
 pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
     match args.command {
         TokenCommand::Create(args) => create(args).await?,
@@ -131,54 +136,13 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
                 .send_and_print(&request, |list: &Tokens| table(&list.tokens))
                 .await?;
         }
-        TokenCommand::Renew(RenewArgs {
-            name,
-            ttl,
-            message,
-            client,
-        }) => {
-            let request = post(
-                &format!("{PATH}/{name}/renew"),
-                &json!({"ttl": ttl}),
-                &client,
-            );
-            client
-                .send_and_print(&message.add_to(request), describe)
-                .await?;
-        }
-        TokenCommand::Rotate {
-            new:
-                RenewArgs {
-                    name,
-                    ttl,
-                    message,
-                    client,
-                },
-            grace,
-        } => {
-            let body = json!({"ttl": ttl, "grace": grace});
-            let request = post(&format!("{PATH}/{name}/rotate"), &body, &client);
-            issue(&message.add_to(request), &client).await?;
-            if !client.curl && client.output == OutputFormat::Table {
-                let urls = client.url_option();
-                output::print_stderr(&format!(
-                    "`bitacora token list{urls}` shows when the old token expires"
-                ));
-            }
-        }
+        TokenCommand::Renew(args) => renew(args).await?,
+        TokenCommand::Rotate { new, grace } => rotate(new, grace).await?,
         TokenCommand::Revoke {
             name,
             message,
             client,
-        } => {
-            let request = message.add_to(Request::new(Method::DELETE, format!("{PATH}/{name}")));
-            let request = request
-                .with_kind(RequestKind::Token)
-                .timeout(client.timeout);
-            client
-                .send_and_print(&request, |_: &Token| format!("{name} revoked"))
-                .await?;
-        }
+        } => revoke(&name, &message, &client).await?,
         TokenCommand::Whoami(client) => {
             client.send_and_print(&whoami_request(), describe).await?;
         }
@@ -190,12 +154,10 @@ fn generate(format: OutputFormat) -> Result<(), CliError> {
     let id = TokenId::declared(Os::system().random.next_u64());
     let token =
         TokenText::generate(id.get()).map_err(|error| CliError::Other(error.to_string()))?;
-    let json = json!({"token": token.as_str()}).to_string();
-    output::print_line(if format == OutputFormat::Json {
-        &json
-    } else {
-        token.as_str()
-    });
+    match format {
+        OutputFormat::Json => output::print_line(&json!({"token": token.as_str()}).to_string()),
+        OutputFormat::Table => output::print_line(token.as_str()),
+    };
     Ok(())
 }
 
@@ -215,11 +177,46 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
         "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
         "admin": admin, "ttl": args.ttl,
     });
-    issue(
-        &args.message.add_to(post(PATH, &body, &args.client)),
-        &args.client,
-    )
-    .await
+    let request = args.message.add_to(post(PATH, &body, &args.client));
+    issue(&request, &args.client).await
+}
+
+async fn renew(args: RenewArgs) -> Result<(), CliError> {
+    let path = format!("{PATH}/{}/renew", args.name);
+    let body = json!({"ttl": args.ttl});
+    let request = args.message.add_to(post(&path, &body, &args.client));
+    args.client.send_and_print(&request, describe).await?;
+    Ok(())
+}
+
+async fn rotate(args: RenewArgs, grace: Option<String>) -> Result<(), CliError> {
+    let client = &args.client;
+    let path = format!("{PATH}/{}/rotate", args.name);
+    let body = json!({"ttl": args.ttl, "grace": grace});
+    let request = args.message.add_to(post(&path, &body, client));
+    issue(&request, client).await?;
+    if !client.curl && client.output == OutputFormat::Table {
+        let urls = client.url_option();
+        output::print_stderr(&format!(
+            "`bitacora token list{urls}` shows when the old token expires"
+        ));
+    }
+    Ok(())
+}
+
+async fn revoke(
+    name: &TokenName,
+    message: &MessageArgs,
+    client: &ClientArgs,
+) -> Result<(), CliError> {
+    let request = message
+        .add_to(Request::new(Method::DELETE, format!("{PATH}/{name}")))
+        .with_kind(RequestKind::Token)
+        .timeout(client.timeout);
+    client
+        .send_and_print(&request, |_: &Token| format!("{name} revoked"))
+        .await?;
+    Ok(())
 }
 
 fn post(path: &str, body: &Json, client: &ClientArgs) -> Request {
@@ -235,7 +232,9 @@ async fn issue(request: &Request, client: &ClientArgs) -> Result<(), CliError> {
     let created = client
         .send_and_print(request, |created: &CreatedToken| created.token.clone())
         .await?;
-    if let Some(created) = created.filter(|_| client.output == OutputFormat::Table) {
+    if let Some(created) = created
+        && client.output == OutputFormat::Table
+    {
         output::print_stderr(&format!(
             "{}. The token is not shown again. Give it to a program as BITACORA_TOKEN, or to a \
              person for `bitacora login`",
@@ -262,6 +261,9 @@ pub(super) fn describe(token: &Token) -> String {
 
 /// The words that follow "may".
 pub(super) fn describe_rights(token: &Token) -> String {
+    if token.admin {
+        return "do everything".to_owned();
+    }
     let mut rights = Vec::new();
     for (verb, prefixes) in [("read", &token.read), ("change", &token.write)] {
         if let Some(prefixes @ [_, ..]) = prefixes.as_deref() {
@@ -271,38 +273,32 @@ pub(super) fn describe_rights(token: &Token) -> String {
     if token.metrics == Some(true) {
         rights.push("read metrics".to_owned());
     }
-    if token.admin {
-        rights = vec!["do everything".to_owned()];
-    }
     if rights.is_empty() {
-        rights.push("do nothing".to_owned());
+        return "do nothing".to_owned();
     }
     rights.join(", ")
 }
 
 fn row(token: &Token) -> Vec<String> {
-    let flags = [
-        ("metrics", token.metrics == Some(true)),
-        ("admin", token.admin),
-    ];
-    let flags: Vec<_> = flags
-        .iter()
-        .filter(|(_, is_on)| *is_on)
-        .map(|(name, _)| *name)
-        .collect();
-    let list = |prefixes: &Option<Vec<_>>| {
-        or_dash(
-            prefixes
-                .as_deref()
-                .map(format_prefixes)
-                .filter(|text| !text.is_empty()),
-        )
+    let mut flags = Vec::new();
+    if token.metrics == Some(true) {
+        flags.push("metrics");
+    }
+    if token.admin {
+        flags.push("admin");
+    }
+    let cell = |text: String| {
+        if text.is_empty() {
+            "-".to_owned()
+        } else {
+            text
+        }
     };
     vec![
         or_dash(token.name.as_ref()),
-        list(&token.read),
-        list(&token.write),
-        or_dash(Some(flags.join(", ")).filter(|flags| !flags.is_empty())),
+        cell(format_prefixes(token.read.as_deref().unwrap_or_default())),
+        cell(format_prefixes(token.write.as_deref().unwrap_or_default())),
+        cell(flags.join(", ")),
         or_dash(token.expires_ms.map(output::format_utc)),
     ]
 }
@@ -314,7 +310,7 @@ fn format_prefixes(prefixes: &[TokenPrefix]) -> String {
             TokenPrefix::Text(text) => text.clone(),
             TokenPrefix::Bytes { .. } => json!(prefix).to_string(),
         };
-        format!("{}*", escape_and_truncate(&text, 60))
+        format!("{}*", escape_and_truncate(&text, PREFIX_CHARS_SHOWN))
     };
     prefixes.iter().map(text).collect::<Vec<_>>().join(", ")
 }

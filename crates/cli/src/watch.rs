@@ -7,7 +7,7 @@ use bitacora_types::Key;
 
 use super::error::CliError;
 use super::exit::Exit;
-use super::kv::{MOMENT, format_key, format_value};
+use super::kv::{MOMENT, VALUE_CHARS_SHOWN, format_key, format_value};
 use super::options::ClientArgs;
 use super::output::{self, OutputFormat};
 
@@ -33,6 +33,10 @@ pub struct WatchArgs {
 }
 
 /// Prints changes as they are applied.
+///
+/// # Errors
+/// Fails if the client cannot be built, if an event cannot be parsed, or with the first error of
+/// the stream that is not transient.
 pub async fn watch(args: WatchArgs) -> Result<Exit, CliError> {
     let lines = ResumableStream::new(args.client.client()?, args.request(), None);
     args.client
@@ -50,6 +54,7 @@ impl WatchArgs {
             .query("prev", self.prev.then_some(true))
     }
 
+    /// Prints the keys and changes of an event. Returns `false` if stdout accepts no more output.
     fn print_event(&self, StreamEvent { url, text }: StreamEvent) -> Result<bool, Error> {
         let line: WatchEvent =
             serde_json::from_slice(&text).map_err(|error| Error::InvalidResponse {
@@ -95,5 +100,5 @@ fn format_item(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> Strin
 }
 
 fn format_item_value(item: &Item) -> String {
-    format_value(item, 60)
+    format_value(item, VALUE_CHARS_SHOWN)
 }

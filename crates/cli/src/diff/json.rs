@@ -30,6 +30,7 @@ pub(super) fn changed_fields<'a>(old: &'a str, new: &'a str) -> Vec<FieldChange<
 }
 
 impl<'a> FieldChange<'a> {
+    /// Adds the innermost fields that differ to `changes`, descending at most `depth_left` levels.
     fn collect(self, depth_left: usize, changes: &mut Vec<Self>) {
         if self.old == self.new {
             return;
@@ -48,6 +49,7 @@ impl<'a> FieldChange<'a> {
         self.members().or_else(|| self.elements())
     }
 
+    /// The members of both values, matched by name. `None` unless both are objects.
     fn members(&self) -> Option<Vec<Self>> {
         let old: BTreeMap<String, &'a RawValue> = serde_json::from_str(self.old?).ok()?;
         let new: BTreeMap<String, &'a RawValue> = serde_json::from_str(self.new?).ok()?;
@@ -69,14 +71,14 @@ impl<'a> FieldChange<'a> {
         format!("{}{separator}{name}", self.path)
     }
 
+    /// The elements of both values, matched by position. `None` unless both are arrays.
+    ///
     /// Omits the common end, so that one inserted or removed element is one change.
     fn elements(&self) -> Option<Vec<Self>> {
         let mut old: Vec<&'a RawValue> = serde_json::from_str(self.old?).ok()?;
         let mut new: Vec<&'a RawValue> = serde_json::from_str(self.new?).ok()?;
-        while old
-            .last()
-            .zip(new.last())
-            .is_some_and(|(old, new)| old.get() == new.get())
+        while let (Some(old_last), Some(new_last)) = (old.last(), new.last())
+            && old_last.get() == new_last.get()
         {
             old.pop();
             new.pop();

@@ -25,7 +25,8 @@ const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 const NONE: &str = "(none)";
 
 /// One line, like `price = 12 (was 10)` or `flag: rollout: 10 → 100`.
-pub(crate) fn format_change(KeyChange { item, op, prev, .. }: &KeyChange) -> String {
+pub(crate) fn format_change(change: &KeyChange) -> String {
+    let KeyChange { item, op, prev, .. } = change;
     let key = format_key(item);
     let Some(prev) = prev else {
         return format!("{key} = {} (new)", format_value(item, CHARS_SHOWN));
@@ -108,11 +109,12 @@ pub(crate) fn diff_key(old: Option<&Item>, new: Option<&Item>) -> String {
     lines.join("\n")
 }
 
+/// All lines of a value, each with `mark` before it.
 fn whole_value(mark: char, item: &Item) -> Vec<String> {
     match &item.value {
         Some(text) => text
             .split_terminator('\n')
-            .map(|it| format!("{mark}{}", escape(it)))
+            .map(|line| format!("{mark}{}", escape(line)))
             .collect(),
         None => vec![format!("{mark}{}", format_value(item, usize::MAX))],
     }
@@ -154,10 +156,8 @@ fn diff_lines(old: &str, new: &str) -> Vec<String> {
     let new_lines: Vec<_> = new.split_inclusive('\n').collect();
     let mut lines = Vec::new();
     let mut shown_end = 0;
-    for op in group_diff_ops(compare(&old_lines, &new_lines), CONTEXT_LINES)
-        .iter()
-        .flatten()
-    {
+    let hunks = group_diff_ops(compare(&old_lines, &new_lines), CONTEXT_LINES);
+    for op in hunks.iter().flatten() {
         lines.extend(fold(op.old_range().start.saturating_sub(shown_end)));
         shown_end = shown_end.max(op.old_range().end);
         for change in op.iter_changes(&old_lines, &new_lines) {
@@ -172,6 +172,7 @@ fn diff_lines(old: &str, new: &str) -> Vec<String> {
     lines
 }
 
+/// The line that stands for this many unchanged lines; `None` if there are none.
 fn fold(unchanged: usize) -> Option<String> {
     match unchanged {
         0 => None,
@@ -180,6 +181,8 @@ fn fold(unchanged: usize) -> Option<String> {
     }
 }
 
+/// The edits that turn `old` into `new`.
+///
 /// Calls Myers' algorithm directly: `similar::TextDiff` would put all algorithms into the binary.
 fn compare(old: &[&str], new: &[&str]) -> Vec<DiffOp> {
     let deadline = (Instant::now() + DIFF_TIMEOUT).into_std();

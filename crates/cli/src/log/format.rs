@@ -9,47 +9,65 @@ use crate::token::describe_rights;
 
 /// A line names this many keys.
 const KEYS_SHOWN: usize = 3;
+/// A line shows this many characters of the author, and of the reason for a rejection.
+const AUTHOR_CHARS_SHOWN: usize = 80;
+const REASON_CHARS_SHOWN: usize = 60;
 
-/// One line. With `has_diff`, the changes follow on their own lines.
-pub(crate) fn format_record(record: &Record, has_diff: bool) -> String {
-    let omitted = record.omitted.unwrap_or_default();
-    let changes = if has_diff {
-        String::new()
-    } else {
-        list(&record.changes, omitted, format_change)
-    };
-    let keys = list(&record.keys, omitted, format_key);
-    let parts = [format_outcome(record), format_action(record), keys, changes];
-    let what: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+/// How the changes of a record are shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChangeFormat {
+    /// In short, on the line of the record.
+    Inline,
+    /// As a diff, on the following lines.
+    Diff,
+}
+
+/// A record as one line, which a diff may follow.
+pub(crate) fn format_record(record: &Record, format: ChangeFormat) -> String {
+    let mut columns = Vec::new();
+    let description = describe_record(record, format);
+    if !description.is_empty() {
+        columns.push(description);
+    }
+    match record.other_keys {
+        None => {}
+        Some(1) => columns.push("(with 1 other key)".to_owned()),
+        Some(count) => columns.push(format!("(with {count} other keys)")),
+    }
+    if let Some(message) = &record.message {
+        columns.push(format!("# {}", escape(message)));
+    }
+
+    let index = record.index;
     let time = output::format_utc(record.time_ms);
-    let author = escape_and_truncate(&record.author, 80);
-    let mut line = format!("{:>8}  {time}  {author:<16}  ", record.index);
-    let other_keys = record.other_keys.map(|count| match count {
-        1 => "(with 1 other key)".to_owned(),
-        _ => format!("(with {count} other keys)"),
-    });
-    let message = record
-        .message
-        .as_deref()
-        .map(|message| format!("# {}", escape(message)));
-    let what = Some(what.join(": ")).filter(|what| !what.is_empty());
-    line.push_str(
-        &[what, other_keys, message]
-            .into_iter()
-            .flatten()
-            .collect::<Vec<_>>()
-            .join("  "),
-    );
-    if has_diff && !record.changes.is_empty() {
+    let author = escape_and_truncate(&record.author, AUTHOR_CHARS_SHOWN);
+    let line = format!("{index:>8}  {time}  {author:<16}  {}", columns.join("  "));
+    if format == ChangeFormat::Diff && !record.changes.is_empty() {
         return format!("{}\n{}", line.trim_end(), format_diff(&record.changes));
     }
     line
 }
 
+/// What has happened: the outcome, the action, the keys and the changes, as far as there are any.
+fn describe_record(record: &Record, format: ChangeFormat) -> String {
+    let omitted = record.omitted.unwrap_or_default();
+    let changes = match format {
+        ChangeFormat::Inline => list(&record.changes, omitted, format_change),
+        ChangeFormat::Diff => String::new(),
+    };
+    let keys = list(&record.keys, omitted, format_key);
+    let mut parts = vec![format_outcome(record), format_action(record), keys, changes];
+    parts.retain(|part| !part.is_empty());
+    parts.join(": ")
+}
+
 fn format_outcome(record: &Record) -> String {
     match (record.duplicate_of, &record.reason) {
         (Some(first), _) => format!("duplicate of {first}"),
-        (None, Some(reason)) => format!("rejected ({})", escape_and_truncate(reason, 60)),
+        (None, Some(reason)) => format!(
+            "rejected ({})",
+            escape_and_truncate(reason, REASON_CHARS_SHOWN)
+        ),
         (None, None) if record.kind == "write" && record.changes.is_empty() => "no change".into(),
         (None, None) => String::new(),
     }
@@ -74,15 +92,20 @@ fn format_action(record: &Record) -> String {
             or_dash(record.node.as_ref()),
             record.term
         ),
-        "membership" => match (names(&record.voters), names(&record.learners)) {
-            (voters, learners) if learners.is_empty() => format!("voters {voters}"),
-            (voters, learners) => format!("voters {voters}; learners {learners}"),
-        },
+        "membership" => {
+            let voters = names(&record.voters);
+            let learners = names(&record.learners);
+            if learners.is_empty() {
+                format!("voters {voters}")
+            } else {
+                format!("voters {voters}; learners {learners}")
+            }
+        }
         "token" => {
             let rights = record
                 .token
                 .as_ref()
-                .map(|it| format!(" (may {})", describe_rights(it)));
+                .map(|token| format!(" (may {})", describe_rights(token)));
             let action = or_dash(record.action.as_ref());
             format!(
                 "{action} token {}{}",
@@ -94,10 +117,11 @@ fn format_action(record: &Record) -> String {
         "upgrade" => format!("upgrade to format {}", or_dash(record.format)),
         kind => kind.to_owned(),
     };
-    escape_and_truncate(&text, usize::MAX)
+    escape(&text)
 }
 
-/// `omitted` more follow the items, if there are any.
+/// Formats the first items, and counts the rest. That count includes `omitted`, the number of items
+/// that the node has left out.
 fn list<T>(items: &[T], omitted: u64, format: impl Fn(&T) -> String) -> String {
     let shown = items
         .iter()
@@ -117,13 +141,16 @@ mod tests {
 
     use super::*;
 
-    fn text(mut fields: Json, has_diff: bool) -> String {
+    fn text(mut fields: Json) -> String {
         let head = json!({"index": 42, "term": 3, "time_ms": 1000, "author": "ana"});
         fields
             .as_object_mut()
             .unwrap()
             .extend(head.as_object().unwrap().clone());
-        let line = format_record(&serde_json::from_value(fields).unwrap(), has_diff);
+        let line = format_record(
+            &serde_json::from_value(fields).unwrap(),
+            ChangeFormat::Inline,
+        );
         line.strip_prefix("      42  1970-01-01 00:00:01Z  ana")
             .unwrap()
             .trim_start()
@@ -132,10 +159,8 @@ mod tests {
 
     #[test]
     fn each_record_says_what_has_happened() {
-        let (a, put) = (
-            json!([{"key": "a"}]),
-            json!({"op": "put", "key": "a", "value": "2\n"}),
-        );
+        let a = json!([{"key": "a"}]);
+        let put = json!({"op": "put", "key": "a", "value": "2\n"});
         let delete = json!({"op": "delete", "key": "b", "prev": {"key": "b", "value": "1"}});
         for (record, expected) in [
             (
@@ -180,7 +205,7 @@ mod tests {
                 "voters a; learners c",
             ),
         ] {
-            assert_eq!(text(record, false), expected);
+            assert_eq!(text(record), expected);
         }
     }
 }

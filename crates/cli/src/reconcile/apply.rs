@@ -26,7 +26,7 @@ pub(crate) struct Writer<'a> {
     client: &'a Client,
     timeout: Duration,
     is_same_cluster: bool,
-    /// The lease in this cluster for each one of the export.
+    /// Maps the id of each lease in the export to that of its lease in this cluster.
     leases: BTreeMap<String, String>,
     progress: Progress,
     /// What has happened so far.
@@ -52,7 +52,7 @@ impl<'a> Writer<'a> {
     /// Sends one transaction. `None` if the cluster has no room for it: then batches may succeed.
     ///
     /// # Errors
-    /// [`CliError::Conflict`] if a key has changed since the comparison.
+    /// Returns [`CliError::Conflict`] if a key has changed since the comparison.
     pub(crate) async fn write_atomically(
         &mut self,
         plan: &mut Plan,
@@ -81,7 +81,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Names each key that is refused or has changed since the comparison, and continues.
+    /// Writes the plan in several transactions. A key that is refused, or has changed since the
+    /// comparison, is reported and does not stop the others.
     pub(crate) async fn write_in_batches(&mut self, plan: &mut Plan) -> Result<(), CliError> {
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
@@ -98,11 +99,13 @@ impl<'a> Writer<'a> {
         Ok(self.write_batch(&batch).await?)
     }
 
-    /// Splits a batch that fails, to find the keys that cause it, or to free space with its first
-    /// part.
+    /// Writes one batch. If it fails, its halves are tried in turn, to find the keys that cause the
+    /// failure, or to free space with the first half.
     async fn write_batch(&mut self, batch: &[Change]) -> Result<(), Error> {
         let mut pending = vec![batch];
-        while let Some(part @ [_, ..]) = pending.pop() {
+        while let Some(part) = pending.pop()
+            && !part.is_empty()
+        {
             match (self.send(part).await, part) {
                 (Ok(receipt), _) if receipt.effect.succeeded == Some(true) => {
                     self.count_applied(part);
@@ -134,7 +137,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn report(&self, change: &Change, why: &str) {
+    fn report(&self, change: &Change, reason: &str) {
         let verb = if change.put.is_some() {
             "write"
         } else {
@@ -142,7 +145,7 @@ impl<'a> Writer<'a> {
         };
         let key = display_key(&change.key_base64);
         self.progress
-            .print_stderr(&format!("bitacora: cannot {verb} {key}: {why}"));
+            .print_stderr(&format!("bitacora: cannot {verb} {key}: {reason}"));
     }
 
     fn count_applied(&mut self, changes: &[Change]) {
@@ -153,7 +156,6 @@ impl<'a> Writer<'a> {
 
     async fn send(&mut self, changes: &[Change]) -> Result<Receipt, Error> {
         self.find_leases(changes).await?;
-        let condition = |change: &Change| json!({"key_base64": change.key_base64, "modify_index": change.modify_index});
         let conditions: Vec<_> = changes.iter().map(condition).collect();
         let operations: Vec<_> = changes
             .iter()
@@ -164,12 +166,10 @@ impl<'a> Writer<'a> {
             .await
     }
 
-    fn operation(
-        &self,
-        Change {
+    fn operation(&self, change: &Change) -> Json {
+        let Change {
             key_base64, put, ..
-        }: &Change,
-    ) -> Json {
+        } = change;
         let Some(put) = put else {
             return json!({"op": "delete", "key_base64": key_base64});
         };
@@ -179,12 +179,14 @@ impl<'a> Writer<'a> {
             ("content_type", put.content_type.clone()),
         ]);
         match &put.expiry {
-            Expiry::Never => None,
-            Expiry::Ttl { ttl_ms } => fields.insert("ttl", format_ttl(*ttl_ms)),
-            Expiry::Lease { id, .. } => {
-                fields.insert("lease", self.leases.get(id).cloned().unwrap_or_default())
+            Expiry::Never => {}
+            Expiry::Ttl { ttl_ms } => {
+                fields.insert("ttl", format_ttl(*ttl_ms));
             }
-        };
+            Expiry::Lease { id, .. } => {
+                fields.insert("lease", self.leases.get(id).cloned().unwrap_or_default());
+            }
+        }
         json!(fields)
     }
 
@@ -211,27 +213,20 @@ impl<'a> Writer<'a> {
         }
         let grants: Vec<_> = missing.values().collect();
         let receipt = self.client.txn(&json!({"then": grants})).await?;
-        let granted =
-            receipt
-                .effect
-                .results
-                .into_iter()
-                .flatten()
-                .filter_map(|result| match result {
-                    OperationResult::Grant { lease } => Some(lease),
-                    _ => None,
-                });
+        let results = receipt.effect.results.unwrap_or_default();
+        let granted = results.into_iter().filter_map(|result| match result {
+            OperationResult::Grant { lease } => Some(lease),
+            _ => None,
+        });
         self.leases.extend(missing.into_keys().zip(granted));
         Ok(())
     }
 
-    /// False if the lease has ended, its id now has a shorter TTL, or this client may not use it.
+    /// Sends a keep-alive, and returns whether the lease can be used again. It cannot if it has
+    /// ended, if its id now has a shorter TTL, or if this client may not use it.
     async fn renew(&self, id: &str, ttl_ms: u64) -> Result<bool, Error> {
-        match self
-            .client
-            .send(&lease::keep_alive(id).timeout(self.timeout))
-            .await
-        {
+        let request = lease::keep_alive(id).timeout(self.timeout);
+        match self.client.send(&request).await {
             Ok(response) => Ok(response.json::<lease::Lease>()?.ttl_ms >= ttl_ms),
             Err(Error::Refused { problem, .. }) if is_about_keys(problem.status) => Ok(false),
             Err(error) => Err(error),
@@ -239,6 +234,12 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// The condition that the key still has the version that was compared.
+fn condition(change: &Change) -> Json {
+    json!({"key_base64": change.key_base64, "modify_index": change.modify_index})
+}
+
+/// All changes of a plan, beginning with those that free space.
 fn changes(plan: &mut Plan) -> impl Iterator<Item = Result<Change, CliError>> {
     plan.deletes
         .elements()

@@ -27,7 +27,7 @@ struct Change {
     modify_index: u64,
     /// `None` deletes the key.
     put: Option<Put>,
-    /// At least its length in a request, and in the undo of that request.
+    /// An upper bound for its size in a request, and in the undo of that request.
     bytes: usize,
 }
 
@@ -38,19 +38,19 @@ struct Put {
     expiry: Expiry,
 }
 
-/// The numbers of keys.
+/// The number of keys with each result.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
 pub(crate) struct Summary {
     pub written: usize,
     pub deleted: usize,
     pub unchanged: usize,
-    /// They have or had a client's lease.
+    /// Keys that have or had a client's lease.
     pub skipped: usize,
-    /// They were created since, and are not deleted.
+    /// Keys that were created since, and are not deleted.
     pub kept: usize,
-    /// Another client has changed them after the comparison.
+    /// Keys that another client has changed after the comparison.
     pub conflicts: usize,
-    /// Their lease has expired during the import.
+    /// Keys whose lease has expired during the import.
     pub expired: usize,
     pub failed: usize,
 }
@@ -70,13 +70,16 @@ impl Summary {
             (self.deleted, "deleted"),
             (self.unchanged, "unchanged"),
         ];
-        let counts = usual
-            .into_iter()
-            .chain(rare.into_iter().filter(|(count, _)| *count > 0));
-        counts
-            .map(|(count, what)| format!("{count} {what}"))
-            .collect::<Vec<_>>()
-            .join(", ")
+        let mut parts = Vec::new();
+        for (count, label) in usual {
+            parts.push(format!("{count} {label}"));
+        }
+        for (count, label) in rare {
+            if count > 0 {
+                parts.push(format!("{count} {label}"));
+            }
+        }
+        parts.join(", ")
     }
 
     /// Prints the result of a command. As text, it begins with `label`.

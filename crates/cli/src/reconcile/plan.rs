@@ -4,6 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_api::Item;
+use bitacora_types::Key;
 
 use super::{Change, Put, Summary};
 use crate::diff::diff_key;
@@ -19,7 +20,7 @@ const ATOMIC_KEYS_MAX: usize = 2048;
 const ATOMIC_MAX_BYTES: usize = 3 << 20;
 /// The JSON of a condition and an operation, without keys and values.
 const CHANGE_OVERHEAD_BYTES: usize = 192;
-/// The first diffs, skipped keys and kept keys that are shown, each.
+/// How many diffs are shown, and likewise how many skipped keys and how many kept keys.
 const SHOWN_MAX: usize = 100;
 
 /// What to do with a current key that the export lacks.
@@ -55,19 +56,23 @@ pub(crate) struct Policy {
 
 /// The changes that would make the keys equal.
 pub(crate) struct Plan {
-    /// These come first, because the state may be full.
+    /// The deletes. They are written first, because the state may be full.
     pub(super) deletes: Spool<Change>,
+    /// The puts that need no additional space.
     pub(super) shrinking: Spool<Change>,
+    /// All other puts.
     pub(super) growing: Spool<Change>,
     /// Whether the ids of leases in the export mean the same in this cluster.
     pub(super) is_same_cluster: bool,
-    /// As if all changes were applied.
+    /// The summary as it would be if all changes were applied.
     pub summary: Summary,
+    /// The sum of [`Change::bytes`].
     bytes: usize,
 }
 
 impl Plan {
-    /// `wanted` are keys of the cluster `cluster_id`, in ascending order.
+    /// Compares the `wanted` keys with the `current` ones, and prints the preview. `wanted` are
+    /// keys of the cluster `cluster_id`, in ascending order.
     pub(crate) async fn compare(
         cluster_id: &str,
         mut wanted: impl Iterator<Item = Result<KeyLine, CliError>>,
@@ -90,12 +95,7 @@ impl Plan {
             policy,
             progress,
         };
-        while let Some(key) = next_wanted
-            .iter()
-            .chain(&next_current)
-            .map(|it| it.key.clone())
-            .min()
-        {
+        while let Some(key) = smaller_key(next_wanted.as_ref(), next_current.as_ref()) {
             let new = next_wanted.take_if(|entry| entry.key == key);
             let old = next_current.take_if(|entry| entry.key == key);
             planner.add(old.as_ref(), new.as_ref())?;
@@ -120,6 +120,12 @@ impl Plan {
     }
 }
 
+/// The key that comes next in a merge of two sorted lists. `None` if both have ended.
+fn smaller_key(left: Option<&Entry>, right: Option<&Entry>) -> Option<Key> {
+    let entries = left.into_iter().chain(right);
+    entries.map(|entry| &entry.key).min().cloned()
+}
+
 fn decode(line: Option<KeyLine>) -> Result<Option<Entry>, CliError> {
     line.map(KeyLine::decode)
         .transpose()
@@ -133,7 +139,7 @@ struct Planner {
 }
 
 impl Planner {
-    /// `old` is the key now, and `new` what it should be.
+    /// Decides what happens to one key. `old` is the key now, and `new` what it should be.
     fn add(&mut self, old: Option<&Entry>, new: Option<&Entry>) -> Result<(), CliError> {
         self.progress.advance(1);
         let Some(entry) = new.or(old) else {
@@ -145,22 +151,22 @@ impl Planner {
         let has_lease = |entry: &Entry| matches!(entry.expiry, Expiry::Lease { .. });
         let is_leased = old.into_iter().chain(new).any(has_lease);
         let is_comparable = !is_leased || self.plan.is_same_cluster;
-        if is_comparable
-            && old
-                .zip(new)
-                .is_some_and(|(old, new)| old.has_content_of(new))
-        {
+        let is_equal = old
+            .zip(new)
+            .is_some_and(|(old, new)| old.has_content_of(new));
+
+        if is_comparable && is_equal {
             self.plan.summary.unchanged += 1;
         } else if is_leased && self.policy.leased_keys == LeasedKeys::Skip {
             self.plan.summary.skipped += 1;
-            self.name(
+            self.show_key(
                 self.plan.summary.skipped,
                 "skipped, because it has or had a client's lease",
                 &entry.item,
             );
         } else if new.is_none() && self.policy.extra_keys == ExtraKeys::List {
             self.plan.summary.kept += 1;
-            self.name(
+            self.show_key(
                 self.plan.summary.kept,
                 "created since; --prune would delete it",
                 &entry.item,
@@ -179,7 +185,7 @@ impl Planner {
         new: Option<&Entry>,
     ) -> Result<(), CliError> {
         let stored_len =
-            |entry: Option<&Entry>| entry.map_or(0, |it| it.value.stored_bytes().len());
+            |entry: Option<&Entry>| entry.map_or(0, |entry| entry.value.stored_bytes().len());
         let put = new.map(|new| Put {
             value_base64: BASE64.encode(new.value.as_bytes()),
             content_type: new.value.content_type().to_owned(),
@@ -197,30 +203,35 @@ impl Planner {
             put,
             bytes,
         };
+
         let plan = &mut self.plan;
         plan.bytes += bytes;
-        let Some(wanted) = new else {
-            plan.summary.deleted += 1;
-            return plan.deletes.push(&change).map(drop);
-        };
-        plan.summary.written += 1;
-        let fits =
-            old.is_some() && wanted.expiry == Expiry::Never && stored_len(new) <= stored_len(old);
-        let queue = if fits {
-            &mut plan.shrinking
+        let queue = if let Some(wanted) = new {
+            plan.summary.written += 1;
+            let needs_no_space = old.is_some()
+                && wanted.expiry == Expiry::Never
+                && stored_len(new) <= stored_len(old);
+            if needs_no_space {
+                &mut plan.shrinking
+            } else {
+                &mut plan.growing
+            }
         } else {
-            &mut plan.growing
+            plan.summary.deleted += 1;
+            &mut plan.deletes
         };
-        queue.push(&change).map(drop)
+        queue.push(&change)?;
+        Ok(())
     }
 
     fn is_shown(&self, number: usize) -> bool {
         number <= SHOWN_MAX || self.policy.preview == Preview::All
     }
 
-    fn name(&self, number: usize, why: &str, item: &Item) {
+    /// Prints why a key is left alone. It is the `number`th key with this reason.
+    fn show_key(&self, number: usize, reason: &str, item: &Item) {
         if self.is_shown(number) {
-            self.print(&format!("{}: {why}", format_key(item)));
+            self.print(&format!("{}: {reason}", format_key(item)));
         }
     }
 
@@ -228,7 +239,10 @@ impl Planner {
         if self.policy.preview == Preview::None || !self.is_shown(self.plan.len()) {
             return;
         }
-        self.print(&diff_key(old.map(|it| &it.item), new.map(|it| &it.item)));
+        self.print(&diff_key(
+            old.map(|entry| &entry.item),
+            new.map(|entry| &entry.item),
+        ));
         let old_expiry = old.map_or(&Expiry::Never, |old| &old.expiry);
         if let Some(new) = new.filter(|new| new.expiry != *old_expiry) {
             self.print(&format!(r"\ expiry: {old_expiry} → {}", new.expiry));
