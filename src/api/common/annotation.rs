@@ -13,6 +13,9 @@ use super::params::bad_parameter;
 pub(crate) struct OptionalToken(pub PrincipalName);
 
 /// The annotation of a request.
+///
+/// # Errors
+/// `Bitacora-Message` is given more than once, or is not a valid message.
 pub(crate) fn annotation(head: &Parts) -> Result<Annotation, ApiError> {
     Ok(Annotation {
         message: message(head)?,
@@ -32,7 +35,7 @@ pub(crate) fn author_only(head: &Parts) -> Annotation {
     }
 }
 
-/// An empty header is no message.
+/// The value of `Bitacora-Message`. An empty header counts as absent.
 fn message(head: &Parts) -> Result<Option<Message>, ApiError> {
     let mut all = head
         .headers

@@ -1,5 +1,5 @@
-//! The state that all handlers share. Most files of `api` import this file, so it imports only
-//! those that import none.
+//! The state that all handlers share. Most files of `api` import this file, so it imports as few
+//! of them as possible.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -71,7 +71,7 @@ pub struct AppParts {
     pub endpoints: Endpoints,
     /// Decides which requests are traced, and records them.
     pub traces: Traces,
-    /// Run slow work outside of the runtime's thread, and signal the shutdown of the node.
+    /// Runs slow work outside of the runtime's thread, and signals the shutdown of the node.
     pub tasks: Tasks,
     /// The fault injector; `None` unless `enable_faults` is set.
     pub fault_injector: Option<FaultInjector>,
@@ -124,19 +124,28 @@ pub(crate) struct Caches {
     pub(crate) feeds: FeedCache,
     pub(crate) outbox: Outbox<PendingWrite>,
     pub(crate) audit: AuditLog,
-    /// The newest activity of all members, and when it was complete. The task that queries the
-    /// members holds the lock meanwhile.
-    pub(crate) activity: Arc<tokio::sync::Mutex<Option<(Instant, Bytes)>>>,
+    /// The newest activity of all members. The task that queries the members holds the lock
+    /// meanwhile.
+    pub(crate) activity: Arc<tokio::sync::Mutex<Option<CachedActivity>>>,
 }
 
-/// The newest chunk of each feed name. A stream that continues at the same index sends it too.
+/// A response to `GET /v1/cluster/activity`.
+pub(crate) struct CachedActivity {
+    pub(crate) completed_at: Instant,
+    pub(crate) json: Bytes,
+}
+
+/// The newest chunk for each cache key of a feed. Another stream that continues at the same index
+/// sends this chunk instead of building it again.
 pub(crate) type FeedCache = Mutex<BTreeMap<String, CachedChunk>>;
 
 /// A chunk that a stream has sent.
 #[derive(Clone)]
 pub(crate) struct CachedChunk {
     pub(crate) id: SubscriptionId,
+    /// The index at which the read began.
     pub(crate) from: Index,
+    /// The index at which the next read continues.
     pub(crate) next: Index,
     /// Whether the chunk ended before the newest entry, because it was long enough.
     pub(crate) is_full: bool,

@@ -26,27 +26,34 @@ const COPIES: usize = 4;
 /// The fixed charge of a request covers a body of this size.
 const SMALL_BODY_BYTES: usize = 512;
 
-/// The error for a request with a compressed body. It would be stored or parsed as it is, because
-/// nothing here decodes it.
-pub(crate) fn content_encoding_error(request: &Request) -> Option<ApiError> {
+/// Refuses a write with a compressed body. Nothing here decodes it, so it would be stored or parsed
+/// as it is.
+///
+/// # Errors
+/// `unsupported_encoding` if a `Content-Encoding` is not `identity`.
+pub(crate) fn check_content_encoding(request: &Request) -> Result<(), ApiError> {
     if request.method().is_safe() {
-        return None;
+        return Ok(());
     }
     let mut codings = request.headers().get_all(header::CONTENT_ENCODING).iter();
-    let coding = codings.find(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))?;
+    let Some(coding) = codings.find(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
+    else {
+        return Ok(());
+    };
     let detail = format!(
         "this node does not decode bodies, found Content-Encoding: {}; send the body uncompressed, \
          without this header",
         String::from_utf8_lossy(coding.as_bytes())
     );
-    Some(
-        ApiError::new(ErrorCode::UnsupportedEncoding, detail)
-            .with_outcome(WriteOutcome::NotApplied),
-    )
+    Err(ApiError::new(ErrorCode::UnsupportedEncoding, detail)
+        .with_outcome(WriteOutcome::NotApplied))
 }
 
 /// Reads the whole body of a request. `body_max_bytes` applies only on the node that the client
 /// contacted. A forwarded body may be as large as `BODY_MAX_BYTES`.
+///
+/// # Errors
+/// Those of [`read_up_to`].
 pub(crate) async fn read(
     body: Body,
     head: &Parts,
@@ -60,17 +67,30 @@ pub(crate) async fn read(
     // A retry would not help with a body that is larger than all memory for requests.
     let memory_bytes = app.config.limits.requests_max_bytes / (COPIES as u64 + 1);
     let max_bytes = app.config.limits.body_max_bytes.min(memory_bytes);
-    read_up_to(body, head, max_bytes, deadline).await.map_err(|error| match error.code() {
-        ErrorCode::BodyTooLarge => {
-            let me = &app.node_info.name;
-            let detail = format!(
-                "the body is too large: {me} accepts at most {max_bytes} bytes (body_max_bytes, \
-                 or 4 % of memory_max_bytes); send less at a time, or raise the limit on all nodes"
-            );
-            ApiError::new(ErrorCode::BodyTooLarge, detail)
+    match read_up_to(body, head, max_bytes, deadline).await {
+        Err(error) if error.code() == ErrorCode::BodyTooLarge => {
+            Err(over_limit_error(app, max_bytes))
         }
-        _ => error,
-    })
+        result => result,
+    }
+}
+
+/// The error for a body that exceeds the configured limit. It names the options that set the limit.
+fn over_limit_error(app: &App, max_bytes: u64) -> ApiError {
+    let me = &app.node_info.name;
+    let detail = format!(
+        "the body is too large: {me} accepts at most {max_bytes} bytes (body_max_bytes, \
+         or 4 % of memory_max_bytes); send less at a time, or raise the limit on all nodes"
+    );
+    ApiError::new(ErrorCode::BodyTooLarge, detail)
+}
+
+fn check_length(length: u64, max_bytes: u64) -> Result<(), ApiError> {
+    if length > max_bytes {
+        let detail = format!("the body is too large: at most {max_bytes} bytes are accepted");
+        return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
+    }
+    Ok(())
 }
 
 /// The memory to charge for a body of this length.
@@ -82,7 +102,7 @@ pub(crate) const fn charged_bytes(length: usize) -> usize {
     }
 }
 
-/// The value of `Content-Length`; 0 if there is none.
+/// The value of `Content-Length`; 0 if there is none, or it is not a number.
 pub(crate) fn content_length(headers: &HeaderMap) -> u64 {
     let length = headers
         .get(header::CONTENT_LENGTH)
@@ -92,6 +112,10 @@ pub(crate) fn content_length(headers: &HeaderMap) -> u64 {
 
 /// Reads a whole body of at most `max_bytes`. Its bytes are charged as they arrive, and until the
 /// result is dropped.
+///
+/// # Errors
+/// The body is too large, incomplete or not there by the deadline, or the tenant has no memory for
+/// it.
 pub(crate) fn read_up_to(
     body: Body,
     head: &Parts,
@@ -102,27 +126,22 @@ pub(crate) fn read_up_to(
 }
 
 /// Like [`read_up_to`]. `deadline` gets the number of bytes so far, before each further chunk.
+///
+/// # Errors
+/// Those of [`read_up_to`].
 pub(crate) async fn read_chunks(
     mut body: Body,
     head: &Parts,
     max_bytes: u64,
     deadline: impl Fn(usize) -> Instant,
 ) -> Result<Bytes, ApiError> {
-    let check_length = |length: u64| {
-        let detail = || format!("the body is too large: at most {max_bytes} bytes are accepted");
-        if length > max_bytes {
-            Err(ApiError::new(ErrorCode::BodyTooLarge, detail()))
-        } else {
-            Ok(())
-        }
-    };
-    check_length(content_length(&head.headers))?;
+    check_length(content_length(&head.headers), max_bytes)?;
     let mut permit = request_budget(&head.extensions).acquire(0)?;
     // `collect` would keep every chunk until the end, and a one-byte chunk takes 40 bytes.
     let mut joined = BytesMut::new();
     while let Some(data) = next_chunk(&mut body, head, deadline(joined.len())).await? {
         let length = joined.len().saturating_add(data.len());
-        check_length(length as u64)?;
+        check_length(length as u64, max_bytes)?;
         permit.resize(charged_bytes(length))?;
         if joined.is_empty() && body.is_end_stream() {
             return Ok(permit.attach(data));
@@ -139,12 +158,13 @@ async fn next_chunk(
 ) -> Result<Option<Bytes>, ApiError> {
     match tokio::time::timeout_at(deadline, body.frame()).await {
         Ok(None) => Ok(None),
+        // Trailers count as an empty chunk.
         Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
         Ok(Some(Err(error))) => {
             let detail = format!("the body is incomplete ({error}); send the request again");
             Err(ApiError::new(ErrorCode::BadRequest, detail))
         }
-        // The client has sent its body in time.
+        // The forwarding node had the whole body, so the client is not to blame.
         Err(_) if head.headers.contains_key(FORWARDED_BY) => {
             let detail = "the request did not reach the leader in time: the link between the \
                           nodes is slow; use a longer timeout=, or send it to the leader";

@@ -35,20 +35,23 @@ pub(crate) fn http_status(code: ErrorCode) -> StatusCode {
     StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
+/// Cuts out the middle of a long explanation. Its end is kept, because it says what to do next.
+fn shorten(mut detail: String) -> String {
+    if detail.len() > DETAIL_MAX_BYTES {
+        let cut_start = detail.floor_char_boundary(DETAIL_MAX_BYTES / 2);
+        let cut_end = detail.floor_char_boundary(detail.len() - DETAIL_MAX_BYTES / 2);
+        detail.replace_range(cut_start..cut_end, "…");
+        detail.shrink_to_fit();
+    }
+    detail
+}
+
 impl ApiError {
     /// Creates an error. `detail` says what happened and what to do next.
     pub(crate) fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
-        let mut detail: String = detail.into();
-        if detail.len() > DETAIL_MAX_BYTES {
-            // The end says what to do next.
-            let [head, tail] = [DETAIL_MAX_BYTES / 2, detail.len() - DETAIL_MAX_BYTES / 2];
-            let [head, tail] = [head, tail].map(|at| detail.floor_char_boundary(at));
-            detail.replace_range(head..tail, "…");
-            detail.shrink_to_fit();
-        }
         Self(Box::new(Inner {
             code,
-            detail,
+            detail: shorten(detail.into()),
             outcome: None,
             retry_after: None,
             more: Box::default(),
@@ -89,7 +92,7 @@ impl ApiError {
         self
     }
 
-    /// Adds a response header.
+    /// Adds a response header, unless `value` has characters that a header cannot hold.
     #[must_use]
     pub(crate) fn with_header(mut self, name: header::HeaderName, value: &str) -> Self {
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -125,17 +128,19 @@ impl ApiError {
     /// If the outcome is unknown, adds the path at which to query it.
     #[must_use]
     pub(crate) fn with_status_link(mut self, id: Option<&WriteId>) -> Self {
-        let is_unknown = self.write_outcome() == Some(WriteOutcome::Unknown);
-        let Some(id) = id.filter(|_| is_unknown) else {
+        let Some(id) = id else {
             return self;
         };
+        if self.write_outcome() != Some(WriteOutcome::Unknown) {
+            return self;
+        }
         let path = format!("{WRITES_PREFIX}{id}");
         let advice = format!(
             "Send the same request again with the same Idempotency-Key: it is applied only once. \
              Or query GET {path} for its outcome"
         );
         self.0.detail = self.0.detail.replace(UNKNOWN_OUTCOME_ADVICE, &advice);
-        self.with_extensions(|it| it.write = Some(path))
+        self.with_extensions(|fields| fields.write = Some(path))
     }
 
     /// The problem document, as JSON.
@@ -160,14 +165,13 @@ impl ApiError {
         let mut error = Self::new(ErrorCode::from_name(&problem.code)?, problem.detail);
         error.0.outcome = problem.outcome;
         error.0.retry_after = problem.retry_after_ms.map(Duration::from_millis);
-        Some(error.with_extensions(|it| {
-            *it = Extensions {
-                node: None,
-                leader: None,
-                trace_id: None,
-                ..*problem.more
-            }
-        }))
+        *error.0.more = Extensions {
+            node: None,
+            leader: None,
+            trace_id: None,
+            ..*problem.more
+        };
+        Some(error)
     }
 
     /// The response headers, without the content type.
@@ -215,34 +219,35 @@ impl From<StoreError> for ApiError {
             StoreError::NotLeader => StoreError::NoLeader,
             error => error,
         };
-        let mut api = Self::new(error.code(), error.to_string());
-        api.0.retry_after = error.retry_after();
+        let mut converted = Self::new(error.code(), error.to_string());
+        converted.0.retry_after = error.retry_after();
         match &error {
             StoreError::PreconditionFailed { actual } => {
                 let actual = actual.map(bitacora_types::Index::get);
-                api.with_extensions(|it| it.actual = Some(actual))
+                converted
+                    .with_extensions(|fields| fields.actual = Some(actual))
                     .with_outcome(error.outcome())
             }
             StoreError::Compacted {
                 first,
                 first_unix_ms,
-            } => api.with_extensions(|it| {
-                it.first_index = Some(first.get());
-                it.first_time_ms = *first_unix_ms;
+            } => converted.with_extensions(|fields| {
+                fields.first_index = Some(first.get());
+                fields.first_time_ms = *first_unix_ms;
             }),
             StoreError::Lost { restore, .. } => {
-                api.with_extensions(|it| it.first_index = Some(restore.get()))
+                converted.with_extensions(|fields| fields.first_index = Some(restore.get()))
             }
             StoreError::AcksMissing { receipt } => {
                 let receipt = Receipt::from(&**receipt);
-                api.with_extensions(|it| it.receipt = Some(receipt))
+                converted
+                    .with_extensions(|fields| fields.receipt = Some(receipt))
                     .with_outcome(error.outcome())
             }
-            StoreError::DiskFull {
-                shortage: low_space,
-            } => {
-                let low_space: Vec<_> = low_space.0.iter().map(disk_shortage).collect();
-                api.with_extensions(|it| it.low_space = Some(low_space))
+            StoreError::DiskFull { shortage } => {
+                let low_space: Vec<_> = shortage.0.iter().map(disk_shortage).collect();
+                converted
+                    .with_extensions(|fields| fields.low_space = Some(low_space))
                     .with_outcome(error.outcome())
             }
             StoreError::OutcomeUnknown { .. }
@@ -256,7 +261,7 @@ impl From<StoreError> for ApiError {
             | StoreError::RecordNotFound(_)
             | StoreError::RecordPartlyHidden(_)
             | StoreError::Undo(..)
-            | StoreError::NoSuchLease(_) => api.with_outcome(error.outcome()),
+            | StoreError::NoSuchLease(_) => converted.with_outcome(error.outcome()),
             StoreError::NoLeader
             | StoreError::NoQuorum
             | StoreError::NotLeader
@@ -276,7 +281,7 @@ impl From<StoreError> for ApiError {
             | StoreError::LockHeld { .. }
             | StoreError::AmbiguousTime { .. }
             | StoreError::AmbiguousAge(_)
-            | StoreError::Internal { .. } => api,
+            | StoreError::Internal { .. } => converted,
         }
     }
 }
@@ -338,14 +343,10 @@ impl<T: Into<ApiError>> From<T> for SendError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let media = [(header::CONTENT_TYPE, "application/problem+json")];
-        let mut response = (
-            http_status(self.code()),
-            self.headers(),
-            media,
-            self.to_problem_json(),
-        )
-            .into_response();
+        let status = http_status(self.code());
+        let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
+        let mut response =
+            (status, self.headers(), content_type, self.to_problem_json()).into_response();
         // `routes` adds the names of the node and the leader, or converts it for etcd's clients.
         response.extensions_mut().insert(self);
         response

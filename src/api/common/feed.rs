@@ -3,7 +3,6 @@
 //! A stream periodically reports its staleness, and ends with an error when its node has been
 //! partitioned for too long. Otherwise a client would assume that there is nothing new.
 
-use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::time::{Instant, Sleep};
 
-use super::app::CachedChunk;
+use super::app::{CachedChunk, FeedCache};
 use super::auth::access::Access;
 use crate::api::App;
 use crate::store::{KeyChange, StoreError, Subscriber, SubscriptionId};
@@ -77,6 +76,9 @@ pub(crate) trait Feed: Send + 'static {
     }
 
     /// Produces output that the client has requested. It comes before further changes.
+    ///
+    /// # Errors
+    /// The request cannot be served. The stream then ends with [`Self::error_frame`].
     fn respond(
         &mut self,
         _subscriber: &mut Subscriber,
@@ -91,6 +93,10 @@ pub(crate) trait Feed: Send + 'static {
 
     /// Reads for a subscription from `from` on. Returns the chunks and the index to continue at;
     /// `None` ends the subscription.
+    ///
+    /// # Errors
+    /// The feed cannot continue, for example because the history was discarded. The stream then
+    /// ends with [`Self::error_frame`].
     fn read(
         &mut self,
         id: SubscriptionId,
@@ -127,8 +133,8 @@ pub(crate) fn stream_response(
     let started = Instant::now();
     let last_bookmark = feed.has_grace_period().then_some(started);
     let gauge = app.metrics.api.log_tails.increment_scoped();
-    // The client may never read it.
-    let first = stream::iter(first.map(|it| Ok(Frame::data(budget.hold(it)))));
+    // Charged at once, because the client may never read it.
+    let first = stream::iter(first.map(|chunk| Ok(Frame::data(budget.hold(chunk)))));
     let tail = FeedStream {
         feed,
         app: app.clone(),
@@ -183,13 +189,14 @@ pub(crate) fn hold_items<T: 'static>(
 fn loaded_bytes<'a>(changes: impl Iterator<Item = &'a KeyChange>) -> usize {
     let values = changes
         .flat_map(KeyChange::entries)
-        .filter(|it| it.reference().is_some());
+        .filter(|entry| entry.reference().is_some());
     values
         .map(IndexEntry::stored_len)
         .sum::<usize>()
         .min(LOADED_MAX_BYTES)
 }
 
+/// Returns a function that makes an output keep `permit` until the output is dropped.
 fn hold<T: 'static>(permit: Permit) -> impl FnOnce(Output<T>) -> Output<T> {
     move |chunks| {
         Box::pin(chunks.inspect(move |_| {
@@ -206,7 +213,8 @@ pub(crate) async fn wait_until_stale(app: &App, max: Duration) {
     }
 }
 
-/// The client pulls one chunk at a time. A slow client holds the memory of one chunk.
+/// The state of a stream. The client pulls one chunk at a time, so a slow client holds the memory
+/// of only one chunk.
 struct FeedStream<F> {
     feed: F,
     app: App,
@@ -218,7 +226,7 @@ struct FeedStream<F> {
     started: Instant,
     /// When the stream last reported its staleness.
     last_bookmark: Option<Instant>,
-    /// The interval of reads, if the last one went up to the newest entry.
+    /// The interval between reads if the last one went up to the newest entry, and otherwise zero.
     pause: Duration,
     /// When the age of the data is checked next. A timer for each event would cost more than the
     /// event.
@@ -229,23 +237,13 @@ impl<F: Feed> FeedStream<F> {
     /// Waits for the next output; `None` when the node stops. If no `FeedStream` comes with the
     /// output, the stream ends after it.
     async fn next_frames(mut self: Box<Self>) -> Option<(Frames, Option<Box<Self>>)> {
-        let period_ms = whole_ms(std::mem::take(&mut self.pause));
-        if period_ms > 0 && self.feed.is_paced() {
-            // Streams begin at different times. So their periods do not end all at once.
-            let over_ms = whole_ms(self.started.elapsed()) % period_ms;
-            self.stop
-                .sleep(Duration::from_millis(period_ms - over_ms))
-                .await;
+        if let Some(pause) = self.take_pause() {
+            self.stop.sleep(pause).await;
         }
         loop {
             // Clients also get responses while there are always changes to read.
             poll_immediate(pin!(self.feed.wait_for_request())).await;
-            if let Err(error) = self
-                .app
-                .store
-                .check_not_fenced()
-                .and(self.access.revalidate(&self.app))
-            {
+            if let Err(error) = self.check_may_continue() {
                 return Some((self.error_frames(error), None));
             }
             match self.check_staleness() {
@@ -275,6 +273,25 @@ impl<F: Feed> FeedStream<F> {
         }
     }
 
+    /// How long a paced stream waits before its next read: until the end of the current period.
+    fn take_pause(&mut self) -> Option<Duration> {
+        let period_ms = whole_ms(std::mem::take(&mut self.pause));
+        if period_ms == 0 || !self.feed.is_paced() {
+            return None;
+        }
+        // Periods count from the start of each stream, so that streams do not all read at once.
+        let elapsed_ms = whole_ms(self.started.elapsed()) % period_ms;
+        Some(Duration::from_millis(period_ms - elapsed_ms))
+    }
+
+    /// Checks that this node may still use its state, and that the token is still valid.
+    fn check_may_continue(&self) -> Result<(), StoreError> {
+        let fence = self.app.store.check_not_fenced();
+        let access = self.access.revalidate(&self.app);
+        fence.and(access)
+    }
+
+    /// Whether there are changes to read, or a request of the client to serve.
     fn has_pending(&self) -> bool {
         self.subscriber.caught_up_to().is_none() || self.feed.has_request(&self.subscriber)
     }
@@ -327,21 +344,23 @@ impl<F: Feed> FeedStream<F> {
     /// Serves a request, or else one ready subscription.
     async fn produce(&mut self) -> Result<Chunks, StoreError> {
         self.budget.wait_for_memory().await?;
-        let mut chunks = no_chunks();
-        if self.feed.has_request(&self.subscriber) {
-            chunks = ready_chunks(self.feed.respond(&mut self.subscriber).await?).boxed();
+        let mut chunks = if self.feed.has_request(&self.subscriber) {
+            ready_chunks(self.feed.respond(&mut self.subscriber).await?).boxed()
         } else if let Some((id, from)) = self.subscriber.take_ready() {
             let end = self.app.store.next_index();
-            let next;
-            (chunks, next) = self.read(id, from..end).await?;
+            let (chunks, next) = self.read(id, from, end).await?;
             match next {
                 Some(next) => self.subscriber.resume(id, next),
                 None => self.subscriber.unsubscribe(id),
             }
-            if next >= Some(end) {
+            if next.is_some_and(|next| next >= end) {
                 self.pause = self.subscriber.read_interval(id);
             }
-        }
+            chunks
+        } else {
+            no_chunks()
+        };
+
         let first = chunks.try_next().await?;
         if first.is_none() {
             // Without output, nothing else would yield.
@@ -350,17 +369,17 @@ impl<F: Feed> FeedStream<F> {
         Ok(ready_chunks(first).chain(chunks).boxed())
     }
 
-    /// Reads the first of these applied entries, or takes them from the cache.
+    /// Returns the next output of a subscription, from the cache if possible, and the index to
+    /// continue at. `end` is the index after the last applied entry.
     async fn read(
         &mut self,
         id: SubscriptionId,
-        Range { start: from, end }: Range<Index>,
+        from: Index,
+        end: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         let cache = &self.app.caches.feeds;
-        // Whether another stream has cached the chunk that this stream needs.
-        let is_match = |it: &&CachedChunk| it.from == from && (it.is_full || it.next == end);
-        let name = self.feed.cache_key(id);
-        if let Some(cached) = name.and_then(|it| lock(cache).get(it).filter(is_match).cloned()) {
+        let key = self.feed.cache_key(id);
+        if let Some(cached) = key.and_then(|key| find_cached(cache, key, from, end)) {
             let chunk = if cached.id == id {
                 cached.bytes
             } else {
@@ -368,48 +387,53 @@ impl<F: Feed> FeedStream<F> {
             };
             return Ok((single_chunk(chunk), Some(cached.next)));
         }
-        let is_cacheable = name.is_some();
+
+        let was_shareable = key.is_some();
         let (mut chunks, next) = self.feed.read(id, from).await?;
         let first = chunks.try_next().await?;
-        let is_small = first
-            .as_ref()
-            .is_some_and(|it| it.len() <= CACHED_CHUNK_MAX_BYTES);
-        // A chunk without progress would match for ever.
-        let name = self
-            .feed
-            .cache_key(id)
-            .filter(|_| is_cacheable && is_small && next > Some(from));
-        let second = if name.is_some() {
-            chunks.try_next().await?
-        } else {
-            None
-        };
-        let second = second.map(|it| self.budget.hold(it));
-        if let (Some(name), Some(next), Some(first), None) = (name, next, &first, &second) {
-            let mut newest = lock(cache);
-            if newest.len() >= CACHED_FEEDS_MAX {
-                newest.clear();
-            }
-            let is_full = next < end;
-            let bytes = first.clone();
-            newest.insert(
-                name.to_owned(),
-                CachedChunk {
+
+        // Only an output of one small chunk is cached. It must also advance the index, or it would
+        // match for ever.
+        let mut second = None;
+        if was_shareable
+            && let Some(key) = self.feed.cache_key(id)
+            && let Some(first) = first
+                .as_ref()
+                .filter(|chunk| chunk.len() <= CACHED_CHUNK_MAX_BYTES)
+            && let Some(next) = next.filter(|next| *next > from)
+        {
+            if let Some(chunk) = chunks.try_next().await? {
+                second = Some(self.budget.hold(chunk));
+            } else {
+                let chunk = CachedChunk {
                     id,
                     from,
                     next,
-                    is_full,
-                    bytes,
-                },
-            );
+                    is_full: next < end,
+                    bytes: first.clone(),
+                };
+                insert_cached(cache, key, chunk);
+            }
         }
-        Ok((
-            ready_chunks(first.into_iter().chain(second))
-                .chain(chunks)
-                .boxed(),
-            next,
-        ))
+        let taken = ready_chunks(first.into_iter().chain(second));
+        Ok((taken.chain(chunks).boxed(), next))
     }
+}
+
+/// The chunk that another stream has built from the same index, unless a new read would add to it.
+fn find_cached(cache: &FeedCache, key: &str, from: Index, end: Index) -> Option<CachedChunk> {
+    lock(cache)
+        .get(key)
+        .filter(|chunk| chunk.from == from && (chunk.is_full || chunk.next == end))
+        .cloned()
+}
+
+fn insert_cached(cache: &FeedCache, key: &str, chunk: CachedChunk) {
+    let mut chunks = lock(cache);
+    if chunks.len() >= CACHED_FEEDS_MAX {
+        chunks.clear();
+    }
+    chunks.insert(key.to_owned(), chunk);
 }
 
 /// What a client gets: text, and perhaps a status at the end.

@@ -10,7 +10,7 @@ use serde::Serialize;
 /// A cursor that begins with this text continues with a key in base64.
 pub(crate) const BASE64_CURSOR: &str = "base64:";
 
-/// Only a key.
+/// An item that has only a key.
 pub(crate) fn key_item(key: &[u8]) -> Item {
     let key = text_or_base64(key);
     Item {
@@ -20,10 +20,12 @@ pub(crate) fn key_item(key: &[u8]) -> Item {
     }
 }
 
+/// Adds a value and its content type to an item.
 pub(crate) fn with_value(item: Item, stored: Option<&Value>) -> Item {
     let Some(stored) = stored else { return item };
     let value = text_or_base64(stored.as_bytes());
-    let content_type = Some(stored.content_type().to_owned()).filter(|it| !it.is_empty());
+    let content_type =
+        Some(stored.content_type().to_owned()).filter(|media_type| !media_type.is_empty());
     Item {
         value: value.text,
         value_base64: value.base64,

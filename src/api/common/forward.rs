@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_admission::Budget;
 use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
 use bitacora_telemetry::{Span, TraceContext};
-use bitacora_types::RaftId;
+use bitacora_types::{NodeName, RaftId};
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -30,9 +30,10 @@ use super::route::{self, Retry, Routing};
 use crate::api::App;
 use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome, is_definitive_status};
 
-/// The leader gets a tenth less time than is left, within these limits, so that its response can
-/// arrive in time.
-const RESPONSE_MARGIN: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
+/// The leader gets a tenth less time than is left, so that its response can arrive in time. These
+/// are the limits of that margin.
+const RESPONSE_MARGIN_MIN: Duration = Duration::from_millis(10);
+const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(250);
 /// The memory of a connection to the leader.
 const CONNECTION_BYTES: usize = 32 << 10;
 /// What to do after an administrative request whose response was lost.
@@ -65,6 +66,7 @@ pub(crate) struct Request<'a> {
     pub trace: Option<TraceContext>,
     /// The deadline of the client.
     pub deadline: Instant,
+    /// If false, a node that does not lead redirects the client.
     pub may_forward: bool,
     /// Whether the leader may get this request twice without harm, although it is no read.
     pub is_idempotent: bool,
@@ -75,25 +77,16 @@ pub(crate) struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub(crate) fn new(head: &'a Parts, body: Bytes, deadline: Instant, may_forward: bool) -> Self {
-        let Parts {
-            method,
-            uri,
-            headers,
-            ..
-        } = head;
-        let trace = trace_context(head);
-        let is_idempotent = false;
-        let is_lock_wait = false;
         Self {
-            method,
-            uri,
-            headers,
+            method: &head.method,
+            uri: &head.uri,
+            headers: &head.headers,
             body,
-            trace,
+            trace: trace_context(head),
             deadline,
             may_forward,
-            is_idempotent,
-            is_lock_wait,
+            is_idempotent: false,
+            is_lock_wait: false,
             budget: request_budget(&head.extensions),
         }
     }
@@ -127,6 +120,9 @@ pub(crate) enum Served<T> {
 
 impl<T> Served<T> {
     /// Converts the result of this node.
+    ///
+    /// # Errors
+    /// Those of `convert`.
     pub(crate) fn try_map<U>(
         self,
         convert: impl FnOnce(T) -> Result<U, ApiError>,
@@ -139,6 +135,10 @@ impl<T> Served<T> {
 }
 
 /// Serves a request on this node if it leads, otherwise forwards it to the leader.
+///
+/// # Errors
+/// Those of [`route::run_on_leader`]. An error response of the leader is usually no error here, but
+/// [`Served::Forwarded`].
 pub(crate) async fn serve_or_forward<T, F>(
     app: &App,
     request: &Request<'_>,
@@ -153,6 +153,9 @@ where
 }
 
 /// Forwards a request if another node leads. Otherwise this node must serve it.
+///
+/// # Errors
+/// Those of [`serve_or_forward`].
 pub(crate) async fn forward_unless_leader(
     app: &App,
     request: &Request<'_>,
@@ -179,6 +182,7 @@ pub(crate) async fn get_from_leader(
     };
     match forward_unless_leader(app, &request).await {
         Ok(Served::Forwarded(response)) if response.status().is_success() => Some(response),
+        // The view of this node is more useful to the client than an error.
         Ok(_) | Err(_) => None,
     }
 }
@@ -186,6 +190,9 @@ pub(crate) async fn get_from_leader(
 /// Sends a request to one member on behalf of this node, which has authorized its client. Faults
 /// must be visible and healable from any node, so the request bypasses injected faults and has no
 /// token: a partitioned member could not check it.
+///
+/// # Errors
+/// The member cannot be reached, or its response is lost or late.
 pub(crate) async fn send_to_member(
     app: &App,
     member: &Member,
@@ -195,7 +202,10 @@ pub(crate) async fn send_to_member(
     timeout: Duration,
 ) -> Result<HttpResponse, PeerError> {
     let addressee = HeaderValue::from_str(&addressee(app, member.node));
-    let headers = addressee.into_iter().map(|it| (ADDRESSEE, it)).collect();
+    let headers = addressee
+        .into_iter()
+        .map(|value| (ADDRESSEE, value))
+        .collect();
     let request = HttpRequest {
         method,
         path_and_query: path.to_owned(),
@@ -213,6 +223,9 @@ fn addressee(app: &App, node: RaftId) -> String {
 
 /// Refuses a request that was forwarded to another node or another cluster. Otherwise the client
 /// could get the data of another cluster.
+///
+/// # Errors
+/// `wrong_node` if the request names another addressee.
 pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
     let Some(intended) = headers.get(ADDRESSEE) else {
         return Ok(());
@@ -231,9 +244,9 @@ pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiE
 /// The time that the leader gets for a request with this deadline.
 pub(super) fn leader_timeout(deadline: Instant) -> Duration {
     let remaining = deadline.saturating_duration_since(Instant::now());
-    let [min, max] = RESPONSE_MARGIN;
+    let margin = (remaining / 10).clamp(RESPONSE_MARGIN_MIN, RESPONSE_MARGIN_MAX);
     remaining
-        .saturating_sub((remaining / 10).clamp(min, max))
+        .saturating_sub(margin)
         .max(Duration::from_millis(1))
 }
 
@@ -249,37 +262,44 @@ pub(super) fn traceparent(client: Option<TraceContext>) -> Option<String> {
 /// of that tenant.
 ///
 /// # Errors
-/// Also if the node does not lead, or runs an older release.
+/// The tenant has no socket or memory for the connection, no response arrives, or the other node
+/// does not lead or runs an older release.
 pub(super) async fn send_as_tenant(
     app: &App,
     leader: &Member,
-    (mut request, budget): (HttpRequest, &Budget),
+    mut request: HttpRequest,
+    budget: &Budget,
     deadline: Instant,
 ) -> Result<HttpResponse, SendError> {
-    let _connection = (budget.acquire_socket()?, budget.acquire(CONNECTION_BYTES)?);
-    let texts = [
-        (ADDRESSEE, addressee(app, leader.node)),
-        (FORWARDED_FOR, budget.tenant().to_string()),
-    ];
-    let texts = texts
-        .into_iter()
-        .filter_map(|(name, text)| Some((name, text.try_into().ok()?)));
-    request
-        .headers
-        .extend(texts.collect::<Vec<(_, HeaderValue)>>());
-    request
-        .headers
-        .insert(FORWARDED_BY, app.node_info.name_header.clone());
-    request.headers.insert(
-        FORWARDED_CLASS,
-        HeaderValue::from_static(budget.class().as_str()),
-    );
+    let _permits = (budget.acquire_socket()?, budget.acquire(CONNECTION_BYTES)?);
+    add_forwarding_headers(app, leader, budget, &mut request.headers);
     let timeout = deadline.saturating_duration_since(Instant::now());
     let response = app
         .proxy
         .send(&leader.url, request, timeout)
         .await
         .map_err(SendError::Peer)?;
+    check_served(leader, &response)?;
+    Ok(response)
+}
+
+/// Tells the leader which node forwards a request, to whom, and for which tenant and priority.
+fn add_forwarding_headers(app: &App, leader: &Member, budget: &Budget, headers: &mut HeaderMap) {
+    if let Ok(addressee) = HeaderValue::try_from(addressee(app, leader.node)) {
+        headers.insert(ADDRESSEE, addressee);
+    }
+    if let Ok(tenant) = HeaderValue::try_from(budget.tenant().to_string()) {
+        headers.insert(FORWARDED_FOR, tenant);
+    }
+    headers.insert(FORWARDED_BY, app.node_info.name_header.clone());
+    headers.insert(
+        FORWARDED_CLASS,
+        HeaderValue::from_static(budget.class().as_str()),
+    );
+}
+
+/// Fails if a response says that its node does not lead, or does not know the route.
+fn check_served(leader: &Member, response: &HttpResponse) -> Result<(), ApiError> {
     let code = response
         .headers
         .get(ERROR_CODE)
@@ -287,18 +307,21 @@ pub(super) async fn send_as_tenant(
     match code.and_then(ErrorCode::from_name) {
         Some(code) if route::is_not_leader(code) => {
             let error = ApiError::from_problem_json(&response.body);
-            Err(error.unwrap_or_else(|| StoreError::NoLeader.into()).into())
+            Err(error.unwrap_or_else(|| StoreError::NoLeader.into()))
         }
         Some(ErrorCode::RouteNotFound | ErrorCode::MethodNotAllowed) => {
-            let old = vec![leader.name.clone()];
-            Err(StoreError::NotUpgraded {
-                old,
-                unknown: Vec::new(),
-            }
-            .into())
+            Err(not_upgraded_error(leader.name.clone()))
         }
-        _ => Ok(response),
+        _ => Ok(()),
     }
+}
+
+/// The error for a request that the leader cannot understand, because it runs an older release.
+pub(super) fn not_upgraded_error(leader: NodeName) -> ApiError {
+    ApiError::from(StoreError::NotUpgraded {
+        old: vec![leader],
+        unknown: Vec::new(),
+    })
 }
 
 #[tracing::instrument(
@@ -330,27 +353,31 @@ async fn send(
         headers,
         body: request.body.clone(),
     };
-    let sent = send_as_tenant(app, &leader, (forwarded, &request.budget), request.deadline).await;
+    let sent = send_as_tenant(app, &leader, forwarded, &request.budget, request.deadline).await;
     let response = sent.inspect_err(SendError::annotate_span)?;
     Span::current().set_attribute("http.response.status_code", u64::from(response.status));
-    // The leader's outcome does not cover earlier attempts.
-    let has_outcome = request.is_lock_wait && !is_definitive_status(response.status);
-    let error = has_outcome
-        .then(|| ApiError::from_problem_json(&response.body))
-        .flatten();
-    error.map_or_else(|| Ok(relay_response(response)), |error| Err(error.into()))
+
+    // The outcome in the leader's error does not cover earlier attempts to wait for the lock. As an
+    // error of this node, `route` can correct it.
+    if request.is_lock_wait
+        && !is_definitive_status(response.status)
+        && let Some(error) = ApiError::from_problem_json(&response.body)
+    {
+        return Err(error.into());
+    }
+    Ok(relay_response(response))
 }
 
 /// The path and query, with the time that is left as `timeout=`.
 fn with_timeout(uri: &Uri, remaining: Duration) -> String {
-    let rest = uri.query().unwrap_or_default().split('&');
+    let pairs = uri.query().unwrap_or_default().split('&');
     let is_timeout = |pair: &str| {
         let name = pair.split('=').next().unwrap_or_default();
         percent_decode_str(name).eq(*b"timeout")
     };
-    let rest = rest.filter(|pair| !pair.is_empty() && !is_timeout(pair));
+    let others = pairs.filter(|pair| !pair.is_empty() && !is_timeout(pair));
     let timeout = format!("timeout={}ms", remaining.as_millis().max(1));
-    let query: Vec<&str> = rest.chain([timeout.as_str()]).collect();
+    let query: Vec<&str> = others.chain([timeout.as_str()]).collect();
     format!("{}?{}", encode_key_in_path(uri.path()), query.join("&"))
 }
 
@@ -370,9 +397,9 @@ pub(crate) fn relay_response(upstream: HttpResponse) -> Response {
     // Bytes alone would get a content type, also if there is no body.
     let mut response = (status, Body::from(upstream.body)).into_response();
     for (name, value) in &upstream.headers {
-        let ours =
+        let is_relayed =
             name.as_str().starts_with("bitacora-") || FORWARDED_RESPONSE_HEADERS.contains(name);
-        if ours {
+        if is_relayed {
             response.headers_mut().insert(name.clone(), value.clone());
         }
     }

@@ -26,6 +26,9 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_hours(1);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Charges a waiter, which may outlive its request, and the copies of its name and value.
+///
+/// # Errors
+/// The tenant has no memory left.
 pub(crate) fn acquire_waiter_permit(budget: &Budget, bytes: usize) -> Result<Permit, Exhausted> {
     budget.acquire(WAITER_BYTES + 4 * bytes)
 }
@@ -33,16 +36,16 @@ pub(crate) fn acquire_waiter_permit(budget: &Budget, bytes: usize) -> Result<Per
 /// The deadline of one attempt to remove a waiter.
 pub(crate) fn cleanup_deadline(app: &App) -> Instant {
     let is_stopping = app.tasks.stop_token().is_requested();
-    Instant::now()
-        + if is_stopping {
-            SHUTDOWN_GRACE
-        } else {
-            app.config.limits.request_timeout
-        }
+    let timeout = if is_stopping {
+        SHUTDOWN_GRACE
+    } else {
+        app.config.limits.request_timeout
+    };
+    Instant::now() + timeout
 }
 
-/// The client for which a node removes a waiter. It is the author of these commands, which need none
-/// of its rights: its token may have expired.
+/// The client for which a node removes a waiter. It is the author of these commands, which need
+/// none of its rights: its token may have expired.
 #[derive(Clone)]
 pub(crate) struct CleanupAuthor {
     principal: Option<Principal>,
@@ -51,9 +54,9 @@ pub(crate) struct CleanupAuthor {
 
 impl CleanupAuthor {
     pub(crate) fn new(access: &Access, head: &Parts) -> Self {
-        let principal = access.principal().map(|it| Principal {
+        let principal = access.principal().map(|principal| Principal {
             token: TokenId::ADMIN,
-            ..it
+            ..principal
         });
         Self {
             principal,
@@ -63,21 +66,21 @@ impl CleanupAuthor {
 }
 
 /// Proposes an idempotent command that removes a waiter.
+///
+/// # Errors
+/// Those of [`write::propose`].
 pub(crate) async fn propose_cleanup(
     app: &App,
     budget: &Budget,
     command: &Command,
-    CleanupAuthor {
-        principal,
-        annotation,
-    }: CleanupAuthor,
+    author: CleanupAuthor,
     deadline: Instant,
 ) -> Result<Receipt, ApiError> {
     let budget = budget.with_class(Class::Critical);
     let options = WriteOptions {
         budget,
-        principal,
-        annotation,
+        principal: author.principal,
+        annotation: author.annotation,
         acks: None,
         durable_on: None,
         trace: None,
@@ -90,7 +93,9 @@ pub(crate) async fn propose_cleanup(
     write::propose(app, command, &options, &routing).await
 }
 
-/// Repeats an attempt to remove a waiter, which has failed. Its client may still renew its lease.
+/// Repeats a failed attempt to remove a waiter, until it succeeds, the node stops or
+/// [`CLEANUP_TIMEOUT`] has passed. The waiter may not expire by itself, because its client may
+/// still renew its lease.
 pub(crate) async fn retry_cleanup<T, F>(app: &App, attempt: impl Fn() -> F)
 where
     F: Future<Output = Result<T, ApiError>>,

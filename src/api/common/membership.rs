@@ -19,7 +19,7 @@ use crate::store::{
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ChangeMode {
     pub is_dry_run: bool,
-    /// Also if it stops writes.
+    /// Make the change even if it stops writes.
     pub is_forced: bool,
 }
 
@@ -31,6 +31,11 @@ pub(crate) struct ChangeReport {
 }
 
 /// Makes a change if this node leads, or forwards `request`.
+///
+/// # Errors
+/// The request reaches no leader, the token has become invalid, or the change is refused or not
+/// committed in time. If this node has proposed the change and then lost leadership, any failure
+/// has the outcome `unknown`.
 pub(crate) async fn change(
     app: &App,
     request: &forward::Request<'_>,
@@ -38,7 +43,6 @@ pub(crate) async fn change(
     change: &MembershipChange,
     mode: ChangeMode,
 ) -> Result<Served<ChangeReport>, ApiError> {
-    let cluster = app.store.cluster();
     let deadline = request.deadline;
     let mut may_be_applied = false;
     loop {
@@ -54,25 +58,10 @@ pub(crate) async fn change(
             Ok(Served::Forwarded(response)) => return Ok(Served::Forwarded(response)),
             Err(error) => return Err(error),
         }
-        let done = if mode.is_dry_run {
-            cluster
-                .plan_change(change, deadline)
-                .await
-                .map(|plan| ChangeReport {
-                    plan,
-                    applied_at: None,
-                })
-        } else {
-            let changed = cluster
-                .change_membership(change, mode.is_forced, deadline)
-                .await;
-            changed.map(|changed| ChangeReport {
-                plan: changed.plan,
-                applied_at: Some(changed.index),
-            })
-        };
+
+        let result = change_locally(app, change, mode, deadline).await;
         let is_in_time = Instant::now() + RETRY_DELAY < deadline;
-        match done {
+        match result {
             // This node may have transferred leadership because the change removes it. The next
             // leader decides.
             Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if is_in_time => {
@@ -80,12 +69,40 @@ pub(crate) async fn change(
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(_) if may_be_applied => return Err(ChangeError::Deposed.into()),
-            done => return Ok(Served::Local(done?)),
+            result => return Ok(Served::Local(result?)),
         }
     }
 }
 
+/// Plans or makes a change on this node, which must lead.
+async fn change_locally(
+    app: &App,
+    change: &MembershipChange,
+    mode: ChangeMode,
+    deadline: Instant,
+) -> Result<ChangeReport, ChangeError> {
+    let cluster = app.store.cluster();
+    if mode.is_dry_run {
+        let plan = cluster.plan_change(change, deadline).await?;
+        return Ok(ChangeReport {
+            plan,
+            applied_at: None,
+        });
+    }
+    let changed = cluster
+        .change_membership(change, mode.is_forced, deadline)
+        .await?;
+    Ok(ChangeReport {
+        plan: changed.plan,
+        applied_at: Some(changed.index),
+    })
+}
+
 /// Transfers leadership from this node, to `target` or to the best voter. Returns the new leader.
+///
+/// # Errors
+/// `no_leader` if this node does not lead, `timeout` if the transfer has not ended by the deadline,
+/// and `change_refused` if this node still leads for another reason.
 pub(crate) async fn transfer_leadership(
     app: &App,
     target: Option<RaftId>,
@@ -93,12 +110,13 @@ pub(crate) async fn transfer_leadership(
 ) -> Result<NodeName, ApiError> {
     let from = &app.node_info.name;
     match app.store.transfer_leadership(target, deadline).await {
-        Ok(next) => Ok(app
-            .store
-            .status()
-            .member(next)
-            .map_or(from, |it| &it.name)
-            .clone()),
+        Ok(next) => {
+            let status = app.store.status();
+            Ok(status
+                .member(next)
+                .map_or(from, |member| &member.name)
+                .clone())
+        }
         // Leadership has already moved to another node.
         Err(TransferError::NotLeader) => Err(StoreError::NoLeader.into()),
         Err(why @ TransferError::Timeout) => {
@@ -139,9 +157,9 @@ impl From<ChangeError> for ApiError {
                 } else {
                     ""
                 };
-                Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}")).with_extensions(|it| {
-                    it.plan = Some(plan::to_json(&plan, ChangeMode::default(), None))
-                })
+                let plan = plan::to_json(&plan, ChangeMode::default(), None);
+                Self::new(ErrorCode::ChangeRefused, format!("{text}{hint}"))
+                    .with_extensions(|fields| fields.plan = Some(plan))
             }
             ChangeError::Unknown(_) | ChangeError::Deposed => {
                 Self::new(ErrorCode::Timeout, text).with_outcome(WriteOutcome::Unknown)

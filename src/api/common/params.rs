@@ -15,7 +15,7 @@ use crate::store::ErrorCode;
 /// Maximum `timeout=`.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 
-/// No route takes as many parameters.
+/// Maximum parameters of a query. No route takes so many.
 const PARAMS_MAX: usize = 32;
 
 /// The parameters of the kind [`ParamKind::List`].
@@ -81,7 +81,14 @@ pub(crate) const fn timeout(default: &'static str) -> Param {
 
 /// The parameters of a query. Each method below takes one out.
 #[derive(Debug)]
-pub(crate) struct Params(Vec<(String, Vec<u8>)>);
+pub(crate) struct Params(Vec<Pair>);
+
+/// One `name=value` of a query, decoded.
+#[derive(Debug)]
+struct Pair {
+    name: String,
+    value: Vec<u8>,
+}
 
 /// The error for a parameter.
 pub(crate) fn bad_parameter(name: &str, detail: impl std::fmt::Display) -> ApiError {
@@ -90,8 +97,11 @@ pub(crate) fn bad_parameter(name: &str, detail: impl std::fmt::Display) -> ApiEr
 
 impl Params {
     /// Splits a query. Most names may appear only once.
+    ///
+    /// # Errors
+    /// The query has too many parameters, or repeats one that is not a list.
     pub(crate) fn parse(uri: &Uri) -> Result<Self, ApiError> {
-        let mut params: Vec<(String, Vec<u8>)> = Vec::new();
+        let mut params: Vec<Pair> = Vec::new();
         let pairs = uri
             .query()
             .unwrap_or_default()
@@ -106,21 +116,21 @@ impl Params {
             }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
-            if !REPEATABLE.contains(&name.as_str())
-                && params.iter().any(|(other, _)| *other == name)
+            if !REPEATABLE.contains(&name.as_str()) && params.iter().any(|other| other.name == name)
             {
                 return Err(bad_parameter(&name, "given more than once"));
             }
             let value = value.replace('+', " ");
-            params.push((name, percent_decode_str(&value).collect()));
+            let value = percent_decode_str(&value).collect();
+            params.push(Pair { name, value });
         }
         Ok(Self(params))
     }
 
     /// A parameter as bytes.
     pub(crate) fn bytes(&mut self, name: &str) -> Option<Vec<u8>> {
-        let position = self.0.iter().position(|(other, _)| other == name)?;
-        Some(self.0.swap_remove(position).1)
+        let position = self.0.iter().position(|pair| pair.name == name)?;
+        Some(self.0.swap_remove(position).value)
     }
 
     /// All values of a repeatable parameter.
@@ -133,17 +143,24 @@ impl Params {
     pub(crate) fn len_of(&self, name: &str) -> usize {
         self.0
             .iter()
-            .find(|(other, _)| other == name)
-            .map_or(0, |(_, value)| value.len())
+            .find(|pair| pair.name == name)
+            .map_or(0, |pair| pair.value.len())
     }
 
     /// A parameter as text.
+    ///
+    /// # Errors
+    /// The value is not UTF-8.
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, ApiError> {
         let text = self.bytes(name).map(String::from_utf8);
         text.transpose()
             .map_err(|_| bad_parameter(name, "must be UTF-8"))
     }
 
+    /// The parameter `timeout`, or `default` if it is absent.
+    ///
+    /// # Errors
+    /// The value is not a duration from 1 ms to [`TIMEOUT_MAX`].
     pub(crate) fn timeout(&mut self, default: Duration) -> Result<Duration, ApiError> {
         let Some(text) = self.text("timeout")? else {
             return Ok(default);
@@ -159,9 +176,12 @@ impl Params {
     }
 
     /// Refuses parameters that the route does not take.
+    ///
+    /// # Errors
+    /// A parameter that was not taken out yet is not in `known`.
     pub(crate) fn refuse_unknown(&self, known: &[Param]) -> Result<(), ApiError> {
-        let is_unknown = |(name, _): &&(String, _)| known.iter().all(|it| it.name != name);
-        let Some((name, _)) = self.0.iter().find(is_unknown) else {
+        let is_unknown = |pair: &&Pair| known.iter().all(|param| param.name != pair.name);
+        let Some(unknown) = self.0.iter().find(is_unknown) else {
             return Ok(());
         };
         let names: Vec<_> = known.iter().map(|param| param.name).collect();
@@ -171,7 +191,7 @@ impl Params {
             names.join(", ")
         };
         Err(bad_parameter(
-            name,
+            &unknown.name,
             format!("unknown parameter; this route takes {names}"),
         ))
     }
@@ -184,6 +204,9 @@ pub(crate) fn path_suffix<'a>(uri: &'a Uri, prefix: &str) -> Cow<'a, str> {
 }
 
 /// `Idempotency-Key`, with or without quotes.
+///
+/// # Errors
+/// The header is given more than once, or is not a valid id.
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<WriteId>, ApiError> {
     let mut all = headers.get_all(IDEMPOTENCY_KEY_HEADER).iter();
     let Some(id) = all.next() else {
@@ -202,6 +225,9 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<WriteId>, Ap
 
 /// Refuses an `Idempotency-Key` that would have no effect: the client would believe that it can
 /// safely send the request again. `reason` also says what to do instead.
+///
+/// # Errors
+/// The request has this header.
 pub(crate) fn refuse_idempotency_key(headers: &HeaderMap, reason: &str) -> Result<(), ApiError> {
     match idempotency_key(headers)? {
         None => Ok(()),

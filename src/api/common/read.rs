@@ -21,6 +21,9 @@ const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("bitacora-consist
 const STALENESS_HEADER: HeaderName = HeaderName::from_static("bitacora-staleness-ms");
 
 /// Waits until this node may serve a read. The token may have become invalid before that.
+///
+/// # Errors
+/// Those of [`Store::read_barrier`] and [`Access::revalidate`].
 pub(crate) async fn barrier(
     app: &App,
     access: &Access,
@@ -32,6 +35,9 @@ pub(crate) async fn barrier(
 }
 
 /// Calls `read` after a majority has confirmed that this node leads, or forwards the request.
+///
+/// # Errors
+/// Those of [`forward::serve_or_forward`], of [`Access::revalidate`] and of `read`.
 pub(crate) async fn read_or_forward<T>(
     app: &App,
     request: &forward::Request<'_>,
@@ -46,8 +52,12 @@ pub(crate) async fn read_or_forward<T>(
     forward::serve_or_forward(app, request, serve).await
 }
 
-/// Like [`Store::run_blocking`] for the text of a response, which is charged from when it exists: its
-/// request may have to wait for its turn. `encode` should reserve memory before it builds the text.
+/// Like [`Store::run_blocking`], for building the text of a response. The text is charged as soon
+/// as it exists, because its request may have to wait for its turn to return it. `encode` should
+/// reserve memory before it builds the text.
+///
+/// # Errors
+/// Those of [`Store::run_blocking`] and of `encode`, or the tenant has no memory for the text.
 pub(crate) async fn encode_blocking(
     app: &App,
     budget: &Budget,
@@ -60,11 +70,12 @@ pub(crate) async fn encode_blocking(
         let text = encode(store, &charged)?;
         Ok::<_, StoreError>((charged.acquire(text.len())?, text))
     };
-    // The caller returns it in this turn, and then the server charges it.
+    // The permit can end here: the caller returns the text in this turn, and the server charges it.
     let (_permit, text) = app.store.run_blocking(budget, deadline, encode).await??;
     Ok(text.into())
 }
 
+/// Counts and times a read.
 pub(crate) fn record_read(
     app: &App,
     consistency: Consistency,
@@ -88,6 +99,7 @@ pub(crate) fn metric_label(consistency: Consistency) -> ReadConsistency {
     }
 }
 
+/// Adds the headers that say which state a read has seen, and how old that may be.
 pub(crate) fn set_freshness_headers<T>(
     headers: &mut HeaderMap,
     read: &ReadOutput<T>,

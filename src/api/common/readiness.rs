@@ -12,18 +12,18 @@ use crate::store::ErrorCode;
 /// Why a node is not ready, for a client without a token.
 pub(crate) const REDACTED_REASON: &str = "this node is not ready; send a token to see the reason";
 
-/// Fails with `not_ready` or `shutting_down`.
+/// Checks that this node can serve clients.
+///
+/// # Errors
+/// `shutting_down`, or `not_ready` with a reason that is hidden from anonymous clients.
 pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {
     if app.tasks.stop_token().is_requested() {
         let detail = "this node is shutting down; send requests to another node";
         return Err(ApiError::new(ErrorCode::ShuttingDown, detail));
     }
-    let is_unauthenticated = matches!(
-        Access::from_extensions(app, &head.extensions),
-        Access::Anonymous
-    );
+    let is_anonymous = Access::from_extensions(app, &head.extensions).is_anonymous();
     let not_ready = |reason: String| {
-        let reason = if is_unauthenticated {
+        let reason = if is_anonymous {
             REDACTED_REASON.to_owned()
         } else {
             reason

@@ -31,6 +31,7 @@ impl From<&Receipt> for api::Receipt {
     }
 }
 
+/// What a write has done, as fields of its receipt.
 pub(crate) fn effect(outcome: &Outcome) -> Effect {
     let none = Effect::default();
     match outcome {
@@ -62,16 +63,11 @@ pub(crate) fn ack(name: &NodeName, is_leader: bool, is_durable: bool) -> Ack {
 }
 
 impl From<&VoterAck> for Ack {
-    fn from(
-        VoterAck {
-            name,
-            is_leader,
-            latency,
-        }: &VoterAck,
-    ) -> Self {
+    fn from(voter: &VoterAck) -> Self {
+        let is_durable = voter.latency.is_some();
         Self {
-            ms: latency.map(rounded_ms),
-            ..ack(name, *is_leader, latency.is_some())
+            ms: voter.latency.map(rounded_ms),
+            ..ack(&voter.name, voter.is_leader, is_durable)
         }
     }
 }

@@ -48,20 +48,29 @@ fn method_label(method: &Method) -> &'static str {
         .unwrap_or("_OTHER")
 }
 
+/// Whether this node records the trace of a request.
+fn is_recorded(
+    traces: &Traces,
+    endpoint: &EndpointInfo,
+    request: &Request,
+    incoming: Option<TraceContext>,
+) -> bool {
+    if !endpoint.is_traced || !traces.is_enabled() {
+        return false;
+    }
+    if request.headers().contains_key(FORWARDED_BY) {
+        // The node that the client contacted has decided.
+        return incoming.is_some_and(|context| context.is_sampled);
+    }
+    traces.is_sampled(incoming)
+}
+
 impl RequestTrace {
     /// Starts or continues the trace of a request.
     pub(crate) fn start(traces: &Traces, endpoint: &EndpointInfo, request: &mut Request) -> Self {
         let method = method_label(request.method());
         let incoming = incoming(request.headers());
-        let may_record = endpoint.is_traced && traces.is_enabled();
-        let is_recorded = may_record
-            && if request.headers().contains_key(FORWARDED_BY) {
-                // The node that the client contacted has decided.
-                incoming.is_some_and(|it| it.is_sampled)
-            } else {
-                traces.is_sampled(incoming)
-            };
-        let span = if is_recorded {
+        let span = if is_recorded(traces, endpoint, request, incoming) {
             request_span(&format!("{method} {}", endpoint.route), incoming)
         } else {
             tracing::Span::none()
@@ -69,13 +78,14 @@ impl RequestTrace {
         let recorded = Span::from_tracing(&span);
         recorded.set_attribute("http.request.method", method);
         recorded.set_attribute("http.route", endpoint.route);
+
         // The leader gets the client's own trace context, even if this node does not record it. A
         // message between nodes is recorded after its envelope is decoded.
         let is_message = endpoint.route == Rpc::Append.path();
         let is_decided_locally = traces.is_enabled() && !is_message;
-        let propagated = incoming.map(|it| TraceContext {
-            is_sampled: it.is_sampled && !is_decided_locally,
-            ..it
+        let propagated = incoming.map(|context| TraceContext {
+            is_sampled: context.is_sampled && !is_decided_locally,
+            ..context
         });
         let context = recorded.context().or(propagated);
         if let Some(context) = context {

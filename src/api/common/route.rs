@@ -90,6 +90,12 @@ pub(crate) fn is_not_leader(code: ErrorCode) -> bool {
 
 /// Calls `serve` if this node leads, otherwise `send` with the leader. If leadership changes before
 /// anything has happened, the request is routed again.
+///
+/// # Errors
+/// Those of `serve` and `send`, except those after which the request is routed again. Also if no
+/// leader serves the request by the deadline, the tenant has too much work in flight, the response
+/// is lost and a retry is not safe, or this node does not lead and must not forward. If an earlier
+/// attempt may have been applied, an error that is not definitive has the outcome `unknown`.
 pub(crate) async fn run_on_leader<T, L, R>(
     app: &App,
     routing: &Routing<'_>,
@@ -109,11 +115,10 @@ where
     let result = loop {
         if !matches!(app.store.try_route(), Some(Route::Local)) {
             // Boxed: keeps this future, which a leader does not need, out of every request.
-            if let Some(result) = Box::pin(attempts.send_unless_leader(&send))
-                .await
-                .transpose()
-            {
-                break result;
+            match Box::pin(attempts.send_unless_leader(&send)).await {
+                Ok(Some(response)) => break Ok(response),
+                Err(error) => break Err(error),
+                Ok(None) => {}
             }
         }
         let is_in_time = || Instant::now() + RETRY_DELAY < routing.deadline;
@@ -123,16 +128,13 @@ where
             result => break result.map_err(ApiError::from),
         }
     };
-    result.map_err(|error| match error.write_outcome() {
-        Some(WriteOutcome::Applied) => error,
-        _ if attempts.may_be_applied && !is_definitive_status(error.code().status()) => {
-            error.with_outcome(WriteOutcome::Unknown)
-        }
-        _ => error,
-    })
+    result.map_err(|error| attempts.correct_outcome(error))
 }
 
 /// For `forward=false`: redirects a request unless this node leads.
+///
+/// # Errors
+/// `not_leader` with the location of the leader, or `no_leader` or `no_quorum` at the deadline.
 pub(crate) async fn require_leader(
     app: &App,
     uri: &Uri,
@@ -144,7 +146,8 @@ pub(crate) async fn require_leader(
             return Ok(());
         };
         // A successor that is not elected yet would redirect the client back to this node.
-        if app.store.status().leader == Some(leader.node)
+        let is_elected = app.store.status().leader == Some(leader.node);
+        if is_elected
             || !app
                 .store
                 .wait_for_leader_change(&leadership, deadline)
@@ -177,9 +180,8 @@ impl Attempts<'_> {
         let routing = self.routing;
         while let Route::Forward(leader) = app.store.route(routing.deadline).await? {
             if let Some(uri) = routing.redirect {
-                return require_leader(app, uri, routing.deadline)
-                    .await
-                    .map(|()| None);
+                require_leader(app, uri, routing.deadline).await?;
+                return Ok(None);
             }
             if routing.is_forwarded {
                 // The sender has outdated information. Nothing happened, so it may route again.
@@ -189,38 +191,65 @@ impl Attempts<'_> {
             let Some(sent) = self.send_once(&leadership, send(leader.clone())).await? else {
                 continue;
             };
-            let is_served = match &sent {
-                Ok(_) => true,
-                Err(SendError::Api(error)) => !is_not_leader(error.code()),
-                Err(SendError::Peer(_)) => false,
-            };
-            let result = if is_served {
-                OkOrError::Ok
-            } else {
-                OkOrError::Error
-            };
-            app.metrics.api.forwarded.increment(result);
+            self.count_attempt(&sent);
             match sent {
                 Ok(response) => return Ok(Some(response)),
-                Err(SendError::Api(error)) if is_served => return Err(error),
-                Err(SendError::Api(error)) => {
-                    self.may_be_applied |= error.write_outcome() == Some(WriteOutcome::Unknown);
-                }
-                Err(SendError::Peer(PeerError::Unreachable(_))) => {}
-                Err(SendError::Peer(PeerError::Broken(_))) if routing.may_retry() => {
-                    self.may_be_applied |= routing.retry == Retry::IdempotentWrite;
-                }
-                Err(SendError::Peer(error)) => {
-                    return Err(lost_response_error(routing.retry, &leader, &error));
-                }
+                Err(error) => self.check_retryable(&leader, error)?,
             }
             self.back_off(&leadership).await?;
         }
         Ok(None)
     }
 
-    /// Awaits `sending` when the tenant may have it in flight. `None` if leadership has changed,
-    /// and the request may go to the next leader: one that hangs must not delay it.
+    /// Counts an attempt as successful if a leader has served the request, even with an error.
+    fn count_attempt<T>(&self, sent: &Result<T, SendError>) {
+        let is_served = match sent {
+            Ok(_) => true,
+            Err(SendError::Api(error)) => !is_not_leader(error.code()),
+            Err(SendError::Peer(_)) => false,
+        };
+        let result = if is_served {
+            OkOrError::Ok
+        } else {
+            OkOrError::Error
+        };
+        self.app.metrics.api.forwarded.increment(result);
+    }
+
+    /// Returns the error for the client, unless the request may be sent again after this failure.
+    /// Notes whether the failed attempt may have been applied.
+    fn check_retryable(&mut self, leader: &Member, error: SendError) -> Result<(), ApiError> {
+        let retry = self.routing.retry;
+        match error {
+            SendError::Api(error) if is_not_leader(error.code()) => {
+                self.may_be_applied |= error.write_outcome() == Some(WriteOutcome::Unknown);
+                Ok(())
+            }
+            SendError::Api(error) => Err(error),
+            SendError::Peer(PeerError::Unreachable(_)) => Ok(()),
+            SendError::Peer(PeerError::Broken(_)) if self.routing.may_retry() => {
+                self.may_be_applied |= retry == Retry::IdempotentWrite;
+                Ok(())
+            }
+            SendError::Peer(error) => Err(lost_response_error(retry, leader, &error)),
+        }
+    }
+
+    /// Makes the outcome `unknown` if an earlier attempt may have been applied, and the error of
+    /// the last one does not say what became of it.
+    fn correct_outcome(&self, error: ApiError) -> ApiError {
+        let is_decided = error.write_outcome() == Some(WriteOutcome::Applied)
+            || is_definitive_status(error.code().status());
+        if self.may_be_applied && !is_decided {
+            error.with_outcome(WriteOutcome::Unknown)
+        } else {
+            error
+        }
+    }
+
+    /// Waits until the tenant may have the request in flight, and then awaits `sending`. `None` if
+    /// leadership has changed and the request may go to the next leader, because a former leader
+    /// that hangs must not delay it.
     async fn send_once<T>(
         &mut self,
         leadership: &Leadership,
@@ -233,7 +262,7 @@ impl Attempts<'_> {
         let wait_until = now + routing.deadline.saturating_duration_since(now) / 2;
         let cost = routing
             .bytes
-            .map_or(0, |it| FORWARD_COST + it as u64 / BYTES_PER_COST_UNIT);
+            .map_or(0, |bytes| FORWARD_COST + bytes as u64 / BYTES_PER_COST_UNIT);
         // Both branches are cancel-safe: a dropped `acquire_work` takes no permit.
         let permit = tokio::select! {
             biased;
@@ -244,6 +273,7 @@ impl Attempts<'_> {
         if store.leadership() != *leadership {
             return Ok(None);
         }
+
         let mut sending = pin!(sending);
         let moved = store.wait_for_leader_change(leadership, routing.deadline);
         match unless_leader_changes(sending.as_mut(), moved).await {
@@ -252,6 +282,7 @@ impl Attempts<'_> {
                 Ok(None)
             }
             None => {
+                // The request must not be sent again, so only this response can tell its outcome.
                 drop(permit);
                 Ok(Some(sending.await))
             }

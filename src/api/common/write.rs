@@ -17,6 +17,10 @@ use crate::store::{ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
 const ELEMENT_BYTES: usize = 512;
 
 /// Performs the command of a client's request. With `redirect`, only if this node leads.
+///
+/// # Errors
+/// Those of [`propose`]. If the outcome is unknown and the write has an id, the error says where to
+/// query it.
 pub(crate) async fn submit(
     app: &App,
     command: &Command,
@@ -26,30 +30,26 @@ pub(crate) async fn submit(
     meter: &mut WriteMeter,
 ) -> Result<Receipt, ApiError> {
     meter.set_submitted();
-    let id = if let Command::Idempotent { id, .. } = command {
-        Some(id)
-    } else {
-        None
-    };
-    let routing = Routing::new(options.deadline, &options.budget, body_bytes);
-    let retry = if id.is_some() {
-        Retry::IdempotentWrite
-    } else {
-        routing.retry
-    };
-    let routing = Routing {
-        redirect,
-        retry,
-        ..routing
-    };
-    // Boxed: each caller would copy it again.
+    let mut routing = Routing::new(options.deadline, &options.budget, body_bytes);
+    routing.redirect = redirect;
+    let mut write_id = None;
+    if let Command::Idempotent { id, .. } = command {
+        write_id = Some(id);
+        routing.retry = Retry::IdempotentWrite;
+    }
+
+    // Boxed: otherwise the future of each caller would hold a copy of this large future.
     let written = Box::pin(propose(app, command, options, &routing)).await;
     meter.set_result(&written);
-    let written = written.map_err(|error| error.with_status_link(id));
+    let written = written.map_err(|error| error.with_status_link(write_id));
     written.inspect_err(|error| log_failure(app, command, error.code()))
 }
 
 /// Has the leader propose a command, whether it is this node or another one.
+///
+/// # Errors
+/// The process or the tenant has no memory for the command, the leader refuses or rejects it, or
+/// [`route::run_on_leader`] fails.
 pub(crate) async fn propose(
     app: &App,
     command: &Command,
@@ -62,11 +62,11 @@ pub(crate) async fn propose(
     }
     let _permit = charge_elements(&options.budget, command)?;
     let _pending = app.metrics.api.proposals_pending.increment_scoped();
-    let results = app
+    let result_bytes = app
         .store
         .expected_result_bytes(options.principal.as_ref(), command);
     let routing = Routing {
-        bytes: routing.bytes.map(|it| it + results),
+        bytes: routing.bytes.map(|bytes| bytes + result_bytes),
         ..*routing
     };
     let send = |leader| proposals::send(app, leader, command, options);
@@ -74,6 +74,9 @@ pub(crate) async fn propose(
 }
 
 /// Charges the conditions and operations of a transaction, which take more memory than their text.
+///
+/// # Errors
+/// The tenant has no memory for them.
 pub(crate) fn charge_elements(budget: &Budget, command: &Command) -> Result<Permit, Exhausted> {
     let count = if let Command::Txn(txn) = command.without_write_id() {
         txn.element_count()
@@ -121,16 +124,16 @@ impl WriteMeter {
         self.result = Some(WriteResult::Unknown);
     }
 
+    /// Counts nothing for this request.
     pub(crate) fn skip(&mut self) {
         self.result = None;
     }
 
     pub(crate) fn set_result<T>(&mut self, result: &Result<T, ApiError>) {
-        self.result = Some(
-            result
-                .as_ref()
-                .map_or_else(result_label, |_| WriteResult::Ok),
-        );
+        self.result = Some(match result {
+            Ok(_) => WriteResult::Ok,
+            Err(error) => result_label(error),
+        });
     }
 }
 

@@ -1,7 +1,7 @@
 //! Admits an authenticated request: gives it the budget of its tenant, runs it in the tenant's
 //! lane, and charges its response until the client has read it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
@@ -25,8 +25,9 @@ use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.
 const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
-/// Admitted whatever the memory of the process. An operator needs a backup before deleting keys.
-/// For the others, `common/write.rs` decides when the body shows whether they only delete.
+/// Requests that are admitted even if the process is near its memory limit. An operator needs a
+/// backup before deleting keys. Transactions and proposals may only delete, which
+/// `common/write.rs` checks once their body is decoded.
 const MEMORY_EXEMPT_PATHS: [&str; 5] = [
     "/v1/backup",
     "/v3/maintenance/snapshot",
@@ -48,9 +49,43 @@ pub(super) struct Admitted {
     budget: Budget,
     method: Method,
     route: &'static str,
-    is_exempt: bool,
+    /// Its path is one of [`MEMORY_EXEMPT_PATHS`].
+    is_memory_exempt: bool,
 }
 
+impl Admitted {
+    fn check_resources(&self) -> Result<(), Exhausted> {
+        if self.is_memory_exempt {
+            self.budget.check_share()
+        } else {
+            self.budget.admit()
+        }
+    }
+
+    /// The response to a request that fails after its handler has started. If it is a write, it may
+    /// have been proposed.
+    fn interrupted_response(&self, error: ApiError) -> Response {
+        if self.method.is_safe() {
+            error.into_response()
+        } else {
+            error.with_outcome(WriteOutcome::Unknown).into_response()
+        }
+    }
+
+    /// Replaces a response for which the tenant has no memory.
+    fn dropped_response(&self, exhausted: Exhausted) -> Response {
+        // Clients would conclude from `overloaded` (503) that a write was not applied.
+        let code = if self.method.is_safe() {
+            ErrorCode::Overloaded
+        } else {
+            ErrorCode::Timeout
+        };
+        let detail = format!("the response was dropped: {exhausted}");
+        self.interrupted_response(ApiError::new(code, detail))
+    }
+}
+
+/// Finds the tenant of a request, and stores its budget in the request's extensions.
 pub(super) fn attach_budget(
     app: &App,
     route: &'static str,
@@ -66,76 +101,57 @@ pub(super) fn attach_budget(
             .open_account(tenant.clone())
             .budget(tenant, class),
     };
-    let is_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
+    let is_memory_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
     request.extensions_mut().insert(budget.clone());
     Admitted {
         access,
         budget,
         method: request.method().clone(),
         route,
-        is_exempt,
+        is_memory_exempt,
     }
 }
 
 /// Runs a handler, or returns its refusal, within the share of the request's tenant.
 pub(super) async fn run(
     app: &App,
-    Admitted {
-        access,
-        budget,
-        method,
-        route,
-        is_exempt,
-    }: Admitted,
+    admitted: Admitted,
     handling: Result<BoxFuture<'_, Response>, ApiError>,
 ) -> Response {
-    let is_safe = method.is_safe();
-    let admit = if is_exempt {
-        Budget::check_share
-    } else {
-        Budget::admit
-    };
-    // A write may have been proposed.
-    let interrupted = |error: ApiError| {
-        if is_safe {
-            error
-        } else {
-            error.with_outcome(WriteOutcome::Unknown)
-        }
-        .into_response()
-    };
     let respond = pin!(async {
-        // In its turn, so that each request of a burst sees what those before it have taken.
-        let handling = handling.and_then(|it| admit(&budget).map(|()| it).map_err(refusal_error));
-        let response = match (handling, &access) {
-            (Err(refusal), _) => return refusal.into_response(),
+        let handling = match handling {
+            Ok(handling) => handling,
+            Err(refusal) => return refusal.into_response(),
+        };
+        // Checked in the tenant's lane, so that each request of a burst sees what those before it
+        // have taken.
+        if let Err(exhausted) = admitted.check_resources() {
+            return refusal_error(exhausted).into_response();
+        }
+
+        let access = &admitted.access;
+        let response = if matches!(access, Access::Token(..)) {
             // Both branches are cancel-safe, as when the client disconnects.
-            (Ok(handling), Access::Token(..)) => tokio::select! {
+            tokio::select! {
                 biased;
                 response = handling => response,
-                error = access.wait_until_revoked(app) => return interrupted(error.into()),
-            },
-            (Ok(handling), _) => handling.await,
+                error = access.wait_until_revoked(app) => {
+                    return admitted.interrupted_response(error.into());
+                }
+            }
+        } else {
+            handling.await
         };
+
         if let Some(error) = audit::response_error(&response) {
             app.caches
                 .audit
-                .log_if_denied(&method, route, &access, error);
+                .log_if_denied(&admitted.method, admitted.route, access, error);
         }
-        charge_response(&budget, response).unwrap_or_else(|error| {
-            // Clients take a 503 for a write that was not applied.
-            let code = if is_safe {
-                ErrorCode::Overloaded
-            } else {
-                ErrorCode::Timeout
-            };
-            interrupted(ApiError::new(
-                code,
-                format!("the response was dropped: {error}"),
-            ))
-        })
+        charge_response(&admitted.budget, response)
+            .unwrap_or_else(|exhausted| admitted.dropped_response(exhausted))
     });
-    budget.schedule(respond).await
+    admitted.budget.schedule(respond).await
 }
 
 /// The priority that the writes in a request of another node had there.
@@ -157,7 +173,9 @@ pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
 /// A header in which another node describes the request that it forwards.
 fn forwarded_header<'a>(request: &'a Request, name: &HeaderName) -> Option<&'a str> {
     // On a cluster with a secret, `authenticate` removes this header from a client's request.
-    request.headers().get(FORWARDED_BY)?;
+    if !request.headers().contains_key(FORWARDED_BY) {
+        return None;
+    }
     request.headers().get(name)?.to_str().ok()
 }
 
@@ -167,7 +185,6 @@ pub(super) fn forwarded_tenant(request: &Request) -> Option<Tenant> {
 }
 
 fn tenant(access: &Access, request: &Request) -> Tenant {
-    let forwarded = || forwarded_tenant(request);
     let address = request
         .extensions()
         .get()
@@ -177,23 +194,28 @@ fn tenant(access: &Access, request: &Request) -> Tenant {
         Access::Admin(_) => Tenant::Token(TokenName::admin().into()),
         Access::Token(_, token) => token.name.clone().into(),
         Access::Certificate(name) => Tenant::Certificate(name.clone()),
-        Access::Node(_) => forwarded().unwrap_or(Tenant::Node),
-        Access::AuthDisabled => {
-            forwarded().unwrap_or_else(|| address.unwrap_or(IpAddr::from([127, 0, 0, 1])).into())
-        }
+        Access::Node(_) => forwarded_tenant(request).unwrap_or(Tenant::Node),
+        Access::AuthDisabled => forwarded_tenant(request)
+            .unwrap_or_else(|| address.unwrap_or(Ipv4Addr::LOCALHOST.into()).into()),
     }
 }
 
+/// Charges a large or streamed response to the budget, until the connection has written it.
 fn charge_response(budget: &Budget, mut response: Response) -> Result<Response, Exhausted> {
     let reserved = match response.body().size_hint().exact() {
         Some(..=SMALL_RESPONSE_BYTES) => return Ok(response),
         Some(length) => Some(budget.acquire(usize::try_from(length).unwrap_or(usize::MAX))?),
         None => None,
     };
-    // For an error that `routes` encodes again. It may have the results of a transaction.
+    // `routes` may encode an error again, and charges the new text to this budget. The error can be
+    // large, because it may contain the results of a transaction.
     response.extensions_mut().insert(budget.clone());
-    // A stream does its work while it is sent.
-    let scheduled = budget.scheduled().filter(|_| reserved.is_none());
+    // A stream does its work while it is sent, so it is polled in the tenant's lane.
+    let scheduled = if reserved.is_none() {
+        budget.scheduled()
+    } else {
+        None
+    };
     let budget = budget.clone();
     Ok(response.map(|body| {
         Body::new(ChargedBody {
@@ -210,7 +232,7 @@ struct ChargedBody {
     body: Body,
     budget: Budget,
     scheduled: Option<Scheduled>,
-    /// For a body that is complete, until the connection takes it.
+    /// The memory of a body of known length, until the connection takes its first frame.
     reserved: Option<Permit>,
 }
 

@@ -40,51 +40,73 @@ pub(super) async fn authenticate(
     if !app.auth.requires_auth() {
         return Ok(());
     }
-    let credentials =
-        require_private_connection(request).and_then(|()| parse_authorization(request.headers()));
-    let access = match (credentials, request.extensions().get::<PrincipalName>()) {
-        (Ok(None), _) if app.auth.may_act_as_node(request.extensions()) => Ok(peer_access(request)),
-        (Ok(None), Some(name)) => Ok(Access::Certificate(name.clone())),
-        (credentials, _) => resolve_access(app, permission, credentials).await,
-    };
-    let access = match access {
-        Ok(Access::Certificate(name)) => resolve_certificate(app, permission, name).await,
-        access => access,
-    };
-    let access = match access {
+
+    let access = match find_access(app, permission, request).await {
+        Ok(access) => access,
         // A health check must not fail because of its token.
         Err(error)
             if permission == Permission::Public && error.code() != ErrorCode::TlsRequired =>
         {
-            Ok(Access::Anonymous)
+            Access::Anonymous
         }
-        access => access,
+        Err(error) => return Err(refuse(app, route, request, None, error)),
     };
-    let principal = |access: &Access| access.principal().map(|it| it.name);
-    let refusal = access
-        .as_ref()
-        .map_err(Clone::clone)
-        .and_then(|it| it.check(permission));
-    if let Err(refused) = refusal {
-        let name = access.as_ref().ok().and_then(principal);
-        let name = name.as_ref().map(PrincipalName::as_str);
-        app.caches
-            .audit
-            .log_refusal(request.method(), route, name, refused.detail());
-        return Err(refused.with_outcome(WriteOutcome::NotApplied));
+    if let Err(error) = access.check(permission) {
+        return Err(refuse(
+            app,
+            route,
+            request,
+            access.principal_name().as_ref(),
+            error,
+        ));
     }
-    let access = access?;
-    // The forwarding node has already logged this.
-    if permission == Permission::Admin
-        && !request.method().is_safe()
-        && !request.headers().contains_key(FORWARDED_BY)
-    {
-        let name = principal(&access);
+
+    let is_admin_change = permission == Permission::Admin && !request.method().is_safe();
+    // A forwarded request was logged by the node that has forwarded it.
+    if is_admin_change && !request.headers().contains_key(FORWARDED_BY) {
+        let name = access.principal_name();
         let name = name.as_ref().map_or("", PrincipalName::as_str);
         audit::log_admin_request(request.method(), route, name);
     }
     request.extensions_mut().insert(access);
     Ok(())
+}
+
+/// Determines the access of a request from its token or, if it has none, from its connection.
+///
+/// `request` is not changed, but a shared reference to it would not be `Send`.
+async fn find_access(
+    app: &App,
+    permission: Permission,
+    request: &mut Request,
+) -> Result<Access, ApiError> {
+    require_private_connection(request)?;
+    let token = parse_authorization(request.headers())?;
+    let certificate = request.extensions().get::<PrincipalName>();
+    let access = match (token, certificate) {
+        (None, _) if app.auth.may_act_as_node(request.extensions()) => peer_access(request),
+        (None, Some(name)) => Access::Certificate(name.clone()),
+        (token, _) => resolve_access(app, permission, Ok(token)).await?,
+    };
+    match access {
+        Access::Certificate(name) => resolve_certificate(app, permission, name).await,
+        access => Ok(access),
+    }
+}
+
+/// Writes a refusal to the audit log, and returns the error for the client.
+fn refuse(
+    app: &App,
+    route: &str,
+    request: &Request,
+    principal: Option<&PrincipalName>,
+    error: ApiError,
+) -> ApiError {
+    let name = principal.map(PrincipalName::as_str);
+    app.caches
+        .audit
+        .log_refusal(request.method(), route, name, error.detail());
+    error.with_outcome(WriteOutcome::NotApplied)
 }
 
 /// Whether [`identify_author`] has anything to do.
@@ -96,6 +118,7 @@ pub(super) fn has_optional_token(app: &App, request: &Request) -> bool {
 
 /// Stores the [`OptionalToken`] of a request in its extensions.
 pub(super) async fn identify_author(app: &App, request: &mut Request) {
+    // This node requires no token, so a malformed one is ignored.
     let Ok(Some(text)) = parse_authorization(request.headers()) else {
         return;
     };
@@ -139,13 +162,13 @@ pub(super) fn authenticate_during_bootstrap(
     permission: Permission,
     request: &Request,
 ) -> Result<(), ApiError> {
-    if !policy.requires_auth()
-        || permission == Permission::Public
-            && AuthPolicy::is_private_connection(request.extensions())
-    {
+    if !policy.requires_auth() {
         return Ok(());
     }
     require_private_connection(request)?;
+    if permission == Permission::Public {
+        return Ok(());
+    }
     match parse_authorization(request.headers())? {
         // Other nodes must learn that this one is not ready, and not that they need a token.
         None if policy.may_act_as_node(request.extensions()) => Ok(()),

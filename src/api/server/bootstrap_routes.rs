@@ -16,16 +16,16 @@ use bitacora_telemetry::Metrics;
 use tokio::sync::watch;
 
 use super::authenticate::authenticate_during_bootstrap;
+use super::error_format::ErrorFormat;
 use super::origin;
+use crate::api::NodeInfo;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::auth::policy::AuthPolicy;
 use crate::api::common::error::ApiError;
-use crate::api::common::paths::ETCD_PREFIX;
 use crate::api::common::readiness;
 use crate::api::http::admin::health;
 use crate::api::http::peers::{self, PeerContext};
-use crate::api::http::{legacy, web_ui};
-use crate::api::{NodeInfo, etcd};
+use crate::api::http::web_ui;
 use crate::store::{ErrorCode, Role, WriteOutcome};
 
 /// Shared state of these handlers.
@@ -46,25 +46,13 @@ pub struct BootstrapState {
 
 /// Builds the routes.
 pub fn router(state: BootstrapState) -> Router {
-    let bootstrap = |State(state): State<BootstrapState>, request: Request| async move {
-        let inbox = &state.inbox;
-        let metrics = &*state.metrics;
-        let auth = &state.auth;
-        let context = PeerContext {
-            inbox,
-            metrics,
-            auth,
-            admission: None,
-        };
-        peers::handle_message(context, Rpc::Control, request).await
-    };
     Router::new()
         .route("/", get(root))
         .route("/livez", get(health::livez))
         .route("/readyz", get(readyz))
         .route("/heartbeat", get(heartbeat))
         .route("/metrics", get(metrics))
-        .route(Rpc::Control.path(), post(bootstrap))
+        .route(Rpc::Control.path(), post(receive_control_message))
         .method_not_allowed_fallback(not_ready)
         .fallback(not_ready)
         .layer(middleware::from_fn_with_state(
@@ -74,21 +62,36 @@ pub fn router(state: BootstrapState) -> Router {
         .with_state(state)
 }
 
+async fn receive_control_message(
+    State(state): State<BootstrapState>,
+    request: Request,
+) -> Response {
+    let context = PeerContext {
+        inbox: &state.inbox,
+        metrics: &state.metrics,
+        auth: &state.auth,
+        admission: None,
+    };
+    peers::handle_message(context, Rpc::Control, request)
+        .await
+        .into_response()
+}
+
 /// The web UI shows what this node waits for.
 async fn root(State(state): State<BootstrapState>, request: Request) -> Response {
-    let page = authenticate_during_bootstrap(&state.auth, Permission::Public, &request).ok();
-    let page = page.and_then(|()| web_ui::serve_if_browser(request.headers(), &[]));
-    page.unwrap_or_else(|| not_ready_error(&state, &request).into_response())
+    if authenticate_during_bootstrap(&state.auth, Permission::Public, &request).is_ok()
+        && let Some(page) = web_ui::serve_if_browser(request.headers(), &[])
+    {
+        return page;
+    }
+    not_ready_error(&state, &request).into_response()
 }
 
 /// Kubernetes replaces the next pod only when this one is ready. So `bootstrap=true` lets a rollout
 /// repair the other initial members, without which this node would never be ready.
 async fn readyz(State(state): State<BootstrapState>, request: Request) -> Response {
-    let is_wanted = request
-        .uri()
-        .query()
-        .is_some_and(|it| it == "bootstrap=true");
-    if is_wanted && (state.waits_for_absent_members)() {
+    let accepts_bootstrap = request.uri().query() == Some("bootstrap=true");
+    if accepts_bootstrap && (state.waits_for_absent_members)() {
         return "waiting for initial members that do not run\n".into_response();
     }
     not_ready(State(state), request).await
@@ -119,15 +122,8 @@ async fn heartbeat(
 }
 
 async fn not_ready(State(state): State<BootstrapState>, request: Request) -> Response {
-    let refused = not_ready_error(&state, &request).into_response();
-    let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
-    if is_etcd {
-        etcd::to_etcd_error(refused, etcd::Encoding::from_headers(request.headers()))
-    } else if legacy::PATHS.contains(&request.uri().path()) {
-        legacy::to_legacy_error(refused)
-    } else {
-        refused
-    }
+    let response = not_ready_error(&state, &request).into_response();
+    ErrorFormat::of(&request).apply(response)
 }
 
 fn not_ready_error(state: &BootstrapState, request: &Request) -> ApiError {

@@ -31,7 +31,7 @@ pub(super) struct Endpoint {
     pub query: &'static [Param],
     /// Request headers.
     pub headers: &'static [Param],
-    pub body: &'static [RequestBodySpec],
+    pub body: &'static [Content],
     pub is_body_required: bool,
     pub responses: &'static [ResponseSpec],
     /// Response headers that not all endpoints have.
@@ -44,11 +44,57 @@ pub(super) struct Endpoint {
 type Str = &'static str;
 /// An axum handler as a function pointer, so that a constant table can hold it.
 pub(super) type Handler = fn(Request, App) -> BoxFuture<'static, Response>;
-/// The media type of a request's body, and the name of its schema.
-pub(super) type RequestBodySpec = (Str, Str);
-/// A response that is no problem document: its status, its media type, and the name of its schema.
-/// Without a body, the texts are empty.
-pub(super) type ResponseSpec = (u16, Str, Str);
+
+/// A format of the body of a request or a response.
+#[derive(Clone, Copy)]
+pub(super) struct Content {
+    pub media_type: Str,
+    /// The name of a schema in `schemas`.
+    pub schema: Str,
+}
+
+/// A response that is no problem document.
+pub(super) struct ResponseSpec {
+    pub status: u16,
+    /// `None` if it has no body.
+    pub content: Option<Content>,
+}
+
+pub(super) const fn content(media_type: Str, schema: Str) -> Content {
+    Content { media_type, schema }
+}
+
+pub(super) const fn response(status: u16, media_type: Str, schema: Str) -> ResponseSpec {
+    ResponseSpec {
+        status,
+        content: Some(content(media_type, schema)),
+    }
+}
+
+pub(super) const fn empty_response(status: u16) -> ResponseSpec {
+    ResponseSpec {
+        status,
+        content: None,
+    }
+}
+
+const WRITE_RESPONSES: &[ResponseSpec] = &[response(200, JSON, "Receipt"), empty_response(204)];
+const LEGACY_BODY: &[Content] = &[content(JSON, "AnyJson")];
+const LEGACY_RESPONSES: &[ResponseSpec] = &[
+    response(200, JSON, "LegacySuccess"),
+    response(400, JSON, "LegacyError"),
+    response(401, JSON, "LegacyError"),
+    response(403, JSON, "LegacyError"),
+    response(408, JSON, "LegacyError"),
+    response(409, JSON, "LegacyError"),
+    response(413, JSON, "LegacyError"),
+    response(415, JSON, "LegacyError"),
+    response(421, JSON, "LegacyError"),
+    response(422, JSON, "LegacyError"),
+    response(500, JSON, "LegacyError"),
+    response(503, JSON, "LegacyError"),
+    response(507, JSON, "LegacyError"),
+];
 
 /// Converts an axum handler to a [`Handler`].
 macro_rules! handler {
@@ -64,12 +110,7 @@ pub(super) const fn get(
     handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(
-        ("GET", MethodFilter::GET),
-        (path, permission),
-        handler,
-        summary,
-    )
+    Endpoint::new("GET", MethodFilter::GET, path, permission, handler, summary)
 }
 
 pub(super) const fn put(
@@ -78,12 +119,7 @@ pub(super) const fn put(
     handler: Handler,
     summary: Str,
 ) -> Endpoint {
-    Endpoint::new(
-        ("PUT", MethodFilter::PUT),
-        (path, permission),
-        handler,
-        summary,
-    )
+    Endpoint::new("PUT", MethodFilter::PUT, path, permission, handler, summary)
 }
 
 pub(super) const fn post(
@@ -93,8 +129,10 @@ pub(super) const fn post(
     summary: Str,
 ) -> Endpoint {
     Endpoint::new(
-        ("POST", MethodFilter::POST),
-        (path, permission),
+        "POST",
+        MethodFilter::POST,
+        path,
+        permission,
         handler,
         summary,
     )
@@ -107,8 +145,10 @@ pub(super) const fn delete(
     summary: Str,
 ) -> Endpoint {
     Endpoint::new(
-        ("DELETE", MethodFilter::DELETE),
-        (path, permission),
+        "DELETE",
+        MethodFilter::DELETE,
+        path,
+        permission,
         handler,
         summary,
     )
@@ -118,13 +158,15 @@ pub(super) const fn delete(
 /// The columns of the table.
 impl Endpoint {
     const fn new(
-        (name, method): (Str, MethodFilter),
-        (path, permission): (Str, Permission),
+        method_name: Str,
+        method: MethodFilter,
+        path: Str,
+        permission: Permission,
         handler: Handler,
         summary: Str,
     ) -> Self {
         let observed = EndpointInfo {
-            method: name,
+            method: method_name,
             route: path,
             is_traced: false,
             is_internal: false,
@@ -155,7 +197,7 @@ impl Endpoint {
     pub(super) const fn with_write_defaults(self) -> Self {
         self.query(WRITE)
             .headers(&[PREFER, IDEMPOTENCY_KEY, MESSAGE])
-            .responses(&[(200, JSON, "Receipt"), (204, "", "")])
+            .responses(WRITE_RESPONSES)
             .response_headers(&["Bitacora-Index", "ETag", "Preference-Applied"])
             .traced()
     }
@@ -163,22 +205,8 @@ impl Endpoint {
     /// What the Spanish routes have in common.
     pub(super) const fn with_legacy_defaults(self) -> Self {
         self.query(WRITE)
-            .required_body(&[(JSON, "AnyJson")])
-            .responses(&[
-                (200, JSON, "LegacySuccess"),
-                (400, JSON, "LegacyError"),
-                (401, JSON, "LegacyError"),
-                (403, JSON, "LegacyError"),
-                (408, JSON, "LegacyError"),
-                (409, JSON, "LegacyError"),
-                (413, JSON, "LegacyError"),
-                (415, JSON, "LegacyError"),
-                (421, JSON, "LegacyError"),
-                (422, JSON, "LegacyError"),
-                (500, JSON, "LegacyError"),
-                (503, JSON, "LegacyError"),
-                (507, JSON, "LegacyError"),
-            ])
+            .required_body(LEGACY_BODY)
+            .responses(LEGACY_RESPONSES)
             .traced()
     }
 
@@ -195,7 +223,7 @@ impl Endpoint {
     }
 
     /// The request has a body.
-    pub(super) const fn required_body(self, body: &'static [RequestBodySpec]) -> Self {
+    pub(super) const fn required_body(self, body: &'static [Content]) -> Self {
         Self {
             body,
             is_body_required: true,
@@ -204,7 +232,7 @@ impl Endpoint {
     }
 
     /// The request may have a body.
-    pub(super) const fn optional_body(self, body: &'static [RequestBodySpec]) -> Self {
+    pub(super) const fn optional_body(self, body: &'static [Content]) -> Self {
         Self { body, ..self }
     }
 

@@ -13,9 +13,10 @@ use bitacora_telemetry::endpoints::EndpointInfo;
 use serde_json::Value as Json;
 
 use super::endpoint::{
-    EVENT_STREAM, Endpoint, JSON, NDJSON, ResponseSpec, delete, get, handler, post, put,
+    EVENT_STREAM, Endpoint, JSON, NDJSON, ResponseSpec, content, delete, empty_response, get,
+    handler, post, put, response,
 };
-use super::openapi;
+use super::openapi::{self, Authentication};
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
@@ -41,6 +42,9 @@ const BYTES: &str = "application/octet-stream";
 /// The media type that the client gave when it stored the value.
 const ANY: &str = "*/*";
 const TEXT: &str = "text/plain";
+
+/// Scrapes and probes. Metrics count them as internal requests.
+const MONITORING_PATHS: [&str; 4] = ["/metrics", "/livez", "/readyz", "/health"];
 
 /// Errors of everything that only a leader with a majority can serve.
 const LEADER_ERRORS: &[ErrorCode] = &[
@@ -91,22 +95,22 @@ const KEY_ERRORS: &[ErrorCode] = &[BadKey, KeyTooLarge];
 const JSON_ERRORS: &[ErrorCode] = &[BadJson, NotAnObject];
 const TXN_ERRORS: &[ErrorCode] = &[KeyNotFound, LeaseNotFound, TxnFailed, ValueTooLarge];
 
-const PLAN: &[ResponseSpec] = &[(200, JSON, "Plan")];
-const RECEIPT: &[ResponseSpec] = &[(200, JSON, "Receipt")];
+const PLAN: &[ResponseSpec] = &[response(200, JSON, "Plan")];
+const RECEIPT: &[ResponseSpec] = &[response(200, JSON, "Receipt")];
 
 /// All responses of etcd's API.
 const ETCD_RESPONSES: &[ResponseSpec] = &[
-    (200, JSON, "EtcdResponse"),
-    (400, JSON, "EtcdError"),
-    (401, JSON, "EtcdError"),
-    (403, JSON, "EtcdError"),
-    (404, JSON, "EtcdError"),
-    (408, JSON, "EtcdError"),
-    (415, JSON, "EtcdError"),
-    (421, JSON, "EtcdError"),
-    (429, JSON, "EtcdError"),
-    (500, JSON, "EtcdError"),
-    (503, JSON, "EtcdError"),
+    response(200, JSON, "EtcdResponse"),
+    response(400, JSON, "EtcdError"),
+    response(401, JSON, "EtcdError"),
+    response(403, JSON, "EtcdError"),
+    response(404, JSON, "EtcdError"),
+    response(408, JSON, "EtcdError"),
+    response(415, JSON, "EtcdError"),
+    response(421, JSON, "EtcdError"),
+    response(429, JSON, "EtcdError"),
+    response(500, JSON, "EtcdError"),
+    response(503, JSON, "EtcdError"),
 ];
 
 /// Response headers of reads.
@@ -125,7 +129,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(root),
         "This node's role and links; for a browser, the web UI",
     )
-    .responses(&[(200, JSON, "Root"), (200, "text/html", "Text")])
+    .responses(&[
+        response(200, JSON, "Root"),
+        response(200, "text/html", "Text"),
+    ])
     .response_headers(&["Vary"]),
     get(
         "/openapi.json",
@@ -133,7 +140,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(serve_openapi),
         "This document",
     )
-    .responses(&[(200, JSON, "Document")]),
+    .responses(&[response(200, JSON, "Document")]),
     // Keys.
     get(
         "/v1/kv/{key}",
@@ -143,7 +150,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .query(get::GET_PARAMS)
     .headers(get::CONDITIONAL_HEADERS)
-    .responses(&[(200, ANY, "Stored"), (304, "", "")])
+    .responses(&[response(200, ANY, "Stored"), empty_response(304)])
     .response_headers(READ_HEADERS)
     .errors(&[LEADER_ERRORS, KEY_ERRORS, &[Compacted, KeyNotFound]])
     .traced(),
@@ -156,7 +163,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .with_write_defaults()
     .query(params::PUT)
     .headers(KEY_WRITE_HEADERS)
-    .optional_body(&[(BYTES, "Bytes")])
+    .optional_body(&[content(BYTES, "Bytes")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -186,12 +193,16 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .with_write_defaults()
     .query(txn::ADD_PARAMS)
-    .optional_body(&[(TEXT, "Number")])
+    .optional_body(&[content(TEXT, "Number")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS, &[TxnFailed]]),
     get("/v1/kv", AnyKey, handler!(get::list), "Lists keys in order")
         .query(get::LIST_PARAMS)
         .headers(get::CONDITIONAL_HEADERS)
-        .responses(&[(200, JSON, "Page"), (200, NDJSON, "Item"), (304, "", "")])
+        .responses(&[
+            response(200, JSON, "Page"),
+            response(200, NDJSON, "Item"),
+            empty_response(304),
+        ])
         .response_headers(&[
             "ETag",
             "Vary",
@@ -211,7 +222,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .class(LongLived)
     .query(watch::WATCH_PARAMS)
     .headers(framing::RESUME_HEADERS)
-    .responses(&[(200, NDJSON, "Changes"), (200, EVENT_STREAM, "Changes")])
+    .responses(&[
+        response(200, NDJSON, "Changes"),
+        response(200, EVENT_STREAM, "Changes"),
+    ])
     .response_headers(&[
         "Bitacora-Staleness-Ms",
         "Cache-Control",
@@ -236,7 +250,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The changes of a key, the newest first",
     )
     .query(history::HISTORY_PARAMS)
-    .responses(&[(200, JSON, "History")])
+    .responses(&[response(200, JSON, "History")])
     .errors(&[LEADER_ERRORS, KEY_ERRORS])
     .traced(),
     get(
@@ -246,7 +260,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The outcome of a write",
     )
     .query(write_status::STATUS_PARAMS)
-    .responses(&[(200, JSON, "WriteStatus")])
+    .responses(&[response(200, JSON, "WriteStatus")])
     .errors(&[LEADER_ERRORS, &[WriteNotFound]]),
     post(
         "/v1/writes/{id}/cancel",
@@ -256,7 +270,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .class(Critical)
     .query(WRITE)
-    .responses(&[(200, JSON, "WriteStatus")])
+    .responses(&[response(200, JSON, "WriteStatus")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS]),
     post(
         "/write",
@@ -265,7 +279,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Sets each field of an object as a key, all or none",
     )
     .with_write_defaults()
-    .required_body(&[(JSON, "Pairs")])
+    .required_body(&[content(JSON, "Pairs")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -280,7 +294,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Writes through a follower's disk",
     )
     .with_write_defaults()
-    .required_body(&[(JSON, "Pairs")])
+    .required_body(&[content(JSON, "Pairs")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -295,7 +309,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Checks conditions, and runs `then` or `else`",
     )
     .with_write_defaults()
-    .required_body(&[(JSON, "Txn")])
+    .required_body(&[content(JSON, "Txn")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -312,7 +326,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .class(LongLived)
     .query(log::LOG_PARAMS)
     .headers(framing::RESUME_HEADERS)
-    .responses(&[(200, NDJSON, "LogLine"), (200, EVENT_STREAM, "LogLine")])
+    .responses(&[
+        response(200, NDJSON, "LogLine"),
+        response(200, EVENT_STREAM, "LogLine"),
+    ])
     .response_headers(&[
         "Bitacora-Staleness-Ms",
         "Bitacora-Index",
@@ -351,7 +368,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .with_write_defaults()
     .query(undo::UNDO_PARAMS)
-    .responses(&[(200, JSON, "ReceiptOrUndoPlan"), (204, "", "")])
+    .responses(&[
+        response(200, JSON, "ReceiptOrUndoPlan"),
+        empty_response(204),
+    ])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -371,7 +391,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .class(LongLived)
     .query(backup::BACKUP_PARAMS)
-    .responses(&[(200, BYTES, "Bytes")])
+    .responses(&[response(200, BYTES, "Bytes")])
     .response_headers(&[
         "Bitacora-Index",
         "Bitacora-Current",
@@ -397,7 +417,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .with_write_defaults()
     .headers(&[IDEMPOTENCY_KEY, MESSAGE])
-    .required_body(&[(JSON, "NewLease")])
+    .required_body(&[content(JSON, "NewLease")])
     .responses(RECEIPT)
     .errors(&[
         LEADER_ERRORS,
@@ -412,7 +432,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The leases, and how much time they have left",
     )
     .query(leases::LIST_PARAMS)
-    .responses(&[(200, JSON, "Leases")])
+    .responses(&[response(200, JSON, "Leases")])
     .errors(&[LEADER_ERRORS]),
     get(
         "/v1/leases/{lease}",
@@ -421,7 +441,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "A lease with its keys",
     )
     .query(params::LEADER_READ)
-    .responses(&[(200, JSON, "Lease")])
+    .responses(&[response(200, JSON, "Lease")])
     .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     delete(
         "/v1/leases/{lease}",
@@ -441,7 +461,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .class(Critical)
     .query(params::LEADER_READ)
-    .responses(&[(200, JSON, "Lease")])
+    .responses(&[response(200, JSON, "Lease")])
     .errors(&[LEADER_ERRORS, &[LeaseNotFound]]),
     post(
         "/v1/locks/{key}",
@@ -451,8 +471,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     )
     .class(LongLived)
     .query(locks::ACQUIRE_PARAMS)
-    .optional_body(&[(BYTES, "Bytes")])
-    .responses(&[(200, JSON, "LockClient")])
+    .optional_body(&[content(BYTES, "Bytes")])
+    .responses(&[response(200, JSON, "LockClient")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -467,7 +487,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The clients that hold a lock or wait for it",
     )
     .query(params::LEADER_READ)
-    .responses(&[(200, JSON, "LockQueue")])
+    .responses(&[response(200, JSON, "LockQueue")])
     .errors(&[LEADER_ERRORS, KEY_ERRORS, &[TxnFailed]]),
     // The cluster.
     get(
@@ -477,7 +497,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The members, as the leader sees them",
     )
     .query(cluster::CLUSTER_PARAMS)
-    .responses(&[(200, JSON, "Cluster")])
+    .responses(&[response(200, JSON, "Cluster")])
     .errors(&[&[BadParameter, NotReady]]),
     get(
         "/v1/cluster/doctor",
@@ -486,7 +506,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "What is wrong, and what to do next",
     )
     .query(doctor::DOCTOR_PARAMS)
-    .responses(&[(200, JSON, "Diagnosis")])
+    .responses(&[response(200, JSON, "Diagnosis")])
     .errors(&[&[BadParameter, NotReady]]),
     get(
         "/v1/node",
@@ -494,21 +514,21 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(doctor::node_report),
         "The report of this node about itself",
     )
-    .responses(&[(200, JSON, "Report")]),
+    .responses(&[response(200, JSON, "Report")]),
     get(
         activity::NODE_ACTIVITY_PATH,
         Metrics,
         handler!(activity::node_activity),
         "The recent activity of this node",
     )
-    .responses(&[(200, JSON, "Activity")]),
+    .responses(&[response(200, JSON, "Activity")]),
     get(
         "/v1/cluster/activity",
         Metrics,
         handler!(activity::cluster_activity),
         "The recent activity of all members",
     )
-    .responses(&[(200, JSON, "Activities")]),
+    .responses(&[response(200, JSON, "Activities")]),
     delete(
         "/v1/cluster/members/{name}",
         Admin,
@@ -534,7 +554,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Replaces a voter with a learner, in one step",
     )
     .query(members::CHANGE_PARAMS)
-    .required_body(&[(JSON, "Replacement")])
+    .required_body(&[content(JSON, "Replacement")])
     .responses(PLAN)
     .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS, JSON_ERRORS]),
     post(
@@ -544,8 +564,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Transfers leadership to another voter",
     )
     .query(members::CHANGE_PARAMS)
-    .optional_body(&[(JSON, "TransferRequest")])
-    .responses(&[(200, JSON, "PlanOrTransfer")])
+    .optional_body(&[content(JSON, "TransferRequest")])
+    .responses(&[response(200, JSON, "PlanOrTransfer")])
     .errors(&[LEADER_ERRORS, MEMBERSHIP_ERRORS, JSON_ERRORS]),
     // Tokens.
     get(
@@ -554,10 +574,10 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(tokens::current_token),
         "The token of this request, and its rights",
     )
-    .responses(&[(200, JSON, "Token")]),
+    .responses(&[response(200, JSON, "Token")]),
     get("/v1/tokens", Admin, handler!(tokens::list), "The tokens")
         .query(params::LEADER_READ)
-        .responses(&[(200, JSON, "Tokens")])
+        .responses(&[response(200, JSON, "Tokens")])
         .errors(&[LEADER_ERRORS]),
     post(
         "/v1/tokens",
@@ -566,8 +586,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Creates a token, and shows it once",
     )
     .query(WRITE)
-    .required_body(&[(JSON, "NewToken")])
-    .responses(&[(200, JSON, "CreatedToken")])
+    .required_body(&[content(JSON, "NewToken")])
+    .responses(&[response(200, JSON, "CreatedToken")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -581,7 +601,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Revokes a token immediately",
     )
     .query(params::LEADER_READ)
-    .responses(&[(200, JSON, "RevokedToken")])
+    .responses(&[response(200, JSON, "RevokedToken")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[TokenNotFound]]),
     post(
         "/v1/tokens/{name}/renew",
@@ -590,8 +610,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Extends the life of a token",
     )
     .query(params::LEADER_READ)
-    .optional_body(&[(JSON, "Renewal")])
-    .responses(&[(200, JSON, "RenewedToken")])
+    .optional_body(&[content(JSON, "Renewal")])
+    .responses(&[response(200, JSON, "RenewedToken")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -605,8 +625,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Replaces a token; the old one stays valid for a grace period",
     )
     .query(params::LEADER_READ)
-    .optional_body(&[(JSON, "Rotation")])
-    .responses(&[(200, JSON, "CreatedToken")])
+    .optional_body(&[content(JSON, "Rotation")])
+    .responses(&[response(200, JSON, "CreatedToken")])
     .errors(&[
         LEADER_ERRORS,
         WRITE_ERRORS,
@@ -621,7 +641,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "The active faults",
     )
     .query(faults::FAULT_PARAMS)
-    .responses(&[(200, JSON, "FaultList")])
+    .responses(&[response(200, JSON, "FaultList")])
     .errors(&[FAULT_ERRORS]),
     post(
         "/v1/faults",
@@ -630,8 +650,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Injects a fault",
     )
     .query(faults::FAULT_PARAMS)
-    .required_body(&[(JSON, "NewFault")])
-    .responses(&[(200, JSON, "FaultList")])
+    .required_body(&[content(JSON, "NewFault")])
+    .responses(&[response(200, JSON, "FaultList")])
     .errors(&[FAULT_ERRORS, JSON_ERRORS, &[BadFault]]),
     delete(
         "/v1/faults",
@@ -640,7 +660,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Heals all faults",
     )
     .query(faults::FAULT_PARAMS)
-    .responses(&[(200, JSON, "FaultList")])
+    .responses(&[response(200, JSON, "FaultList")])
     .errors(&[FAULT_ERRORS]),
     // Health.
     get(
@@ -649,7 +669,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(cluster::heartbeat),
         "The status of this node",
     )
-    .responses(&[(200, JSON, "Heartbeat")])
+    .responses(&[response(200, JSON, "Heartbeat")])
     .errors(&[]),
     get(
         "/livez",
@@ -657,7 +677,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(health::livez),
         "Whether the process serves requests",
     )
-    .responses(&[(200, TEXT, "Text")])
+    .responses(&[response(200, TEXT, "Text")])
     .errors(&[]),
     get(
         "/readyz",
@@ -665,7 +685,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(health::readyz),
         "Whether this node can serve clients",
     )
-    .responses(&[(200, TEXT, "Text")])
+    .responses(&[response(200, TEXT, "Text")])
     .errors(&[&[NotReady, ShuttingDown]]),
     get(
         "/metrics",
@@ -674,8 +694,8 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Metrics for Prometheus",
     )
     .responses(&[
-        (200, TEXT, "Text"),
-        (200, "application/openmetrics-text", "Text"),
+        response(200, TEXT, "Text"),
+        response(200, "application/openmetrics-text", "Text"),
     ])
     .errors(&[]),
     // For clients of etcd.
@@ -685,7 +705,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         etcd::handle,
         "Checks a token",
     )
-    .optional_body(&[(JSON, "EtcdRequest")])
+    .optional_body(&[content(JSON, "EtcdRequest")])
     .responses(ETCD_RESPONSES),
     post(
         "/v3/{call}",
@@ -694,7 +714,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "etcd's API as JSON: docs/reference/etcd.md",
     )
     .query(etcd::PARAMS)
-    .optional_body(&[(JSON, "EtcdRequest")])
+    .optional_body(&[content(JSON, "EtcdRequest")])
     .responses(ETCD_RESPONSES)
     .response_headers(READ_HEADERS)
     .traced(),
@@ -704,14 +724,17 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         handler!(etcd::version),
         "The release of etcd with this API",
     )
-    .responses(&[(200, JSON, "EtcdVersion")]),
+    .responses(&[response(200, JSON, "EtcdVersion")]),
     get(
         "/health",
         Public,
         handler!(etcd::health),
         "`GET /readyz` with etcd's responses",
     )
-    .responses(&[(200, JSON, "EtcdHealth"), (503, JSON, "EtcdHealth")]),
+    .responses(&[
+        response(200, JSON, "EtcdHealth"),
+        response(503, JSON, "EtcdHealth"),
+    ]),
     // For clients of the original program.
     post(
         "/escribir",
@@ -730,20 +753,18 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
 ];
 
 async fn root(State(app): State<App>, head: Parts) -> Response {
-    web_ui::serve_if_browser(&head.headers, &web_ui::member_origins(&app)).unwrap_or_else(|| {
-        let is_unauthenticated = matches!(
-            Access::from_extensions(&app, &head.extensions),
-            Access::Anonymous
-        );
-        let root = cluster::root((!is_unauthenticated).then_some(&app));
-        ([(header::VARY, "accept")], root).into_response()
-    })
+    if let Some(page) = web_ui::serve_if_browser(&head.headers, &web_ui::member_origins(&app)) {
+        return page;
+    }
+    let is_anonymous = Access::from_extensions(&app, &head.extensions).is_anonymous();
+    let root = cluster::root((!is_anonymous).then_some(&app));
+    ([(header::VARY, "accept")], root).into_response()
 }
 
 async fn serve_openapi(State(app): State<App>) -> Response {
     static WITH_AUTH: LazyLock<String> = LazyLock::new(|| openapi_document().to_string());
     static WITHOUT_AUTH: LazyLock<String> =
-        LazyLock::new(|| openapi::document(ENDPOINTS, true).to_string());
+        LazyLock::new(|| openapi::document(ENDPOINTS, Authentication::Optional).to_string());
     let text = if app.auth.requires_auth() {
         &WITH_AUTH
     } else {
@@ -754,7 +775,7 @@ async fn serve_openapi(State(app): State<App>) -> Response {
 
 /// The OpenAPI document of a node that requires tokens.
 pub fn openapi_document() -> Json {
-    openapi::document(ENDPOINTS, false)
+    openapi::document(ENDPOINTS, Authentication::Required)
 }
 
 /// All endpoints for metrics and traces, with those for messages between nodes.
@@ -770,9 +791,9 @@ pub fn observed_endpoints() -> impl Iterator<Item = EndpointInfo> {
         .map(Rpc::path)
         .chain([PROPOSE_PATH])
         .map(message);
-    let mark = |it: &Endpoint| EndpointInfo {
-        is_internal: ["/metrics", "/livez", "/readyz", "/health"].contains(&it.path),
-        ..it.observed
-    };
-    ENDPOINTS.iter().map(mark).chain(messages)
+    let client_endpoints = ENDPOINTS.iter().map(|endpoint| EndpointInfo {
+        is_internal: MONITORING_PATHS.contains(&endpoint.path),
+        ..endpoint.observed
+    });
+    client_endpoints.chain(messages)
 }

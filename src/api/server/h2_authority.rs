@@ -34,14 +34,17 @@ const READ_MIN_BYTES: usize = 8 << 10;
 const FRAMES_PER_POLL: usize = 1000;
 /// The head of a request counts as this many frames, because it starts a task.
 const FRAMES_PER_REQUEST: usize = 40;
-/// Where the type of a frame is, and the type of a frame with a part of a body.
+/// Where the type of a frame is in its header.
 const KIND_OFFSET: usize = 3;
+/// The type of a frame with a part of a body.
 const DATA: u8 = 0;
 /// The type of the frame that begins a request, and two of its flags.
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
+/// The bit in the first byte of a string that says that the string is in Huffman code.
+const HUFFMAN: u8 = 0x80;
 /// The index of `:authority`, with an empty value, in HPACK's static table.
 const AUTHORITY_INDEX: usize = 1;
 /// A part of the Huffman table in RFC 7541, appendix B. The first row has the characters with a
@@ -152,31 +155,36 @@ pub(crate) fn rewrite_frame(bytes: &mut [u8]) -> Option<usize> {
     Some(FRAME_HEADER_BYTES.saturating_add(length))
 }
 
-/// Replaces an invalid `:authority` in the payload of a frame. `None` if nothing was replaced.
-fn replace_authority(flags: &mut u8, payload: &mut [u8]) -> Option<()> {
+/// Replaces the `:authority` in the payload of a frame, if it is invalid.
+fn replace_authority(flags: &mut u8, payload: &mut [u8]) {
     let offset = if *flags & PRIORITY == 0 {
         0
     } else {
         PRIORITY_BYTES
     };
-    match (HpackReader { payload, offset }).authority()? {
-        AuthorityField::Empty { offset } => {
-            // A request may lack the field. The free byte becomes the length of an empty padding.
-            payload.get_mut(..=offset)?.rotate_right(1);
-            *payload.first_mut()? = 0;
-            *flags |= PADDED;
-        }
-        AuthorityField::Value(text) if text.is_authority(payload) => return None,
+    let field = HpackReader { payload, offset }.authority();
+    match field {
+        // A request may lack the field.
+        Some(AuthorityField::Empty { offset }) => remove_byte(flags, payload, offset),
         // The client may later name the field by an index, so the field must stay in h2's table.
-        AuthorityField::Value(StringLiteral { head, bytes }) => {
-            *payload.get_mut(head)? &= 0x7f;
-            let value = payload.get_mut(bytes)?;
-            value.fill(b'x');
-            // A node trusts a name without a dot (`AuthPolicy::is_allowed_host`).
-            *value.first_mut()? = b'.';
+        Some(AuthorityField::Value(value)) if !value.is_authority(payload) => {
+            value.overwrite(payload);
         }
+        Some(AuthorityField::Value(_)) | None => {}
     }
-    Some(())
+}
+
+/// Removes the byte at `offset`. The frame keeps its length, because it gets an empty padding,
+/// whose length takes one byte at the beginning of the payload.
+fn remove_byte(flags: &mut u8, payload: &mut [u8], offset: usize) {
+    let Some(shifted) = payload.get_mut(..=offset) else {
+        return;
+    };
+    shifted.rotate_right(1);
+    if let Some(padding_length) = shifted.first_mut() {
+        *padding_length = 0;
+        *flags |= PADDED;
+    }
 }
 
 enum AuthorityField {
@@ -197,16 +205,34 @@ struct StringLiteral {
 impl StringLiteral {
     fn is_authority(&self, payload: &[u8]) -> bool {
         let bytes = payload.get(self.bytes.clone()).unwrap_or_default();
-        if payload.get(self.head).is_some_and(|head| head & 0x80 == 0) {
+        if payload
+            .get(self.head)
+            .is_some_and(|head| head & HUFFMAN == 0)
+        {
             return Authority::try_from(bytes).is_ok();
         }
         decode_huffman(bytes).is_some_and(|text| Authority::try_from(text).is_ok())
+    }
+
+    /// Replaces the text with `.xxx`, of the same length and not in Huffman code.
+    fn overwrite(self, payload: &mut [u8]) {
+        if let Some(head) = payload.get_mut(self.head) {
+            *head &= !HUFFMAN;
+        }
+        if let Some([first, rest @ ..]) = payload.get_mut(self.bytes) {
+            // A node would trust a name without a dot (`AuthPolicy::is_allowed_host`).
+            *first = b'.';
+            rest.fill(b'x');
+        }
     }
 }
 
 /// Decodes Huffman code. `None` if a character is not in [`HUFFMAN_SYMBOLS_BY_LENGTH`].
 fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
+    // The code is canonical: the codes of one length are consecutive numbers. `bits` is the row of
+    // the table for the next bit, and `position` the number of the code so far, less the codes of
+    // all earlier rows.
     let mut bits = 0_usize;
     let mut position = 0_usize;
     for bit in bytes
@@ -267,12 +293,12 @@ impl HpackReader<'_> {
     fn text(&mut self) -> Option<StringLiteral> {
         let head = self.offset;
         let length = self.number(0x7f)?;
-        let bytes = self.offset
-            ..self
-                .offset
-                .checked_add(length)
-                .filter(|end| *end <= self.payload.len())?;
-        self.offset = bytes.end;
+        let end = self.offset.checked_add(length)?;
+        if end > self.payload.len() {
+            return None;
+        }
+        let bytes = self.offset..end;
+        self.offset = end;
         Some(StringLiteral { head, bytes })
     }
 
@@ -406,7 +432,7 @@ mod tests {
         let expected = connection(&frame(HEADERS, PADDED, &[b"\0", GET]));
         let mut cx = Context::from_waker(Waker::noop());
         for (arrive, capacity) in
-            (1..=sent.len()).flat_map(|arrive| [1, 7, 99].map(|it| (arrive, it)))
+            (1..=sent.len()).flat_map(|arrive| [1, 7, 99].map(|capacity| (arrive, capacity)))
         {
             let mut rewriter = AuthorityRewriter::new(Arc::default());
             let mut read = Vec::new();

@@ -43,8 +43,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const PENDING_RESETS_MAX: usize = 2048;
 
 thread_local! {
-    /// What the client has read of the response that [`send_with_timeout`] is polling. hyper is
-    /// between the two.
+    /// What the client has read of the response that [`send_with_timeout`] is polling.
+    /// [`ChunkedBody`] updates it. hyper calls the body, so no argument can pass between the two.
     static SEND_PROGRESS: Cell<SendProgress> = Cell::default();
 }
 
@@ -64,6 +64,7 @@ impl Server {
             _ = routes.wait_for(Routes::is_member) => {}
             () = state.close.notified() => return Ok(()),
         }
+
         let account = &state.client.account;
         let input = Arc::new(UnreadInput::default());
         let socket = CoalescingWriter::new(socket, input.clone());
@@ -76,7 +77,7 @@ impl Server {
             let turn = scheduled.get_or_insert_with(|| account.scheduled());
             let served = ready!(turn.poll(cx, |cx| Poll::Ready(serve.as_mut().poll(cx))));
             scheduled = None;
-            // h2 keeps the memory of its queues.
+            // h2 never frees the memory of its queues, so the permit only grows.
             let peak = input.buffered_bytes(state.in_flight.load(Ordering::Relaxed));
             buffers
                 .resize(peak.max(buffers.bytes()))
@@ -86,6 +87,28 @@ impl Server {
         .await
     }
 
+    fn http2_builder(&self, state: &Connection) -> http2::Builder<LocalExecutor> {
+        let executor = LocalExecutor {
+            tasks: self.tasks.clone(),
+            account: state.client.account.clone(),
+        };
+        let mut builder = http2::Builder::new(executor);
+        builder
+            .timer(TokioTimer::new())
+            .auto_date_header(false)
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(STALL_TIMEOUT)
+            // Only memory limits the streams. A call that had to wait for a stream could be the
+            // unlock that all others wait for.
+            .max_concurrent_streams(None)
+            .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX));
+        builder
+    }
+
+    /// Serves the requests of a connection, and shuts it down gracefully when it must close.
     async fn serve_streams(
         &self,
         socket: CoalescingWriter,
@@ -100,22 +123,9 @@ impl Server {
             };
             self.serve_http2_request(state, request.map(|body| Body::new(body.map_frame(count))))
         });
-        let connection = http2::Builder::new(LocalExecutor(
-            self.tasks.clone(),
-            state.client.account.clone(),
-        ))
-        .timer(TokioTimer::new())
-        .auto_date_header(false)
-        .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(STALL_TIMEOUT)
-        // Memory limits them. A call that waited for a stream could be the unlock that all
-        // others wait for.
-        .max_concurrent_streams(None)
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(u32::try_from(HEAD_MAX_BYTES).unwrap_or(u32::MAX))
-        .serve_connection(TokioIo::new(socket), service);
+        let connection = self
+            .http2_builder(state)
+            .serve_connection(TokioIo::new(socket), service);
         let mut connection = pin!(connection);
         // Both branches are cancel-safe: the connection is polled again.
         tokio::select! {
@@ -123,6 +133,7 @@ impl Server {
             result = connection.as_mut() => return result,
             () = state.close.notified() => {}
         }
+
         // The client sends its next requests over another connection.
         connection.as_mut().graceful_shutdown();
         if state.is_overdue.load(Ordering::Relaxed) && state.is_idle() {
@@ -149,23 +160,17 @@ impl Server {
     ) -> impl Future<Output = Result<Response<ChunkedBody>, h2::Error>> + use<> {
         // Only the first request must come in time.
         state.progress.set_multiplexed();
-        let host = request
-            .uri()
-            .authority()
-            .map(|host| HeaderValue::from_str(host.as_str()));
-        if let Some(Ok(host)) = host {
-            request.headers_mut().entry(header::HOST).or_insert(host);
-        }
+        copy_authority_to_host(&mut request);
         let is_grpc = grpc::rewrite_request(&mut request);
         let unread = (!is_grpc).then(|| unread_body::intercept(request.body_mut()));
         let permit = self.charge_request(state, &request);
         let pending = permit.map(|permit| self.respond(state, request, Ok(permit)));
         async move {
-            let response = pending
-                .map_err(|_| h2::Reason::REFUSED_STREAM)?
-                .await
-                .map(Body::new);
-            if let Some(unread) = unread.filter(|_| !response.status().is_success()) {
+            let pending = pending.map_err(|_| h2::Reason::REFUSED_STREAM)?;
+            let response = pending.await.map(Body::new);
+            if let Some(unread) = unread
+                && !response.status().is_success()
+            {
                 unread.discard().await;
             }
             let response = if is_grpc {
@@ -175,6 +180,15 @@ impl Server {
             };
             Ok(response.map(ChunkedBody::new))
         }
+    }
+}
+
+/// HTTP/2 names the host in `:authority`, but the checks of a request read `Host`.
+fn copy_authority_to_host(request: &mut Request<Body>) {
+    if let Some(authority) = request.uri().authority()
+        && let Ok(host) = HeaderValue::from_str(authority.as_str())
+    {
+        request.headers_mut().entry(header::HOST).or_insert(host);
     }
 }
 
@@ -222,7 +236,7 @@ impl HttpBody for ChunkedBody {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => self.rest = data,
-                    Err(end) => return Poll::Ready(Some(Ok(end))),
+                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 end => return Poll::Ready(end),
             }
@@ -270,12 +284,8 @@ async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bo
             return Poll::Pending;
         }
         while checks < CHECKS_PER_TIMEOUT {
-            ready!(
-                timer
-                    .get_or_insert_with(|| Box::pin(sleep(pause)))
-                    .as_mut()
-                    .poll(cx)
-            );
+            let running = timer.get_or_insert_with(|| Box::pin(sleep(pause)));
+            ready!(running.as_mut().poll(cx));
             timer = None;
             checks = checks.saturating_add(1);
         }
@@ -286,13 +296,16 @@ async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bo
 
 /// Starts tasks on the thread of the connection.
 #[derive(Clone)]
-struct LocalExecutor(Tasks, Account);
+struct LocalExecutor {
+    tasks: Tasks,
+    account: Account,
+}
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
     fn execute(&self, stream: F) {
         // Boxed: each future around it would reserve space for a copy.
         let mut stream = Box::pin(stream);
-        let account = self.1.clone();
+        let account = self.account.clone();
         let task = async move {
             if !send_with_timeout(stream.as_mut()).await {
                 // gRPC's clients retry after a lost connection, but not after a reset stream.
@@ -300,7 +313,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
             }
             Ok::<_, Infallible>(())
         };
-        self.0
+        self.tasks
             .spawn_on(&Worker::current(), "http-stream", OnError::Log, task);
     }
 }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Poll;
@@ -77,6 +77,8 @@ const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// is longer than writes pause when the leader changes: after the pause, all clients send their
 /// next request at once.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
+/// How often a drain checks whether its connections have ended.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 /// How many connections are accepted before heartbeats and requests get a turn.
 const ACCEPT_BATCH: u64 = 16;
@@ -122,8 +124,14 @@ pub(super) struct Connection {
     pub(super) progress: Arc<ConnectionProgress>,
     pub(super) close: Notify,
     trust: OnceLock<ConnectionTrust>,
-    /// The client's certificate, and its name. Each request has the name in its extensions.
-    certificate: OnceLock<(ClientCertificate, PrincipalName)>,
+    certified: OnceLock<CertifiedClient>,
+}
+
+/// A client that has presented a certificate.
+struct CertifiedClient {
+    certificate: ClientCertificate,
+    /// Each request of the connection has this name in its extensions.
+    name: PrincipalName,
 }
 
 impl Server {
@@ -136,20 +144,16 @@ impl Server {
         metrics: Arc<Metrics>,
         tasks: Tasks,
     ) -> Self {
-        let draining = Arc::default();
-        let peer_disconnects = Arc::new(watch::Sender::new(0));
-        let open = Arc::default();
-        let threads = Threads::default();
         Self {
             routes,
             limits,
             clock,
             metrics,
             tasks,
-            open,
-            draining,
-            peer_disconnects,
-            threads,
+            open: Arc::default(),
+            draining: Arc::default(),
+            peer_disconnects: Arc::new(watch::Sender::new(0)),
+            threads: Threads::default(),
             keyring: None,
             handshakes: Arc::new(Semaphore::new(1)),
             admission,
@@ -178,8 +182,13 @@ impl Server {
 
     /// Accepts connections until the node stops, then waits for running requests. Other nodes can
     /// connect during this time, because running requests may depend on their messages.
+    ///
+    /// # Errors
+    /// When the node stops, the connections that the kernel has queued cannot be taken over: a
+    /// socket cannot be removed from the runtime, made non-blocking or added to it. A failed
+    /// `accept` is only logged.
     pub async fn run(self, listeners: Vec<TcpListener>, stop: StopToken) -> io::Result<()> {
-        let mut next_id = 0_u64;
+        let mut last_id = 0_u64;
         let drained = async {
             stop.wait_until_requested().await;
             self.drain().await;
@@ -200,9 +209,9 @@ impl Server {
             };
             match accepted {
                 Ok((stream, _)) => {
-                    next_id = next_id.wrapping_add(1);
-                    self.admit(next_id, stream);
-                    if next_id.is_multiple_of(ACCEPT_BATCH) {
+                    last_id = last_id.wrapping_add(1);
+                    self.admit(last_id, stream);
+                    if last_id.is_multiple_of(ACCEPT_BATCH) {
                         tokio::task::yield_now().await;
                     }
                 }
@@ -212,23 +221,31 @@ impl Server {
                 }
             }
         }
-        // The kernel may already have connected clients that were not accepted yet. They would lose
-        // what they have sent. Uses the socket itself, because the runtime may not know of these
-        // connections yet.
-        for listener in listeners {
-            let listener = listener.into_std()?;
-            while let Ok((stream, _)) = listener.accept() {
-                stream.set_nonblocking(true)?;
-                next_id = next_id.wrapping_add(1);
-                self.admit(next_id, TcpStream::from_std(stream)?);
-            }
-        }
+
+        self.admit_backlog(listeners, last_id)?;
         self.close_matching(|_| true);
         Ok(())
     }
 
-    /// Closes the connection if there is no socket for it.
+    /// Admits the clients that the kernel has already connected, and closes the listeners. These
+    /// clients would otherwise lose what they have sent.
+    fn admit_backlog(&self, listeners: Vec<TcpListener>, mut last_id: u64) -> io::Result<()> {
+        for listener in listeners {
+            // Uses the socket itself, because the runtime may not know of these connections yet.
+            let listener = listener.into_std()?;
+            // The usual error is `WouldBlock`: the backlog is empty.
+            while let Ok((stream, _)) = listener.accept() {
+                stream.set_nonblocking(true)?;
+                last_id = last_id.wrapping_add(1);
+                self.admit(last_id, TcpStream::from_std(stream)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the task of a connection, or closes the connection if there is no permit for it.
     fn admit(&self, id: u64, stream: TcpStream) {
+        // Fails if the client has already disconnected.
         let Ok(address) = stream.peer_addr().map(|address| address.ip()) else {
             return;
         };
@@ -241,33 +258,20 @@ impl Server {
         let Ok(permits) = account.admit_connection(CONNECTION_BYTES) else {
             return;
         };
-        let connection = Arc::new(Connection {
-            in_flight: AtomicU32::new(0),
-            idle_since_ms: AtomicU64::new(self.now_ms()),
-            is_peer: AtomicBool::new(false),
-            is_forwarding: AtomicBool::new(false),
-            is_overdue: AtomicBool::new(false),
-            client: Client { account, address },
-            progress: Arc::default(),
-            close: Notify::new(),
-            trust: OnceLock::new(),
-            certificate: OnceLock::new(),
-        });
+
+        let connection = Arc::new(Connection::new(Client { account, address }, self.now_ms()));
         lock(&self.open).insert(id, connection.clone());
-        let held = (
-            permits,
-            self.metrics.api.http_connections.increment_scoped(),
-        );
-        let open = ConnectionGuard {
+        let guard = ConnectionGuard {
             id,
             connection,
             server: self.clone(),
-            _held: held,
+            _permits: permits,
+            _gauge: self.metrics.api.http_connections.increment_scoped(),
         };
         self.tasks.spawn(
             "http-connection",
             OnError::Log,
-            log_connection_error(open.run(stream)),
+            log_connection_error(guard.run(stream)),
         );
     }
 
@@ -275,15 +279,16 @@ impl Server {
         whole_ms(self.clock.monotonic())
     }
 
-    /// How the sender of a request has connected, and whether it may be another node.
-    fn trust(&self, state: &Connection) -> (Option<ConnectionTrust>, bool) {
-        let keyring = self.keyring.as_ref();
-        let trust = keyring
-            .zip(state.trust.get())
-            .map(|(keyring, trust)| trust.revalidate(keyring));
-        let may_be_node = keyring.is_none_or(Keyring::allows_plaintext)
-            || matches!(trust, Some(ConnectionTrust::Node(_)));
-        (trust, may_be_node)
+    /// How the sender of a request has connected; `None` if this node has no cluster secret.
+    fn trust(&self, state: &Connection) -> Option<ConnectionTrust> {
+        let keyring = self.keyring.as_ref()?;
+        Some(state.trust.get()?.revalidate(keyring))
+    }
+
+    /// Whether a sender with this trust may be another node.
+    fn may_be_node(&self, trust: Option<ConnectionTrust>) -> bool {
+        self.keyring.as_ref().is_none_or(Keyring::allows_plaintext)
+            || matches!(trust, Some(ConnectionTrust::Node(_)))
     }
 
     /// Charges a request whose head has arrived. Messages of other nodes are never refused.
@@ -292,21 +297,36 @@ impl Server {
         state: &Connection,
         request: &Request<Body>,
     ) -> Result<Permit, Exhausted> {
-        let target = request
-            .uri()
-            .path_and_query()
-            .map_or(0, |it| it.as_str().len());
-        let headers = request.headers().iter();
-        let headers = headers.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
-        // A handler copies the parameters, and a forwarded request the headers.
-        let bytes = REQUEST_BYTES + 4 * target + 2 * headers.sum::<usize>();
-        let is_exempt = is_peer_message(request) && self.trust(state).1;
+        let is_exempt = is_peer_message(request) && self.may_be_node(self.trust(state));
         let on_shortage = if is_exempt {
             OnShortage::Overdraw
         } else {
             OnShortage::Refuse
         };
-        state.client.account.begin_request(bytes, on_shortage)
+        state
+            .client
+            .account
+            .begin_request(request_bytes(request), on_shortage)
+    }
+
+    /// Counts a request as in flight on its connection, and keeps its permit, until the result is
+    /// dropped.
+    fn mark_busy(
+        &self,
+        state: &Arc<Connection>,
+        permit: Option<Permit>,
+    ) -> OnDrop<impl FnOnce() + use<>> {
+        state.in_flight.fetch_add(1, Ordering::Relaxed);
+        state.progress.on_request_head();
+        let connection = state.clone();
+        let clock = self.clock.clone();
+        OnDrop::new(move || {
+            let _permit = permit;
+            let now_ms = whole_ms(clock.monotonic());
+            connection.idle_since_ms.store(now_ms, Ordering::Relaxed);
+            connection.progress.on_response_done();
+            connection.in_flight.fetch_sub(1, Ordering::Relaxed);
+        })
     }
 
     /// Serves a request, which holds its permit until the whole response is consumed.
@@ -320,18 +340,10 @@ impl Server {
     ) -> impl Future<Output = Response<impl HttpBody<Data = Bytes, Error = Error> + use<>>> + use<>
     {
         let refused = permit.as_ref().err().copied();
-        state.in_flight.fetch_add(1, Ordering::Relaxed);
-        state.progress.on_request_head();
-        let connection = state.clone();
-        let clock = self.clock.clone();
-        let busy_guard = OnDrop::new(move || {
-            let _permit = permit;
-            let now = whole_ms(clock.monotonic());
-            connection.idle_since_ms.store(now, Ordering::Relaxed);
-            connection.progress.on_response_done();
-            connection.in_flight.fetch_sub(1, Ordering::Relaxed);
-        });
-        let (trust, may_be_node) = self.trust(state);
+        let busy_guard = self.mark_busy(state, permit.ok());
+
+        let trust = self.trust(state);
+        let may_be_node = self.may_be_node(trust);
         let from_peer = may_be_node && is_peer_message(&request);
         let is_forwarded = may_be_node && request.headers().contains_key(FORWARDED_BY);
         if is_forwarded {
@@ -340,10 +352,11 @@ impl Server {
         if let Some(trust) = trust {
             request.extensions_mut().insert(trust);
         }
-        if let Some((_, name)) = state.certificate.get() {
-            request.extensions_mut().insert(name.clone());
+        if let Some(certified) = state.certified.get() {
+            request.extensions_mut().insert(certified.name.clone());
         }
         request.extensions_mut().insert(state.client.clone());
+
         let pending = match refused {
             None => self.routes.borrow().serve(request),
             Some(exhausted) => Box::pin(ready(overloaded_response(&request, exhausted))),
@@ -355,22 +368,23 @@ impl Server {
                 state.is_peer.store(true, Ordering::Relaxed);
                 state.client.account.identify(&Tenant::Node);
             }
-            state
-                .progress
-                .set_slow_reader(response.extensions().get::<SlowReader>().is_some());
+            let is_slow_reader = response.extensions().get::<SlowReader>().is_some();
+            state.progress.set_slow_reader(is_slow_reader);
             if state.is_client() && draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(header::CONNECTION, CLOSE);
             }
             // The connection is busy until hyper has taken the whole response and drops its body.
-            let keep = move |error| {
+            // `map_err` changes nothing: it only makes the body own the guard.
+            let keep_guard = move |error| {
                 let _busy_guard = &busy_guard;
                 error
             };
-            response.map(|body| body.map_err(keep))
+            response.map(|body| body.map_err(keep_guard))
         })
     }
 
-    async fn serve(&self, socket: Socket, state: &Arc<Connection>) -> hyper::Result<()> {
+    /// Serves an HTTP/1 connection until it ends, and shuts it down gracefully when it must close.
+    async fn serve_http1(&self, socket: Socket, state: &Arc<Connection>) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
             let request = request.map(Body::new);
             let permit = self.charge_request(state, &request);
@@ -389,12 +403,14 @@ impl Server {
             result = connection.as_mut() => return result,
             () = state.close.notified() => {}
         }
+
         let is_overdue = state.is_overdue.load(Ordering::Relaxed);
         if is_overdue && state.is_idle() {
             // This loses at most the first bytes of a request's head, which had no effect yet. A
             // graceful shutdown would wait for the rest of the head.
             return Ok(());
         }
+
         // From now on each response says that it is the last one. An earlier response may still be
         // on its way, and its client may send one more request.
         while state.is_client() && !is_overdue {
@@ -408,6 +424,7 @@ impl Server {
                 break;
             }
         }
+
         if state.progress.is_closing() {
             // The client has its response. A node that stops does not wait for the rest of a body.
             return Ok(());
@@ -416,9 +433,18 @@ impl Server {
             state.progress.announce_close();
         }
         connection.as_mut().graceful_shutdown();
+        self.finish_last_request(connection, state).await
+    }
+
+    /// Serves an HTTP/1 connection that is shutting down. A client that has begun a request may
+    /// still be too slow, and the accept loop, which ends slow connections, may have stopped.
+    async fn finish_last_request(
+        &self,
+        mut connection: Pin<&mut impl Future<Output = hyper::Result<()>>>,
+        state: &Connection,
+    ) -> hyper::Result<()> {
         loop {
-            // As above. A client that has begun a request may still be too slow, and the accept
-            // loop, which ends slow connections, may have stopped.
+            // All branches are cancel-safe: the connection is polled again.
             let is_late = tokio::select! {
                 biased;
                 result = connection.as_mut() => return result,
@@ -436,41 +462,37 @@ impl Server {
     /// and its connections are never evicted.
     fn close_slow(&self) {
         let now_ms = self.now_ms();
-        let is_abandoned = |it: &Connection| {
-            let is_peer = it.is_peer.load(Ordering::Relaxed);
-            is_peer && it.is_idle() && it.idle_for(now_ms) > PEER_IDLE_TIMEOUT
-        };
-        for it in lock(&self.open)
-            .values()
-            .filter(|it| it.progress.is_head_overdue() || is_abandoned(it))
-        {
-            it.is_overdue.store(true, Ordering::Relaxed);
-            it.close.notify_one();
+        for connection in lock(&self.open).values() {
+            if connection.progress.is_head_overdue() || connection.is_abandoned(now_ms) {
+                connection.is_overdue.store(true, Ordering::Relaxed);
+                connection.close.notify_one();
+            }
         }
     }
 
     /// Ends the connections that clients have now. Later connections are served until these have
     /// ended.
     async fn drain(&self) {
-        // Then there is time to end the connections that are left, before all tasks are aborted.
+        // Leaves a tenth of the time to end the remaining connections, before all tasks are
+        // aborted.
         let deadline = Instant::now() + self.limits.drain_timeout * 9 / 10;
         self.draining.store(true, Ordering::Relaxed);
         let clients: Vec<u64> = lock(&self.open)
             .iter()
-            .filter(|(_, it)| it.is_client())
+            .filter(|(_, connection)| connection.is_client())
             .map(|(id, _)| *id)
             .collect();
         self.close_matching(Connection::is_client);
-        let left = || {
+        let count_open = || {
             clients
                 .iter()
                 .filter(|id| lock(&self.open).contains_key(id))
                 .count()
         };
-        while left() > 0 && Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+        while count_open() > 0 && Instant::now() < deadline {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
-        let left = left();
+        let left = count_open();
         if left > 0 {
             tracing::warn!(
                 event = "drain_timeout",
@@ -481,12 +503,28 @@ impl Server {
     }
 
     /// Ends connections; a busy one ends after its response.
-    fn close_matching(&self, which: impl Fn(&Connection) -> bool) {
-        lock(&self.open)
-            .values()
-            .filter(|it| which(it))
-            .for_each(|it| it.close.notify_one());
+    fn close_matching(&self, should_close: impl Fn(&Connection) -> bool) {
+        for connection in lock(&self.open).values() {
+            if should_close(connection) {
+                connection.close.notify_one();
+            }
+        }
     }
+}
+
+/// Estimates the memory of a request without its body.
+fn request_bytes(request: &Request<Body>) -> usize {
+    let target_bytes = request
+        .uri()
+        .path_and_query()
+        .map_or(0, |target| target.as_str().len());
+    let header_bytes: usize = request
+        .headers()
+        .iter()
+        .map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len())
+        .sum();
+    // A handler copies the parameters, and a forwarded request the headers.
+    REQUEST_BYTES + 4 * target_bytes + 2 * header_bytes
 }
 
 /// The next connection that any of the listeners has. Cancel-safe.
@@ -499,6 +537,28 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
 }
 
 impl Connection {
+    fn new(client: Client, now_ms: u64) -> Self {
+        Self {
+            in_flight: AtomicU32::new(0),
+            idle_since_ms: AtomicU64::new(now_ms),
+            is_peer: AtomicBool::new(false),
+            is_forwarding: AtomicBool::new(false),
+            is_overdue: AtomicBool::new(false),
+            client,
+            progress: Arc::default(),
+            close: Notify::new(),
+            trust: OnceLock::new(),
+            certified: OnceLock::new(),
+        }
+    }
+
+    /// Whether this is a connection of another node that has been idle for too long.
+    fn is_abandoned(&self, now_ms: u64) -> bool {
+        self.is_peer.load(Ordering::Relaxed)
+            && self.is_idle()
+            && self.idle_for(now_ms) > PEER_IDLE_TIMEOUT
+    }
+
     pub(super) fn idle_for(&self, now_ms: u64) -> Duration {
         let since = self.idle_since_ms.load(Ordering::Relaxed);
         Duration::from_millis(now_ms.saturating_sub(since))

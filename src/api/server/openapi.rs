@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
 
-use super::endpoint::{EVENT_STREAM, Endpoint, NDJSON, RequestBodySpec};
+use super::endpoint::{Content, EVENT_STREAM, Endpoint, NDJSON};
 use super::schemas;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::json_schema::ref_to;
@@ -16,91 +16,115 @@ use crate::api::http::legacy;
 use crate::api::http::params::{Param, ParamKind, TRACEPARENT};
 use crate::store::ErrorCode;
 
-const PROBLEM: RequestBodySpec = ("application/problem+json", "Problem");
+const PROBLEM_JSON: &str = "application/problem+json";
 const API_DESCRIPTION: &str = "A replicated key-value store and log. \
     docs/reference/api.md explains the API. \
-                               `HEAD` is served like `GET`, without a body. Invalid HTTP gets \
-                               status 400, 414 or 431 without a body.";
+    `HEAD` is served like `GET`, without a body. Invalid HTTP gets \
+    status 400, 414 or 431 without a body.";
 
-/// Response headers: name, schema, description. An endpoint names those that only it has.
-const RESPONSE_HEADERS: &[(&str, &str, &str)] = &[
-    ("Bitacora-Node", "Name", "The node that served the request."),
-    ("Bitacora-Leader", "Name", "The leader, if known."),
-    (
+/// Whether the node that the document describes requires tokens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Authentication {
+    Required,
+    Optional,
+}
+
+struct ResponseHeader {
+    name: &'static str,
+    /// The name of a schema in `schemas`.
+    schema: &'static str,
+    description: &'static str,
+}
+
+impl ResponseHeader {
+    const fn new(name: &'static str, schema: &'static str, description: &'static str) -> Self {
+        Self {
+            name,
+            schema,
+            description,
+        }
+    }
+}
+
+/// All response headers. An endpoint lists by name those that not every endpoint has.
+const RESPONSE_HEADERS: &[ResponseHeader] = &[
+    ResponseHeader::new("Bitacora-Node", "Name", "The node that served the request."),
+    ResponseHeader::new("Bitacora-Leader", "Name", "The leader, if known."),
+    ResponseHeader::new(
         "Bitacora-Term",
         "Unsigned",
         "The term of the written entry, else of the node.",
     ),
-    ("Trace-Id", "Text", "The trace of the request."),
-    (
+    ResponseHeader::new("Trace-Id", "Text", "The trace of the request."),
+    ResponseHeader::new(
         "Bitacora-Index",
         "Unsigned",
         "The index of the write, or of the state that was read.",
     ),
-    (
+    ResponseHeader::new(
         "Bitacora-Consistency",
         "Consistency",
         "The consistency of the read.",
     ),
-    (
+    ResponseHeader::new(
         "Bitacora-Staleness-Ms",
         "Unsigned",
         "The age of the state, without network delay.",
     ),
-    (
+    ResponseHeader::new(
         "Bitacora-Next-Index",
         "Unsigned",
         "The `from` of the next page.",
     ),
-    (
+    ResponseHeader::new(
         "Bitacora-Has-More",
         "Boolean",
         "Whether the next page may have records.",
     ),
-    (
+    ResponseHeader::new(
         "Bitacora-Next-Cursor",
         "Text",
         "The `cursor` of the next page, percent-encoded.",
     ),
-    (
+    ResponseHeader::new(
         "Bitacora-Current",
         "Boolean",
         "Whether the node was in contact with a majority.",
     ),
-    (
+    ResponseHeader::new(
         "Bitacora-History",
         "Boolean",
         "Whether the backup has the history, which needs `admin`.",
     ),
-    ("Bitacora-Error-Code", "Text", "The `code` of the error."),
-    (
+    ResponseHeader::new("Bitacora-Error-Code", "Text", "The `code` of the error."),
+    ResponseHeader::new(
         "ETag",
         "Text",
         "The index of the key's last change, in quotes. Of a list: of any key.",
     ),
-    (
+    ResponseHeader::new(
         "Retry-After",
         "Unsigned",
         "Seconds to wait before the next try.",
     ),
-    ("Location", "Text", "The same request at the leader."),
-    (
+    ResponseHeader::new("Location", "Text", "The same request at the leader."),
+    ResponseHeader::new(
         "Vary",
         "Text",
         "`accept`: the format of the response depends on this header.",
     ),
-    (
+    ResponseHeader::new(
         "Preference-Applied",
         "Text",
         "`return=minimal`, if the request asked for it.",
     ),
-    ("Cache-Control", "Text", "`no-store`."),
-    (
+    ResponseHeader::new("Cache-Control", "Text", "`no-store`."),
+    ResponseHeader::new(
         "X-Accel-Buffering",
         "Text",
         "`no`: nginx must not buffer lines.",
     ),
-    ("Content-Disposition", "Text", "A name for the file."),
+    ResponseHeader::new("Content-Disposition", "Text", "A name for the file."),
 ];
 const ALWAYS_SENT: &[&str] = &[
     "Bitacora-Node",
@@ -147,24 +171,24 @@ pub(super) const PATH_PARAMS: &[Param] = &[
     ),
 ];
 
-/// The whole document. The flag is set if the node requires no token.
-pub(super) fn document(endpoints: &[Endpoint], is_auth_optional: bool) -> Json {
+/// The whole document.
+pub(super) fn document(endpoints: &[Endpoint], authentication: Authentication) -> Json {
     let mut paths: Map<String, Json> = Map::new();
     for endpoint in endpoints {
         let path = paths.entry(endpoint.path).or_insert_with(|| json!({}));
         if let Json::Object(path) = path {
             path.insert(
                 endpoint.observed.method.to_lowercase(),
-                operation(endpoint, is_auth_optional),
+                operation(endpoint, authentication),
             );
         }
     }
-    let header = |(name, schema, description): &(&str, &str, &str)| {
-        (
-            (*name).to_owned(),
-            json!({"description": description, "schema": ref_to(schema)}),
-        )
-    };
+    let mut headers = Map::new();
+    for header in RESPONSE_HEADERS {
+        let definition =
+            json!({"description": header.description, "schema": ref_to(header.schema)});
+        headers.insert(header.name.to_owned(), definition);
+    }
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -176,7 +200,7 @@ pub(super) fn document(endpoints: &[Endpoint], is_auth_optional: bool) -> Json {
         "paths": paths,
         "components": {
             "schemas": schemas::all(),
-            "headers": RESPONSE_HEADERS.iter().map(header).collect::<Map<_, _>>(),
+            "headers": headers,
             "securitySchemes": {"token": {
                 "type": "http", "scheme": "bearer",
                 "description": "A token. Only nodes with a cluster secret need it.",
@@ -185,7 +209,7 @@ pub(super) fn document(endpoints: &[Endpoint], is_auth_optional: bool) -> Json {
     })
 }
 
-fn operation(endpoint: &Endpoint, is_auth_optional: bool) -> Json {
+fn operation(endpoint: &Endpoint, authentication: Authentication) -> Json {
     let is_in_path = |param: &&Param| endpoint.path.contains(&format!("{{{}}}", param.name));
     let in_path = PATH_PARAMS
         .iter()
@@ -200,7 +224,7 @@ fn operation(endpoint: &Endpoint, is_auth_optional: bool) -> Json {
         .map(|param| parameter(param, "header"));
     let security = match endpoint.permission {
         Permission::Public => json!([]),
-        _ if is_auth_optional => json!([{"token": []}, {}]),
+        _ if authentication == Authentication::Optional => json!([{"token": []}, {}]),
         _ => json!([{"token": []}]),
     };
     let mut operation = json!({
@@ -209,8 +233,10 @@ fn operation(endpoint: &Endpoint, is_auth_optional: bool) -> Json {
         "responses": responses(endpoint),
         "security": security,
     });
-    if let (Json::Object(operation), [_, ..]) = (&mut operation, endpoint.body) {
-        let content: Map<_, _> = endpoint.body.iter().map(content).collect();
+    if !endpoint.body.is_empty()
+        && let Json::Object(operation) = &mut operation
+    {
+        let content: Map<_, _> = endpoint.body.iter().map(content_entry).collect();
         let body = json!({"required": endpoint.is_body_required, "content": content});
         operation.insert("requestBody".to_owned(), body);
     }
@@ -230,7 +256,9 @@ fn parameter(param: &Param, location: &str) -> Json {
             Json::Null,
         ),
     };
-    if let (Json::Object(schema), false) = (&mut schema, default.is_null()) {
+    if !default.is_null()
+        && let Json::Object(schema) = &mut schema
+    {
         schema.insert("default".to_owned(), default);
     }
     json!({
@@ -241,66 +269,89 @@ fn parameter(param: &Param, location: &str) -> Json {
     })
 }
 
-fn content((media, schema): &RequestBodySpec) -> (String, Json) {
+/// A media type and its description, for a `content` object.
+fn content_entry(content: &Content) -> (String, Json) {
     let documents = |description: &str| {
         json!({
             "type": "string", "description": description,
-            "contentMediaType": "application/json", "contentSchema": ref_to(schema),
+            "contentMediaType": "application/json", "contentSchema": ref_to(content.schema),
         })
     };
-    let schema = match *media {
+    let schema = match content.media_type {
         NDJSON => documents("One JSON document per line."),
         EVENT_STREAM => documents("Server-sent events. The `data` of each is one JSON document."),
-        _ => ref_to(schema),
+        _ => ref_to(content.schema),
     };
-    ((*media).to_owned(), json!({"schema": schema}))
+    (content.media_type.to_owned(), json!({"schema": schema}))
+}
+
+/// The responses of an endpoint that have the same status.
+#[derive(Default)]
+struct StatusResponses {
+    descriptions: Vec<String>,
+    /// By media type.
+    content: Map<String, Json>,
+}
+
+impl StatusResponses {
+    fn add_response(&mut self, content: Option<&Content>) {
+        let Some(content) = content else {
+            self.descriptions.push("No body".to_owned());
+            return;
+        };
+        self.descriptions.push(content.schema.to_owned());
+        self.content.extend([content_entry(content)]);
+    }
+
+    fn add_problems(&mut self, codes: &[ErrorCode]) {
+        for code in codes {
+            self.descriptions
+                .push(format!("`{}`: {}", code.as_str(), code.title()));
+        }
+        let names: Vec<_> = codes.iter().map(|code| code.as_str()).collect();
+        let schema =
+            json!({"allOf": [ref_to("Problem"), {"properties": {"code": {"enum": names}}}]});
+        self.content
+            .insert(PROBLEM_JSON.to_owned(), json!({"schema": schema}));
+    }
+
+    fn into_json(mut self, headers: &Json) -> Json {
+        // Several media types may have the same schema.
+        self.descriptions.dedup();
+        let description = self.descriptions.join("; ");
+        json!({"description": description, "headers": headers, "content": self.content})
+    }
 }
 
 /// All responses by status.
 fn responses(endpoint: &Endpoint) -> Json {
-    let mut all: BTreeMap<u16, (Vec<String>, Map<String, Json>)> = BTreeMap::new();
-    for (status, media, schema) in endpoint.responses {
-        let (description, contents) = all.entry(*status).or_default();
-        if media.is_empty() {
-            description.push("No body".to_owned());
-        } else {
-            description.push((*schema).to_owned());
-            contents.extend([content(&(*media, *schema))]);
+    let mut by_status: BTreeMap<u16, StatusResponses> = BTreeMap::new();
+    for response in endpoint.responses {
+        by_status
+            .entry(response.status)
+            .or_default()
+            .add_response(response.content.as_ref());
+    }
+    // The Spanish routes have their own format of errors.
+    if !legacy::PATHS.contains(&endpoint.path) {
+        for (status, codes) in errors(endpoint) {
+            by_status.entry(status).or_default().add_problems(&codes);
         }
     }
-    let has_problem_documents = !legacy::PATHS.contains(&endpoint.path);
-    for (status, codes) in errors(endpoint)
-        .into_iter()
-        .filter(|_| has_problem_documents)
-    {
-        let (description, contents) = all.entry(status).or_default();
-        description.extend(
-            codes
-                .iter()
-                .map(|code| format!("`{}`: {}", code.as_str(), code.title())),
+
+    let mut all = Map::new();
+    for (status, responses) in by_status {
+        all.insert(
+            status.to_string(),
+            responses.into_json(&headers(endpoint, status)),
         );
-        let codes: Vec<_> = codes.iter().map(|code| code.as_str()).collect();
-        let (media, _) = PROBLEM;
-        let schema =
-            json!({"allOf": [ref_to(PROBLEM.1), {"properties": {"code": {"enum": codes}}}]});
-        contents.insert(media.to_owned(), json!({"schema": schema}));
     }
-    let response =
-        |(status, (mut description, content)): (u16, (Vec<String>, Map<String, Json>))| {
-            // Several media types may have the same schema.
-            description.dedup();
-            let description = description.join("; ");
-            let headers = headers(endpoint, status);
-            let response =
-                json!({"description": description, "headers": headers, "content": content});
-            (status.to_string(), response)
-        };
-    Json::Object(all.into_iter().map(response).collect())
+    Json::Object(all)
 }
 
 /// The codes of all errors by status, with those that every endpoint has.
 fn errors(endpoint: &Endpoint) -> BTreeMap<u16, Vec<ErrorCode>> {
-    // No connection is left for clients.
+    // Any request may be refused before it reaches its handler.
     let mut codes = vec![
         ErrorCode::Overloaded,
         ErrorCode::TlsRequired,
@@ -332,20 +383,13 @@ fn headers(endpoint: &Endpoint, status: u16) -> Json {
         307 => &["Bitacora-Error-Code", "Location"],
         _ => &["Bitacora-Error-Code", "Retry-After"],
     };
-    let header = |name: &&str| {
-        (
-            (*name).to_owned(),
-            json!({"$ref": format!("#/components/headers/{name}")}),
-        )
-    };
-    Json::Object(
-        ALWAYS_SENT
-            .iter()
-            .chain(specific)
-            .chain(with_errors)
-            .map(header)
-            .collect(),
-    )
+
+    let mut headers = Map::new();
+    for name in ALWAYS_SENT.iter().chain(specific).chain(with_errors) {
+        let reference = json!({"$ref": format!("#/components/headers/{name}")});
+        headers.insert((*name).to_owned(), reference);
+    }
+    Json::Object(headers)
 }
 
 #[cfg(test)]
@@ -383,7 +427,7 @@ mod tests {
     #[test]
     fn every_parameter_in_a_path_is_described() {
         for endpoint in ENDPOINTS {
-            let described = operation(endpoint, false)["parameters"]
+            let described = operation(endpoint, Authentication::Required)["parameters"]
                 .as_array()
                 .unwrap()
                 .clone();
@@ -404,7 +448,7 @@ mod tests {
     fn a_method_and_a_path_have_one_row() {
         let rows: BTreeSet<_> = ENDPOINTS
             .iter()
-            .map(|one| (one.observed.method, one.path))
+            .map(|endpoint| (endpoint.observed.method, endpoint.path))
             .collect();
         assert_eq!(rows.len(), ENDPOINTS.len());
     }

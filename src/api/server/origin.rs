@@ -30,54 +30,60 @@ struct MemberOrigin;
 pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<CorsLayer> {
     let origin = request.headers().get(header::ORIGIN)?.clone();
     // Another scheme is another origin, although it names the same node.
-    let url: NodeUrl = origin
-        .to_str()
-        .ok()
-        .filter(|it| it.starts_with("http://"))?
-        .parse()
-        .ok()?;
+    let text = origin.to_str().ok()?;
+    if !text.starts_with("http://") {
+        return None;
+    }
+    let url: NodeUrl = text.parse().ok()?;
     // People type both names of this machine.
     let normalize = |url: &NodeUrl| url.authority().replacen("localhost:", "127.0.0.1:", 1);
-    web_ui::member_origins(app)
+    let is_member = web_ui::member_origins(app)
         .iter()
-        .find(|member| normalize(member) == normalize(&url))?;
+        .any(|member| normalize(member) == normalize(&url));
+    if !is_member {
+        return None;
+    }
+
     request.extensions_mut().insert(MemberOrigin);
     let layer = CorsLayer::new()
         .allow_origin([origin])
-        .max_age(PREFLIGHT_MAX_AGE);
-    Some(
-        layer
-            .allow_methods(Any)
-            .allow_headers(Any)
-            .expose_headers(Any),
-    )
+        .max_age(PREFLIGHT_MAX_AGE)
+        .allow_methods(Any)
+        .allow_headers(Any)
+        .expose_headers(Any);
+    Some(layer)
 }
 
-/// The error for a request of such a page. `is_member` knows the host names of the members: other
-/// nodes use them, and no page can have one.
-pub(super) fn origin_error(
+/// Refuses a request that a foreign web page may have made a browser send.
+///
+/// `is_member` recognizes the host names of the members. They are allowed, because other nodes use
+/// them, and no foreign page can have one.
+pub(super) fn check_origin(
     request: &Request,
     policy: &AuthPolicy,
     is_member: impl Fn(&str) -> bool,
-) -> Option<ApiError> {
-    let headers = request.headers();
-    if let Some(host) = unknown_host(request, policy).filter(|host| !is_member(host)) {
+) -> Result<(), ApiError> {
+    if let Some(host) = unknown_host(request, policy)
+        && !is_member(host)
+    {
         let detail = format!(
             "this node does not know the name {host}. A web page could use it to reach this node; \
              if clients use this name, start the node with --advertise-client http://{host}:PORT"
         );
         let error = ApiError::new(ErrorCode::UnknownHost, detail);
-        return Some(error.with_outcome(WriteOutcome::NotApplied));
+        return Err(error.with_outcome(WriteOutcome::NotApplied));
     }
+
+    let headers = request.headers();
     if !headers.contains_key(header::ORIGIN)
         || is_read_or_same_origin(request.method(), headers)
         || request.extensions().get::<MemberOrigin>().is_some()
     {
-        return None;
+        return Ok(());
     }
     let detail = "a web page of another origin may not change data here: the headers Origin and \
                   Host differ; a client that is not a browser must not send Origin";
-    Some(ApiError::new(ErrorCode::CrossOrigin, detail).with_outcome(WriteOutcome::NotApplied))
+    Err(ApiError::new(ErrorCode::CrossOrigin, detail).with_outcome(WriteOutcome::NotApplied))
 }
 
 /// The host name of a request, if a web page may have used it to reach a node that requires no
@@ -116,15 +122,15 @@ fn is_read_or_same_origin(method: &Method, headers: &HeaderMap) -> bool {
     })
 }
 
-/// Like [`origin_error`], as a layer for the routes of a node without a cluster.
+/// Like [`check_origin`], as a layer for the routes of a node without a cluster.
 pub(super) async fn origin_middleware(
     State(policy): State<AuthPolicy>,
     request: Request,
     next: Next,
 ) -> Response {
-    match origin_error(&request, &policy, |_| false) {
-        Some(error) => error.into_response(),
-        None => next.run(request).await,
+    match check_origin(&request, &policy, |_| false) {
+        Err(error) => error.into_response(),
+        Ok(()) => next.run(request).await,
     }
 }
 
@@ -143,7 +149,7 @@ mod tests {
             .fold(request, add)
             .body(Body::empty())
             .unwrap();
-        origin_error(&request, &AuthPolicy::disabled(), |_| false).is_some()
+        check_origin(&request, &AuthPolicy::disabled(), |_| false).is_err()
     }
 
     #[test]

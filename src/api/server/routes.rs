@@ -14,10 +14,9 @@ use axum::routing::{MethodFilter, on, post};
 use bitacora_admission::{Class, Exhausted};
 use bitacora_os::process;
 use bitacora_peer::Rpc;
-use bitacora_telemetry::endpoints::RequestOrigin;
+use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::traces::TraceId;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
-use tokio::time::Instant;
 use tower::{Layer, ServiceExt};
 use tracing::Instrument;
 
@@ -25,30 +24,60 @@ use super::admit;
 use super::authenticate::{authenticate, has_optional_token, identify_author};
 use super::endpoint::{Endpoint, handler};
 use super::endpoints::ENDPOINTS;
+use super::error_format::ErrorFormat;
 use super::origin;
+use super::request_meter::RequestMeter;
 use crate::api::common::auth::access::Permission::{Authenticated, Public};
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::headers::{ERROR_CODE, FORWARDED_BY, TERM};
-use crate::api::common::on_drop::OnDrop;
+use crate::api::common::headers::{ERROR_CODE, TERM};
 use crate::api::common::paths::{ETCD_PREFIX, KV_PREFIX, PROPOSE_PATH};
-use crate::api::common::request_trace::RequestTrace;
 use crate::api::common::{body, forward, params};
 use crate::api::http::admin::faults;
 use crate::api::http::extract::KnownParams;
-use crate::api::http::{legacy, peers, proposals};
+use crate::api::http::{peers, proposals};
 use crate::api::{App, etcd};
 use crate::store::ErrorCode;
 
-/// Counted when the client disconnects before its response. nginx uses the same code.
-const CLIENT_CLOSED_REQUEST: u16 = 499;
 const KV_LIST_PATH: &str = "/v1/kv";
 const NODE: HeaderName = HeaderName::from_static("bitacora-node");
 const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
 
-/// The permission that a route requires, and its priority; `None` for messages between nodes.
-type Rules = (Permission, Option<Class>);
+/// What a route requires of a request, and how the request is admitted.
+#[derive(Clone, Copy)]
+struct Rules {
+    permission: Permission,
+    /// The priority of the request; `None` for messages between nodes.
+    class: Option<Class>,
+}
+
+impl Rules {
+    /// Messages between nodes need no token but a certificate, which `peers` checks.
+    const PEER_MESSAGE: Self = Self {
+        permission: Public,
+        class: None,
+    };
+    /// For requests that match no endpoint.
+    const FALLBACK: Self = Self::new(Authenticated, Class::Regular);
+
+    const fn new(permission: Permission, class: Class) -> Self {
+        Self {
+            permission,
+            class: Some(class),
+        }
+    }
+
+    /// The rules of the etcd method at `uri`, if there is one. These methods share a route, but
+    /// each has rules of its own.
+    fn of_etcd_method(uri: &Uri) -> Option<Self> {
+        if !uri.path().starts_with(ETCD_PREFIX) {
+            return None;
+        }
+        let (permission, class) = etcd::method_rules(uri)?;
+        Some(Self::new(permission, class))
+    }
+}
 
 /// The routes of a node.
 #[derive(Clone)]
@@ -84,11 +113,11 @@ impl Routes {
         etcd::rewrite_beta_path(&mut request);
         let router = self.router.clone();
         let unreachable = |never: Infallible| match never {};
-        match self
+        let cors = self
             .app
             .as_ref()
-            .and_then(|app| origin::allow_member_origin(app, &mut request))
-        {
+            .and_then(|app| origin::allow_member_origin(app, &mut request));
+        match cors {
             Some(cors) => Box::pin(
                 cors.layer(router)
                     .oneshot(request)
@@ -116,55 +145,56 @@ where
 
 fn router(app: App) -> Router {
     let mut router = Router::new();
-    for Endpoint {
-        method,
-        path,
-        permission,
-        class,
-        handler,
-        query,
-        ..
-    } in ENDPOINTS
-    {
-        let handler = move |mut request: Request, app| {
-            if request.uri().query().is_some() {
-                request.extensions_mut().insert(KnownParams(query));
-            }
-            handler(request, app)
-        };
-        // `*`: a key and a call may contain slashes.
-        let pattern = path.replace("{key}", "{*key}").replace("{call}", "{*call}");
-        let endpoint = |path| on(*method, route(path, (*permission, Some(*class)), handler));
-        router = router.route(&pattern, endpoint(path));
-        // Without a key, a write learns that the key is missing, and `GET` lists all keys.
-        let is_key_write = *path == "/v1/kv/{key}" && *method != MethodFilter::GET;
-        if is_key_write || *path == KV_LIST_PATH {
-            router = router.route(KV_PREFIX, endpoint(KV_LIST_PATH));
-        }
+    for endpoint in ENDPOINTS {
+        router = add_endpoint(router, endpoint);
     }
-    // Messages between nodes are not in the table, because they are not for clients. They need no
-    // token but a certificate, which `peers` checks.
+    add_peer_routes(router)
+        .method_not_allowed_fallback(route("", Rules::FALLBACK, handler!(method_not_allowed)))
+        .fallback(route("", Rules::FALLBACK, handler!(route_not_found)))
+        .with_state(app)
+}
+
+fn add_endpoint(mut router: Router<App>, endpoint: &'static Endpoint) -> Router<App> {
+    let rules = Rules::new(endpoint.permission, endpoint.class);
+    let handler = move |mut request: Request, app| {
+        if request.uri().query().is_some() {
+            request.extensions_mut().insert(KnownParams(endpoint.query));
+        }
+        (endpoint.handler)(request, app)
+    };
+    let method_router = |path| on(endpoint.method, route(path, rules, handler));
+
+    // `*`: a key and a call may contain slashes.
+    let pattern = endpoint
+        .path
+        .replace("{key}", "{*key}")
+        .replace("{call}", "{*call}");
+    router = router.route(&pattern, method_router(endpoint.path));
+
+    // `{*key}` does not match an empty key. For such a path, a write reports that the key is
+    // missing, and `GET` lists all keys.
+    let is_key_write = endpoint.path == "/v1/kv/{key}" && endpoint.method != MethodFilter::GET;
+    if is_key_write || endpoint.path == KV_LIST_PATH {
+        router = router.route(KV_PREFIX, method_router(KV_LIST_PATH));
+    }
+    router
+}
+
+/// Adds the routes for other nodes. They are not in `ENDPOINTS`, because they are not for clients.
+fn add_peer_routes(mut router: Router<App>) -> Router<App> {
     for rpc in Rpc::ALL {
         let receive = move |request, app| receive_peer_message(app, rpc, request).boxed();
-        router = router.route(rpc.path(), post(route(rpc.path(), (Public, None), receive)));
+        router = router.route(
+            rpc.path(),
+            post(route(rpc.path(), Rules::PEER_MESSAGE, receive)),
+        );
     }
-    let unknown = (Authenticated, Some(Class::Regular));
     let propose = |State(app), request: Request| {
-        let rules = (Public, Some(admit::forwarded_class(&request)));
-        serve(
-            app,
-            PROPOSE_PATH,
-            rules,
-            handler!(proposals::receive),
-            request,
-        )
-        .boxed()
+        let rules = Rules::new(Public, admit::forwarded_class(&request));
+        let receive = handler!(proposals::receive);
+        serve(app, PROPOSE_PATH, rules, receive, request).boxed()
     };
-    router
-        .route(PROPOSE_PATH, post(propose))
-        .method_not_allowed_fallback(route("", unknown, handler!(method_not_allowed)))
-        .fallback(route("", unknown, handler!(route_not_found)))
-        .with_state(app)
+    router.route(PROPOSE_PATH, post(propose))
 }
 
 async fn receive_peer_message(app: App, rpc: Rpc, request: Request) -> Response {
@@ -180,20 +210,16 @@ pub(super) fn overloaded_response(request: &Request, exhausted: Exhausted) -> Re
     response
         .headers_mut()
         .insert(header::CONNECTION, HeaderValue::from_static("close"));
-    let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
-    if is_etcd {
-        etcd::to_etcd_error(response, etcd::Encoding::from_headers(request.headers()))
-    } else if legacy::PATHS.contains(&request.uri().path()) {
-        legacy::to_legacy_error(response)
-    } else {
-        response
-    }
+    ErrorFormat::of(request).apply(response)
 }
 
+/// Whether a request is a message between nodes, other than a control message.
 pub(super) fn is_peer_message(request: &Request) -> bool {
     let path = request.uri().path();
-    let rpcs = Rpc::ALL.iter().filter(|rpc| **rpc != Rpc::Control);
-    request.method() == Method::POST && rpcs.map(|rpc| rpc.path()).any(|known| known == path)
+    request.method() == Method::POST
+        && Rpc::ALL
+            .iter()
+            .any(|rpc| *rpc != Rpc::Control && rpc.path() == path)
 }
 
 async fn route_not_found(uri: Uri) -> ApiError {
@@ -212,144 +238,125 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
     ApiError::new(ErrorCode::MethodNotAllowed, detail)
 }
 
-/// Serves every request: authenticates, admits, counts and traces it, catches a panic
-/// of its handler, and adds the outcome of a failed write, and the names of this node and the
-/// leader.
+/// The steps that every request passes: it is metered, checked, admitted and handled, and then its
+/// response is completed.
 async fn serve(
     app: App,
     route: &'static str,
-    (permission, class): Rules,
+    rules: Rules,
     handler: impl Fn(Request, App) -> BoxFuture<'static, Response> + Send,
     mut request: Request,
 ) -> Response {
     let app = &app;
-    let run_handler = move |request| handler(request, app.clone());
-    let is_etcd = request.uri().path().starts_with(ETCD_PREFIX);
-    let etcd_rules = if is_etcd {
-        etcd::method_rules(request.uri())
-    } else {
-        None
-    };
-    let (permission, class) = etcd_rules.map_or((permission, class), |it| (it.0, Some(it.1)));
-    let is_legacy = legacy::PATHS.contains(&request.uri().path());
+    let rules = Rules::of_etcd_method(request.uri()).unwrap_or(rules);
+    let error_format = ErrorFormat::of(&request);
     let method = request.method().clone();
-    let encoding = etcd::Encoding::from_headers(request.headers());
-    let is_forwarded = request.headers().contains_key(FORWARDED_BY)
-        && app.auth.may_act_as_node(request.extensions());
-    let request_origin = if is_forwarded {
-        RequestOrigin::Internal
-    } else {
-        RequestOrigin::Client
-    };
-    let started = Instant::now();
-    let in_flight = app.metrics.api.http_in_flight.increment_scoped();
-    let endpoint = app.endpoints.find(method.as_str(), route);
-    let traced = RequestTrace::start(&app.traces, &endpoint.endpoint, &mut request);
-    // This future is dropped when the client disconnects. The request is counted in that case too.
-    let abandoned = OnDrop::new(|| endpoint.record_response(CLIENT_CLOSED_REQUEST, request_origin));
-    if let Some(injector) = &app.fault_injector {
-        // The main thread pauses too.
-        process::sleep_blocking(injector.faults.pause_remaining());
-    }
-    let mut is_unauthenticated = true;
-    // Pinned, and with boxes instead of requests: each layer copies the future that it wraps.
-    let response = {
+    let meter = RequestMeter::start(app, route, &mut request);
+    pause_if_injected(app);
+
+    // Stays true if the checks panic.
+    let mut is_anonymous = true;
+    let handled = {
+        // An async function would hold a second copy of the request, and each wrapper a copy of
+        // this future if it were not pinned.
         let respond = pin!(async {
-            let refused = check_request(app, route, permission, &mut request).await;
-            is_unauthenticated = matches!(
-                Access::from_extensions(app, request.extensions()),
-                Access::Anonymous
-            );
-            // Messages of other nodes wait for nothing.
-            let is_message = class.is_none()
-                && refused.is_none()
-                && app.auth.may_act_as_node(request.extensions());
-            let handle = |request| match &app.fault_injector {
-                None => run_handler(request),
-                Some(injector) => faults::serve_with_faults(
-                    injector,
-                    endpoint.endpoint.is_traced,
-                    request,
-                    run_handler,
-                )
-                .boxed(),
-            };
-            if is_message {
-                return handle(request).await;
+            let checked = check_request(app, route, rules.permission, &mut request).await;
+            is_anonymous = Access::from_extensions(app, request.extensions()).is_anonymous();
+            if checked.is_ok() && bypasses_admission(app, rules, &request) {
+                return call_handler(app, meter.endpoint(), handler, request).await;
             }
-            let admitted =
-                admit::attach_budget(app, route, class.unwrap_or(Class::Regular), &mut request);
-            admit::run(
-                app,
-                admitted,
-                refused.map_or_else(|| Ok(handle(request)), Err),
-            )
-            .await
+            let class = rules.class.unwrap_or(Class::Regular);
+            let admitted = admit::attach_budget(app, route, class, &mut request);
+            let handling = checked.map(|()| call_handler(app, meter.endpoint(), handler, request));
+            admit::run(app, admitted, handling).await
         });
         AssertUnwindSafe(respond)
             .catch_unwind()
-            .instrument(traced.span.clone())
+            .instrument(meter.span())
             .await
     };
-    let mut response = response.unwrap_or_else(|_| panic_error().into_response());
+
+    // The panic hook has logged the panic.
+    let mut response = handled.unwrap_or_else(|_| panic_error().into_response());
     if !method.is_safe() {
         amend_error(&mut response, ApiError::with_default_outcome);
     }
-    if is_etcd {
-        response = etcd::to_etcd_error(response, encoding);
-    } else if is_legacy {
-        response = legacy::to_legacy_error(response);
-    }
-    abandoned.disarm();
-    drop(in_flight);
-    let elapsed = started.elapsed();
-    endpoint.record_response(response.status().as_u16(), request_origin);
-    let trace = traced.finish(&method, route, &mut response, elapsed);
+    response = error_format.apply(response);
+    let trace = meter.finish(&method, route, &mut response);
     // Node names are hidden from unauthenticated clients.
-    if !is_unauthenticated && !omits_node_headers(route, &response) {
+    if !is_anonymous && !omits_node_headers(route, &response) {
         add_node_headers(app, trace, &mut response);
     }
     response
 }
 
-/// Checks the origin, the encoding, the token and the addressee of a request.
+/// Blocks this thread for as long as an injected fault pauses the main thread.
+fn pause_if_injected(app: &App) {
+    if let Some(injector) = &app.fault_injector {
+        process::sleep_blocking(injector.faults.pause_remaining());
+    }
+}
+
+/// Checks the origin, the encoding, the token and the addressee of a request, and that this node
+/// may serve it.
 async fn check_request(
     app: &App,
     route: &str,
     permission: Permission,
     request: &mut Request,
-) -> Option<ApiError> {
-    let is_member = |host: &str| {
-        let members = app.store.status().members;
-        members
-            .iter()
-            .any(|it| it.url.host() == host || it.client_url.host() == host)
-    };
-    let refused = match origin::origin_error(request, &app.auth, is_member)
-        .or_else(|| body::content_encoding_error(request))
-    {
+) -> Result<(), ApiError> {
+    origin::check_origin(request, &app.auth, |host| is_member_host(app, host))?;
+    body::check_content_encoding(request)?;
+    if app.auth.keyring().is_some() {
         // Boxed: only a node with a cluster secret needs this future.
-        None if app.auth.keyring().is_some() => {
-            Box::pin(authenticate(app, route, permission, request))
-                .await
-                .err()
-        }
-        refused => refused,
-    };
-    if refused.is_none() && has_optional_token(app, request) {
+        Box::pin(authenticate(app, route, permission, request)).await?;
+    }
+    if has_optional_token(app, request) {
         Box::pin(identify_author(app, request)).await;
     }
-    refused
-        .or_else(|| forward::check_addressee(app, request.headers()).err())
-        .or_else(|| fence_error(app, permission, request))
+    forward::check_addressee(app, request.headers())?;
+    check_fence(app, permission, request)
+}
+
+fn is_member_host(app: &App, host: &str) -> bool {
+    let members = app.store.status().members;
+    members
+        .iter()
+        .any(|member| member.url.host() == host || member.client_url.host() == host)
 }
 
 /// A fenced node serves no keys, but still its hash and the routes for operators.
-fn fence_error(app: &App, permission: Permission, request: &Request) -> Option<ApiError> {
+fn check_fence(app: &App, permission: Permission, request: &Request) -> Result<(), ApiError> {
     use Permission::{AnyKey, ReadAllKeys, WriteAnyKey};
-    let error = app.store.check_not_fenced().err()?;
+    let Err(error) = app.store.check_not_fenced() else {
+        return Ok(());
+    };
+    let uses_keys = matches!(permission, AnyKey | WriteAnyKey | ReadAllKeys);
     let is_hash = request.uri().path().starts_with("/v3/maintenance/hash");
-    (matches!(permission, AnyKey | WriteAnyKey | ReadAllKeys) && !is_hash).then(|| error.into())
+    if uses_keys && !is_hash {
+        return Err(error.into());
+    }
+    Ok(())
+}
+
+/// Whether the request is a message of another node, which must not wait behind clients.
+fn bypasses_admission(app: &App, rules: Rules, request: &Request) -> bool {
+    rules.class.is_none() && app.auth.may_act_as_node(request.extensions())
+}
+
+/// Returns the future of the handler, within the injected faults if this node has an injector.
+fn call_handler<'a>(
+    app: &'a App,
+    endpoint: &EndpointInfo,
+    handler: impl Fn(Request, App) -> BoxFuture<'static, Response> + Send + 'a,
+    request: Request,
+) -> BoxFuture<'a, Response> {
+    let call = move |request| handler(request, app.clone());
+    let Some(injector) = &app.fault_injector else {
+        return call(request);
+    };
+    let may_panic = endpoint.is_traced;
+    faults::serve_with_faults(injector, may_panic, request, call).boxed()
 }
 
 /// The error for a request whose handler has panicked.
@@ -376,14 +383,17 @@ fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) 
         return;
     };
     node.insert(app.node_info.name_header.clone());
+
     let status = app.store.status();
     // An error `no_leader` must not name the last known leader, which could not be reached.
     let is_leaderless = !is_success
         && headers
             .get(ERROR_CODE)
             .is_some_and(|code| code.as_bytes() == ErrorCode::NoLeader.as_str().as_bytes());
-    let leader = app.store.current_leader(&status).filter(|_| !is_leaderless);
-    let leader = leader.map(|leader| &leader.name);
+    let leader = match app.store.current_leader(&status) {
+        Some(leader) if !is_leaderless => Some(&leader.name),
+        _ => None,
+    };
     if leader == Some(&app.node_info.name) {
         headers.insert(LEADER, app.node_info.name_header.clone());
     } else if let Some(Ok(leader)) = leader.map(|name| HeaderValue::from_str(name.as_str())) {
@@ -392,11 +402,12 @@ fn add_node_headers(app: &App, trace: Option<TraceId>, response: &mut Response) 
     headers
         .entry(TERM)
         .or_insert_with(|| status.term.get().into());
+
     amend_error(response, |error| {
-        error.with_extensions(|it| {
-            it.node = Some(app.node_info.name.to_string());
-            it.leader = Some(leader.map(ToString::to_string));
-            it.trace_id = trace.map(|trace| trace.to_string());
+        error.with_extensions(|fields| {
+            fields.node = Some(app.node_info.name.to_string());
+            fields.leader = Some(leader.map(ToString::to_string));
+            fields.trace_id = trace.map(|trace| trace.to_string());
         })
     });
 }

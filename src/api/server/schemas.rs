@@ -43,7 +43,7 @@ const OPERAND: &[&[&str]] = &[
 pub(super) fn all() -> Map<String, Json> {
     let settings = SchemaSettings::draft2020_12().for_serialize();
     let mut generator = settings
-        .with(|it| it.definitions_path = "/components/schemas".into())
+        .with(|settings| settings.definitions_path = "/components/schemas".into())
         .into_generator();
     let responses = responses(&mut generator);
     let etcd = etcd::schemas(&mut generator);
@@ -148,55 +148,68 @@ fn range() -> Json {
     with_keywords(one_of(RANGE), json!({"not": twice}))
 }
 
-/// `update` of a transaction; `key` are the fields that name its key.
-fn update(key: Json) -> Json {
+/// The operation `update` of a transaction.
+fn update() -> Json {
     let fields = json!({
         "op": {"const": "update"}, "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
         "content_type?": ref_to("ContentType"),
         "lease?": {"anyOf": [ref_to("LeaseId"), {"const": "0"}]},
     });
-    // All of the value, or nothing of it.
+    // A content type is allowed only together with a value.
     let given = ["value", "value_base64", "content_type"].map(|name| json!({"required": [name]}));
     let whole_value = json!({"anyOf": [one_of(VALUE), {"not": {"anyOf": given}}]});
     with_keywords(
-        strict_object(with_keywords(key, fields)),
+        strict_object(with_keywords(key_fields(), fields)),
         json!({"allOf": [whole_value]}),
     )
 }
 
-fn txns() -> Json {
-    let key = json!({"key?": ref_to("Key"), "key_base64?": ref_to("KeyBase64")});
+/// The fields that name one key.
+fn key_fields() -> Json {
+    json!({"key?": ref_to("Key"), "key_base64?": ref_to("KeyBase64")})
+}
+
+/// The fields that name one key or a range.
+fn range_fields() -> Json {
     let bounds = json!({
         "prefix?": string(), "prefix_base64?": ref_to("Base64"), "start?": string(),
         "start_base64?": ref_to("Base64"), "end?": string(), "end_base64?": ref_to("Base64"),
     });
-    let keys = with_keywords(key.clone(), bounds);
-    let key_op = |op: &str, more: Json| {
-        let fields = with_keywords(
-            json!({"op": {"const": op}}),
-            with_keywords(key.clone(), more),
-        );
-        with_keywords(strict_object(fields), one_of(KEY))
-    };
-    let range_op = |op: &str, more: Json| {
-        let fields = with_keywords(
-            json!({"op": {"const": op}}),
-            with_keywords(keys.clone(), more),
-        );
-        with_keywords(strict_object(fields), range())
-    };
+    with_keywords(key_fields(), bounds)
+}
+
+/// An operation on one key, which has the fields `more` too.
+fn key_op(op: &str, more: Json) -> Json {
+    let fields = with_keywords(
+        json!({"op": {"const": op}}),
+        with_keywords(key_fields(), more),
+    );
+    with_keywords(strict_object(fields), one_of(KEY))
+}
+
+/// An operation on one key or a range, which has the fields `more` too.
+fn range_op(op: &str, more: Json) -> Json {
+    let fields = with_keywords(
+        json!({"op": {"const": op}}),
+        with_keywords(range_fields(), more),
+    );
+    with_keywords(strict_object(fields), range())
+}
+
+/// Transactions, with their conditions and operations.
+fn txns() -> Json {
     let put = json!({
         "op?": {"const": "put"}, "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
         "content_type?": ref_to("ContentType"), "lease?": ref_to("LeaseId"),
         "ttl?": ref_to("Duration"),
     });
-    let put = strict_object(with_keywords(key.clone(), put));
+    let put = strict_object(with_keywords(key_fields(), put));
     let ttl = ref_to("Duration");
     let lease = ref_to("LeaseId");
     let amount = json!({"type": "integer", "minimum": i64::MIN, "maximum": i64::MAX, "default": 1});
     let limit = json!({"type": "integer", "minimum": 1, "maximum": 1000, "default": 1000});
     let condition = with_keywords(
-        keys.clone(),
+        range_fields(),
         json!({
             "op?": with_keywords(string_enum(&["=", "!=", "<", ">"]), json!({"default": "="})),
             "exists?": boolean(), "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
@@ -227,7 +240,7 @@ fn txns() -> Json {
             strict_object(json!({"op": {"const": "grant"}, "ttl": ttl, "lease?": lease})),
             strict_object(json!({"op": {"const": "revoke"}, "lease": lease})),
             strict_object(json!({"op": {"const": "compact"}, "index": unsigned()})),
-            {"allOf": [update(key), one_of(KEY)]},
+            {"allOf": [update(), one_of(KEY)]},
             strict_object(json!({"op": {"const": "txn"}, "txn": ref_to("Txn")})),
         ]},
     })

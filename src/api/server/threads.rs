@@ -35,7 +35,7 @@ fn default_count(cores: u64, memory_max_bytes: u64) -> u64 {
     cores.saturating_sub(RESERVED_CORES).min(affordable)
 }
 
-/// The threads of one node. None if the machine has no spare cores.
+/// The threads of one node. Without spare cores, there is at most the one for handshakes.
 #[derive(Clone, Default)]
 pub struct Threads {
     clients: Arc<[Worker]>,
@@ -124,7 +124,8 @@ pub(crate) async fn peek_preface(stream: &TcpStream) -> io::Result<Preface> {
     })
 }
 
-/// Returns true if there are too few bytes to decide.
+/// Whether a connection begins like a message of another node. Also true if there are too few bytes
+/// to decide.
 fn may_be_peer_message(head: &[u8]) -> bool {
     Rpc::ALL.iter().any(|rpc| {
         let known = b"POST ".iter().chain(rpc.path().as_bytes());

@@ -47,8 +47,8 @@ const COALESCE_MAX_BYTES: usize = 1024;
 /// A request's head may take this many calls of [`ConnectionProgress::is_head_overdue`].
 pub(super) const CHECKS_PER_TIMEOUT: u8 = 8;
 
-/// What the client of a connection is doing; shared with `serve`. The time for the first head
-/// begins at once.
+/// What the client of a connection is doing; shared by its socket and the server. The time for
+/// the first head begins at once.
 #[derive(Default)]
 pub(super) struct ConnectionProgress {
     /// The client has not read all that was sent.
@@ -128,7 +128,8 @@ impl ConnectionProgress {
     pub(super) fn is_head_overdue(&self) -> bool {
         let checks = self.head.load(Ordering::Relaxed);
         if checks < CHECKS_PER_TIMEOUT {
-            // Another thread may have received the rest of the head meanwhile.
+            // The exchange fails if another thread has received the rest of the head meanwhile.
+            // Then there is nothing to count.
             let one_more = checks.saturating_add(1);
             let order = Ordering::Relaxed;
             let _ = self.head.compare_exchange(checks, one_more, order, order);
@@ -173,23 +174,8 @@ impl TimeoutStream {
         first: &[u8],
         mut written: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if written.is_pending() {
-            let is_slow_reader = self.progress.is_slow_reader.load(Ordering::Relaxed);
-            let timeout = if is_slow_reader {
-                SLOW_READER_TIMEOUT
-            } else {
-                WRITE_TIMEOUT
-            };
-            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
-            if timer.as_mut().poll(cx).is_ready() {
-                written = Poll::Ready(match socket::send_nonblocking(&self.inner, first) {
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                        let why = "the client did not read its response in time";
-                        Err(io::Error::new(io::ErrorKind::TimedOut, why))
-                    }
-                    sent => sent,
-                });
-            }
+        if written.is_pending() && self.poll_write_timeout(cx).is_ready() {
+            written = Poll::Ready(self.write_or_time_out(first));
         }
         self.progress
             .unsent
@@ -202,9 +188,31 @@ impl TimeoutStream {
         }
         written
     }
-}
 
-impl TimeoutStream {
+    /// Ready when the client has read nothing for too long. The first call starts the timer.
+    fn poll_write_timeout(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let is_slow_reader = self.progress.is_slow_reader.load(Ordering::Relaxed);
+        let timeout = if is_slow_reader {
+            SLOW_READER_TIMEOUT
+        } else {
+            WRITE_TIMEOUT
+        };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        timer.as_mut().poll(cx)
+    }
+
+    /// The last attempt to write. It bypasses tokio, which notices a slow reader's progress only
+    /// when much of the socket's buffer is free.
+    fn write_or_time_out(&self, bytes: &[u8]) -> io::Result<usize> {
+        match socket::send_nonblocking(&self.inner, bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let why = "the client did not read its response in time";
+                Err(io::Error::new(io::ErrorKind::TimedOut, why))
+            }
+            sent => sent,
+        }
+    }
+
     /// The address of this node to which the client has connected.
     pub(super) fn local_ip(&self) -> io::Result<IpAddr> {
         Ok(self.inner.local_addr()?.ip().to_canonical())
@@ -250,14 +258,14 @@ impl Socket {
 
 /// Passes a call on to the connection inside.
 macro_rules! delegate {
-    ($self:ident, $line:ident => $call:expr) => {
+    ($self:ident, $stream:ident => $call:expr) => {
         match $self.get_mut() {
-            Socket::Plain($line) => {
-                let $line = Pin::new($line);
+            Socket::Plain($stream) => {
+                let $stream = Pin::new($stream);
                 $call
             }
-            Socket::Encrypted($line) => {
-                let $line = Pin::new(&mut **$line);
+            Socket::Encrypted($stream) => {
+                let $stream = Pin::new(&mut **$stream);
                 $call
             }
         }
@@ -308,7 +316,8 @@ impl AsyncWrite for Socket {
             .announce_close
             .swap(false, Ordering::Relaxed)
         {
-            // Nothing else is in the socket's buffer, so this fits.
+            // Nothing else is in the socket's buffer, so this fits. It fails only if the client is
+            // gone, and then needs no notice.
             let _ = self.as_mut().poll_write(cx, IDLE_CLOSE_RESPONSE.as_bytes());
         }
         delegate!(self, stream => stream.poll_shutdown(cx))

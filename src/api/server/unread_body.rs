@@ -19,6 +19,7 @@ const DISCARD_MAX_BYTES: usize = 8 << 20;
 /// Gets a body back when its handler has dropped it.
 pub(super) struct UnreadBody(oneshot::Receiver<Body>);
 
+/// Wraps `body`, so that what its handler leaves unread is not dropped.
 pub(super) fn intercept(body: &mut Body) -> UnreadBody {
     let (sender, receiver) = oneshot::channel();
     *body = Body::new(LentBody {
@@ -29,10 +30,12 @@ pub(super) fn intercept(body: &mut Body) -> UnreadBody {
 }
 
 impl UnreadBody {
+    /// Reads and drops the rest of the body, unless the handler still has it.
     pub(super) async fn discard(mut self) {
         let Ok(body) = self.0.try_recv() else { return };
         let mut body = Limited::new(body, DISCARD_MAX_BYTES);
         let read = async { while let Some(Ok(_)) = body.frame().await {} };
+        // After the timeout, the response is sent anyway.
         let _ = tokio::time::timeout(DISCARD_TIMEOUT, read).await;
     }
 }
@@ -45,6 +48,7 @@ struct LentBody {
 impl Drop for LentBody {
     fn drop(&mut self) {
         if let Some(owner) = self.owner.take() {
+            // There is no receiver if the request has succeeded or was cancelled.
             drop(owner.send(std::mem::take(&mut self.body)));
         }
     }

@@ -30,19 +30,21 @@ impl UnreadInput {
     /// A request has read a `DATA` frame.
     pub(super) fn consume(&self, payload_bytes: usize) {
         let less = |bytes: usize| Some(bytes.saturating_sub(frame_bytes(payload_bytes)));
+        // Cannot fail, because `less` always returns a value.
         let _ = self
             .0
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
-    /// The memory of this many open streams and their unread frames. Nobody reads the frames of a
-    /// request that has ended, so the windows correct the count.
+    /// The memory of this many open streams and their unread frames. The frames of a request that
+    /// has ended are never read, so the count is first capped at what the windows can hold.
     pub(super) fn buffered_bytes(&self, streams: u32) -> usize {
         let streams = streams as usize;
         let max = streams
             .saturating_mul(STREAM_MAX_BYTES)
             .min(2 * CONNECTION_WINDOW_BYTES as usize);
-        self.0.fetch_min(max, Ordering::Relaxed).min(max) + streams * STREAM_BYTES
+        let unread = self.0.fetch_min(max, Ordering::Relaxed).min(max);
+        unread + streams * STREAM_BYTES
     }
 }
 

@@ -25,7 +25,9 @@ const BUFFER_INITIAL_BYTES: usize = 4 << 10;
 /// A connection that keeps its writes until [`CoalescingWriter::drive`] sends them. Clones share
 /// it.
 #[derive(Clone)]
-pub(super) struct CoalescingWriter(Arc<Mutex<WriteBuffer>>);
+pub(super) struct CoalescingWriter {
+    buffer: Arc<Mutex<WriteBuffer>>,
+}
 
 struct WriteBuffer {
     socket: Socket,
@@ -49,13 +51,14 @@ impl WriteBuffer {
 
 impl CoalescingWriter {
     pub(super) fn new(socket: Socket, input: Arc<UnreadInput>) -> Self {
-        let rewriter = AuthorityRewriter::new(input);
-        let unsent = BytesMut::new();
-        Self(Arc::new(Mutex::new(WriteBuffer {
+        let buffer = WriteBuffer {
             socket,
-            rewriter,
-            unsent,
-        })))
+            rewriter: AuthorityRewriter::new(input),
+            unsent: BytesMut::new(),
+        };
+        Self {
+            buffer: Arc::new(Mutex::new(buffer)),
+        }
     }
 
     /// Runs the future that uses the connection, and sends its writes whenever it pauses.
@@ -65,9 +68,9 @@ impl CoalescingWriter {
     ) -> io::Result<()> {
         let mut serve = pin!(serve);
         std::future::poll_fn(|cx| {
-            lock(&self.0).rewriter.reset_frame_budget();
+            lock(&self.buffer).rewriter.reset_frame_budget();
             let served = serve.as_mut().poll(cx);
-            match lock(&self.0).poll_send(cx) {
+            match lock(&self.buffer).poll_send(cx) {
                 Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error)),
                 _ => served,
             }
@@ -82,7 +85,7 @@ impl AsyncRead for CoalescingWriter {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut connection = lock(&self.0);
+        let mut connection = lock(&self.buffer);
         // h2 would queue the responses to a client that sends and does not read, without a limit.
         if connection.unsent.len() >= BUFFER_MAX_BYTES {
             ready!(connection.poll_send(cx))?;
@@ -108,7 +111,7 @@ impl AsyncWrite for CoalescingWriter {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut buffer = lock(&self.0);
+        let mut buffer = lock(&self.buffer);
         if buffer.unsent.len() >= BUFFER_MAX_BYTES {
             ready!(buffer.poll_send(cx))?;
         }
@@ -130,7 +133,7 @@ impl AsyncWrite for CoalescingWriter {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut buffer = lock(&self.0);
+        let mut buffer = lock(&self.buffer);
         ready!(buffer.poll_send(cx))?;
         Pin::new(&mut buffer.socket).poll_shutdown(cx)
     }

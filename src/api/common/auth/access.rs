@@ -66,45 +66,50 @@ impl Access {
     /// The access of a request. On a node that requires tokens, an unauthenticated request may do
     /// nothing.
     pub(crate) fn from_extensions(app: &App, extensions: &Extensions) -> Self {
-        let fallback = || {
-            if app.auth.requires_auth() {
-                Self::Anonymous
-            } else {
-                Self::AuthDisabled
-            }
-        };
-        extensions.get().cloned().unwrap_or_else(fallback)
+        match extensions.get::<Self>() {
+            Some(access) => access.clone(),
+            None if app.auth.requires_auth() => Self::Anonymous,
+            None => Self::AuthDisabled,
+        }
     }
 
-    /// Whether the client may use an endpoint.
+    /// Whether this node requires a token, and the client has not presented a valid one.
+    pub(crate) const fn is_anonymous(&self) -> bool {
+        matches!(self, Self::Anonymous)
+    }
+
+    /// Checks that the client may use an endpoint.
+    ///
+    /// # Errors
+    /// `unauthenticated` without a token, and `permission_denied` if a right is missing.
     pub(crate) fn check(&self, permission: Permission) -> Result<(), ApiError> {
-        let missing = match (self, permission) {
-            (Self::AuthDisabled | Self::Admin(_) | Self::Node(_), _)
-            | (_, Permission::Public)
-            | (Self::Token(..), Permission::Authenticated) => return Ok(()),
-            (Self::Certificate(_), _) if permission != Permission::Admin => return Ok(()),
-            (Self::Anonymous, _) => {
-                return Err(unauthenticated_error("this request needs a token"));
+        match self {
+            Self::AuthDisabled | Self::Admin(_) | Self::Node(_) => Ok(()),
+            Self::Anonymous if permission == Permission::Public => Ok(()),
+            Self::Anonymous => Err(unauthenticated_error("this request needs a token")),
+            Self::Certificate(_) => require_right(permission != Permission::Admin, "admin"),
+            Self::Token(_, token) => {
+                let rights = &token.rights;
+                let may_write = rights.admin || !rights.write.is_empty();
+                match permission {
+                    Permission::Public | Permission::Authenticated => Ok(()),
+                    Permission::Metrics => require_right(rights.admin || rights.metrics, "metrics"),
+                    Permission::AnyKey => {
+                        require_right(may_write || !rights.read.is_empty(), "read or write")
+                    }
+                    Permission::WriteAnyKey => require_right(may_write, "write"),
+                    Permission::ReadAllKeys => self.check_keys(Right::Read, &KeyRange::all()),
+                    Permission::Admin => require_right(rights.admin, "admin"),
+                }
             }
-            (_, Permission::ReadAllKeys) => return self.check_keys(Right::Read, &KeyRange::all()),
-            (Self::Token(_, token), _) if token.rights.admin => return Ok(()),
-            (Self::Token(_, token), Permission::Metrics) if token.rights.metrics => return Ok(()),
-            (Self::Token(_, token), Permission::AnyKey | Permission::WriteAnyKey)
-                if !token.rights.write.is_empty()
-                    || permission == Permission::AnyKey && !token.rights.read.is_empty() =>
-            {
-                return Ok(());
-            }
-            (_, Permission::AnyKey) => "read or write",
-            (_, Permission::WriteAnyKey) => "write",
-            (_, Permission::Metrics) => "metrics",
-            (_, _) => "admin",
-        };
-        let detail = format!("this needs a token with the right {missing}");
-        Err(ApiError::new(ErrorCode::PermissionDenied, detail))
+        }
     }
 
-    /// Whether the client has a right for these keys.
+    /// Checks that the client has a right for these keys.
+    ///
+    /// # Errors
+    /// `unauthenticated` without a token, and `permission_denied` if the token lacks the right for
+    /// any of the keys.
     pub(crate) fn check_keys(&self, right: Right, keys: &KeyRange) -> Result<(), ApiError> {
         match self {
             Self::AuthDisabled | Self::Admin(_) | Self::Node(_) | Self::Certificate(_) => Ok(()),
@@ -118,26 +123,35 @@ impl Access {
         }
     }
 
-    /// Checks that the token is still valid, and has lost no right. Call it before sending a response
-    /// that was built after the first check. A partitioned node cannot know, and fails.
+    /// Checks that the token is still valid, and has lost no right. Call it before sending a
+    /// response that was built after the first check.
+    ///
+    /// # Errors
+    /// [`StoreError::PermissionDenied`] if the token has expired, was revoked or has lost a right.
+    /// [`StoreError::Stale`] if the data of this node is too old to know.
     pub(crate) fn revalidate(&self, app: &App) -> Result<(), StoreError> {
         let is_valid = match self {
             Self::AuthDisabled | Self::Anonymous => true,
             Self::Certificate(name) => match app.store.find_certificate(name) {
-                TokenLookup::Found(now) => now.rights.covers(&Rights::of_certificate()),
-                TokenLookup::Pending(next) => next.covers(&Rights::of_certificate()),
+                TokenLookup::Found(current) => current.rights.covers(&Rights::of_certificate()),
+                TokenLookup::Pending(declared) => declared.covers(&Rights::of_certificate()),
                 TokenLookup::Absent => true,
             },
             Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
             Self::Token(id, token) => {
-                let found = match (app.store.staleness(), *id) {
-                    (Some(age), _) if age >= DATA_MAX_AGE => return Err(StoreError::Stale { age }),
-                    (_, TokenId::CERTIFICATE) => app.store.find_certificate(&token.name),
-                    (_, id) => app.store.find_token(id),
+                if let Some(age) = app.store.staleness()
+                    && age >= DATA_MAX_AGE
+                {
+                    return Err(StoreError::Stale { age });
+                }
+                let found = if *id == TokenId::CERTIFICATE {
+                    app.store.find_certificate(&token.name)
+                } else {
+                    app.store.find_token(*id)
                 };
                 match found {
-                    TokenLookup::Found(now) => now.rights.covers(&token.rights),
-                    TokenLookup::Pending(next) => next.covers(&token.rights),
+                    TokenLookup::Found(current) => current.rights.covers(&token.rights),
+                    TokenLookup::Pending(declared) => declared.covers(&token.rights),
                     TokenLookup::Absent => false,
                 }
             }
@@ -170,6 +184,9 @@ impl Access {
 
     /// Checks that the client may see a lease: it is its owner, or may read all keys. Removes the
     /// names of keys that it may not read.
+    ///
+    /// # Errors
+    /// [`StoreError::PermissionDenied`] if the client may not see the lease.
     pub(crate) fn authorize_lease(
         &self,
         mut lease: LeaseReport,
@@ -235,6 +252,11 @@ impl Access {
         format!("{:?} {hash}", self.principal())
     }
 
+    /// The name of the client's token or certificate.
+    pub(crate) fn principal_name(&self) -> Option<PrincipalName> {
+        self.principal().map(|principal| principal.name)
+    }
+
     /// The principal to record in the log.
     pub(crate) fn principal(&self) -> Option<Principal> {
         let (token, name) = match self {
@@ -245,6 +267,14 @@ impl Access {
         };
         Some(Principal { token, name })
     }
+}
+
+fn require_right(is_granted: bool, right: &str) -> Result<(), ApiError> {
+    if is_granted {
+        return Ok(());
+    }
+    let detail = format!("this needs a token with the right {right}");
+    Err(ApiError::new(ErrorCode::PermissionDenied, detail))
 }
 
 /// The error for a request without a valid token.
@@ -263,10 +293,12 @@ pub(crate) struct RequestedKeys<T>(pub(crate) T);
 
 impl RequestedKeys<Key> {
     /// The key, if the client may read it.
+    ///
+    /// # Errors
+    /// Those of [`Access::check_keys`].
     pub(crate) fn authorize_read(self, access: &Access) -> Result<Key, ApiError> {
-        access
-            .check_keys(Right::Read, &KeyRange::from(&self.0))
-            .map(|()| self.0)
+        access.check_keys(Right::Read, &KeyRange::from(&self.0))?;
+        Ok(self.0)
     }
 
     /// The key, for a command: the store checks all commands.
@@ -277,12 +309,18 @@ impl RequestedKeys<Key> {
 
 impl RequestedKeys<KeyRange> {
     /// The keys, if the client may read them.
+    ///
+    /// # Errors
+    /// Those of [`Access::check_keys`].
     pub(crate) fn authorize_read(self, access: &Access) -> Result<KeyRange, ApiError> {
-        access.check_keys(Right::Read, &self.0).map(|()| self.0)
+        access.check_keys(Right::Read, &self.0)?;
+        Ok(self.0)
     }
 
-    /// The keys, for a reader that checks each one with [`Access::may_see`]; `None` for all keys. It
-    /// is an error if the client may read none of them.
+    /// The keys, for a reader that checks each one with [`Access::may_see`]; `None` for all keys.
+    ///
+    /// # Errors
+    /// The keys are not all keys, and the client may read none of them.
     pub(crate) fn authorize_overlap(self, access: &Access) -> Result<Option<KeyRange>, ApiError> {
         if self.0 == KeyRange::all() {
             return Ok(None);
@@ -292,7 +330,7 @@ impl RequestedKeys<KeyRange> {
                 .rights
                 .read
                 .iter()
-                .any(|it| self.0.overlaps(&KeyRange::prefix(it.to_vec())))
+                .any(|prefix| self.0.overlaps(&KeyRange::prefix(prefix.to_vec())))
         {
             return Ok(Some(self.0));
         }

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use axum::http::Method;
 use axum::response::Response;
@@ -20,7 +21,8 @@ const LINES_PER_SECOND_MAX: u32 = 10;
 /// A client may invent a method of any length.
 const METHOD_MAX_CHARS: usize = 16;
 
-/// The limits are separate, so that a flood of refusals hides no download.
+/// Logs audit events, with a rate limit for each kind, so that a flood of refusals hides no
+/// download.
 #[derive(Default)]
 pub(crate) struct AuditLog {
     refusals: RateLimit,
@@ -57,7 +59,7 @@ impl AuditLog {
         error: &ApiError,
     ) {
         if error.code() == ErrorCode::PermissionDenied {
-            let name = access.principal().map(|principal| principal.name);
+            let name = access.principal_name();
             self.log_refusal(
                 method,
                 route,
@@ -76,10 +78,10 @@ impl AuditLog {
 
     /// Logs a read of the values of `keys`, if these are all keys. `request` is its kind.
     pub(crate) fn log_if_download(&self, request: &'static str, access: &Access, keys: &KeyRange) {
-        // No key is less than a zero byte, with which etcd's clients ask for all.
+        // etcd's clients ask for all keys with a start of one zero byte, which is the least key.
         let is_all = keys.start.as_slice() <= [0].as_slice() && keys.end.is_none();
         if is_all && self.downloads.admit_line() {
-            let name = access.principal().map(|principal| principal.name);
+            let name = access.principal_name();
             let token = name.as_ref().map(PrincipalName::as_str);
             tracing::info!(
                 event = "download",
@@ -99,18 +101,27 @@ pub(crate) fn response_error(response: &Response) -> Option<&ApiError> {
         .or_else(|| extensions.get().map(|EncodedError(error)| error))
 }
 
-/// The start of the current second, and the number of its lines.
+/// Admits [`LINES_PER_SECOND_MAX`] lines in each window of one second.
 #[derive(Default)]
-struct RateLimit(Mutex<Option<(Instant, u32)>>);
+struct RateLimit(Mutex<Option<Window>>);
+
+struct Window {
+    started: Instant,
+    /// With those that were not admitted.
+    lines: u32,
+}
 
 impl RateLimit {
     fn admit_line(&self) -> bool {
         let now = Instant::now();
-        let mut window = lock(&self.0);
-        let is_current = |(since, _): &(Instant, u32)| (now - *since).as_secs() == 0;
-        let (since, lines) = window.filter(is_current).unwrap_or((now, 0));
-        *window = Some((since, lines.saturating_add(1)));
-        lines < LINES_PER_SECOND_MAX
+        let mut current = lock(&self.0);
+        current.take_if(|window| now - window.started >= Duration::from_secs(1));
+        let window = current.get_or_insert(Window {
+            started: now,
+            lines: 0,
+        });
+        window.lines = window.lines.saturating_add(1);
+        window.lines <= LINES_PER_SECOND_MAX
     }
 }
 

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use bitacora_security::certificates::CertificateAuthority;
-use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
 use bitacora_security::token::TokenText;
 use bitacora_state::StateView;
@@ -25,21 +24,17 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Parses the token in the `Authorization` header, if there is one.
+///
+/// # Errors
+/// `unauthenticated` if the header is repeated, has another scheme than `Bearer`, or has a
+/// malformed token.
 pub(crate) fn parse_authorization(headers: &HeaderMap) -> Result<Option<TokenText>, ApiError> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
     let Some(credentials) = all.next() else {
         return Ok(None);
     };
-    let credentials = credentials.to_str().ok().map(str::trim);
-    // Clients of etcd send only the token.
-    let words = credentials.map(|credentials| {
-        credentials
-            .split_once(' ')
-            .unwrap_or(("Bearer", credentials))
-    });
-    let text = words.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"));
-    match text {
-        Some((_, text)) if all.next().is_none() => TokenText::parse(text.trim())
+    match bearer_token(credentials) {
+        Some(text) if all.next().is_none() => TokenText::parse(text)
             .map(Some)
             .map_err(|reason| unauthenticated_error(&reason.to_string())),
         _ => Err(unauthenticated_error(
@@ -48,16 +43,33 @@ pub(crate) fn parse_authorization(headers: &HeaderMap) -> Result<Option<TokenTex
     }
 }
 
+/// The token in a value of `Authorization`. `None` if the value is not text or has another scheme.
+fn bearer_token(credentials: &HeaderValue) -> Option<&str> {
+    let credentials = credentials.to_str().ok()?.trim();
+    match credentials.split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("Bearer") => Some(token.trim()),
+        Some(_) => None,
+        // Clients of etcd send only the token.
+        None => Some(credentials),
+    }
+}
+
 /// Finds the key of the cluster secret from which this admin token is derived.
 pub(crate) fn find_admin_key(policy: &AuthPolicy, text: &TokenText) -> Option<KeyId> {
-    let keys = policy.keyring().map(Keyring::current_tls);
-    let keys = keys.as_ref().map_or(&[][..], |tls| tls.secret().keys());
-    keys.iter()
+    let tls = policy.keyring()?.current_tls();
+    tls.secret()
+        .keys()
+        .iter()
         .find(|key| text.matches_hash(&key.admin_token().hash()))
         .map(CertificateAuthority::id)
 }
 
-/// Finds a token. A request that needs none does not wait: it may be a health check.
+/// Finds the access of a token. A request that needs none does not wait for newer data, because it
+/// may be a health check.
+///
+/// # Errors
+/// The error in `credentials`; `unauthenticated` if the token is not valid; `not_ready` if this
+/// node is cut off, or the declared rights of the token are not applied yet.
 pub(crate) async fn resolve_access(
     app: &App,
     permission: Permission,
@@ -74,7 +86,8 @@ pub(crate) async fn resolve_access(
             .ok_or_else(invalid_token_error);
     }
     if permission != Permission::Public && app.store.token(id).is_none() {
-        // It may be new. Every client can send wrong tokens, but their barriers share one message.
+        // The token may be newer than the state of this node. Wrong tokens cannot flood the leader,
+        // because concurrent barriers share one message.
         let barrier = app.store.read_barrier(Consistency::Linearizable, deadline);
         barrier.await.map_err(|_| partitioned_error())?;
     }
@@ -93,48 +106,53 @@ pub(crate) async fn resolve_access(
 pub(crate) async fn find_optional_token(app: &App, text: &TokenText) -> Option<PrincipalName> {
     let id = TokenId::new(text.id());
     let name = if id == TokenId::ADMIN {
-        find_admin_key(&app.auth, text).map(|_| TokenName::admin().into())?
+        find_admin_key(&app.auth, text)?;
+        TokenName::admin().into()
     } else {
-        if app.store.token(id).is_none() {
-            let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-            app.store
-                .read_barrier(Consistency::Linearizable, deadline)
-                .await
-                .ok()?;
-        }
-        app.store
-            .token(id)
-            .filter(|token| text.matches_hash(&token.hash))?
-            .name
-            .clone()
+        find_stored_token(app, id, text).await?
     };
-    (app.store.with_state(StateView::format) >= Format::ANNOTATIONS).then_some(name)
+    let has_annotations = app.store.with_state(StateView::format) >= Format::ANNOTATIONS;
+    has_annotations.then_some(name)
+}
+
+/// The name of a stored token, if `text` is valid. Catches up first if the token is unknown.
+async fn find_stored_token(app: &App, id: TokenId, text: &TokenText) -> Option<PrincipalName> {
+    if app.store.token(id).is_none() {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let barrier = app.store.read_barrier(Consistency::Linearizable, deadline);
+        // The token is optional, so the request continues without its name.
+        barrier.await.ok()?;
+    }
+    let token = app.store.token(id)?;
+    text.matches_hash(&token.hash).then(|| token.name.clone())
 }
 
 /// Finds the declared rights of a certificate. If this node declares some, the certificate is
 /// refused until they are applied.
+///
+/// # Errors
+/// `not_ready` if the certificate has declared rights that are not applied yet, or that this node
+/// cannot confirm because it is cut off.
 pub(crate) async fn resolve_certificate(
     app: &App,
     permission: Permission,
     name: PrincipalName,
 ) -> Result<Access, ApiError> {
     let find = || app.store.find_certificate(&name);
-    Ok(
-        match wait_for_token(app, permission, find, catch_up_deadline(permission)).await? {
-            Some(token) => Access::Token(TokenId::CERTIFICATE, token),
-            None => Access::Certificate(name),
-        },
-    )
+    let deadline = catch_up_deadline(permission);
+    match wait_for_token(app, permission, find, deadline).await? {
+        Some(token) => Ok(Access::Token(TokenId::CERTIFICATE, token)),
+        None => Ok(Access::Certificate(name)),
+    }
 }
 
 fn catch_up_deadline(permission: Permission) -> Instant {
-    let may_wait = permission != Permission::Public;
-    Instant::now()
-        + if may_wait {
-            CATCH_UP_TIMEOUT
-        } else {
-            Duration::ZERO
-        }
+    let timeout = if permission == Permission::Public {
+        Duration::ZERO
+    } else {
+        CATCH_UP_TIMEOUT
+    };
+    Instant::now() + timeout
 }
 
 /// Waits until the token is absent, or a state that is recent enough has it.

@@ -22,6 +22,9 @@ pub enum ConnectionTrust {
 
 impl ConnectionTrust {
     /// How a client without TLS has connected.
+    ///
+    /// # Errors
+    /// An address of the socket cannot be read, usually because the client has disconnected.
     pub(crate) fn from_plain_stream(stream: &TcpStream) -> io::Result<Self> {
         let ends = [stream.peer_addr()?, stream.local_addr()?];
         let is_local = ends.iter().all(|end| end.ip().to_canonical().is_loopback());
@@ -122,17 +125,13 @@ impl AuthPolicy {
         const LOCAL_SUFFIXES: [&str; 5] = ["localhost", "local", "internal", "svc", "lan"];
         let host = host.trim_end_matches('.');
         let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
-        let last = host.rsplit_once('.').map(|(_, last)| last);
-        is_address
-            || last.is_none_or(|last| {
-                LOCAL_SUFFIXES
-                    .iter()
-                    .any(|end| last.eq_ignore_ascii_case(end))
-            })
-            || self
-                .hosts
+        let is_local = match host.rsplit_once('.') {
+            Some((_, last_label)) => LOCAL_SUFFIXES
                 .iter()
-                .any(|known| known.eq_ignore_ascii_case(host))
+                .any(|suffix| last_label.eq_ignore_ascii_case(suffix)),
+            None => true,
+        };
+        is_address || is_local || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
     }
 }
 

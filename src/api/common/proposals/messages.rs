@@ -14,6 +14,8 @@ use crate::store::{Acks, Receipt, VoterAck};
 
 /// Maximum writes in one request.
 pub(crate) const BATCH_LEN_MAX: usize = 64;
+/// Maximum size of the varint that precedes a message.
+const LENGTH_PREFIX_MAX_BYTES: usize = 5;
 
 /// The write of one client.
 #[derive(Clone, PartialEq, Message)]
@@ -77,9 +79,13 @@ struct Ack {
 
 /// Encodes messages as a body, or as a part of one.
 pub(crate) fn encode<T: Message>(messages: &[T]) -> Bytes {
-    let mut body = Vec::with_capacity(messages.iter().map(|it| it.encoded_len() + 5).sum());
+    let capacity = messages
+        .iter()
+        .map(|message| LENGTH_PREFIX_MAX_BYTES + message.encoded_len())
+        .sum();
+    let mut body = Vec::with_capacity(capacity);
     for message in messages {
-        // A vector has no limit.
+        // Encoding fails only if the buffer is full, and a vector grows.
         let _ = message.encode_length_delimited(&mut body);
     }
     body.into()
@@ -116,29 +122,44 @@ impl From<RequiredAcks> for Acks {
 
 impl From<Result<Receipt, ApiError>> for WriteResult {
     fn from(result: Result<Receipt, ApiError>) -> Self {
-        let failed = |error: ApiError| Self {
-            error: Some(error.to_problem_json()),
-            ..Self::default()
-        };
-        result.map_or_else(failed, Into::into)
+        match result {
+            Ok(receipt) => receipt.into(),
+            Err(error) => Self {
+                error: Some(error.to_problem_json()),
+                ..Self::default()
+            },
+        }
+    }
+}
+
+impl From<VoterAck> for Ack {
+    fn from(voter: VoterAck) -> Self {
+        let whole_ns = |latency: Duration| u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
+        Self {
+            name: voter.name.to_string(),
+            is_leader: voter.is_leader,
+            latency_ns: voter.latency.map(whole_ns),
+        }
+    }
+}
+
+impl Ack {
+    /// `None` if the name is not valid.
+    fn to_voter_ack(&self) -> Option<VoterAck> {
+        Some(VoterAck {
+            name: self.name.parse().ok()?,
+            is_leader: self.is_leader,
+            latency: self.latency_ns.map(Duration::from_nanos),
+        })
     }
 }
 
 impl From<Receipt> for WriteResult {
     fn from(receipt: Receipt) -> Self {
-        let ack = |VoterAck {
-                       name,
-                       is_leader,
-                       latency,
-                   }| Ack {
-            name: name.to_string(),
-            is_leader,
-            latency_ns: latency.map(|it| u64::try_from(it.as_nanos()).unwrap_or(u64::MAX)),
-        };
         Self {
             outcome: encode_outcome(&receipt.outcome).into(),
             is_duplicate: receipt.is_duplicate,
-            acks: receipt.acks.into_iter().map(ack).collect(),
+            acks: receipt.acks.into_iter().map(Ack::from).collect(),
             quorum: receipt.quorum as u64,
             revision: receipt.revision.get(),
             previous_revision: receipt.previous_revision.get(),
@@ -150,30 +171,27 @@ impl From<Receipt> for WriteResult {
 }
 
 impl WriteResult {
-    /// `None` if the message is not valid.
+    /// The receipt or the error that the leader has sent. `None` if the message is not valid.
     pub(crate) fn into_receipt(self, trace: Option<TraceId>) -> Option<Result<Receipt, ApiError>> {
         if let Some(problem) = &self.error {
             return ApiError::from_problem_json(problem.as_bytes()).map(Err);
         }
-        let term = Term::new(self.term);
-        let index = Index::new(self.index);
-        let ack = |Ack {
-                       name,
-                       is_leader,
-                       latency_ns,
-                   }: &Ack| {
-            let latency = latency_ns.map(Duration::from_nanos);
-            Some(VoterAck {
-                name: name.parse().ok()?,
-                is_leader: *is_leader,
-                latency,
-            })
-        };
+        // An empty message decodes without an error, but no write has the index 0.
+        if self.index == 0 {
+            return None;
+        }
         Some(Ok(Receipt {
-            position: (self.index > 0).then_some(Position { term, index })?,
+            position: Position {
+                term: Term::new(self.term),
+                index: Index::new(self.index),
+            },
             outcome: decode_outcome(&self.outcome).ok()?,
             is_duplicate: self.is_duplicate,
-            acks: self.acks.iter().map(ack).collect::<Option<_>>()?,
+            acks: self
+                .acks
+                .iter()
+                .map(Ack::to_voter_ack)
+                .collect::<Option<_>>()?,
             quorum: self.quorum.try_into().ok()?,
             trace,
             revision: Index::new(self.revision),

@@ -9,11 +9,12 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, Method, StatusCode};
-use bitacora_peer::{HttpRequest, PeerError};
+use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
 use bitacora_state::command::txn::{Txn, TxnKind, TxnOp};
 use bitacora_state::command::{Command, Outcome, encode_proposal};
 use bitacora_tasks::OnError;
-use bitacora_types::{Position, whole_ms};
+use bitacora_types::{Index, whole_ms};
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -39,55 +40,53 @@ pub(super) async fn send(
     options: &WriteOptions,
 ) -> Result<Receipt, SendError> {
     let (command, capture) = tag_if_scanning(app, command);
-    let is_batched =
+    let may_batch =
         options.acks.is_none() && options.durable_on.is_none() && has_small_result(&command);
     let write = encode_write(app, command, options);
     let leader_name = leader.name.clone();
-    let result = exchange(app, leader, (write, is_batched), options).await?;
+    let result = exchange(app, leader, write, may_batch, options).await?;
     let receipt = result
-        .into_receipt(options.trace.map(|it| it.trace))
-        .ok_or_else(invalid)?;
+        .into_receipt(options.trace.map(|context| context.trace))
+        .ok_or_else(undecodable_error)?;
     let receipt = receipt.map_err(|error| match error.code() {
         // An older release cannot decode the proposal.
-        ErrorCode::BadPeerMessage => StoreError::NotUpgraded {
-            old: vec![leader_name],
-            unknown: Vec::new(),
-        }
-        .into(),
+        ErrorCode::BadPeerMessage => forward::not_upgraded_error(leader_name),
         _ => error,
     })?;
     match (&receipt.outcome, capture) {
         (Outcome::Txn(result), Some(capture)) if !result.is_complete() => {
-            let outcome = own_outcome(app, capture, receipt.position, options.deadline).await?;
+            let outcome =
+                own_outcome(app, capture, receipt.position.index, options.deadline).await?;
             Ok(Receipt { outcome, ..receipt })
         }
         _ => Ok(receipt),
     }
 }
 
-/// The leader cannot send the results of scans. This node takes them from its own state machine.
+/// Tags a transaction that scans, and starts to capture its outcome. The leader cannot send the
+/// results of scans, so this node takes them from its own state machine.
 fn tag_if_scanning(app: &App, command: &Command) -> (Command, Option<OutcomeCapture>) {
     match command {
         Command::Txn(txn) if txn.has_op(|op| matches!(op, TxnOp::Scan { .. })) => {
             let capture = app.store.capture_outcome();
-            (
-                Command::Txn(Txn {
-                    kind: TxnKind::Tagged(capture.tag()),
-                    ..txn.clone()
-                }),
-                Some(capture),
-            )
+            let tagged = Txn {
+                kind: TxnKind::Tagged(capture.tag()),
+                ..txn.clone()
+            };
+            (Command::Txn(tagged), Some(capture))
         }
         command => (command.clone(), None),
     }
 }
 
+/// Waits until this node has applied the entry at `index`, and returns the captured outcome.
 async fn own_outcome(
     app: &App,
     capture: OutcomeCapture,
-    Position { index, .. }: Position,
+    index: Index,
     deadline: Instant,
 ) -> Result<Outcome, StoreError> {
+    // If the wait fails, nothing was captured, which is reported below.
     let _ = app.store.wait_until_applied(index, deadline).await;
     capture.take().ok_or_else(|| StoreError::OutcomeUnknown {
         reason: format!("this node is behind, and cannot read the results of entry {index}"),
@@ -118,7 +117,7 @@ fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
     }
 }
 
-/// Sends a write, together with others if `is_batched`, and waits for its result.
+/// Sends a write, together with others if `may_batch` and it is small, and waits for its result.
 #[tracing::instrument(
     name = "forward",
     skip_all,
@@ -127,35 +126,34 @@ fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
 async fn exchange(
     app: &App,
     leader: Arc<Member>,
-    (write, is_batched): (Write, bool),
-    WriteOptions {
-        budget,
-        trace,
-        deadline,
-        ..
-    }: &WriteOptions,
+    write: Write,
+    may_batch: bool,
+    options: &WriteOptions,
 ) -> Result<WriteResult, SendError> {
     let encoded = messages::encode(&[Write {
-        traceparent: forward::traceparent(*trace),
+        traceparent: forward::traceparent(options.trace),
         ..write
     }]);
-    let timeout_ms = shared_timeout_ms(*deadline);
+    let deadline = options.deadline;
+    let timeout_ms = shared_timeout_ms(deadline);
     let started = Instant::now();
-    let is_batched = is_batched && encoded.len() <= BATCHED_MAX_BYTES;
-    let (result, response) = oneshot::channel();
+    let is_batched = may_batch && encoded.len() <= BATCHED_MAX_BYTES;
+    let (sender, receiver) = oneshot::channel();
     let pending = PendingWrite {
         encoded,
-        budget: budget.clone(),
-        deadline: *deadline,
-        result,
+        budget: options.budget.clone(),
+        deadline,
+        result: sender,
     };
     if is_batched {
         enqueue(app, leader, timeout_ms, pending);
     } else {
         send_batch(app, &leader, timeout_ms, vec![pending]).await;
     }
-    let result = match timeout_at(*deadline, response).await {
+
+    let result = match timeout_at(deadline, receiver).await {
         Ok(Ok(result)) => result,
+        // The task of the batch was aborted.
         Ok(Err(_)) => Err(SendError::Peer(PeerError::Broken(
             "this node is stopping".to_owned(),
         ))),
@@ -164,13 +162,15 @@ async fn exchange(
     result.inspect_err(SendError::annotate_span)
 }
 
+/// The timeout for the leader, rounded down to [`TIMEOUT_BITS`] significant bits.
 fn shared_timeout_ms(deadline: Instant) -> u64 {
     let timeout_ms = whole_ms(forward::leader_timeout(deadline));
     let shift = (u64::BITS - timeout_ms.leading_zeros()).saturating_sub(TIMEOUT_BITS);
     timeout_ms >> shift << shift
 }
 
-/// A batch has a task of its own: the request that begins it may be throttled or cancelled.
+/// Adds a write to a batch. A new batch gets a task of its own, because the request that begins it
+/// may be throttled or cancelled.
 fn enqueue(app: &App, leader: Arc<Member>, timeout_ms: u64, write: PendingWrite) {
     let tenant = write.budget.tenant().clone();
     let class = write.budget.class();
@@ -180,7 +180,8 @@ fn enqueue(app: &App, leader: Arc<Member>, timeout_ms: u64, write: PendingWrite)
         class,
         timeout_ms,
     };
-    if !app.caches.outbox.push(key.clone(), write) {
+    let begins_batch = app.caches.outbox.push(key.clone(), write);
+    if !begins_batch {
         return;
     }
     let owned = app.clone();
@@ -191,6 +192,7 @@ fn enqueue(app: &App, leader: Arc<Member>, timeout_ms: u64, write: PendingWrite)
     });
 }
 
+/// Sends the writes whose clients still wait, in concurrent requests of limited length.
 async fn send_all(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<PendingWrite>) {
     writes.retain(|write| !write.result.is_closed());
     let mut batches = Vec::new();
@@ -208,27 +210,16 @@ async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec
     };
     let budget = last.budget.clone();
     let deadline = last.deadline;
-    let parts: Vec<_> = writes
-        .iter_mut()
-        .map(|it| std::mem::take(&mut it.encoded))
-        .collect();
     let request = HttpRequest {
         method: Method::POST,
         path_and_query: format!("{PROPOSE_PATH}?timeout={timeout_ms}ms"),
         headers: HeaderMap::new(),
-        body: <[_; 1]>::try_from(parts).map_or_else(|parts| parts.concat().into(), |[only]| only),
+        body: take_body(&mut writes),
     };
     let count = writes.len();
     let sending = async {
-        let response = forward::send_as_tenant(app, leader, (request, &budget), deadline).await?;
-        if response.status != StatusCode::OK {
-            return Err(ApiError::from_problem_json(&response.body)
-                .ok_or_else(invalid)?
-                .into());
-        }
-        messages::decode(response.body)
-            .filter(|it| it.len() == count)
-            .ok_or_else(invalid)
+        let response = forward::send_as_tenant(app, leader, request, &budget, deadline).await?;
+        decode_results(response, count)
     };
     let abandoned = async {
         for write in &mut writes {
@@ -241,20 +232,47 @@ async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec
         results = sending => results,
         () = abandoned => return,
     };
+
+    // A send fails only if the client of that write no longer waits.
     match results {
         Ok(results) => {
-            writes
-                .into_iter()
-                .zip(results)
-                .for_each(|(to, it)| drop(to.result.send(Ok(it))));
+            for (write, result) in writes.into_iter().zip(results) {
+                let _ = write.result.send(Ok(result));
+            }
         }
-        Err(error) => writes
-            .into_iter()
-            .for_each(|to| drop(to.result.send(Err(error.clone())))),
+        Err(error) => {
+            for write in writes {
+                let _ = write.result.send(Err(error.clone()));
+            }
+        }
     }
 }
 
-fn invalid() -> SendError {
+/// Moves the encoded writes into one body. A single write is not copied.
+fn take_body(writes: &mut [PendingWrite]) -> Bytes {
+    if let [only] = writes {
+        return std::mem::take(&mut only.encoded);
+    }
+    let parts: Vec<Bytes> = writes
+        .iter_mut()
+        .map(|write| std::mem::take(&mut write.encoded))
+        .collect();
+    parts.concat().into()
+}
+
+/// The results of `count` writes, or the error with which the leader has refused them all.
+fn decode_results(response: HttpResponse, count: usize) -> Result<Vec<WriteResult>, SendError> {
+    if response.status != StatusCode::OK {
+        let error = ApiError::from_problem_json(&response.body).ok_or_else(undecodable_error)?;
+        return Err(error.into());
+    }
+    match messages::decode(response.body) {
+        Some(results) if results.len() == count => Ok(results),
+        _ => Err(undecodable_error()),
+    }
+}
+
+fn undecodable_error() -> SendError {
     SendError::Peer(PeerError::Broken(
         "the results of the writes cannot be decoded".to_owned(),
     ))

@@ -48,6 +48,13 @@ struct Queue<T> {
     in_flight: Arc<Semaphore>,
 }
 
+impl<T> Queue<T> {
+    /// Whether no write waits, and no batch holds a permit or waits for one.
+    fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && Arc::strong_count(&self.in_flight) == 1
+    }
+}
+
 impl<T> Default for Outbox<T> {
     fn default() -> Self {
         Self(Mutex::default())
@@ -70,19 +77,19 @@ impl<T> Outbox<T> {
     pub(super) async fn flush<F: Future>(&self, key: &QueueKey, send: impl FnOnce(Vec<T>) -> F) {
         // First, other requests that have already arrived can join.
         tokio::task::yield_now().await;
-        let Some(in_flight) = lock(&self.0).get(key).map(|it| it.in_flight.clone()) else {
+        let Some(in_flight) = lock(&self.0).get(key).map(|queue| queue.in_flight.clone()) else {
             return;
         };
+        // After the timeout, the batch is sent without a permit.
         let permit = timeout(BATCH_WAIT_MAX, in_flight.acquire_owned()).await;
         let batch = lock(&self.0)
             .get_mut(key)
             .map(|queue| std::mem::take(&mut queue.waiting));
         send(batch.unwrap_or_default()).await;
         drop(permit);
-        let is_idle =
-            |it: &Queue<T>| it.waiting.is_empty() && Arc::strong_count(&it.in_flight) == 1;
+
         let mut queues = lock(&self.0);
-        if queues.get(key).is_some_and(is_idle) {
+        if queues.get(key).is_some_and(Queue::is_idle) {
             queues.remove(key);
         }
     }
@@ -104,7 +111,7 @@ mod tests {
         let one = key(Tenant::Node);
         let other = key(Tenant::Anonymous);
         let begins =
-            [(&one, 1), (&other, 2), (&one, 3)].map(|(key, it)| outbox.push(key.clone(), it));
+            [(&one, 1), (&other, 2), (&one, 3)].map(|(key, write)| outbox.push(key.clone(), write));
         assert_eq!(begins, [true, true, false]);
         let late = async |batch| {
             assert_eq!(batch, [1, 3]);

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::cluster::{self, member_role};
 use super::doctor::{self, MEMBER_TIMEOUT};
 use crate::api::App;
+use crate::api::common::app::CachedActivity;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward;
 use crate::api::common::receipt::rounded_ms;
@@ -104,11 +105,11 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         tokio::time::timeout(CACHE_LOCK_TIMEOUT, app.caches.activity.clone().lock_owned()).await;
     let what = "too many clients wait for the activity of the members";
     let mut cache = cache.map_err(|_| StoreError::Overloaded { what })?;
-    if let Some((_, text)) = cache
+    if let Some(cached) = cache
         .as_ref()
-        .filter(|(cached_at, _)| cached_at.elapsed() < CACHE_TTL)
+        .filter(|cached| cached.completed_at.elapsed() < CACHE_TTL)
     {
-        return Ok(response::json_response(text.clone()));
+        return Ok(response::json_response(cached.json.clone()));
     }
     // In a task: if the client disconnects, the next one must not query all members again.
     let tasks = app.tasks.clone();
@@ -124,7 +125,10 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
                 .collect(),
             nodes,
         })?);
-        *cache = Some((Instant::now(), text.clone()));
+        *cache = Some(CachedActivity {
+            completed_at: Instant::now(),
+            json: text.clone(),
+        });
         let _ = sender.send(text);
         Ok::<(), serde_json::Error>(())
     });

@@ -17,17 +17,26 @@ use futures_util::future::poll_immediate;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::{Connection, LINGER, Server, log_connection_error};
+use super::{CertifiedClient, Connection, LINGER, Server, log_connection_error};
 use crate::api::common::auth::policy::ConnectionTrust;
 use crate::api::server::threads::{self, Preface};
 use crate::api::server::timeouts::{Socket, TimeoutStream};
+
+/// The version of HTTP that a connection speaks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Http1,
+    Http2,
+}
 
 /// A connection in the list of open ones, until this is dropped.
 pub(super) struct ConnectionGuard {
     pub id: u64,
     pub connection: Arc<Connection>,
     pub server: Server,
-    pub _held: ([Permit; 2], GaugeGuard),
+    /// For the socket, and for the memory of its buffers.
+    pub _permits: [Permit; 2],
+    pub _gauge: GaugeGuard,
 }
 
 impl Drop for ConnectionGuard {
@@ -44,28 +53,34 @@ impl Drop for ConnectionGuard {
 impl ConnectionGuard {
     /// Serves the connection until it ends, on another thread if there is one for it.
     pub(super) async fn run(self, stream: TcpStream) -> io::Result<()> {
-        // Small responses must not wait in the kernel.
+        // Small responses must not wait in the kernel. Without the option, they are only slower.
         let _ = stream.set_nodelay(true);
-        let thread = self.server.threads.for_connection(self.id);
         let preface = self.peek_preface(&stream).await?;
-        if self.server.keyring.is_some() && preface == Preface::Tls {
-            return self.spawn_tls(stream);
-        }
         if self.server.keyring.is_some() {
-            let _ = self
-                .connection
-                .trust
-                .set(ConnectionTrust::from_plain_stream(&stream)?);
+            if preface == Preface::Tls {
+                return self.spawn_tls(stream);
+            }
+            self.set_trust(ConnectionTrust::from_plain_stream(&stream)?);
         }
+
         let mut socket = Socket::Plain(self.with_timeouts(stream));
-        let is_http2 = preface == Preface::Http2;
-        let Some(thread) = thread.filter(|_| preface != Preface::PeerMessage) else {
-            return self.serve(socket, is_http2).await;
+        let protocol = if preface == Preface::Http2 {
+            Protocol::Http2
+        } else {
+            Protocol::Http1
+        };
+        let thread = if preface == Preface::PeerMessage {
+            None
+        } else {
+            self.server.threads.for_connection(self.id)
+        };
+        let Some(thread) = thread else {
+            return self.serve(socket, protocol).await;
         };
         let tasks = self.server.tasks.clone();
         let serve = async move {
             socket.move_to_current_runtime()?;
-            self.serve(socket, is_http2).await
+            self.serve(socket, protocol).await
         };
         tasks.spawn_on(
             &thread,
@@ -74,6 +89,11 @@ impl ConnectionGuard {
             log_connection_error(serve),
         );
         Ok(())
+    }
+
+    fn set_trust(&self, trust: ConnectionTrust) {
+        // Cannot fail: a connection is identified once, with or without a handshake.
+        let _ = self.connection.trust.set(trust);
     }
 
     fn with_timeouts(&self, stream: TcpStream) -> TimeoutStream {
@@ -98,10 +118,11 @@ impl ConnectionGuard {
                 if self.connection.is_overdue.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
-                // Notifies again, because `serve` waits for this too.
+                // Notifies again, because the code that serves the connection waits for this too.
                 self.connection.close.notify_one();
                 // A client that has just connected may be about to send a request.
                 let preface = timeout(LINGER, threads::peek_preface(stream)).await;
+                // A silent connection stays on the main thread, where it is closed.
                 preface.unwrap_or(Ok(Preface::PeerMessage))
             }
         }
@@ -110,36 +131,17 @@ impl ConnectionGuard {
     /// Performs the handshake on another thread. The messages of other nodes, and on a small
     /// machine also the requests of clients, continue on the main thread.
     fn spawn_tls(self, stream: TcpStream) -> io::Result<()> {
-        let threads = self.server.threads.clone();
-        let tasks = self.server.tasks.clone();
-        let Some(thread) = threads.for_handshakes() else {
+        let Some(thread) = self.server.threads.for_handshakes() else {
             return Err(io::Error::other("there is no thread for handshakes"));
         };
+        let tasks = self.server.tasks.clone();
         let mut stream = self.with_timeouts(stream);
-        let home = tasks.clone();
         let handshake = async move {
             stream.move_to_current_runtime()?;
             let handshake = self.await_handshake(stream).await;
-            let (mut socket, identity) = handshake.inspect_err(|it| self.audit_certificate(it))?;
-            let is_node = matches!(identity, TlsIdentity::Node(_));
-            self.record_identity(identity);
-            let thread = threads.for_connection(self.id).filter(|_| !is_node);
-            let serve = async move {
-                socket.move_to_current_runtime()?;
-                let is_http2 = socket.negotiated_http2();
-                self.serve(socket, is_http2).await
-            };
-            match thread {
-                Some(thread) => {
-                    home.spawn_on(
-                        &thread,
-                        "http-connection",
-                        OnError::Log,
-                        log_connection_error(serve),
-                    );
-                }
-                None => home.spawn("http-connection", OnError::Log, log_connection_error(serve)),
-            }
+            let (socket, identity) =
+                handshake.inspect_err(|error| self.audit_certificate(error))?;
+            self.spawn_encrypted(socket, identity);
             Ok(())
         };
         tasks.spawn_on(
@@ -151,6 +153,31 @@ impl ConnectionGuard {
         Ok(())
     }
 
+    /// Starts the task that serves a connection after its handshake.
+    fn spawn_encrypted(self, mut socket: Socket, identity: TlsIdentity) {
+        let thread = if matches!(identity, TlsIdentity::Node(_)) {
+            None
+        } else {
+            self.server.threads.for_connection(self.id)
+        };
+        self.record_identity(identity);
+
+        let tasks = self.server.tasks.clone();
+        let serve = log_connection_error(async move {
+            socket.move_to_current_runtime()?;
+            let protocol = if socket.negotiated_http2() {
+                Protocol::Http2
+            } else {
+                Protocol::Http1
+            };
+            self.serve(socket, protocol).await
+        });
+        match thread {
+            Some(thread) => tasks.spawn_on(&thread, "http-connection", OnError::Log, serve),
+            None => tasks.spawn("http-connection", OnError::Log, serve),
+        }
+    }
+
     fn record_identity(&self, identity: TlsIdentity) {
         let trust = match identity {
             TlsIdentity::Node(key) => {
@@ -159,36 +186,37 @@ impl ConnectionGuard {
             }
             TlsIdentity::Client(certificate) => {
                 let name = PrincipalName::for_certificate(&certificate.common_name());
-                let _ = self.connection.certificate.set((certificate, name));
+                // Cannot fail: a connection has one handshake.
+                let _ = self
+                    .connection
+                    .certified
+                    .set(CertifiedClient { certificate, name });
                 ConnectionTrust::Private
             }
             TlsIdentity::Unknown => ConnectionTrust::Private,
         };
-        let _ = self.connection.trust.set(trust);
+        self.set_trust(trust);
     }
 
     /// Logs an error of the connection if the other side's certificate is its cause.
     fn audit_certificate(&self, error: &io::Error) {
         if let Some(why) = refusal_reason(error) {
-            let name = self
-                .connection
-                .certificate
-                .get()
-                .map(|(_, name)| name.as_str());
+            let certified = self.connection.certified.get();
+            let name = certified.map(|client| client.name.as_str());
             self.server
                 .audit
                 .log_certificate_refusal(self.connection.client.address, name, &why);
         }
     }
 
-    /// A client presents a renewed certificate only in a new connection, so this one must end.
+    /// Waits until the client's certificate is no longer valid. Then the connection must end,
+    /// because a client presents a renewed certificate only in a new one.
     async fn certificate_invalid(&self) -> io::Error {
-        let (Some(keyring), Some((certificate, _))) =
-            (&self.server.keyring, self.connection.certificate.get())
+        let (Some(keyring), Some(client)) = (&self.server.keyring, self.connection.certified.get())
         else {
             return std::future::pending().await;
         };
-        let error = Box::pin(certificate.wait_until_invalid(keyring)).await;
+        let error = Box::pin(client.certificate.wait_until_invalid(keyring)).await;
         self.audit_certificate(&error);
         error
     }
@@ -239,6 +267,7 @@ impl ConnectionGuard {
         let permit = if is_node {
             None
         } else {
+            // The semaphore is never closed.
             self.server.handshakes.acquire().await.ok()
         };
         // The first poll creates the certificate and the keys. Then the client has to respond.
@@ -253,15 +282,15 @@ impl ConnectionGuard {
         Ok((Socket::Encrypted(Box::new(stream)), identity))
     }
 
-    async fn serve(&self, socket: Socket, is_http2: bool) -> io::Result<()> {
+    async fn serve(&self, socket: Socket, protocol: Protocol) -> io::Result<()> {
         let server = &self.server;
         let connection = &self.connection;
         let serve = async {
-            if is_http2 {
+            if protocol == Protocol::Http2 {
                 return Box::pin(server.serve_http2(socket, connection)).await;
             }
             server
-                .serve(socket, connection)
+                .serve_http1(socket, connection)
                 .await
                 .map_err(io::Error::other)
         };
