@@ -8,13 +8,14 @@ use bytes::Bytes;
 use crate::format::{GenerationName, SegmentName};
 use crate::{Error, Folder, Listing, Object};
 
-/// An empty file among the segments of a generation.
+/// An empty file among the segments of a generation, whose name records a fact about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Marker {
-    /// Its full backup was read back.
+    /// The full backup was read back from the folder, and was intact.
     Verified,
     /// The cluster does not have the last entries of the previous timeline, as after a rollback of
-    /// all volumes. Each generation of the timeline has it, because the first one may be deleted.
+    /// all volumes. Each generation of the new timeline has this marker, because the first one may
+    /// be deleted.
     Forked,
     /// The last segment of the previous timeline is damaged.
     AfterDamage,
@@ -41,32 +42,34 @@ pub struct Generation {
 /// What a folder contains.
 #[derive(Debug)]
 pub struct Catalog {
-    /// The oldest is first.
+    /// The generations of all clusters, from the oldest to the newest.
     pub generations: Vec<Generation>,
-    /// What belongs to no generation.
+    /// The files, folders and links that belong to no generation.
     pub others: Listing,
 }
 
 impl From<Listing> for Catalog {
     fn from(listing: Listing) -> Self {
-        let mut fulls = BTreeMap::new();
+        let mut full_backups = BTreeMap::new();
         let mut others = Listing {
             broken_links: listing.broken_links,
             ..Listing::default()
         };
         for folder in listing.folders {
-            match GenerationName::of_folder(&folder) {
-                Some(name) => _ = fulls.insert(name, None),
-                None => others.folders.push(folder),
+            if let Some(name) = GenerationName::of_folder(&folder) {
+                full_backups.insert(name, None);
+            } else {
+                others.folders.push(folder);
             }
         }
         for object in listing.objects {
-            match GenerationName::of_full(object.name()) {
-                Some(name) => _ = fulls.insert(name, Some(object)),
-                None => others.objects.push(object),
+            if let Some(name) = GenerationName::of_full(object.name()) {
+                full_backups.insert(name, Some(object));
+            } else {
+                others.objects.push(object);
             }
         }
-        let generations = fulls
+        let generations = full_backups
             .into_iter()
             .map(|(name, full)| Generation { name, full })
             .collect();
@@ -85,6 +88,7 @@ impl Catalog {
     }
 }
 
+/// A segment in a listing.
 pub(crate) struct SegmentFile {
     pub(crate) name: SegmentName,
     pub(crate) object: Object,
@@ -113,12 +117,12 @@ impl Contents {
     }
 }
 
-/// How far segments continue a full backup, by their names.
+/// How far the segments continue a full backup, judging only by their names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reach {
     /// The last index before the first gap.
     pub(crate) last: Index,
-    /// The highest index.
+    /// The highest index of any segment. It is above `last` if there is a gap.
     pub(crate) end: Index,
 }
 
@@ -141,11 +145,11 @@ impl Reach {
     }
 }
 
-/// A generation by itself, for people.
+/// Describes one generation for an operator. It ignores the segments of later generations.
 #[derive(Debug, Clone)]
 pub struct GenerationSummary {
     pub is_verified: bool,
-    /// Without the empty one that begins it.
+    /// The number of segments, without the empty one that claims the generation.
     pub segments: usize,
     /// The size of all its files.
     pub bytes: u64,
@@ -158,10 +162,15 @@ pub struct GenerationSummary {
 }
 
 impl Folder {
+    /// Lists the folder, and groups its entries by generation.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the folder cannot be listed.
     pub fn catalog(&self) -> Result<Catalog, Error> {
         self.list().map(Catalog::from)
     }
 
+    /// Lists the segments and the markers of a generation.
     pub(crate) fn contents(&self, generation: &GenerationName) -> Result<Contents, Error> {
         let objects = self.list_subfolder(&generation.folder())?;
         let has = |marker: Marker| {
@@ -171,10 +180,13 @@ impl Folder {
         let is_verified = has(Marker::Verified);
         let is_forked = has(Marker::Forked);
         let is_after_damage = has(Marker::AfterDamage);
-        let parse = |object: Object| {
-            SegmentName::parse(object.name()).map(|name| SegmentFile { name, object })
-        };
-        let mut segments: Vec<_> = objects.into_iter().filter_map(parse).collect();
+
+        let mut segments = Vec::new();
+        for object in objects {
+            if let Some(name) = SegmentName::parse(object.name()) {
+                segments.push(SegmentFile { name, object });
+            }
+        }
         segments.sort_by_key(|segment| segment.name);
         Ok(Contents {
             segments,
@@ -188,37 +200,47 @@ impl Folder {
         self.put(&marker.path(name), Bytes::new())
     }
 
-    /// The highest index in the newest generation.
+    /// The highest index in the newest generation, or `None` if there is no generation.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the segments of that generation cannot be listed.
     pub fn end(&self, catalog: &Catalog) -> Result<Option<Index>, Error> {
-        catalog
-            .generations
-            .last()
-            .map(|newest| Ok(self.summarize(newest)?.end))
-            .transpose()
+        let Some(newest) = catalog.generations.last() else {
+            return Ok(None);
+        };
+        Ok(Some(self.summarize(newest)?.end))
     }
 
-    /// Lists the files of a generation, and reads none.
+    /// Describes a generation from the listing of its files, without reading any of them.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if its segments cannot be listed.
     pub fn summarize(&self, generation: &Generation) -> Result<GenerationSummary, Error> {
         let contents = self.contents(&generation.name)?;
         let mut reach = Reach::new(&generation.name);
         reach.extend(&contents);
-        let segments = contents.segments.iter();
-        let objects = segments
-            .clone()
-            .map(|segment| &segment.object)
-            .chain(&generation.full);
+
+        let mut segments = 0;
+        let mut bytes = contents.segment_bytes();
+        let mut modified_unix_ms = 0;
+        for SegmentFile { name, object } in &contents.segments {
+            let has_entries = name.first <= name.last;
+            if has_entries {
+                segments += 1;
+            }
+            modified_unix_ms = object.modified_unix_ms.max(modified_unix_ms);
+        }
+        if let Some(full) = &generation.full {
+            bytes += full.size_bytes;
+            modified_unix_ms = full.modified_unix_ms.max(modified_unix_ms);
+        }
         Ok(GenerationSummary {
             is_verified: contents.is_verified,
-            segments: segments
-                .filter(|segment| segment.name.first <= segment.name.last)
-                .count(),
-            bytes: objects.clone().map(|object| object.size_bytes).sum(),
+            segments,
+            bytes,
             last: reach.last,
             end: reach.end,
-            modified_unix_ms: objects
-                .map(|object| object.modified_unix_ms)
-                .max()
-                .unwrap_or_default(),
+            modified_unix_ms,
         })
     }
 }

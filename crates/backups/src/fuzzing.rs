@@ -46,14 +46,11 @@ pub fn fuzz_backups(bytes: &[u8]) {
     assert_bit_flip_refused(&file, |flipped| format::verify(flipped).is_err());
 }
 
+/// Replaces the second line of `file` with the checksum of the first.
 fn with_header_checksum(file: &[u8]) -> Vec<u8> {
     let mut lines = file.splitn(3, |byte| *byte == b'\n');
     let header = lines.next().unwrap_or_default();
+    let body = lines.nth(1).unwrap_or_default();
     let checksum = format!("\n{:08x}\n", crc32c::crc32c(header));
-    [
-        header,
-        checksum.as_bytes(),
-        lines.nth(1).unwrap_or_default(),
-    ]
-    .concat()
+    [header, checksum.as_bytes(), body].concat()
 }

@@ -9,8 +9,8 @@
 //! | `restore` | chooses a backup, replays its segments, and writes a new cluster |
 //! | `schedule` | the leader's uploads |
 //!
-//! Except in [`Schedule`], all functions block, and must not be called from a task. Their memory does
-//! not depend on the size of the values.
+//! Except in [`Schedule`], all functions block, and must not be called from a task. Their memory
+//! does not depend on the size of the values.
 //!
 //! # Invariants
 //! - A file gets its name only when it is complete.
@@ -83,6 +83,7 @@ impl Error {
         Self::io("write to", "the data directory", source)
     }
 
+    /// Classifies an error from decoding the file `name`.
     fn decoding(name: String, error: BackupError) -> Self {
         match error {
             BackupError::Snapshot(SnapshotError::Store(error)) => Self::data_dir(error),

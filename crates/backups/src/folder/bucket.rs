@@ -22,21 +22,24 @@ use tokio::runtime::Runtime;
 
 use super::{Backend, Listing, Object, Upload, join};
 
-/// An object is read in ranges, so that each has a deadline and retries of its own. The first one
-/// is short, because many readers need only the header.
-const FIRST_RANGE_BYTES: u64 = 16 << 10;
+/// An object is read in ranges of this length, so that each has its own deadline and retries.
 const RANGE_BYTES: u64 = 4 << 20;
-/// The limits of S3 and GCS.
+/// The length of the first range. It is short, because many readers need only the header.
+const FIRST_RANGE_BYTES: u64 = 16 << 10;
+/// The smallest part of a multipart upload that S3 and GCS accept.
 const PART_MIN_BYTES: u64 = 5 << 20;
+/// The most parts of a multipart upload that S3 and GCS accept.
 const PARTS_MAX: u64 = 10_000;
 /// An upload may be this many times as long as its estimate.
 const ESTIMATE_MARGIN: u64 = 2;
 /// A request is not retried after this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The text of an error from the store is cut off after this many words.
 const ERROR_MAX_WORDS: usize = 100;
 
-/// A part of the text of an error, and what to do about it. `object_store` has no types for these.
+/// Pairs of a symptom in the text of an error, and the advice for it. The text is searched because
+/// `object_store` has no types for these errors.
 const ADVICE: [(&str, &str); 6] = [
     (
         "scheme is not allowed",
@@ -65,16 +68,14 @@ const ADVICE: [(&str, &str); 6] = [
     ),
 ];
 
-/// Runs on the calling thread, so that TLS and checksums do not delay consensus. Unlike a bare
-/// runtime, a task may drop it.
+/// A runtime that runs requests on the calling thread, so that TLS and checksums do not delay
+/// consensus. Unlike a bare [`Runtime`], it may be dropped inside a task.
 struct BlockingRuntime(Option<Runtime>);
 
 impl BlockingRuntime {
     fn block_on<T>(&self, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        self.0
-            .as_ref()
-            .ok_or(io::ErrorKind::NotConnected)?
-            .block_on(future)
+        let runtime = self.0.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        runtime.block_on(future)
     }
 }
 
@@ -116,14 +117,15 @@ impl Bucket {
         Ok(Path::parse(format!("{}/{path}", self.prefix))?)
     }
 
-    /// Waits for a request. The client of the store sets its deadline.
+    /// Blocks until `request` completes, or a stop is requested. The client of the store sets the
+    /// deadline.
     fn wait<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
         let request = async {
             // Cancel-safe: the caller aborts its upload.
             tokio::select! {
                 biased;
                 () = self.stop.wait_until_requested() => Err(io::Error::other("interrupted")),
-                done = request => done.map_err(|error| io_error(&error)),
+                response = request => response.map_err(|error| io_error(&error)),
             }
         };
         // object_store panics if a variable does not fit into a URL or a header.
@@ -134,15 +136,12 @@ impl Bucket {
     }
 
     async fn get(&self, path: &str, options: GetOptions) -> object_store::Result<Bytes> {
-        self.store
-            .get_opts(&self.path(path)?, options)
-            .await?
-            .bytes()
-            .await
+        let response = self.store.get_opts(&self.path(path)?, options).await?;
+        response.bytes().await
     }
 }
 
-fn describe(path: String, meta: ObjectMeta) -> Object {
+fn to_object(path: String, meta: ObjectMeta) -> Object {
     let modified_unix_ms = u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or_default();
     Object {
         path,
@@ -156,33 +155,25 @@ impl Backend for Bucket {
     fn list(&self, folder: &str) -> io::Result<Listing> {
         let prefix = self.path(folder).map_err(|error| io_error(&error))?;
         let found = self.wait(self.store.list_with_delimiter(Some(&prefix)))?;
-        // Consoles create an empty object with the name of a folder.
-        let files = found
-            .objects
-            .into_iter()
-            .filter(|meta| meta.location != prefix);
-        let objects = files.map(|meta| {
-            describe(
-                join(folder, meta.location.filename().unwrap_or_default()),
-                meta,
-            )
-        });
-        let folders = found
-            .common_prefixes
-            .iter()
-            .filter_map(Path::filename)
-            .map(str::to_owned);
-        Ok(Listing {
-            objects: objects.collect(),
-            folders: folders.collect(),
-            broken_links: Vec::new(),
-        })
+        let mut listing = Listing::default();
+        for meta in found.objects {
+            // The web consoles of the providers create an empty object with the name of a folder.
+            if meta.location == prefix {
+                continue;
+            }
+            let path = join(folder, meta.location.filename().unwrap_or_default());
+            listing.objects.push(to_object(path, meta));
+        }
+        for name in found.common_prefixes.iter().filter_map(Path::filename) {
+            listing.folders.push(name.to_owned());
+        }
+        Ok(listing)
     }
 
     fn find(&self, path: &str) -> io::Result<Option<Object>> {
         self.wait(async {
             match self.store.head(&self.path(path)?).await {
-                Ok(meta) => Ok(Some(describe(path.to_owned(), meta))),
+                Ok(meta) => Ok(Some(to_object(path.to_owned(), meta))),
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
                 Err(error) => Err(error),
             }
@@ -190,10 +181,9 @@ impl Backend for Bucket {
     }
 
     fn open(&self, object: &Object) -> io::Result<Box<dyn Read>> {
-        let object = object.clone();
         Ok(Box::new(RangeReader {
             bucket: self.clone(),
-            object,
+            object: object.clone(),
             end: 0,
             range: Bytes::new(),
         }))
@@ -216,8 +206,8 @@ impl Backend for Bucket {
     }
 
     fn put(&self, path: &str, bytes: Bytes) -> io::Result<()> {
-        self.wait(async { self.store.put(&self.path(path)?, bytes.into()).await })
-            .map(drop)
+        self.wait(async { self.store.put(&self.path(path)?, bytes.into()).await })?;
+        Ok(())
     }
 
     fn start_upload(&self, path: &str, estimated_bytes: u64) -> io::Result<Box<dyn Upload + '_>> {
@@ -260,12 +250,10 @@ fn build_client(provider: Provider, bucket: &str) -> object_store::Result<Arc<dy
         ..RetryConfig::default()
     };
     Ok(match provider {
-        Provider::S3 => Arc::new(
-            AmazonS3Builder::from_env()
-                .with_bucket_name(bucket)
-                .with_retry(retry)
-                .build()?,
-        ),
+        Provider::S3 => {
+            let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+            Arc::new(builder.with_retry(retry).build()?)
+        }
         Provider::Gcs => {
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket);
             Arc::new(builder.with_retry(retry).build()?)
@@ -277,7 +265,9 @@ fn build_client(provider: Provider, bucket: &str) -> object_store::Result<Arc<dy
     })
 }
 
-/// The kind is always `Other`: a decoder would take `UnexpectedEof` for a truncated backup.
+/// Converts an error of the store. The message has the root cause and advice, but no credentials.
+///
+/// The kind is always `Other`, because a decoder would take `UnexpectedEof` for a truncated backup.
 fn io_error(error: &object_store::Error) -> io::Error {
     let mut cause: &(dyn StdError + 'static) = error;
     while let Some(next) = cause.source() {
@@ -288,33 +278,45 @@ fn io_error(error: &object_store::Error) -> io::Error {
     if !text.contains(&cause) {
         text = format!("{text}: {cause}");
     }
-    let message = without_credentials(&text);
-    io::Error::other(
-        match ADVICE.iter().find(|(symptom, _)| text.contains(symptom)) {
-            Some((_, advice)) => format!("{message}. {advice}"),
-            None => message,
-        },
-    )
+
+    let mut message = without_credentials(&text);
+    if let Some((_, advice)) = ADVICE.iter().find(|(symptom, _)| text.contains(symptom)) {
+        message = format!("{message}. {advice}");
+    }
+    io::Error::other(message)
 }
 
-/// A URL may have a password or a signature, and an XML body may repeat the session token. Of that
-/// body, only the code and the message stay.
+/// Removes credentials from the text of an error.
+///
+/// A URL may have a password or a signature. The XML body of a response may repeat the session
+/// token, so only its code and its message are kept.
 fn without_credentials(text: &str) -> String {
-    let head = text.split('<').next().unwrap_or_default();
-    let words = head.split_whitespace().take(ERROR_MAX_WORDS).map(|word| {
-        let Some((scheme, rest)) = word.split_once("://") else {
-            return word.to_owned();
-        };
-        let rest = rest.split('?').next().and_then(|it| it.rsplit('@').next());
-        format!("{scheme}://{}", rest.unwrap_or_default())
-    });
-    let element = |tag| Some(text.split_once(tag)?.1.split('<').next()?.to_owned());
-    words
-        .chain(["<Code>", "<Message>"].into_iter().filter_map(element))
-        .collect::<Vec<_>>()
-        .join(" ")
+    let before_xml = text.split('<').next().unwrap_or_default();
+    let mut words: Vec<String> = before_xml
+        .split_whitespace()
+        .take(ERROR_MAX_WORDS)
+        .map(redact_url)
+        .collect();
+    for tag in ["<Code>", "<Message>"] {
+        if let Some((_, after_tag)) = text.split_once(tag) {
+            let content = after_tag.split('<').next().unwrap_or_default();
+            words.push(content.to_owned());
+        }
+    }
+    words.join(" ")
 }
 
+/// Removes the user, the password and the query from `word`, if it is a URL.
+fn redact_url(word: &str) -> String {
+    let Some((scheme, rest)) = word.split_once("://") else {
+        return word.to_owned();
+    };
+    let without_query = rest.split('?').next().unwrap_or_default();
+    let host_and_path = without_query.rsplit('@').next().unwrap_or_default();
+    format!("{scheme}://{host_and_path}")
+}
+
+/// Reads one version of an object, with one request for each range.
 struct RangeReader {
     bucket: Bucket,
     object: Object,
@@ -358,11 +360,13 @@ impl Read for RangeReader {
     }
 }
 
+/// A multipart upload. Dropping it before it is complete aborts it.
 struct Multipart<'a> {
     bucket: &'a Bucket,
     upload: Box<dyn MultipartUpload>,
+    /// The bytes that were not sent yet.
     part: Vec<u8>,
-    /// Some stores require the same size for all parts but the last.
+    /// The length of each part but the last. Some stores require that they are all equal.
     part_bytes: usize,
     is_complete: bool,
 }
@@ -380,8 +384,9 @@ impl Upload for Multipart<'_> {
             if self.part.len() == self.part_bytes {
                 self.send_part()?;
             }
-            let (now, rest) = bytes.split_at(bytes.len().min(self.part_bytes - self.part.len()));
-            self.part.extend_from_slice(now);
+            let free_bytes = self.part_bytes - self.part.len();
+            let (fitting, rest) = bytes.split_at(bytes.len().min(free_bytes));
+            self.part.extend_from_slice(fitting);
             bytes = rest;
         }
         Ok(())
@@ -401,7 +406,7 @@ impl Drop for Multipart<'_> {
             return;
         }
         let abort = async { Ok(tokio::time::timeout(ABORT_TIMEOUT, self.upload.abort()).await?) };
-        // If this fails, the parts stay invisible.
+        // A failure only wastes space: the parts of an incomplete upload are in no listing.
         let _ = self.bucket.runtime.block_on(abort);
     }
 }

@@ -14,9 +14,10 @@ use super::{Backend, Listing, Object, Upload, join};
 
 const INCOMPLETE_SUFFIX: &str = ".tmp";
 
-/// The name that an incomplete file would get, if this is one.
+/// If `name` is that of an incomplete upload (`TARGET.RANDOM.tmp`), returns `TARGET`.
 pub(crate) fn incomplete_target(name: &str) -> Option<&str> {
-    Some(name.strip_suffix(INCOMPLETE_SUFFIX)?.rsplit_once('.')?.0)
+    let (target, _random) = name.strip_suffix(INCOMPLETE_SUFFIX)?.rsplit_once('.')?;
+    Some(target)
 }
 
 pub(super) struct Directory {
@@ -44,8 +45,10 @@ impl Directory {
         })
     }
 
-    /// The directory may be on the disk of a node, which needs its space more.
+    /// Fails if writing `bytes` would leave less than the reserve free. The directory may be on the
+    /// disk of a node, which needs the space more than the backups do.
     fn check_space(&self, bytes: u64) -> io::Result<()> {
+        // If the free space is unknown, the write is attempted and reports its own errors.
         let Ok(space) = self.disk.space(&self.root) else {
             return Ok(());
         };
@@ -136,7 +139,7 @@ impl Backend for Directory {
 
     fn start_upload(&self, path: &str, estimated_bytes: u64) -> io::Result<Box<dyn Upload + '_>> {
         self.check_space(estimated_bytes)?;
-        // Two nodes may write the same file.
+        // The temporary name is random, because two nodes may write the same file.
         let unique = self.random.next_u64();
         let temporary = self
             .root
@@ -216,7 +219,8 @@ impl Upload for FileUpload<'_> {
         let is_new = disk.metadata(&self.target).is_err();
         disk.rename(&self.temporary, &self.target)?;
         let synced = disk.sync_dir(self.target.parent().unwrap_or(&self.directory.root));
-        // The file would count as saved, but a power loss could remove it.
+        // A new file whose name is not durable is removed. A listing would count it as saved,
+        // although a power loss could undo the rename.
         if synced.is_err() && is_new {
             disk::remove_if_exists(disk, &self.target)?;
         }

@@ -21,7 +21,7 @@ pub(crate) use self::directory::incomplete_target;
 use crate::Error;
 use crate::format::{self, BackupHeader, BackupSummary};
 
-/// A listing leaves out the files whose names have this prefix.
+/// The prefix of the files that [`Folder::probe`] writes. Listings leave them out.
 pub const PROBE_PREFIX: &str = ".probe-";
 
 /// A file in a [`Folder`], or in one of its subfolders.
@@ -50,7 +50,7 @@ impl Object {
 /// What a folder contains.
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// In the order of their names.
+    /// The files, in the order of their names.
     pub objects: Vec<Object>,
     pub folders: Vec<String>,
     /// Symbolic links without a target, which may be on a volume that is not mounted.
@@ -63,7 +63,8 @@ impl Listing {
     }
 }
 
-/// Where the files are. Paths are relative to the folder, which itself has the empty path.
+/// The storage behind a [`Folder`]. Paths are relative to the folder, which itself has the empty
+/// path.
 trait Backend: Send + Sync {
     /// A subfolder that does not exist is empty.
     fn list(&self, folder: &str) -> io::Result<Listing>;
@@ -106,7 +107,8 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Credentials come from the variables of the provider. After `stop`, long calls fail.
+    /// Opens an existing folder. The credentials for a bucket come from the environment variables
+    /// of its provider. Once `stop` is requested, long calls fail.
     ///
     /// # Errors
     /// The directory does not exist, or a variable is not valid. No request is sent yet.
@@ -114,8 +116,8 @@ impl Folder {
         Self::connect(location, os, stop, 0)
     }
 
-    /// Like [`Self::open`], but creates a missing directory durably. Never creates a bucket. A write
-    /// to a directory fails if it would leave less than `reserve_bytes` free.
+    /// Like [`Self::open`], but creates a missing directory durably. Never creates a bucket. A
+    /// write to a directory fails if it would leave less than `reserve_bytes` free.
     pub(crate) fn create(
         location: &Location,
         os: &Os,
@@ -123,9 +125,9 @@ impl Folder {
         reserve_bytes: u64,
     ) -> Result<Self, Error> {
         if let Location::Local(dir) = location {
-            let created = os.disk.create_dir_all(dir);
-            let synced = created.and_then(|()| disk::sync_ancestors(&*os.disk, dir));
-            synced.map_err(|error| Error::io("create", location, error))?;
+            let failed = |error| Error::io("create", location, error);
+            os.disk.create_dir_all(dir).map_err(failed)?;
+            disk::sync_ancestors(&*os.disk, dir).map_err(failed)?;
         }
         Self::connect(location, os, stop, reserve_bytes)
     }
@@ -158,15 +160,22 @@ impl Folder {
         format!("{}/{path}", self.location.to_string().trim_end_matches('/'))
     }
 
+    /// Lists the folder, but not its subfolders.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the disk or the store fails.
     pub fn list(&self) -> Result<Listing, Error> {
         self.list_with(None)
     }
 
-    /// Like [`Self::list`], but fails unless it shows a file that is known to exist.
+    /// Like [`Self::list`], but also fails if the listing lacks `known`, the name of a file that
+    /// was just written.
     pub(crate) fn list_with(&self, known: Option<&str>) -> Result<Listing, Error> {
         let failed = |error| Error::io("list", &self.location, error);
         let mut listing = self.backend.list("").map_err(failed)?;
-        if known.is_some_and(|name| !listing.objects.iter().any(|object| object.name() == name)) {
+        if let Some(name) = known
+            && !listing.objects.iter().any(|object| object.name() == name)
+        {
             return Err(failed(io::Error::other(
                 "a file that was just written is missing. Check the endpoint, and that no object \
                  has the name of the folder",
@@ -184,17 +193,24 @@ impl Folder {
     }
 
     pub(crate) fn list_subfolder(&self, name: &str) -> Result<Vec<Object>, Error> {
-        let listing = self.backend.list(name);
-        Ok(listing
-            .map_err(|error| Error::io("list", self.describe(name), error))?
-            .objects)
+        let listing = self
+            .backend
+            .list(name)
+            .map_err(|error| Error::io("list", self.describe(name), error))?;
+        Ok(listing.objects)
     }
 
-    /// Writes, lists and deletes an empty file. Returns the listing that has shown it.
+    /// Checks that the folder is usable: writes an empty file, lists the folder, and deletes the
+    /// file. Returns that listing.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the write or the listing fails, or if the listing lacks the file. A failed
+    /// delete is only logged.
     pub fn probe(&self, node: &NodeName) -> Result<Listing, Error> {
         let name = format!("{PROBE_PREFIX}{node}");
-        let written = self.backend.put(&name, Bytes::new());
-        written.map_err(|error| Error::io("write to", &self.location, error))?;
+        self.backend
+            .put(&name, Bytes::new())
+            .map_err(|error| Error::io("write to", &self.location, error))?;
         let listing = self.list_with(Some(&name));
         // A bucket may forbid deletes on purpose. Backups and restores still work.
         if let Err(error) = self.delete(&[&name]) {
@@ -204,6 +220,9 @@ impl Folder {
     }
 
     /// The file with this path, if there is one.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the disk or the store cannot tell whether the file exists.
     pub fn find(&self, path: &str) -> Result<Option<Object>, Error> {
         self.backend
             .find(path)
@@ -217,8 +236,9 @@ impl Folder {
     }
 
     pub(crate) fn create_folder(&self, name: &str) -> Result<(), Error> {
-        let created = self.backend.create_folder(name);
-        created.map_err(|error| Error::io("create", self.describe(name), error))
+        self.backend
+            .create_folder(name)
+            .map_err(|error| Error::io("create", self.describe(name), error))
     }
 
     pub(crate) fn delete(&self, paths: &[&str]) -> Result<(), Error> {
@@ -233,40 +253,48 @@ impl Folder {
     /// Deletes a subfolder with all its files.
     pub(crate) fn delete_folder(&self, name: &str) -> Result<(), Error> {
         let objects = self.list_subfolder(name)?;
-        self.delete(
-            &objects
-                .iter()
-                .map(|object| object.path.as_str())
-                .collect::<Vec<_>>(),
-        )?;
-        let deleted = self.backend.delete_folder(name);
-        deleted.map_err(|error| Error::io("delete", self.describe(name), error))
+        let paths: Vec<_> = objects.iter().map(|object| object.path.as_str()).collect();
+        self.delete(&paths)?;
+        self.backend
+            .delete_folder(name)
+            .map_err(|error| Error::io("delete", self.describe(name), error))
     }
 
     pub(crate) fn read(&self, object: &Object) -> Result<Box<dyn Read>, Error> {
-        let opened = self.backend.open(object);
-        opened.map_err(|error| Error::io("read", self.describe(&object.path), error))
+        self.backend
+            .open(object)
+            .map_err(|error| self.read_error(object, error))
     }
 
-    /// Reads small files. The results have their order.
+    /// Reads small files. The results are in the order of `objects`.
     pub(crate) fn read_all(&self, objects: &[&Object]) -> Vec<Result<Bytes, Error>> {
-        let results = self.backend.read_all(objects).into_iter().zip(objects);
-        let describe = |(result, object): (io::Result<Bytes>, &&Object)| {
-            result.map_err(|error| Error::io("read", self.describe(&object.path), error))
-        };
-        results.map(describe).collect()
+        self.backend
+            .read_all(objects)
+            .into_iter()
+            .zip(objects)
+            .map(|(result, object)| result.map_err(|error| self.read_error(object, error)))
+            .collect()
+    }
+
+    fn read_error(&self, object: &Object, error: io::Error) -> Error {
+        Error::io("read", self.describe(&object.path), error)
     }
 
     /// Reads only the header of a full backup.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the file cannot be read, [`Error::Corrupt`] if it does not begin with an
+    /// intact header, and [`Error::Unsupported`] if this release cannot read its version.
     pub fn read_header(&self, object: &Object) -> Result<BackupHeader, Error> {
-        let header = format::read_header(BufReader::new(self.read(object)?));
-        header.map_err(|error| Error::decoding(self.describe(&object.path), error))
+        let reader = BufReader::new(self.read(object)?);
+        format::read_header(reader)
+            .map_err(|error| Error::decoding(self.describe(&object.path), error))
     }
 
     /// Reads and checks a whole full backup.
     pub(crate) fn verify(&self, object: &Object) -> Result<BackupSummary, Error> {
-        let verified = format::verify(self.read(object)?);
-        verified.map_err(|error| Error::decoding(self.describe(&object.path), error))
+        let reader = self.read(object)?;
+        format::verify(reader).map_err(|error| Error::decoding(self.describe(&object.path), error))
     }
 }
 

@@ -12,7 +12,8 @@ impl Folder {
     /// Writes a full backup, if it is valid. Replaces a file of this name.
     ///
     /// # Errors
-    /// After [`Error::Io`], the complete backup may exist.
+    /// [`Error::Input`] if `chunks` fails or is not a valid backup. Then nothing is saved.
+    /// [`Error::Io`] if the folder fails. Then the complete backup may still exist.
     pub fn upload(
         &self,
         name: &str,
@@ -20,22 +21,22 @@ impl Folder {
     ) -> Result<Uploaded, Error> {
         let failed = |error| Error::io("write", self.describe(name), error);
         let mut input = BufReader::new(ChunkReader::new(chunks));
-        let header_lines = format::read_header_lines(&mut input);
-        let header_lines = header_lines.map_err(|error| Error::Input(BackupError::Read(error)))?;
+        let header_lines = format::read_header_lines(&mut input)
+            .map_err(|error| Error::Input(BackupError::Read(error)))?;
         let header = format::read_header(header_lines.as_slice()).map_err(Error::Input)?;
+
         let is_new = self.find(name)?.is_none();
         let mut upload = self
             .backend
             .start_upload(name, header.estimated_bytes())
             .map_err(failed)?;
-        let input = header_lines.as_slice().chain(input);
-        let mut copy = Tee {
-            input,
+        let mut tee = Tee {
+            input: header_lines.as_slice().chain(input),
             upload: &mut *upload,
             write_error: None,
         };
-        let verified = format::verify(&mut copy);
-        if let Some(error) = copy.write_error {
+        let verified = format::verify(&mut tee);
+        if let Some(error) = tee.write_error {
             return Err(failed(error));
         }
         verified.map_err(Error::Input)?;
@@ -48,17 +49,19 @@ impl Folder {
     }
 }
 
-/// Uploads what is read.
+/// A reader that also writes everything that it reads to an upload.
 struct Tee<'a, R> {
     input: R,
     upload: &'a mut dyn Upload,
+    /// Why the upload has failed. It is kept apart, so that it is not taken for bad input.
     write_error: Option<io::Error>,
 }
 
 impl<R: Read> Read for Tee<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
-        if let Err(error) = self.upload.write(buffer.split_at(length).0) {
+        let (filled, _) = buffer.split_at(length);
+        if let Err(error) = self.upload.write(filled) {
             self.write_error = Some(error);
             return Err(io::Error::other("the upload has failed"));
         }
@@ -74,8 +77,12 @@ pub struct Uploaded {
 }
 
 impl Uploaded {
-    /// Verifies the copy in the store. Deletes a damaged one, unless it has replaced a file: perhaps
-    /// only the read was damaged, and there may be no other backup.
+    /// Verifies the copy in the store. Deletes a damaged one, unless it has replaced a file:
+    /// perhaps only the read was damaged, and there may be no other backup.
+    ///
+    /// # Errors
+    /// [`Error::Empty`] if the copy is missing, [`Error::Corrupt`] if it is damaged, and
+    /// [`Error::Io`] if it cannot be read or deleted.
     pub fn read_back(self) -> Result<BackupSummary, Error> {
         let Self {
             folder,
@@ -85,10 +92,10 @@ impl Uploaded {
         let object = folder.find(&name)?.ok_or_else(|| Error::Empty {
             name: folder.describe(&name),
         })?;
-        let copy = folder.verify(&object);
-        if is_new && matches!(copy, Err(Error::Corrupt { .. })) {
+        let verified = folder.verify(&object);
+        if is_new && matches!(verified, Err(Error::Corrupt { .. })) {
             folder.delete(&[&name])?;
         }
-        copy
+        verified
     }
 }

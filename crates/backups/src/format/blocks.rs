@@ -16,12 +16,14 @@ use super::BackupError;
 
 /// A block ends after the string that reaches this length.
 const BLOCK_BYTES: usize = 256 << 10;
-/// LZ4 cannot compress more.
+/// The length and the checksum with which a block begins.
+const BLOCK_HEADER_BYTES: usize = 8;
+/// The highest compression ratio of LZ4. A block that claims a higher one is corrupt.
 const RATIO_MAX: usize = 255;
-/// Enough for the largest entry of the log.
+/// The maximum length of a block, which is enough for the largest entry of the log.
 const BLOCK_MAX_BYTES: usize = 160 << 20;
 
-/// Returns each block when it is complete.
+/// Encodes `strings` lazily, and yields one block at a time.
 pub(super) fn encode<S: AsRef<[u8]>>(
     strings: impl Iterator<Item = S>,
 ) -> impl Iterator<Item = io::Result<Bytes>> {
@@ -32,17 +34,25 @@ pub(super) fn encode<S: AsRef<[u8]>>(
         if has_ended {
             return None;
         }
-        let block = next_data(&mut strings).and_then(|data| {
-            has_ended = data.is_empty();
-            crc = crc32c::crc32c_append(crc, &data);
-            let head = [length_field(&data)?, crc].map(u32::to_le_bytes);
-            Ok([head.as_flattened(), &data].concat().into())
-        });
-        Some(block)
+        let data = match next_data(&mut strings) {
+            Ok(data) => data,
+            Err(error) => return Some(Err(error)),
+        };
+        has_ended = data.is_empty();
+        crc = crc32c::crc32c_append(crc, &data);
+        Some(encode_block(&data, crc))
     })
 }
 
-/// Empty after the last string.
+fn encode_block(data: &[u8], crc: u32) -> io::Result<Bytes> {
+    let mut block = Vec::with_capacity(BLOCK_HEADER_BYTES + data.len());
+    block.put_u32_le(length_field(data)?);
+    block.put_u32_le(crc);
+    block.put_slice(data);
+    Ok(block.into())
+}
+
+/// Compresses the strings of the next block. The result is empty if no string is left.
 fn next_data<S: AsRef<[u8]>>(strings: &mut impl Iterator<Item = S>) -> io::Result<Vec<u8>> {
     let mut raw = Vec::new();
     while raw.len() < BLOCK_BYTES
@@ -51,11 +61,10 @@ fn next_data<S: AsRef<[u8]>>(strings: &mut impl Iterator<Item = S>) -> io::Resul
         raw.put_u32_le(length_field(string.as_ref())?);
         raw.put_slice(string.as_ref());
     }
-    Ok(if raw.is_empty() {
-        raw
-    } else {
-        lz4_flex::block::compress_prepend_size(&raw)
-    })
+    if raw.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(lz4_flex::block::compress_prepend_size(&raw))
 }
 
 fn length_field(bytes: &[u8]) -> io::Result<u32> {
@@ -99,14 +108,15 @@ impl<R: Read> Decoder<R> {
     }
 
     fn read_block(&mut self) -> Result<Vec<u8>, BackupError> {
-        let mut head = Bytes::from(self.read(8)?);
-        let length = head.get_u32_le() as usize;
+        let mut header = Bytes::from(self.read(BLOCK_HEADER_BYTES)?);
+        let length = header.get_u32_le() as usize;
+        let expected_crc = header.get_u32_le();
         if length > BLOCK_MAX_BYTES {
             return Err(BackupError::corrupt("a block is too long"));
         }
         let data = self.read(length)?;
         self.crc = crc32c::crc32c_append(self.crc, &data);
-        if self.crc != head.get_u32_le() {
+        if self.crc != expected_crc {
             return Err(BackupError::corrupt(
                 "the checksum of a block does not match",
             ));
@@ -114,16 +124,12 @@ impl<R: Read> Decoder<R> {
         Ok(data)
     }
 
-    /// Allocates while the bytes arrive, because the length may be damaged.
+    /// Reads exactly `length` bytes. The buffer grows as they arrive, because `length` may be
+    /// damaged.
     fn read(&mut self, length: usize) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
-        if self
-            .reader
-            .by_ref()
-            .take(length as u64)
-            .read_to_end(&mut bytes)?
-            < length
-        {
+        let mut limited = self.reader.by_ref().take(length as u64);
+        if limited.read_to_end(&mut bytes)? < length {
             return Err(BackupError::corrupt("it is truncated"));
         }
         Ok(bytes)
@@ -139,7 +145,7 @@ fn decompress(data: &[u8]) -> Result<Vec<u8>, BackupError> {
     lz4_flex::block::decompress(compressed, length).map_err(BackupError::corrupt)
 }
 
-/// All strings of a series, as one. For tests that search them.
+/// Concatenates all strings of a series, so that a test can search them.
 #[cfg(test)]
 pub(crate) fn decompress_all(bytes: &[u8]) -> Vec<u8> {
     let mut decoder = Decoder::new(bytes);

@@ -57,7 +57,8 @@ pub(crate) struct HistoryHeader {
     pub(crate) basis: Basis,
 }
 
-/// When one of these changes, the schedule begins a new generation.
+/// The circumstances under which a full backup was written. When one of them changes, the schedule
+/// begins a new generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Basis {
     /// The version of the node.
@@ -83,7 +84,7 @@ impl BackupHeader {
         self.history.is_some()
     }
 
-    /// About the length of the backup.
+    /// The approximate length of the backup.
     pub fn estimated_bytes(&self) -> u64 {
         let history_bytes = self
             .history
@@ -92,19 +93,31 @@ impl BackupHeader {
         self.snapshot_bytes.saturating_add(history_bytes)
     }
 
-    fn check_content(&self, applied: Option<Position>, keys: u64) -> Result<(), BackupError> {
-        if applied.map(|at| (at.term.get(), at.index.get())) != Some((self.term, self.index)) {
-            return Err(BackupError::Mismatch("index"));
+    /// Checks that the state and the snapshot meta in the file are those that this header
+    /// describes.
+    fn check_content(
+        &self,
+        applied: Option<Position>,
+        keys: u64,
+        meta: Bytes,
+    ) -> Result<(), BackupError> {
+        self.check_position(applied)?;
+        if keys != self.keys {
+            return Err(BackupError::Mismatch("number of keys"));
         }
-        if keys == self.keys {
-            Ok(())
-        } else {
-            Err(BackupError::Mismatch("number of keys"))
+        let meta_position = archive::decode_meta(meta).map_err(BackupError::corrupt)?;
+        self.check_position(meta_position)
+    }
+
+    fn check_position(&self, position: Option<Position>) -> Result<(), BackupError> {
+        match position {
+            Some(at) if at.term.get() == self.term && at.index.get() == self.index => Ok(()),
+            _ => Err(BackupError::Mismatch("index")),
         }
     }
 }
 
-/// What a full backup has.
+/// What a full backup contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
     /// The keys, leases and tokens.
@@ -122,6 +135,8 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Prepares a backup of `copy`. Only its header is encoded now.
+    ///
     /// # Errors
     /// The header cannot be serialized.
     pub fn new(copy: StateCopy, content: Content, now_unix_ms: u64) -> io::Result<Self> {
@@ -144,7 +159,8 @@ impl Backup {
                 basis: Basis::of(&view),
             }),
         };
-        // An older release must not take a history for damage, and restore an older backup instead.
+        // A history needs a higher version. Otherwise an older release would take the history for
+        // damage, and restore an older backup instead.
         let version = if has_history {
             view.format().max(Format::RESTORES)
         } else {
@@ -162,14 +178,19 @@ impl Backup {
 
     /// Its length in bytes. `None` with a history, which is compressed while it is written.
     pub fn encoded_len(&self) -> Option<u64> {
-        let length = self
-            .header
-            .snapshot_bytes
-            .saturating_add(self.header_lines.len() as u64);
-        self.history.is_none().then_some(length)
+        if self.history.is_some() {
+            return None;
+        }
+        let header_bytes = self.header_lines.len() as u64;
+        Some(self.header.snapshot_bytes.saturating_add(header_bytes))
     }
 
-    /// Its bytes, in chunks. Later writes do not change them. Blocks.
+    /// Encodes the backup, one chunk at a time. Later writes to the state do not change the bytes.
+    /// The iterator blocks.
+    ///
+    /// # Errors
+    /// An item is an error if the state cannot be encoded, for example because a value is
+    /// unreadable.
     pub fn chunks(&self) -> impl Iterator<Item = io::Result<Bytes>> {
         let state = snapshot::encode(&self.view, &self.meta, Form::Backup);
         let history = self
@@ -194,23 +215,28 @@ pub struct BackupSummary {
     pub bytes: u64,
 }
 
-/// Reads only the header.
+/// Reads only the header of a full backup.
+///
+/// # Errors
+/// The reader fails, or the header is corrupt, is not that of a backup, or has an unsupported
+/// version.
 pub fn read_header(mut reader: impl BufRead) -> Result<BackupHeader, BackupError> {
     decode_header(FORMAT, &read_header_lines(&mut reader)?)
 }
 
-/// Verifies a whole backup without the memory for the state: see [`snapshot::verify`].
+/// Verifies a whole backup without holding its state in memory: see [`snapshot::verify`].
+///
+/// # Errors
+/// The reader fails, the format is unsupported, or the backup is corrupt.
+/// [`BackupError::is_corruption`] tells the last case from the others.
 pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
     let mut reader = counted(reader);
     let header = read_header(&mut reader)?;
     let (state, meta) = read_snapshot(&mut reader, &header, |snapshot| {
         snapshot::verify(snapshot, Form::Backup)
     })?;
-    header.check_content(state.applied, state.keys)?;
-    header.check_content(
-        archive::decode_meta(meta.into()).map_err(invalid_meta)?,
-        state.keys,
-    )?;
+    header.check_content(state.applied, state.keys, meta.into())?;
+
     let mut sink = DiscardValues::default();
     let decoder = HistoryDecoder::new(None, state.frontier, &mut sink);
     let history = read_history(&mut reader, &header, decoder)?;
@@ -219,11 +245,14 @@ pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
         key_value_bytes: state.key_value_bytes,
         state_hash: state.hash,
         history,
-        bytes: u64::MAX - reader.get_ref().limit(),
+        bytes: bytes_read(&reader),
     })
 }
 
 /// Like [`verify`], for the chunks of a backup.
+///
+/// # Errors
+/// Those of [`verify`]. A chunk that is an error counts as a failed read.
 pub fn verify_chunks(
     chunks: impl Iterator<Item = io::Result<Bytes>>,
 ) -> Result<BackupSummary, BackupError> {
@@ -243,12 +272,8 @@ pub(crate) fn import(
         snapshot::import(snapshot, sink, process::run_in_parallel)
     })?;
     let view = state.current();
-    let keys = view.len() as u64;
-    header.check_content(view.applied(), keys)?;
-    header.check_content(
-        archive::decode_meta(meta.into()).map_err(invalid_meta)?,
-        keys,
-    )?;
+    header.check_content(view.applied(), view.len() as u64, meta.into())?;
+
     let decoder = HistoryDecoder::new(Some(view), view.frontier(), sink);
     let history = read_history(&mut reader, &header, decoder)?;
     let summary = BackupSummary {
@@ -256,20 +281,22 @@ pub(crate) fn import(
         key_value_bytes: view.key_bytes() + view.value_bytes(),
         state_hash: view.hash(),
         history,
-        bytes: u64::MAX - reader.get_ref().limit(),
+        bytes: bytes_read(&reader),
     };
     Ok((summary, state))
 }
 
-/// The limit counts down the bytes that were read.
+/// Buffers `reader`, and counts its bytes for [`bytes_read`].
 fn counted<R: Read>(reader: R) -> BufReader<io::Take<R>> {
     BufReader::with_capacity(READ_BYTES, reader.take(u64::MAX))
 }
 
-fn invalid_meta(error: io::Error) -> BackupError {
-    BackupError::corrupt(error)
+/// How many bytes a [`counted`] reader has read: each one has lowered its limit.
+fn bytes_read<R>(reader: &BufReader<io::Take<R>>) -> u64 {
+    u64::MAX - reader.get_ref().limit()
 }
 
+/// Passes the snapshot that follows the header to `decode`, which must consume all of it.
 fn read_snapshot<R: Read, T>(
     reader: R,
     header: &BackupHeader,
@@ -278,20 +305,20 @@ fn read_snapshot<R: Read, T>(
     let mut snapshot = reader.take(header.snapshot_bytes);
     let decoded = decode(&mut snapshot)?;
     if snapshot.limit() > 0 {
-        Err(BackupError::Mismatch("length"))
-    } else {
-        Ok(decoded)
+        return Err(BackupError::Mismatch("length"));
     }
+    Ok(decoded)
 }
 
-/// Reads the rest of the file.
+/// Reads the history, if the header announces one, and checks that the file ends there.
 fn read_history(
     mut reader: impl BufRead,
     header: &BackupHeader,
     mut decoder: HistoryDecoder<'_>,
 ) -> Result<Option<HistorySummary>, BackupError> {
     if !header.has_history() {
-        return expect_end(reader).map(|()| None);
+        expect_end(reader)?;
+        return Ok(None);
     }
     let mut parts = blocks::Decoder::new(&mut reader);
     while let Some(part) = parts.next()? {

@@ -116,9 +116,9 @@ fn decode_header<T: DeserializeOwned>(format: &str, lines: &[u8]) -> Result<T, B
             "the checksum of its header does not match",
         ));
     }
-    // The header of a newer version may have other fields.
-    let any: Versioned<()> = serde_json::from_slice(line).map_err(BackupError::corrupt)?;
-    Format::supported(any.version)?;
+    // The version is checked first, because the header of a newer one may have other fields.
+    let common: Versioned<()> = serde_json::from_slice(line).map_err(BackupError::corrupt)?;
+    Format::supported(common.version)?;
     let header: Versioned<T> = serde_json::from_slice(line).map_err(BackupError::corrupt)?;
     Ok(header.fields)
 }

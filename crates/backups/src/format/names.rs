@@ -1,4 +1,5 @@
-//! The names of the files that the schedule writes. A name that differs in any way is a foreign file.
+//! The names of the files that the schedule writes. A file whose name differs from these forms in
+//! any way is foreign.
 
 use std::fmt;
 
@@ -6,7 +7,8 @@ use bitacora_os::clock::{parse_rfc3339, rfc3339};
 use bitacora_types::Index;
 use itertools::Itertools;
 
-/// Below this, an index is exact in JavaScript, and its lease ids fit into 63 bits.
+/// All indexes are below this, so that they are exact in JavaScript, and their lease ids fit into
+/// 63 bits.
 pub(crate) const INDEX_LIMIT: u64 = 1 << 51;
 
 const FULL_SUFFIX: &str = ".bitacora";
@@ -54,13 +56,15 @@ impl GenerationName {
     fn parse(text: &str) -> Option<Self> {
         let (number, time, cluster_id, timeline, index) = text.split('-').collect_tuple()?;
         let name = Self {
-            number: number.parse().ok().filter(|number| *number < u32::MAX)?,
+            number: number.parse().ok()?,
             created_unix_ms: parse_time(time)?,
             cluster_id: cluster_id.to_owned(),
             timeline: timeline.parse().ok()?,
             index: parse_index(index)?,
         };
-        (is_cluster_id(cluster_id) && name.to_string() == text).then_some(name)
+        let has_successor = name.number < u32::MAX;
+        let is_canonical = name.to_string() == text;
+        (has_successor && is_canonical && is_cluster_id(cluster_id)).then_some(name)
     }
 }
 
@@ -87,26 +91,27 @@ impl fmt::Display for GenerationName {
 
 /// Parses `20270131T235959Z`.
 fn parse_time(text: &str) -> Option<u64> {
-    let parts = [0..4, 4..6, 6..11, 11..13, 13..16].map(|range| text.get(range));
-    let [year, month, day_and_hour, minute, second] = parts;
+    let year = text.get(0..4)?;
+    let month = text.get(4..6)?;
+    let day_and_hour = text.get(6..11)?;
+    let minute = text.get(11..13)?;
+    let second_and_zone = text.get(13..16)?;
     parse_rfc3339(&format!(
-        "{}-{}-{}:{}:{}",
-        year?, month?, day_and_hour?, minute?, second?
+        "{year}-{month}-{day_and_hour}:{minute}:{second_and_zone}"
     ))
 }
 
 fn parse_index(text: &str) -> Option<Index> {
-    text.parse()
-        .ok()
-        .filter(|index| *index < INDEX_LIMIT)
-        .map(Index::new)
+    let index = text.parse().ok()?;
+    (index < INDEX_LIMIT).then(|| Index::new(index))
 }
 
 fn is_cluster_id(text: &str) -> bool {
     text.len() == CLUSTER_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The index in the name of an hourly backup of this cluster, which 0.2.0 has written.
+/// Parses `CLUSTER-INDEX.bitacora`, the name that release 0.2.0 gave to its hourly backups, and
+/// returns the index. `None` for a backup of another cluster.
 pub(crate) fn parse_hourly_name(name: &str, cluster_id: &str) -> Option<Index> {
     let index = name
         .strip_prefix(cluster_id)?
@@ -129,7 +134,10 @@ impl SegmentName {
             first: parse_index(first)?,
             last: parse_index(last)?,
         };
-        (name.first <= name.last.next() && name.to_string() == text).then_some(name)
+        // In the name of an empty segment, `first` is one above `last`.
+        let is_range = name.first <= name.last.next();
+        let is_canonical = name.to_string() == text;
+        (is_range && is_canonical).then_some(name)
     }
 }
 

@@ -36,6 +36,8 @@ pub struct Segment {
 }
 
 impl Segment {
+    /// Returns the bytes of the segment's file.
+    ///
     /// # Errors
     /// The header cannot be serialized, or an entry has 4 GiB.
     pub fn encode(&self) -> io::Result<Bytes> {
@@ -46,14 +48,18 @@ impl Segment {
         Ok(bytes.into())
     }
 
-    /// Checks the checksums and the number of entries, but does not decode them.
+    /// Splits a file into its header and its entries. The entries themselves are not decoded.
+    ///
+    /// # Errors
+    /// The file is not a segment, has an unsupported version, fails a checksum, or has another
+    /// number of entries than its header says.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         let mut entries = Vec::new();
         let header = read(bytes, |entry| entries.push(entry))?;
         Ok(Self { header, entries })
     }
 
-    /// Like [`Self::decode`], with the memory for one block.
+    /// Like [`Self::decode`], but discards the entries, so that only one block is in memory.
     pub(crate) fn verify(reader: impl BufRead) -> Result<SegmentHeader, BackupError> {
         read(reader, drop)
     }

@@ -6,11 +6,12 @@ use crate::format::INDEX_LIMIT;
 
 /// 2026-01-01, before the first release. The index clock begins here.
 const EPOCH_UNIX_MS: u64 = 1_767_225_600_000;
+/// The speed of the index clock until [`SLOWDOWN_UNIX_MS`].
 const FIRST_INDEXES_PER_MS: u64 = 1000;
 /// From 2028-01-01 on, the clock is slower, so that indexes have 14 digits until 2039.
 const SLOWDOWN_UNIX_MS: u64 = 1_830_297_600_000;
 const LATER_INDEXES_PER_MS: u64 = 100;
-/// A later time is from a wrong clock: 2097-01-01.
+/// 2097-01-01. A clock that shows a later time is taken to be wrong.
 const LATEST_UNIX_MS: u64 = 4_007_836_800_000;
 /// How far the clock may be behind that of the node that made the backup.
 pub(crate) const CLOCK_SKEW_MAX_MS: u64 = 60_000;
@@ -30,6 +31,7 @@ pub(super) struct Sample {
     pub(super) unix_ms: u64,
 }
 
+/// Converts a time to an index. The result is assumed to grow faster than the log of any cluster.
 fn index_clock(unix_ms: u64) -> u64 {
     let first_ms = unix_ms.min(SLOWDOWN_UNIX_MS).saturating_sub(EPOCH_UNIX_MS);
     let later_ms = unix_ms.saturating_sub(SLOWDOWN_UNIX_MS);
@@ -48,12 +50,11 @@ pub(super) fn restored_index(
         return Err(WrongClock("behind the time of the backup"));
     }
     let clock = index_clock(now_unix_ms);
-    // A cluster is ahead of the clock if it descends from a restore with a fast clock.
+    // A cluster is ahead of the clock if it descends from a restore with a fast clock. So each
+    // sample is continued at the speed of the clock, and the highest result counts.
     let continued = others.iter().chain([&backup]).map(|sample| {
-        sample
-            .index
-            .get()
-            .saturating_add(clock.saturating_sub(index_clock(sample.unix_ms)))
+        let growth = clock.saturating_sub(index_clock(sample.unix_ms));
+        sample.index.get().saturating_add(growth)
     });
     let index = continued.fold(clock, u64::max).saturating_add(1);
     if now_unix_ms >= LATEST_UNIX_MS || index >= INDEX_LIMIT {

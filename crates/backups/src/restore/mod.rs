@@ -4,8 +4,8 @@
 //! other's messages. Keys and records keep their indexes, and new entries continue far above them.
 //!
 //! # Invariants
-//! - No index of the lost cluster, or of an earlier restore, is used again. Revisions, fencing tokens
-//!   and lease ids derive from indexes. `clock` has the assumptions.
+//! - No index of the lost cluster, or of an earlier restore, is used again. Revisions, fencing
+//!   tokens and lease ids derive from indexes. `clock` has the assumptions.
 
 mod clock;
 mod plan;
@@ -54,12 +54,18 @@ pub enum Progress<'a> {
 /// The result of [`Source::verify`].
 pub struct Verified {
     pub archive: Archive,
-    /// For a generation.
+    /// The segments that follow the file, if the source is a generation.
     pub segments: Option<Replayed>,
 }
 
 impl Source {
     /// Checks the checksums of the file, and of the segments that follow it. Does not apply them.
+    /// A snapshot of etcd that is not a regular file is copied to `temp_dir`.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a file cannot be read or copied, [`Error::Corrupt`] if the backup is
+    /// damaged, [`Error::Unsupported`] if this release cannot use it, and [`Error::Incomplete`] if
+    /// the intact segments do not reach the target.
     pub fn verify(mut self, temp_dir: &Path) -> Result<Verified, Error> {
         let name = self.name.clone();
         let plan = self.plan.take();
@@ -72,14 +78,18 @@ impl Source {
                 Archive::Backup(Box::new(summary))
             }
         };
-        let segments = plan
-            .map(|plan| plan.replay(None, &mut |_| {}))
-            .transpose()?;
+        let segments = match plan {
+            Some(plan) => Some(plan.replay(None, &mut |_| {})?),
+            None => None,
+        };
         Ok(Verified { archive, segments })
     }
 }
 
 /// Prepares an empty data directory for tables of about `table_bytes`.
+///
+/// # Errors
+/// The directory for the tables cannot be created, listed or cleaned up.
 pub fn create_storage(os: &Os, data_dir: &Path, table_bytes: u64) -> io::Result<Storage> {
     let storage = Storage::open(os, data_dir, table_bytes)?;
     storage.recover()?;
@@ -90,37 +100,43 @@ pub fn create_storage(os: &Os, data_dir: &Path, table_bytes: u64) -> io::Result<
 pub struct Loader<'a> {
     pub os: &'a Os,
     pub data_dir: &'a Path,
-    /// About the size of a table. The memory for records and values is a few times this.
+    /// The approximate size of a table. Records and values take a few times this much memory.
     pub table_bytes: u64,
     pub hash_check: HashCheck,
     pub progress: &'a mut dyn FnMut(Progress<'_>),
 }
 
 impl Loader<'_> {
+    /// Loads the file of `source`, and applies the segments that follow it.
+    ///
     /// # Errors
-    /// Tables are written before the source is known to be good. The caller must remove them.
+    /// Those of [`Source::verify`]. Also [`Error::Io`] if the data directory cannot be written, and
+    /// [`Error::Incomplete`] if the segments lead to another state than the leader had.
+    ///
+    /// Tables are written before the source is known to be good. After an error, the caller must
+    /// remove them.
     pub fn load(self, mut source: Source) -> Result<Loaded, Error> {
-        let storage = create_storage(self.os, self.data_dir, self.table_bytes);
-        let storage = storage.map_err(Error::data_dir)?;
+        let storage =
+            create_storage(self.os, self.data_dir, self.table_bytes).map_err(Error::data_dir)?;
         let name = source.name.clone();
         let plan = source.plan.take();
+
         let mut tables = storage.import();
-        let (archive, mut state) =
-            match source.identify(self.hash_check, &mut tables, self.data_dir)? {
-                Opened::Etcd(import) => {
-                    let state = import.state.clone();
-                    (Archive::Etcd(import), state)
-                }
-                Opened::Backup(reader) => {
-                    let on_header =
-                        |header: &BackupHeader| (self.progress)(Progress::Loading(header));
-                    let imported = format::import(reader, &mut tables, on_header);
-                    let (summary, state) =
-                        imported.map_err(|error| Error::decoding(name, error))?;
-                    (Archive::Backup(Box::new(summary)), state)
-                }
-            };
+        let opened = source.identify(self.hash_check, &mut tables, self.data_dir)?;
+        let (archive, mut state) = match opened {
+            Opened::Etcd(import) => {
+                let state = import.state.clone();
+                (Archive::Etcd(import), state)
+            }
+            Opened::Backup(reader) => {
+                let on_header = |header: &BackupHeader| (self.progress)(Progress::Loading(header));
+                let (summary, state) = format::import(reader, &mut tables, on_header)
+                    .map_err(|error| Error::decoding(name, error))?;
+                (Archive::Backup(Box::new(summary)), state)
+            }
+        };
         tables.finish(&mut state).map_err(Error::data_dir)?;
+
         let mut replayed = None;
         let mut samples = Vec::new();
         if let Some(plan) = plan {
@@ -144,7 +160,7 @@ impl Loader<'_> {
 /// A state whose tables are in the new data directory.
 pub struct Loaded {
     pub archive: Archive,
-    /// For a generation.
+    /// The segments that were applied, if the source is a generation.
     pub replayed: Option<Replayed>,
     pub state: State,
     storage: Storage,
@@ -161,7 +177,10 @@ impl Loaded {
         self.state.current().applied().unwrap_or(first)
     }
 
-    /// The index of the restore, if it happens now.
+    /// The index at which the new cluster continues, if the restore happens now.
+    ///
+    /// # Errors
+    /// `now_unix_ms` is more than a minute before the time of the backup, or decades ahead.
     pub fn restored_index(&self, now_unix_ms: u64) -> Result<Index, WrongClock> {
         let last = Sample {
             index: self.last().index,
@@ -175,15 +194,16 @@ impl Loaded {
             // A snapshot of etcd has no date.
             Archive::Etcd(_) => last,
         };
-        clock::restored_index(
-            backup,
-            &[self.samples.as_slice(), &[last]].concat(),
-            now_unix_ms,
-        )
+        let mut others = self.samples.clone();
+        others.push(last);
+        clock::restored_index(backup, &others, now_unix_ms)
     }
 
     /// Adds the record of the restore at `index`, from [`Self::restored_index`], and calls
     /// [`archive::write_new_cluster`].
+    ///
+    /// # Errors
+    /// The log or the checkpoint cannot be written.
     pub fn write_files(
         &self,
         os: &Os,
@@ -191,7 +211,7 @@ impl Loaded {
         target: &RestoreTarget<'_>,
     ) -> Result<Identity, StartError> {
         let mut state = self.state.clone();
-        // A term never decreases.
+        // The new cluster keeps the term of the old one, because terms never decrease.
         let at = Position {
             term: self.last().term,
             index,

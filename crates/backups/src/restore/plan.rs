@@ -20,6 +20,7 @@ pub enum Target {
 }
 
 impl Target {
+    /// Whether the full backup of `generation` is already past this target.
     fn is_before(self, generation: &GenerationName) -> bool {
         match self {
             Self::Latest => false,
@@ -49,11 +50,12 @@ pub(super) struct Plan {
     /// Whether a later generation is on another timeline, so that entries may be missing after the
     /// last segment.
     pub(super) is_superseded: bool,
-    /// One for each generation in the folder.
+    /// The index and the time of each generation in the folder.
     pub(super) samples: Vec<Sample>,
 }
 
 impl Plan {
+    /// Chooses the newest generation that has a good full backup and may reach `target`. Returns
     /// `None` if no generation in the folder was ever complete.
     pub(super) fn choose(
         folder: &Folder,
@@ -78,6 +80,7 @@ impl Plan {
                 plan.check_other_files(catalog, report)?;
                 return Ok(Some(plan));
             }
+
             let contents = folder.contents(name)?;
             if contents.is_forked {
                 fork.get_or_insert(name);
@@ -86,6 +89,7 @@ impl Plan {
                 unusable.get_or_insert(name);
             }
         }
+
         let name = folder.location.to_string();
         let has_full = catalog
             .generations
@@ -103,7 +107,7 @@ impl Plan {
         Ok(None)
     }
 
-    /// For a full backup that the user has named.
+    /// The plan for a generation whose full backup the user has named.
     pub(super) fn of_generation(
         folder: &Folder,
         name: &GenerationName,
@@ -148,8 +152,13 @@ impl Plan {
         }
     }
 
-    /// Refuses to fall back to a timeline that was abandoned. No target accepts that, because the
-    /// same indexes have other entries there.
+    /// How far the segments continue the full backup.
+    fn reach(&self, catalog: &Catalog) -> Result<Reach, Error> {
+        reach(&self.folder, catalog, &self.base, None)
+    }
+
+    /// Refuses to fall back to a timeline that was abandoned. This holds for every target, because
+    /// the same indexes have other entries there.
     fn check_fork(&self, catalog: &Catalog, fork: Option<&GenerationName>) -> Result<(), Error> {
         let Some(fork) = fork.filter(|fork| !fork.shares_timeline(&self.base)) else {
             return Ok(());
@@ -159,7 +168,7 @@ impl Plan {
              `bitacora restore {} --to {} --data-dir DIR`), and generation {} has no good full backup",
             self.base.number,
             self.folder.describe(&self.full.path),
-            reach(&self.folder, catalog, &self.base, None)?.last,
+            self.reach(catalog)?.last,
             fork.number
         );
         Err(Error::Corrupt {
@@ -184,11 +193,12 @@ impl Plan {
                  the volumes were rolled back in between, that one has writes which were abandoned",
                 newer.number, self.base.number
             ),
-            last: reach(&self.folder, catalog, &self.base, None)?.last,
+            last: self.reach(catalog)?.last,
         })
     }
 
-    /// A restored cluster has higher indexes than its predecessor. One that has started empty has not.
+    /// Warns if the cluster of this plan was not restored from the previous cluster in the folder.
+    /// A restored cluster would have higher indexes than its predecessor.
     fn report_other_cluster(&self, catalog: &Catalog, report: &dyn Fn(&str)) -> Result<(), Error> {
         let is_earlier_cluster = |other: &&Generation| {
             other.name < self.base && other.name.cluster_id != self.base.cluster_id
@@ -209,7 +219,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Names what the restore ignores. Refuses if 0.2.0 has continued the schedule.
+    /// Reports the newer files that the restore ignores. Fails if the latest state is wanted, and
+    /// release 0.2.0 has written an hourly backup that is newer than all segments.
     fn check_other_files(&self, catalog: &Catalog, report: &dyn Fn(&str)) -> Result<(), Error> {
         if self.is_superseded {
             report(&format!(
@@ -223,11 +234,11 @@ impl Plan {
         };
         for object in catalog.others.objects.iter().filter(is_newer) {
             let name = self.folder.describe(&object.path);
-            let hourly = parse_hourly_name(object.name(), &self.base.cluster_id);
-            if let Some(index) = hourly.filter(|index| *index > self.base.index)
-                && self.target == Target::Latest
+            if self.target == Target::Latest
+                && let Some(index) = parse_hourly_name(object.name(), &self.base.cluster_id)
+                && index > self.base.index
             {
-                let Reach { last, end } = reach(&self.folder, catalog, &self.base, None)?;
+                let Reach { last, end } = self.reach(catalog)?;
                 if index > end {
                     let reason = "this backup of 0.2.0 is newer than all segments: name it to \
                                   restore it"
@@ -259,7 +270,8 @@ fn may_have(
     Ok(reach(folder, catalog, base, Some(index))?.end >= index)
 }
 
-/// Lists the chain of `base`, but no further than the index `enough`.
+/// Finds how far the segments continue `base`, by listing the generations of its chain. Stops early
+/// once it has seen the index `enough`.
 fn reach(
     folder: &Folder,
     catalog: &Catalog,
@@ -289,18 +301,19 @@ fn good_full<'a>(
     };
     let described = folder.describe(&full.path);
     report(&format!("verifying {described}"));
-    match folder.verify(full) {
-        Ok(backup)
-            if backup.header.cluster_id == name.cluster_id
-                && backup.header.index == name.index.get() =>
-        {
-            return Ok(Some(full));
+    let header = match folder.verify(full) {
+        Ok(backup) => backup.header,
+        Err(error @ Error::Corrupt { .. }) => {
+            report(&format!("skipping {error}"));
+            return Ok(None);
         }
-        Ok(_) => report(&format!(
-            "skipping {described}: its content does not match its name"
-        )),
-        Err(error @ Error::Corrupt { .. }) => report(&format!("skipping {error}")),
         Err(error) => return Err(error),
+    };
+    if header.cluster_id != name.cluster_id || header.index != name.index.get() {
+        report(&format!(
+            "skipping {described}: its content does not match its name"
+        ));
+        return Ok(None);
     }
-    Ok(None)
+    Ok(Some(full))
 }

@@ -16,11 +16,12 @@ use crate::Error;
 use crate::catalog::SegmentFile;
 use crate::format::Segment;
 
-/// So many segments are downloaded at a time, or about so many bytes.
+/// At most this many segments are downloaded at a time.
 const BATCH_SEGMENTS: usize = 16;
+/// A batch of downloads ends with the segment that reaches this size.
 const BATCH_BYTES: u64 = 4 << 20;
 
-/// What follows the full backup in a restore.
+/// The segments and entries that a restore has read after the full backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replayed {
     /// The number of the generation that has the full backup.
@@ -60,12 +61,11 @@ impl Plan {
         progress: &mut dyn FnMut(Progress<'_>),
     ) -> Result<Replayed, Error> {
         let last = self.base.index;
-        let generation = self.base.number;
         let mut replay = Replay {
             plan: self,
             replica,
             done: Replayed {
-                generation,
+                generation: self.base.number,
                 segments: 0,
                 entries: 0,
                 last,
@@ -89,6 +89,7 @@ impl Plan {
     }
 }
 
+/// A replay in progress.
 struct Replay<'a, 'b> {
     plan: &'a Plan,
     replica: Option<Replica<'b>>,
@@ -109,25 +110,26 @@ impl Replay<'_, '_> {
         self.plan.target == Target::Index(self.done.last)
     }
 
-    /// Breaks at the target.
+    /// Replays the segments of one generation, up to the first gap. Breaks at the target.
     fn add_generation(
         &mut self,
         segments: &[SegmentFile],
         progress: &mut dyn FnMut(Progress<'_>),
     ) -> Result<ControlFlow<()>, Error> {
-        self.end = segments
-            .iter()
-            .map(|file| file.name.last)
-            .fold(self.end, Index::max);
+        for file in segments {
+            self.end = self.end.max(file.name.last);
+        }
         let start = self.done.last;
         let wanted = segments.iter().filter(|file| file.name.last > start);
         for batch in batches(wanted) {
             let objects = batch.iter().map(|file| &file.object).collect_vec();
             for (file, bytes) in batch.iter().zip(self.plan.folder.read_all(&objects)) {
                 if file.name.first > self.done.last.next() {
+                    // There is a gap. The next generation may have the missing entries.
                     return Ok(ControlFlow::Continue(()));
                 }
                 if file.name.last <= self.done.last {
+                    // Overlapping segments have had all of its entries.
                     continue;
                 }
                 if self.add_segment(file, &bytes?)?.is_break() {
@@ -139,7 +141,7 @@ impl Replay<'_, '_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Breaks at the target.
+    /// Replays the new entries of a segment, or notes that it is damaged. Breaks at the target.
     fn add_segment(&mut self, file: &SegmentFile, bytes: &[u8]) -> Result<ControlFlow<()>, Error> {
         let name = self.plan.folder.describe(&file.object.path);
         let segment = match self.decode(file, &name, bytes) {
@@ -151,12 +153,10 @@ impl Replay<'_, '_> {
         };
         self.damage = None;
         self.done.segments += 1;
-        let known = self.done.last.next().get() - file.name.first.get();
-        for entry in segment
-            .entries
-            .into_iter()
-            .skip(usize::try_from(known).unwrap_or(usize::MAX))
-        {
+
+        let overlap = self.done.last.next().get() - file.name.first.get();
+        let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);
+        for entry in segment.entries.into_iter().skip(overlap) {
             if self.is_at_target() || self.add_entry(&name, entry)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
@@ -164,11 +164,10 @@ impl Replay<'_, '_> {
         if let Some(expected) = segment.header.state_hash {
             self.check_hash(&name, &expected);
         }
-        Ok(if self.is_at_target() {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        })
+        if self.is_at_target() {
+            return Ok(ControlFlow::Break(()));
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     fn decode(&self, file: &SegmentFile, name: &str, bytes: &[u8]) -> Result<Segment, Error> {
@@ -188,17 +187,10 @@ impl Replay<'_, '_> {
         Ok(segment)
     }
 
-    /// Breaks before an entry that is later than the target.
+    /// Replays the next entry. Breaks instead if the entry is later than the target.
     fn add_entry(&mut self, name: &str, entry: Bytes) -> Result<ControlFlow<()>, Error> {
         let index = self.done.last.next();
-        let decoded = decode_entry(entry).and_then(|(at, content)| {
-            if at.index == index {
-                Ok((at, content))
-            } else {
-                Err(io::Error::other("wrong index"))
-            }
-        });
-        let (at, content) = match decoded {
+        let (at, content) = match decode_entry_at(index, entry) {
             Ok(decoded) => decoded,
             Err(error) => {
                 let reason = format!("{name}: entry {index} is not valid: {error}");
@@ -206,7 +198,9 @@ impl Replay<'_, '_> {
             }
         };
         let entry_unix_ms = content.wall_unix_ms();
-        if matches!(self.plan.target, Target::Time { unix_ms } if entry_unix_ms > unix_ms) {
+        if let Target::Time { unix_ms } = self.plan.target
+            && entry_unix_ms > unix_ms
+        {
             return Ok(ControlFlow::Break(()));
         }
         if let Some(replica) = &mut self.replica {
@@ -218,6 +212,7 @@ impl Replay<'_, '_> {
         Ok(ControlFlow::Continue(()))
     }
 
+    /// Compares the state with the hash in the segment `name`, and notes the result.
     fn check_hash(&mut self, name: &str, expected: &str) {
         let Some(replica) = &self.replica else { return };
         if replica.state.current().hash().to_string() == expected {
@@ -237,7 +232,7 @@ impl Replay<'_, '_> {
         Err(self.incomplete(reason, self.checked))
     }
 
-    /// After the last segment.
+    /// Decides, after the last segment, whether the replay has got far enough.
     fn finish(self) -> Result<Replayed, Error> {
         let last = self.result()?.last;
         let target = self.plan.target;
@@ -245,8 +240,11 @@ impl Replay<'_, '_> {
             return Ok(self.done);
         }
         if last < self.end {
-            let missing = || format!("the segment with index {} is missing", last.next());
-            return Err(self.incomplete(self.damage.clone().unwrap_or_else(missing), last));
+            let reason = match &self.damage {
+                Some(damage) => damage.clone(),
+                None => format!("the segment with index {} is missing", last.next()),
+            };
+            return Err(self.incomplete(reason, last));
         }
         match target {
             Target::Latest => Ok(self.done),
@@ -266,15 +264,29 @@ impl Replay<'_, '_> {
     }
 }
 
+/// Decodes an entry, which must have this index.
+fn decode_entry_at(index: Index, entry: Bytes) -> io::Result<(Position, EntryContent)> {
+    let (at, content) = decode_entry(entry)?;
+    if at.index != index {
+        return Err(io::Error::other("wrong index"));
+    }
+    Ok((at, content))
+}
+
+/// Groups segments into batches that are downloaded together.
 fn batches<'a>(
-    files: impl Iterator<Item = &'a SegmentFile>,
+    mut files: impl Iterator<Item = &'a SegmentFile>,
 ) -> impl Iterator<Item = Vec<&'a SegmentFile>> {
-    files.batching(|rest| {
+    std::iter::from_fn(move || {
+        let mut batch = Vec::new();
         let mut bytes = 0;
-        let batch = rest.take(BATCH_SEGMENTS).take_while_inclusive(|file| {
+        while batch.len() < BATCH_SEGMENTS
+            && bytes < BATCH_BYTES
+            && let Some(file) = files.next()
+        {
             bytes += file.object.size_bytes;
-            bytes < BATCH_BYTES
-        });
-        Some(batch.collect_vec()).filter(|batch| !batch.is_empty())
+            batch.push(file);
+        }
+        (!batch.is_empty()).then_some(batch)
     })
 }

@@ -36,19 +36,22 @@ pub struct Source {
     pub(super) plan: Option<Plan>,
 }
 
+/// The result of [`Source::identify`].
 pub(super) enum Opened {
-    /// Its bytes, from the first one on.
+    /// A backup that is still to be read, from its first byte on.
     Backup(Box<dyn Read>),
+    /// A snapshot of etcd, which is imported already.
     Etcd(Box<etcd::Import>),
 }
 
 impl Source {
-    /// Opens a file, stdin, or what a folder has for `target`. `report` gets a sentence for each file
-    /// of the folder that is tried or skipped.
+    /// Opens a file, stdin, or what a folder has for `target`. `report` gets a sentence for each
+    /// file of the folder that is tried or skipped.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if a folder has files, but no good backup. A backup that may be the newest is
-    /// never skipped for [`Error::Io`], or because a newer release has written it.
+    /// For a folder, those of [`Self::open_folder`]. For a file, [`Error::Io`] if it cannot be
+    /// opened, [`Error::Empty`] if an object or a generation is missing, and [`Error::Unsupported`]
+    /// if the file cannot be restored to `target`.
     pub fn open(
         location: &Location,
         target: Target,
@@ -57,24 +60,29 @@ impl Source {
         report: &dyn Fn(&str),
     ) -> Result<Self, Error> {
         let is_local_file = matches!(location, Location::Local(path) if !path.is_dir());
-        if !is_local_file {
-            // The listing is first: credentials for a folder may not read an object of its name.
-            let folder = Folder::open(location, os, stop)?;
-            let listing = folder.list();
-            let has_entries = listing.as_ref().is_ok_and(|listing| !listing.is_empty());
-            if has_entries || matches!(location, Location::Local(_)) {
-                return Self::open_folder(&folder, listing?, target, report);
-            }
-            match is_object(location, os, stop) {
-                Ok(true) => {}
-                Ok(false) => return Self::open_folder(&folder, listing?, target, report),
-                // The response to a listing has a body that says what is wrong.
-                Err(error) => return Err(listing.err().unwrap_or(error)),
-            }
+        if is_local_file {
+            return Self::open_named(location, target, os, stop, report);
         }
-        Self::open_named(location, target, os, stop, report)
+
+        // A URL may name a folder or an object. The listing is tried first, because credentials for
+        // a folder may not be allowed to read an object of the same name.
+        let folder = Folder::open(location, os, stop)?;
+        let listing = folder.list();
+        let has_entries = listing.as_ref().is_ok_and(|listing| !listing.is_empty());
+        if has_entries || matches!(location, Location::Local(_)) {
+            return Self::open_folder(&folder, listing?, target, report);
+        }
+        match is_object(location, os, stop) {
+            Ok(true) => Self::open_named(location, target, os, stop, report),
+            Ok(false) => Self::open_folder(&folder, listing?, target, report),
+            // The error of the listing is preferred: its response has a body that says what is
+            // wrong.
+            Err(error) => Err(listing.err().unwrap_or(error)),
+        }
     }
 
+    /// Opens the file that `location` names. Its segments are used only if `target` is an index or
+    /// a time.
     fn open_named(
         location: &Location,
         target: Target,
@@ -82,38 +90,38 @@ impl Source {
         stop: &StopToken,
         report: &dyn Fn(&str),
     ) -> Result<Self, Error> {
-        let generation = location
-            .split()
-            .and_then(|(parent, name)| Some((parent, GenerationName::of_full(name)?)));
-        match (generation, target) {
-            (None, Target::Latest) => {}
-            (Some(_), Target::Latest) => {
-                report("this file is used without its segments. For them, name its folder");
-            }
-            (Some((parent, name)), _) => {
+        if let Some((parent, file_name)) = location.split()
+            && let Some(generation) = GenerationName::of_full(file_name)
+        {
+            if target != Target::Latest {
                 let folder = Folder::open(&parent, os, stop)?;
-                return Self::open_plan(Plan::of_generation(&folder, &name, target)?);
+                return Self::open_plan(Plan::of_generation(&folder, &generation, target)?);
             }
-            (None, _) => return Err(no_segments(location)),
+            report("this file is used without its segments. For them, name its folder");
+        } else if target != Target::Latest {
+            return Err(no_segments(location));
         }
-        match (location, location.split()) {
-            _ if location.is_stdio() => Ok(Self::new(
-                "stdin".to_owned(),
-                None,
-                Box::new(io::stdin().lock()),
-            )),
-            (Location::Local(path), _) => {
+
+        if location.is_stdio() {
+            let stdin = Box::new(io::stdin().lock());
+            return Ok(Self::new("stdin".to_owned(), None, stdin));
+        }
+        match location {
+            Location::Local(path) => {
                 Self::open_file(path).map_err(|error| Error::io("read", location, error))
             }
-            (Location::Remote { .. }, split) => {
-                let missing = || Error::Empty {
-                    name: location.to_string(),
-                };
-                let (parent, name) = split.ok_or_else(missing)?;
-                let folder = Folder::open(&parent, os, stop)?;
-                Self::open_object(&folder, &folder.find(name)?.ok_or_else(missing)?)
-            }
+            Location::Remote { .. } => Self::open_remote(location, os, stop),
         }
+    }
+
+    fn open_remote(location: &Location, os: &Os, stop: &StopToken) -> Result<Self, Error> {
+        let missing = || Error::Empty {
+            name: location.to_string(),
+        };
+        let (parent, name) = location.split().ok_or_else(missing)?;
+        let folder = Folder::open(&parent, os, stop)?;
+        let object = folder.find(name)?.ok_or_else(missing)?;
+        Self::open_object(&folder, &object)
     }
 
     fn new(name: String, length: Option<u64>, reader: Box<dyn Read>) -> Self {
@@ -129,24 +137,20 @@ impl Source {
     fn open_file(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
-        let length = metadata.is_file().then_some(metadata.len());
-        let source = Self::new(
-            path.display().to_string(),
-            length,
-            Box::new(file.try_clone()?),
-        );
+        let is_regular = metadata.is_file();
         Ok(Self {
-            file: metadata.is_file().then_some(file),
-            ..source
+            name: path.display().to_string(),
+            length: is_regular.then_some(metadata.len()),
+            reader: Box::new(file.try_clone()?),
+            file: is_regular.then_some(file),
+            plan: None,
         })
     }
 
     fn open_object(folder: &Folder, object: &Object) -> Result<Self, Error> {
-        Ok(Self::new(
-            folder.describe(&object.path),
-            Some(object.size_bytes),
-            folder.read(object)?,
-        ))
+        let name = folder.describe(&object.path);
+        let reader = folder.read(object)?;
+        Ok(Self::new(name, Some(object.size_bytes), reader))
     }
 
     fn open_plan(plan: Plan) -> Result<Self, Error> {
@@ -158,6 +162,15 @@ impl Source {
     }
 
     /// Like [`Self::open`], for a folder that was listed already.
+    ///
+    /// # Errors
+    /// - [`Error::Empty`] if the listing is empty.
+    /// - [`Error::Corrupt`] if the folder has files, but no good backup, or only one of a timeline
+    ///   that was abandoned.
+    /// - [`Error::Incomplete`] if the good backup would lose entries that were saved later.
+    /// - [`Error::Unsupported`] if no generation has `target`.
+    /// - [`Error::Io`] or [`Error::Unsupported`] if a backup that may be the newest is unreadable,
+    ///   or is from a newer release. Such a backup is never skipped.
     pub fn open_folder(
         folder: &Folder,
         listing: Listing,
@@ -170,40 +183,26 @@ impl Source {
             });
         }
         let catalog = Catalog::from(listing);
-        let may_be_newest = |link: &&String| {
-            catalog.generations.is_empty()
-                || GenerationName::of_full(link)
-                    .or_else(|| GenerationName::of_folder(link))
-                    .is_some()
-        };
-        if let Some(link) = catalog.others.broken_links.iter().find(may_be_newest) {
-            let why = "this link has no target, and may name the newest backup. Mount its volume, \
-                       remove the link, or name a backup";
-            return Err(Error::io(
-                "read",
-                folder.describe(link),
-                io::Error::other(why),
-            ));
-        }
+        check_broken_links(folder, &catalog)?;
         for name in &catalog.others.folders {
             report(&format!(
                 "skipping the folder {}; name it to use it",
                 folder.describe(name)
             ));
         }
+
         if let Some(plan) = Plan::choose(folder, &catalog, target, report)? {
             return Self::open_plan(plan);
         }
         if target != Target::Latest {
             return Err(no_segments(&folder.location));
         }
-        Self::open_object(
-            folder,
-            newest_single_backup(folder, &catalog.others.objects, report)?,
-        )
+        let newest = newest_single_backup(folder, &catalog.others.objects, report)?;
+        Self::open_object(folder, newest)
     }
 
-    /// Imports a snapshot of etcd. One that cannot seek is first copied to `temp_dir`.
+    /// Tells a backup from a snapshot of etcd by its first bytes. A snapshot is imported at once.
+    /// That needs to seek, so a snapshot that is not a regular file is first copied to `temp_dir`.
     pub(super) fn identify(
         self,
         hash_check: HashCheck,
@@ -217,34 +216,63 @@ impl Source {
             ..
         } = self;
         let mut start = Vec::new();
-        let read = reader
+        reader
             .by_ref()
             .take(etcd::SIGNATURE_BYTES as u64)
-            .read_to_end(&mut start);
-        read.map_err(|error| Error::io("read", &name, error))?;
+            .read_to_end(&mut start)
+            .map_err(|error| Error::io("read", &name, error))?;
         let is_etcd = etcd::has_signature(&start);
         let reader = Cursor::new(start).chain(reader);
         if !is_etcd {
             return Ok(Opened::Backup(Box::new(reader)));
         }
-        let file = file.map_or_else(|| copy_to_temp_file(reader, temp_dir), Ok);
-        let file = file.map_err(|it| Error::io("copy the snapshot to", temp_dir.display(), it))?;
+
+        let file = match file {
+            Some(file) => {
+                drop(reader);
+                file
+            }
+            None => copy_to_temp_file(reader, temp_dir)
+                .map_err(|error| Error::io("copy the snapshot to", temp_dir.display(), error))?,
+        };
         let imported = match hash_check {
             HashCheck::Required => etcd::import(file, values),
             HashCheck::Skipped => etcd::import_unverified(file, values),
         };
-        imported.map(Box::new).map(Opened::Etcd).map_err(|error| {
-            let reason = error.to_string();
-            match error {
-                etcd::Error::Read(error) => Error::io("read", name, error),
-                etcd::Error::Store(error) => Error::data_dir(error),
-                etcd::Error::Corrupt(_) | etcd::Error::NoHash => Error::Corrupt { name, reason },
-                etcd::Error::Unsupported { .. } => Error::Unsupported { name, reason },
-            }
-        })
+        let import = imported.map_err(|error| etcd_error(name, error))?;
+        Ok(Opened::Etcd(Box::new(import)))
     }
 }
 
+/// Classifies an error from importing the snapshot `name`.
+fn etcd_error(name: String, error: etcd::Error) -> Error {
+    let reason = error.to_string();
+    match error {
+        etcd::Error::Read(error) => Error::io("read", name, error),
+        etcd::Error::Store(error) => Error::data_dir(error),
+        etcd::Error::Corrupt(_) | etcd::Error::NoHash => Error::Corrupt { name, reason },
+        etcd::Error::Unsupported { .. } => Error::Unsupported { name, reason },
+    }
+}
+
+/// Fails if a symbolic link without a target may stand for the newest backup.
+fn check_broken_links(folder: &Folder, catalog: &Catalog) -> Result<(), Error> {
+    for link in &catalog.others.broken_links {
+        let names_generation =
+            GenerationName::of_full(link).is_some() || GenerationName::of_folder(link).is_some();
+        // Other files count only in a folder without generations.
+        if names_generation || catalog.generations.is_empty() {
+            let error = io::Error::other(
+                "this link has no target, and may name the newest backup. Mount its volume, \
+                 remove the link, or name a backup",
+            );
+            return Err(Error::io("read", folder.describe(link), error));
+        }
+    }
+    Ok(())
+}
+
+/// Whether `location` names a file that exists.
 fn is_object(location: &Location, os: &Os, stop: &StopToken) -> Result<bool, Error> {
     let Some((parent, name)) = location.split() else {
         return Ok(false);
@@ -263,9 +291,11 @@ fn no_segments(location: &Location) -> Error {
 
 fn copy_to_temp_file(mut reader: impl Read, dir: &Path) -> io::Result<File> {
     let mut copy = tempfile::tempfile_in(dir)?;
-    io::copy(&mut reader, &mut copy).map(|_| copy)
+    io::copy(&mut reader, &mut copy)?;
+    Ok(copy)
 }
 
+/// A backup whose header is intact. The rest of it is not verified yet.
 struct Candidate<'a> {
     object: &'a Object,
     header: BackupHeader,
@@ -290,7 +320,8 @@ fn newest_single_backup<'a>(
     sort_newest_first(&mut candidates, report);
     let good = first_good(folder, &candidates, report)?;
     for (object, error) in unreadable {
-        // A lifecycle rule may have archived it.
+        // An unreadable file is skipped only if it is older than the good one, as when a lifecycle
+        // rule has archived it.
         if good.is_none_or(|good| object.modified_unix_ms >= good.modified_unix_ms) {
             return Err(error);
         }
@@ -327,11 +358,8 @@ fn sort_newest_first(candidates: &mut [Candidate<'_>], report: &dyn Fn(&str)) {
         *last = header.created_unix_ms.max(*last);
     }
     candidates.sort_by_key(|Candidate { header, .. }| {
-        Reverse((
-            last_unix_ms.get(&header.cluster_id),
-            header.term,
-            header.index,
-        ))
+        let cluster_unix_ms = last_unix_ms.get(&header.cluster_id);
+        Reverse((cluster_unix_ms, header.term, header.index))
     });
     if last_unix_ms.len() > 1 {
         report("the folder has backups of several clusters. The newest of each, in order:");

@@ -1,7 +1,7 @@
 //! Continuous backup: the leader uploads its committed entries, and now and then a full backup.
 //!
-//! Each node checks the folder when it starts, so that a mistake shows before it leads. All calls to
-//! the folder run on other threads, and nothing else waits for them.
+//! Each node checks the folder when it starts, so that a mistake shows before it leads. All calls
+//! to the folder run on other threads, and nothing else waits for them.
 
 pub(crate) mod prune;
 mod survey;
@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_config::{Config, Location};
+use bitacora_consensus::raft::Raft;
 use bitacora_consensus::{Consensus, Role};
 use bitacora_os::{Os, lock};
 use bitacora_state::StateView;
@@ -30,10 +31,13 @@ use crate::{Error, Folder};
 /// What to do if a backup that was just taken is not valid.
 pub const CORRUPT_BACKUP_ADVICE: &str = "The memory or the disk of this node may be faulty: take a \
                                          backup from another node, and run bitacora doctor";
-/// A leader that stops has this time for its last entries.
+/// How long a leader that stops waits for the upload of its last entries.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the lag is measured.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
-/// Beside its reserve, a node needs room for this many files of its log.
+/// Backups in a directory leave free this multiple of the space that a node needs to accept writes.
+const RESERVE_FACTOR: u64 = 2;
+/// In addition to that, they leave room for this many files of the log.
 const RESERVED_LOG_SEGMENTS: u64 = 4;
 
 /// The state of the schedule on this node.
@@ -49,17 +53,18 @@ pub struct BackupStatus {
     pub lag: Option<Duration>,
 }
 
-/// What the leader knows about a restore.
+/// How far a restore would get, as far as the leader knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Saved {
-    /// It has not listed the folder since it has begun to lead, at this time.
-    Unknown {
-        since_unix_ms: u64,
-    },
+    /// The node has led since this time, and has not listed the folder yet.
+    Unknown { since_unix_ms: u64 },
+    /// The folder has no verified full backup from which a restore of this cluster would begin.
     Nothing,
+    /// A restore would reach at least this index.
     Upto(Index),
 }
 
+/// The results of the background tasks, for [`Schedule::status`] and the last upload.
 #[derive(Default)]
 struct Shared {
     error: Option<String>,
@@ -67,14 +72,16 @@ struct Shared {
     /// `None` unless this node leads.
     saved: Option<Saved>,
     lag: Option<Duration>,
-    /// Where the segments have ended when this node has last led. A node that stops has no time to
-    /// download the last one again.
+    /// Where the segments ended when this node last led. It is remembered because a node that stops
+    /// has no time to download the last segment again.
     tip: Option<Tip>,
 }
 
 /// The backups of one node. Clones share state.
 #[derive(Clone)]
-pub struct Schedule(Arc<Inner>);
+pub struct Schedule {
+    inner: Arc<Inner>,
+}
 
 struct Inner {
     dir: Location,
@@ -115,7 +122,7 @@ impl Schedule {
         tasks: &Tasks,
         metrics: &Arc<Metrics>,
     ) -> Option<Self> {
-        let schedule = Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             dir: config.backups.dir.clone()?,
             interval: config.backups.interval,
             kept: usize::try_from(config.backups.kept).unwrap_or(usize::MAX),
@@ -126,7 +133,8 @@ impl Schedule {
             tasks: tasks.clone(),
             metrics: metrics.clone(),
             shared: Mutex::default(),
-        }));
+        });
+        let schedule = Self { inner };
         metrics
             .state
             .backup_interval
@@ -137,7 +145,7 @@ impl Schedule {
     }
 
     pub fn status(&self) -> BackupStatus {
-        let shared = lock(&self.0.shared);
+        let shared = lock(&self.inner.shared);
         let saved = match shared.saved {
             Some(Saved::Upto(index)) => Some(index),
             Some(Saved::Unknown { .. } | Saved::Nothing) | None => None,
@@ -150,10 +158,10 @@ impl Schedule {
         }
     }
 
-    /// For a node that stops, and has led: uploads the applied entries that the folder lacks. The other
-    /// nodes may be stopping too.
+    /// Uploads the applied entries that the folder lacks. A node that has led calls this when it
+    /// stops, because the other nodes may be stopping too. A failure is only logged.
     pub async fn save_last_entries(&self) {
-        // The tasks of the node have been told to stop already.
+        // The upload needs its own tasks, because those of the node have been told to stop already.
         let tasks = Tasks::new();
         let stop = tasks.stop_token();
         let schedule = self.clone();
@@ -169,18 +177,21 @@ impl Schedule {
 
     fn append_once(&self, stop: &StopToken) -> Result<(), Error> {
         let folder = self.open_folder(stop)?;
-        let survey = Survey::take(&folder, &self.0.cluster_id, self.now_unix_ms())?;
-        let raft = &self.0.consensus.raft;
-        let cluster_id = self.0.cluster_id.clone();
-        let known = lock(&self.0.shared).tip.clone();
-        // Its view may lack entries in the folder. Then the continuity is not proved, and nothing happens.
+        let survey = Survey::take(&folder, &self.inner.cluster_id, self.now_unix_ms())?;
+        let raft = self.raft();
+        let cluster_id = self.inner.cluster_id.clone();
+        let known = lock(&self.inner.shared).tip.clone();
+        // This node may not have applied all entries that the folder has. Then the writer cannot
+        // prove the continuity, and uploads nothing.
         let mut writer = Writer::new(folder, raft.clone(), cluster_id, survey, known.as_ref());
-        self.end_of(&raft.view())
-            .map_or(Ok(()), |end| writer.append(end))
+        match self.end_of(&raft.view()) {
+            Some(end) => writer.append(end),
+            None => Ok(()),
+        }
     }
 
     fn log_unsaved(&self, error: &dyn Display) {
-        tracing::warn!(event = "backup_failed", dir = %self.0.dir, %error, "the last entries may not be saved");
+        tracing::warn!(event = "backup_failed", dir = %self.inner.dir, %error, "the last entries may not be saved");
     }
 
     fn open_folder(&self, stop: &StopToken) -> Result<Folder, Error> {
@@ -190,56 +201,65 @@ impl Schedule {
             consensus,
             log_segment_bytes,
             ..
-        } = &*self.0;
-        let reserve_bytes = consensus.disks.local_space().enough.saturating_mul(2);
+        } = &*self.inner;
+        let needed_bytes = consensus.disks.local_space().enough;
+        let reserve_bytes = needed_bytes.saturating_mul(RESERVE_FACTOR);
         let log_bytes = log_segment_bytes.saturating_mul(RESERVED_LOG_SEGMENTS);
         Folder::create(dir, os, stop, reserve_bytes.saturating_add(log_bytes))
     }
 
+    /// The last entry that `view` has applied, if there is one.
     fn end_of(&self, view: &StateView) -> Option<End> {
-        let is_suspect = self.0.consensus.raft.divergence().is_suspect();
+        let is_suspect = self.raft().divergence().is_suspect();
         Some(End {
             position: view.applied()?,
             hash: (!is_suspect).then(|| view.hash()),
         })
     }
 
+    fn raft(&self) -> &Raft {
+        &self.inner.consensus.raft
+    }
+
     fn leads(&self) -> bool {
-        self.0.consensus.raft.status().role == Role::Leader
+        self.raft().status().role == Role::Leader
     }
 
     fn now_unix_ms(&self) -> u64 {
-        self.0.os.clock.wall_unix_ms()
+        self.inner.os.clock.wall_unix_ms()
     }
 
-    /// Has a task of its own, because the lag matters most while an upload hangs.
+    /// Publishes the lag regularly. This is a separate task, because the lag matters most while an
+    /// upload hangs.
     async fn measure_lag(self) -> Result<(), Infallible> {
-        let stop = self.0.tasks.stop_token();
-        // The time of the oldest unsaved entry. Finding it may read a table.
-        let mut known: Option<(Saved, u64)> = None;
+        let stop = self.inner.tasks.stop_token();
+        // Finding the time of the oldest unsaved entry may read a table, so the time is kept until
+        // `saved` changes.
+        let mut oldest_unsaved_unix_ms = None;
+        let mut previous_saved = None;
         while stop.sleep(LAG_INTERVAL).await {
             let saved = if self.leads() {
-                lock(&self.0.shared).saved
+                lock(&self.inner.shared).saved
             } else {
                 None
             };
-            if known.map(|(saved, _)| saved) != saved {
-                known = None;
+            if saved != previous_saved {
+                previous_saved = saved;
+                oldest_unsaved_unix_ms = None;
             }
-            if let (Some(saved), None) = (saved, known) {
-                known = self
-                    .oldest_unsaved_unix_ms(saved)
-                    .await
-                    .map(|unix_ms| (saved, unix_ms));
+            if oldest_unsaved_unix_ms.is_none()
+                && let Some(saved) = saved
+            {
+                oldest_unsaved_unix_ms = self.oldest_unsaved_unix_ms(saved).await;
             }
-            self.publish_lag(saved, known.map(|(_, unix_ms)| unix_ms));
+            self.publish_lag(saved, oldest_unsaved_unix_ms);
         }
         Ok(())
     }
 
-    /// `None` if all entries are saved.
+    /// The time of the oldest entry that a restore would lack. `None` if all entries are saved.
     async fn oldest_unsaved_unix_ms(&self, saved: Saved) -> Option<u64> {
-        let view = self.0.consensus.raft.view().blocking();
+        let view = self.raft().view().blocking();
         let next = match saved {
             Saved::Unknown { since_unix_ms } => return Some(since_unix_ms),
             Saved::Nothing => Index::default(),
@@ -248,28 +268,30 @@ impl Schedule {
         if next >= view.next_index() {
             return None;
         }
-        // The record may be removed or damaged. Then the history begins at about its time.
         let find = move || {
-            view.record_unix_ms(next)
-                .ok()
-                .flatten()
-                .or(view.history_start_unix_ms())
+            // The record may be removed or damaged. Then the history begins at about its time.
+            let record_unix_ms = view.record_unix_ms(next).ok().flatten();
+            record_unix_ms.or(view.history_start_unix_ms())
         };
-        let found = self.0.tasks.spawn_blocking("backup-lag", find).await;
-        Some(found.ok().flatten().unwrap_or_else(|| self.now_unix_ms()))
+        match self.inner.tasks.spawn_blocking("backup-lag", find).await {
+            Ok(Some(unix_ms)) => Some(unix_ms),
+            // Without a time from the history, the lag counts from now.
+            Ok(None) | Err(_) => Some(self.now_unix_ms()),
+        }
     }
 
     fn publish_lag(&self, saved: Option<Saved>, oldest_unsaved_unix_ms: Option<u64>) {
         let now = self.now_unix_ms();
         let complete_unix_ms = oldest_unsaved_unix_ms.unwrap_or(now).min(now);
         let lag = Duration::from_millis(now - complete_unix_ms);
-        let metrics = &self.0.metrics.state;
+        let metrics = &self.inner.metrics.state;
         metrics.backup_lag.set(lag.as_secs());
         if let Some(Saved::Upto(_)) = saved
-            && !self.0.consensus.raft.divergence().is_suspect()
+            && !self.raft().divergence().is_suspect()
         {
             metrics.backup_timestamp.set_unix_ms(complete_unix_ms);
         }
-        lock(&self.0.shared).lag = saved.map(|_| lag);
+        let leads = saved.is_some();
+        lock(&self.inner.shared).lag = leads.then_some(lag);
     }
 }

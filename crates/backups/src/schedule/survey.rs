@@ -14,6 +14,7 @@ pub(super) const DAY_MS: u64 = 86_400_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Tip {
     pub(super) generation: GenerationName,
+    /// The highest index in its segments.
     pub(super) last: Index,
     /// Whether the generation has [`Marker::Forked`](crate::catalog::Marker::Forked).
     pub(super) is_forked: bool,
@@ -34,36 +35,31 @@ pub(super) struct Base {
 pub(super) struct Survey {
     /// The highest generation of any cluster.
     pub(super) highest: Option<GenerationName>,
-    /// With the segment that ends there.
+    /// The tip, and the segment that ends there.
     pub(super) tip: Option<(Tip, Object)>,
     /// `None` if a restore would get nothing of this cluster.
     pub(super) base: Option<Base>,
-    /// The id of another cluster that has lately written between or after the generations of this one.
+    /// The id of another cluster that seems to use the same folder: see [`other_writer`].
     pub(super) other_writer: Option<String>,
 }
 
+/// A generation of this cluster, with the listing of its subfolder.
+struct OwnGeneration<'a> {
+    name: &'a GenerationName,
+    full: Option<&'a Object>,
+    contents: Contents,
+}
+
 impl Survey {
-    /// Reads listings, and the header of one full backup.
+    /// Lists the folder and the newest generations of this cluster, and reads the header of one
+    /// full backup.
     pub(super) fn take(folder: &Folder, cluster_id: &str, now_unix_ms: u64) -> Result<Self, Error> {
         let catalog = folder.catalog()?;
         let own = own_generations(folder, &catalog, cluster_id)?;
-        // A generation without its empty first segment was never claimed.
-        let tip = own.iter().find_map(|(generation, contents)| {
-            let SegmentFile { name, object } = contents.last_segment()?;
-            let generation = generation.name.clone();
-            let tip = Tip {
-                generation,
-                last: name.last,
-                is_forked: contents.is_forked,
-            };
-            Some((tip, object.clone()))
-        });
+        let highest = catalog.generations.last();
         Ok(Self {
-            highest: catalog
-                .generations
-                .last()
-                .map(|generation| generation.name.clone()),
-            tip,
+            highest: highest.map(|generation| generation.name.clone()),
+            tip: find_tip(&own),
             base: find_base(folder, &catalog, &own),
             other_writer: other_writer(&catalog, cluster_id, now_unix_ms),
         })
@@ -75,13 +71,17 @@ fn own_generations<'a>(
     folder: &Folder,
     catalog: &'a Catalog,
     cluster_id: &str,
-) -> Result<Vec<(&'a Generation, Contents)>, Error> {
+) -> Result<Vec<OwnGeneration<'a>>, Error> {
     let mut own = Vec::new();
     let newest_first = catalog.generations.iter().rev();
     for generation in newest_first.filter(|generation| generation.name.cluster_id == cluster_id) {
         let contents = folder.contents(&generation.name)?;
         let is_complete = contents.is_verified && generation.full.is_some();
-        own.push((generation, contents));
+        own.push(OwnGeneration {
+            name: &generation.name,
+            full: generation.full.as_ref(),
+            contents,
+        });
         if is_complete {
             break;
         }
@@ -89,20 +89,45 @@ fn own_generations<'a>(
     Ok(own)
 }
 
-/// Follows the choice of a restore, but trusts only a verified full backup.
-fn find_base(folder: &Folder, catalog: &Catalog, own: &[(&Generation, Contents)]) -> Option<Base> {
-    let (Generation { name, full }, _) = own.last().filter(|(_, contents)| contents.is_verified)?;
-    let full = full.as_ref()?;
+/// The end of the highest generation that was claimed, and the segment that ends there.
+fn find_tip(own: &[OwnGeneration<'_>]) -> Option<(Tip, Object)> {
+    for generation in own {
+        // A generation without its empty first segment was never claimed.
+        let Some(SegmentFile { name, object }) = generation.contents.last_segment() else {
+            continue;
+        };
+        let tip = Tip {
+            generation: generation.name.clone(),
+            last: name.last,
+            is_forked: generation.contents.is_forked,
+        };
+        return Some((tip, object.clone()));
+    }
+    None
+}
+
+/// Finds the full backup from which a restore would begin. Unlike a restore, it trusts only one
+/// that is marked as verified.
+fn find_base(folder: &Folder, catalog: &Catalog, own: &[OwnGeneration<'_>]) -> Option<Base> {
+    let candidate = own.last()?;
+    let name = candidate.name;
+    let full = candidate.full?;
+    if !candidate.contents.is_verified {
+        return None;
+    }
+
     let is_foreign_and_newer = |other: &Generation| {
         other.name > *name && other.name.cluster_id != name.cluster_id && other.full.is_some()
     };
-    let replaces_timeline = |(other, contents): &(&Generation, Contents)| {
-        !other.name.shares_timeline(name)
-            && (contents.is_verified || contents.is_forked || contents.is_after_damage)
+    let replaces_timeline = |other: &OwnGeneration<'_>| {
+        let contents = &other.contents;
+        let has_marker = contents.is_verified || contents.is_forked || contents.is_after_damage;
+        has_marker && !other.name.shares_timeline(name)
     };
     if catalog.generations.iter().any(is_foreign_and_newer) || own.iter().any(replaces_timeline) {
         return None;
     }
+
     let header = folder.read_header(full).inspect_err(log_unreadable).ok()?;
     let mut base = Base {
         name: name.clone(),
@@ -111,17 +136,17 @@ fn find_base(folder: &Folder, catalog: &Catalog, own: &[(&Generation, Contents)]
         segment_bytes: 0,
         reach: Reach::new(name),
     };
-    for (_, contents) in own
-        .iter()
-        .rev()
-        .filter(|(other, _)| other.name.shares_timeline(name))
-    {
-        base.reach.extend(contents);
-        base.segment_bytes += contents.segment_bytes();
+    for generation in own.iter().rev() {
+        if generation.name.shares_timeline(name) {
+            base.reach.extend(&generation.contents);
+            base.segment_bytes += generation.contents.segment_bytes();
+        }
     }
     Some(base)
 }
 
+/// The id of another cluster that has begun a generation within a day of now, and after the first
+/// generation of this cluster.
 fn other_writer(catalog: &Catalog, cluster_id: &str, now_unix_ms: u64) -> Option<String> {
     let names = catalog
         .generations
@@ -134,12 +159,15 @@ fn other_writer(catalog: &Catalog, cluster_id: &str, now_unix_ms: u64) -> Option
     other.map(|name| name.cluster_id.clone())
 }
 
-/// `None` if it is damaged or unreadable, for example because a lifecycle rule has archived it. The
-/// client of a bucket has retried already, and a permanent error must not stop the backups.
+/// Reads and checks a segment, and returns its header.
+///
+/// Returns `None` if the segment is damaged or unreadable, for example because a lifecycle rule has
+/// archived it. The error is only logged: the client of a bucket has retried already, and a
+/// permanent error must not stop the backups.
 pub(super) fn verify_segment(folder: &Folder, object: &Object) -> Option<SegmentHeader> {
     let header = folder.read(object).and_then(|reader| {
-        let header = Segment::verify(BufReader::new(reader));
-        header.map_err(|error| Error::decoding(folder.describe(&object.path), error))
+        Segment::verify(BufReader::new(reader))
+            .map_err(|error| Error::decoding(folder.describe(&object.path), error))
     });
     header.inspect_err(log_unreadable).ok()
 }

@@ -21,14 +21,18 @@ use crate::{Backup, Content, Error, Folder};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after the leadership could not be confirmed.
 const CONFIRM_PAUSE: Duration = Duration::from_secs(1);
-/// So many bytes of entries are uploaded before the interval ends, because the log does not wait.
+/// If this many bytes of entries are unsaved, they are uploaded before the interval ends, because
+/// the log is purged without regard to the backups.
 const BACKLOG_BYTES: u64 = 8 << 20;
-/// The folder is listed again after so many intervals, or after an hour.
+/// The folder is listed again after this many intervals, or after [`SURVEY_PAUSE_MAX`].
 const INTERVALS_PER_SURVEY: u32 = 30;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_hours(1);
-/// The longest pause after a failed upload, and the first one after a full backup.
+/// The pause after a failed upload, and the first pause between full backups, unless the interval
+/// is shorter.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The longest pause between full backups that are due.
 const FULL_PAUSE_MAX: Duration = Duration::from_hours(1);
 /// The pause after a failed check of the folder, and between two log lines about failures.
 const REPORT_PAUSE: Duration = Duration::from_mins(1);
@@ -53,7 +57,8 @@ impl Backoff {
         Instant::now() >= self.ends
     }
 
-    /// A full backup begins. The pause doubles, unless none was needed for as long as the last one.
+    /// Called when a full backup begins. Doubles the pause, or resets it if no full backup was
+    /// needed for the length of another pause after the last pause had ended.
     fn on_start(&mut self) {
         let was_quiet = self.ends.elapsed() >= self.pause;
         self.pause = if was_quiet {
@@ -63,18 +68,20 @@ impl Backoff {
         };
     }
 
+    /// Starts the pause.
     fn on_end(&mut self) {
         self.ends = Instant::now() + self.pause;
     }
 }
 
-/// The time for which this node leads in one term.
+/// The state of the schedule while this node leads in one term.
 struct Tenure {
     term: Term,
     /// `None` before the first survey.
     writer: Option<Writer>,
     next_upload: Instant,
     next_survey: Instant,
+    /// The id of another cluster that the last survey has found in the folder.
     other_writer: Option<String>,
 }
 
@@ -82,37 +89,39 @@ struct Tenure {
 struct FullResult {
     name: GenerationName,
     has_damaged_history: bool,
+    /// The result of deleting old backups afterwards.
     pruned: Result<(), Error>,
 }
 
 /// What has failed last, for each kind of work.
 #[derive(Default)]
 struct Problems {
-    /// Of a check, a survey or a segment.
+    /// The error of a check of the folder, a survey, or the upload of a segment.
     upload: Option<String>,
     full: Option<String>,
     prune: Option<String>,
-    /// The full backup of this generation lacks older records.
+    /// The number of the last generation, if its full backup lacks older records.
     damaged_history: Option<u32>,
 }
 
 pub(super) struct Task {
     schedule: Schedule,
     tenure: Option<Tenure>,
-    /// It also ends after this node has lost the leadership.
+    /// The full backup that is being written. It continues if this node loses the leadership.
     full: Option<BoxFuture<'static, Result<FullResult, StepError>>>,
     /// Why the last generation has begun.
     reason: Reason,
-    /// Separate, so that routine full backups do not delay a repair.
+    /// Repairs have their own backoff, so that routine full backups do not delay them.
     repair_backoff: Backoff,
     routine_backoff: Backoff,
     problems: Problems,
+    /// When a failure was last logged.
     last_report: Option<Instant>,
 }
 
 impl Task {
     pub(super) fn new(schedule: Schedule) -> Self {
-        let first_pause = schedule.0.interval.min(RETRY_PAUSE);
+        let first_pause = schedule.inner.interval.min(RETRY_PAUSE);
         Self {
             reason: Reason::First,
             repair_backoff: Backoff::new(first_pause),
@@ -126,7 +135,7 @@ impl Task {
     }
 
     pub(super) async fn run(mut self) -> Result<(), Infallible> {
-        let stop = self.schedule.0.tasks.stop_token();
+        let stop = self.schedule.inner.tasks.stop_token();
         // Cancel-safe: the folder is consistent after any step.
         tokio::select! {
             biased;
@@ -136,6 +145,7 @@ impl Task {
     }
 
     async fn poll_for_ever(&mut self) -> Infallible {
+        // A node that does not lead checks the folder at its start, and for as long as it fails.
         let mut next_check = Some(Instant::now());
         loop {
             self.follow_leadership();
@@ -146,26 +156,23 @@ impl Task {
                 next_check = self.problems.upload.is_some().then(Instant::now);
             } else if next_check.is_some_and(|next| Instant::now() >= next) {
                 self.check_folder().await;
-                let pause = self.schedule.0.interval.min(REPORT_PAUSE);
-                next_check = self
-                    .problems
-                    .upload
-                    .is_some()
-                    .then(|| Instant::now() + pause);
+                let pause = self.schedule.inner.interval.min(REPORT_PAUSE);
+                let has_failed = self.problems.upload.is_some();
+                next_check = has_failed.then(|| Instant::now() + pause);
             }
             self.publish();
             sleep(POLL_INTERVAL).await;
         }
     }
 
+    /// Begins or ends the tenure, if the leadership has changed.
     fn follow_leadership(&mut self) {
-        let term = self
-            .schedule
-            .leads()
-            .then(|| self.schedule.0.consensus.raft.term());
+        let leads = self.schedule.leads();
+        let term = leads.then(|| self.schedule.raft().term());
         if term == self.tenure.as_ref().map(|tenure| tenure.term) {
             return;
         }
+
         let now = Instant::now();
         self.tenure = term.map(|term| Tenure {
             term,
@@ -177,8 +184,9 @@ impl Task {
         let unknown = Saved::Unknown {
             since_unix_ms: self.schedule.now_unix_ms(),
         };
-        lock(&self.schedule.0.shared).saved = term.map(|_| unknown);
-        // They are the business of the next leader.
+        lock(&self.schedule.inner.shared).saved = leads.then_some(unknown);
+        // Problems with full backups are left to the next leader. A folder that fails remains a
+        // problem of this node.
         self.problems = Problems {
             upload: self.problems.upload.take(),
             ..Problems::default()
@@ -187,16 +195,20 @@ impl Task {
 
     async fn check_folder(&mut self) {
         let checked = self.schedule.blocking("backup-check", |schedule| {
-            let node = &schedule.0.consensus.cluster.identity().name;
+            let node = &schedule.inner.consensus.cluster.identity().name;
             schedule
-                .open_folder(&schedule.0.tasks.stop_token())?
+                .open_folder(&schedule.inner.tasks.stop_token())?
                 .probe(node)
         });
-        self.problems.upload = checked.await.err().map(|error| self.report(&error));
+        self.problems.upload = match checked.await {
+            Ok(_listing) => None,
+            Err(error) => Some(self.report(&error)),
+        };
     }
 
+    /// Uploads if that is due, and schedules the next upload.
     async fn lead(&mut self, tenure: &mut Tenure) {
-        let raft = &self.schedule.0.consensus.raft;
+        let raft = self.schedule.raft();
         let tip = tenure.writer.as_ref().and_then(Writer::tip);
         let has_backlog = self.problems.upload.is_none()
             && tip.is_some_and(|tip| has_entries_after(raft, tip.last, BACKLOG_BYTES));
@@ -204,7 +216,7 @@ impl Task {
         if started < tenure.next_upload && !has_backlog {
             return;
         }
-        let interval = self.schedule.0.interval;
+        let interval = self.schedule.inner.interval;
         tenure.next_upload = started + interval;
         match self.upload(tenure).await {
             Ok(()) => self.problems.upload = None,
@@ -212,12 +224,13 @@ impl Task {
             Err(error) => {
                 self.problems.upload = Some(self.report(&error));
                 tenure.next_upload = Instant::now() + interval.min(RETRY_PAUSE);
-                // The failed request may have had an effect.
+                // The failed request may have had an effect, so the folder is listed again.
                 tenure.next_survey = started;
             }
         }
     }
 
+    /// Uploads the applied entries that the folder lacks, and begins a generation if one is due.
     async fn upload(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
         if Instant::now() >= tenure.next_survey {
             self.survey(tenure).await?;
@@ -226,32 +239,40 @@ impl Task {
         let Some(writer) = &mut tenure.writer else {
             return Ok(());
         };
-        let copy = StateCopy::of_running(&self.schedule.0.consensus.raft);
+
+        let copy = StateCopy::of_running(self.schedule.raft()).ok_or(StepError::Deposed)?;
         // An entry of a later term may be on a timeline that this node does not know.
-        let copy = copy
-            .filter(|copy| copy.applied.term == tenure.term)
-            .ok_or(StepError::Deposed)?;
+        if copy.applied.term != tenure.term {
+            return Err(StepError::Deposed);
+        }
         let end = self.schedule.end_of(&copy.view).ok_or(StepError::Deposed)?;
         let now_unix_ms = self.schedule.now_unix_ms();
-        let may_begin = self.full.is_none() && end.hash.is_some();
         let reason = writer.reason_for_generation(&Basis::of(&copy.view), now_unix_ms);
-        let reason = reason.filter(|reason| may_begin && self.backoff(*reason).has_ended());
-        // A copy keeps the values that writes replace meanwhile.
-        let due = reason.map(|reason| (reason, copy));
-        let had_tip = writer.tip().is_some();
+        let due = if let Some(reason) = reason
+            && self.may_begin_generation(reason, end)
+        {
+            Some((reason, copy))
+        } else {
+            // During the upload, the copy would keep the values alive that writes replace.
+            drop(copy);
+            None
+        };
 
+        let had_tip = writer.tip().is_some();
         let appended = self
             .schedule
-            .with_writer("backup-segment", writer, move |it| it.append(end))
+            .with_writer("backup-segment", writer, move |writer| writer.append(end))
             .await;
         self.publish_saved(writer);
         appended?;
         if had_tip && writer.tip().is_none() {
+            // The continuity has just ended, so a new generation is needed without delay.
             tenure.next_upload = Instant::now();
         }
+
         if let Some((reason, copy)) = due {
-            let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms);
-            let backup = backup.map_err(|error| Error::io("encode", "a backup", error))?;
+            let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms)
+                .map_err(|error| Error::io("encode", "a backup", error))?;
             tracing::info!(
                 event = "backup_started",
                 "a new generation begins, because {reason}"
@@ -260,44 +281,44 @@ impl Task {
             self.begin_generation(tenure.term, writer, backup, end)
                 .await?;
         }
-        if end.hash.is_none() {
-            Err(StepError::Suspect)
-        } else {
-            Ok(())
+        if end.is_suspect() {
+            return Err(StepError::Suspect);
         }
+        Ok(())
     }
 
+    fn may_begin_generation(&mut self, reason: Reason, end: End) -> bool {
+        self.full.is_none() && !end.is_suspect() && self.backoff(reason).has_ended()
+    }
+
+    /// Lists the folder, and replaces the writer by one that knows the result.
     async fn survey(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
         let listed = self.schedule.blocking("backup-survey", |schedule| {
-            let folder = schedule.open_folder(&schedule.0.tasks.stop_token())?;
-            let survey = Survey::take(&folder, &schedule.0.cluster_id, schedule.now_unix_ms())?;
+            let folder = schedule.open_folder(&schedule.inner.tasks.stop_token())?;
+            let survey = Survey::take(&folder, &schedule.inner.cluster_id, schedule.now_unix_ms())?;
             Ok((folder, survey))
         });
         let (folder, survey) = listed.await?;
         self.schedule.confirm(tenure.term).await?;
         tenure.other_writer.clone_from(&survey.other_writer);
+
         let known = tenure.writer.as_ref().and_then(Writer::tip).cloned();
         let proved = self.schedule.blocking("backup-survey", move |schedule| {
-            let raft = schedule.0.consensus.raft.clone();
-            Ok(Writer::new(
-                folder,
-                raft,
-                schedule.0.cluster_id.clone(),
-                survey,
-                known.as_ref(),
-            ))
+            let raft = schedule.raft().clone();
+            let cluster_id = schedule.inner.cluster_id.clone();
+            let writer = Writer::new(folder, raft, cluster_id, survey, known.as_ref());
+            Ok(writer)
         });
         let writer = tenure.writer.insert(proved.await?);
         self.publish_saved(writer);
-        let pause = self
-            .schedule
-            .0
-            .interval
-            .saturating_mul(INTERVALS_PER_SURVEY);
+
+        let interval = self.schedule.inner.interval;
+        let pause = interval.saturating_mul(INTERVALS_PER_SURVEY);
         tenure.next_survey = Instant::now() + pause.min(SURVEY_PAUSE_MAX);
         Ok(())
     }
 
+    /// Claims a generation, and starts to write its full backup in the background.
     async fn begin_generation(
         &mut self,
         term: Term,
@@ -307,16 +328,19 @@ impl Task {
     ) -> Result<(), StepError> {
         let header = backup.header.clone();
         self.backoff(self.reason).on_start();
+        let claim = move |writer: &mut Writer| writer.claim(&header, end);
         let claimed = self
             .schedule
-            .with_writer("backup-claim", writer, move |it| it.claim(&header, end))
+            .with_writer("backup-claim", writer, claim)
             .await;
         self.backoff(self.reason).on_end();
         let name = claimed?;
-        // Each later leader lists the folder after this, so it sees the claim.
+        // If this node still leads now, each later leader lists the folder after the claim, and so
+        // sees it.
         self.schedule.confirm(term).await?;
+
         let folder = writer.folder.clone();
-        let kept = self.schedule.0.kept;
+        let kept = self.schedule.inner.kept;
         let written = self.schedule.blocking("backup-full", move |_| {
             write_full(&folder, name, backup, kept)
         });
@@ -336,13 +360,15 @@ impl Task {
         }
     }
 
+    /// Records the result of the full backup, if it has ended.
     fn collect_full(&mut self) {
         let Some(result) = self.full.as_mut().and_then(FutureExt::now_or_never) else {
             return;
         };
         self.full = None;
         self.backoff(self.reason).on_end();
-        // The next leader may have removed the incomplete file, which is no failure of this node.
+        // A node that no longer leads ignores the result. The next leader may have removed the
+        // incomplete file, which is no failure of this node.
         let Some(tenure) = &mut self.tenure else {
             return;
         };
@@ -354,12 +380,7 @@ impl Task {
                 has_damaged_history,
                 pruned,
             }) => {
-                self.schedule
-                    .0
-                    .metrics
-                    .state
-                    .snapshots
-                    .increment(SnapshotOp::Create, OkOrError::Ok);
+                self.count_attempt(OkOrError::Ok);
                 self.problems.full = None;
                 self.problems.prune = pruned.err().map(|error| error.to_string());
                 self.problems.damaged_history = has_damaged_history.then_some(name.number);
@@ -370,74 +391,74 @@ impl Task {
 
     fn publish_saved(&self, writer: &Writer) {
         let saved = writer.saved().map_or(Saved::Nothing, Saved::Upto);
-        let mut shared = lock(&self.schedule.0.shared);
+        let mut shared = lock(&self.schedule.inner.shared);
         shared.saved = Some(saved);
         shared.tip = writer.tip().cloned();
     }
 
+    /// Publishes the current error and warnings for [`Schedule::status`].
     fn publish(&self) {
-        let Problems {
-            upload,
-            full,
-            prune,
-            damaged_history,
-        } = &self.problems;
-        let other_writer = self
-            .tenure
-            .as_ref()
-            .and_then(|tenure| tenure.other_writer.as_ref());
-        let warnings = [
-            other_writer.map(|cluster| {
-                format!(
-                    "cluster {cluster} also writes to {}, so a restore may get its data. Give each \
-                     cluster its own folder",
-                    self.schedule.0.dir
-                )
-            }),
-            prune
-                .as_ref()
-                .map(|error| format!("old backups are not deleted: {error}")),
-            damaged_history.map(|number| {
-                format!("generation {number} lacks older records, which were damaged on this node")
-            }),
-        ];
-        let mut shared = lock(&self.schedule.0.shared);
-        shared.error = upload.clone().or_else(|| full.clone());
-        shared.warning = warnings
-            .into_iter()
-            .flatten()
-            .reduce(|all, next| format!("{all}; {next}"));
+        let warnings = self.warnings();
+        let Problems { upload, full, .. } = &self.problems;
+        let mut shared = lock(&self.schedule.inner.shared);
+        shared.error = upload.as_ref().or(full.as_ref()).cloned();
+        shared.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     }
 
-    /// Counts a failure, and logs it unless the last one was recent. Returns its text.
-    fn report(&mut self, error: &StepError) -> String {
-        let inner = &self.schedule.0;
-        inner
-            .metrics
-            .state
-            .snapshots
-            .increment(SnapshotOp::Create, OkOrError::Error);
-        if self
-            .last_report
-            .is_none_or(|last| last.elapsed() >= REPORT_PAUSE)
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(tenure) = &self.tenure
+            && let Some(cluster) = &tenure.other_writer
         {
+            warnings.push(format!(
+                "cluster {cluster} also writes to {}, so a restore may get its data. Give each \
+                 cluster its own folder",
+                self.schedule.inner.dir
+            ));
+        }
+        if let Some(error) = &self.problems.prune {
+            warnings.push(format!("old backups are not deleted: {error}"));
+        }
+        if let Some(number) = self.problems.damaged_history {
+            warnings.push(format!(
+                "generation {number} lacks older records, which were damaged on this node"
+            ));
+        }
+        warnings
+    }
+
+    /// Counts a failure, and logs it unless another one was logged recently. Returns its text.
+    fn report(&mut self, error: &StepError) -> String {
+        self.count_attempt(OkOrError::Error);
+        let was_logged_recently = self
+            .last_report
+            .is_some_and(|last| last.elapsed() < REPORT_PAUSE);
+        if !was_logged_recently {
             self.last_report = Some(Instant::now());
-            tracing::error!(event = "backup_failed", dir = %inner.dir, %error, "cannot write a backup");
+            let dir = &self.schedule.inner.dir;
+            tracing::error!(event = "backup_failed", %dir, %error, "cannot write a backup");
         }
         error.to_string()
+    }
+
+    fn count_attempt(&self, result: OkOrError) {
+        let metrics = &self.schedule.inner.metrics.state;
+        metrics.snapshots.increment(SnapshotOp::Create, result);
     }
 }
 
 impl Schedule {
-    /// Succeeds if this node leads in `term`, and has applied all that was committed before the call.
+    /// Succeeds if this node leads in `term`, and has applied all that was committed before the
+    /// call.
     async fn confirm(&self, term: Term) -> Result<(), StepError> {
-        let raft = &self.0.consensus.raft;
+        let raft = self.raft();
         match timeout(CONFIRM_TIMEOUT, raft.confirm_leadership()).await {
             Ok(Ok(_)) if raft.term() == term => Ok(()),
             _ => Err(StepError::Deposed),
         }
     }
 
+    /// Runs `step` on a blocking thread. It starts at once, even if the future is not polled.
     fn blocking<T, F>(
         &self,
         name: &'static str,
@@ -448,11 +469,15 @@ impl Schedule {
         F: FnOnce(&Schedule) -> Result<T, Error> + Send + 'static,
     {
         let schedule = self.clone();
-        let done = self.0.tasks.spawn_blocking(name, move || step(&schedule));
+        let done = self
+            .inner
+            .tasks
+            .spawn_blocking(name, move || step(&schedule));
         async move { Ok(done.await??) }
     }
 
-    /// Keeps the progress of a step that fails.
+    /// Runs `step` on a blocking thread with a copy of `writer`. The copy replaces `writer` even if
+    /// the step fails, because it may have made progress.
     async fn with_writer<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -480,9 +505,10 @@ fn write_full(
     let uploaded = folder.upload(&file, backup.chunks())?;
     drop(backup);
     let summary = uploaded.read_back()?;
-    // Otherwise no restore would find it.
+    // A restore finds the file only if the listing shows it.
     folder.list_with(Some(&file))?;
     folder.put_marker(&name, Marker::Verified)?;
+
     let file = folder.describe(&file);
     tracing::info!(
         event = "backup_written",
@@ -498,6 +524,7 @@ fn write_full(
             "the backup lacks older records"
         );
     }
+
     let pruned = prune(folder, &name, kept).inspect_err(|error| {
         tracing::warn!(event = "backup_not_deleted", %error, "old backups cannot be deleted");
     });

@@ -17,27 +17,36 @@ use crate::{BackupHeader, Error, Folder, Object};
 
 /// A segment has about this many bytes of entries, or one larger entry.
 const SEGMENT_BYTES: u64 = 4 << 20;
-/// Smaller segments never cause a new generation.
+/// Segments that are larger than their full backup cause a new generation, but only if together
+/// they also exceed this size.
 const OUTGROWN_MIN_BYTES: u64 = 64 << 20;
 
 /// An applied entry, up to which a leader uploads.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct End {
     pub(super) position: Position,
-    /// `None` if the state is suspect.
+    /// The hash of the state after that entry. `None` if the state is suspect.
     pub(super) hash: Option<StateHash>,
+}
+
+impl End {
+    /// Whether the state of this node may be corrupt, or differ from that of the others.
+    pub(super) const fn is_suspect(&self) -> bool {
+        self.hash.is_none()
+    }
 }
 
 /// How the log of this node relates to the segments in the folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Continuity {
-    /// It has their last entry.
+    /// The log has the last entry of the segments, so new segments can continue them.
     Proved(Tip),
-    /// There are none, or the log or the folder lacks what would show it.
+    /// There are no segments, or the log or the folder lacks what a proof needs.
     Unknown,
-    /// The last one is unreadable, damaged or has a wrong state hash, so a restore would fail.
+    /// The last segment is unreadable, damaged or has a wrong state hash, so a restore would fail.
     Damaged,
-    /// The cluster has other entries.
+    /// The segments have entries that the cluster does not have, as after a rollback of all
+    /// volumes.
     Forked,
 }
 
@@ -93,8 +102,10 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// The node must have applied all that was committed when `survey` ended. `known` is its
-    /// [`Self::tip`] from before, which needs no proof.
+    /// Creates a writer, and finds out whether the log continues the segments in the folder.
+    ///
+    /// The node must have applied all that was committed when `survey` ended. `known` is the
+    /// [`Self::tip`] of its previous writer, which needs no further proof.
     pub(super) fn new(
         folder: Folder,
         raft: Raft,
@@ -121,6 +132,7 @@ impl Writer {
         }
     }
 
+    /// Where the next segment belongs. `None` unless the log is proved to continue the segments.
     pub(super) const fn tip(&self) -> Option<&Tip> {
         match &self.continuity {
             Continuity::Proved(tip) => Some(tip),
@@ -140,7 +152,7 @@ impl Writer {
         }
     }
 
-    /// `basis` is that of the current state.
+    /// Why a new generation is due, if it is. `basis` is that of the current state.
     pub(super) fn reason_for_generation(&self, basis: &Basis, now_unix_ms: u64) -> Option<Reason> {
         let Some(highest) = &self.highest else {
             return Some(Reason::First);
@@ -148,10 +160,13 @@ impl Writer {
         let Some(tip) = self.tip() else {
             return Some(Reason::NoContinuity);
         };
-        let is_complete = |base: &&Base| base.name == *highest && base.reach.last >= tip.last;
-        let Some(base) = self.base.as_ref().filter(is_complete) else {
+        let Some(base) = &self.base else {
             return Some(Reason::Incomplete);
         };
+        if base.name != *highest || base.reach.last < tip.last {
+            return Some(Reason::Incomplete);
+        }
+
         if base.name.created_unix_ms > now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
             Some(Reason::FromFuture)
         } else if basis.discarded_before != base.basis.discarded_before {
@@ -169,11 +184,10 @@ impl Writer {
 
     /// Uploads the entries up to `end`. If the log lacks one, the continuity ends.
     pub(super) fn append(&mut self, end: End) -> Result<(), Error> {
-        while let Some(tip) = self
-            .tip()
-            .filter(|tip| tip.last < end.position.index)
-            .cloned()
+        while let Some(tip) = self.tip()
+            && tip.last < end.position.index
         {
+            let tip = tip.clone();
             match self.read_segment(tip.last.next(), end) {
                 Ok(segment) => self.put_segment(tip, &segment)?,
                 Err(error) => {
@@ -190,8 +204,11 @@ impl Writer {
         Ok(())
     }
 
+    /// Reads the segment that begins at `first` from the log. It stops at `end`, or when it is
+    /// full.
     fn read_segment(&self, first: Index, end: End) -> io::Result<Segment> {
-        // After a snapshot, the log may still have entries of a deposed leader.
+        // After a snapshot, the log may still have entries of a deposed leader. It has the committed
+        // ones if it has the entry that the state has applied last.
         self.read_applied(end.position)?;
         let entries = read_entries(&self.raft, first..end.position.index.next(), SEGMENT_BYTES)?;
         let last = Index::new(first.get() + entries.len() as u64 - 1);
@@ -210,6 +227,7 @@ impl Writer {
         Ok(Segment { header, entries })
     }
 
+    /// Reads the entry at `position`. Fails if the log has one of another term at that index.
     fn read_applied(&self, position: Position) -> io::Result<Bytes> {
         let entry = read_entry(&self.raft, position.index)?;
         let (found, _) = decode_entry(entry.clone())?;
@@ -234,6 +252,8 @@ impl Writer {
             .map_err(|error| Error::io("encode", &path, error))?;
         let length = bytes.len() as u64;
         self.folder.put(&path, bytes)?;
+
+        // The segment extends what a restore reaches only if there is no gap before it.
         if let Some(base) = &mut self.base
             && tip.generation.shares_timeline(&base.name)
             && base.reach.last >= tip.last
@@ -248,8 +268,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Claims a generation for this full backup, which is at `end`. Call [`Self::append`] first.
-    /// Further segments go to that generation.
+    /// Claims a generation for the full backup at `end`, by writing an empty first segment. Further
+    /// segments go to that generation. Call [`Self::append`] first.
     pub(super) fn claim(
         &mut self,
         backup: &BackupHeader,
@@ -258,6 +278,7 @@ impl Writer {
         let highest = self.folder.catalog()?.generations.pop();
         let number = highest.map_or(0, |generation| generation.name.number) + 1;
         let index = end.position.index;
+        // The timeline continues only if its segments reach the full backup.
         let continued = self.tip().filter(|tip| tip.last >= index);
         let name = GenerationName {
             number,
@@ -268,6 +289,7 @@ impl Writer {
         };
         let is_forked =
             self.continuity == Continuity::Forked || continued.is_some_and(|tip| tip.is_forked);
+
         self.folder.create_folder(&name.folder())?;
         if is_forked {
             self.folder.put_marker(&name, Marker::Forked)?;
@@ -275,7 +297,23 @@ impl Writer {
         if self.continuity == Continuity::Damaged {
             self.folder.put_marker(&name, Marker::AfterDamage)?;
         }
-        // Without the digest, the next leader begins another timeline.
+
+        let tip = Tip {
+            generation: name.clone(),
+            last: index,
+            is_forked,
+        };
+        let segment = self.empty_segment(end);
+        self.put_segment(tip, &segment)?;
+        self.highest = Some(name.clone());
+        Ok(name)
+    }
+
+    /// A segment without entries that ends at `end`.
+    fn empty_segment(&self, end: End) -> Segment {
+        let index = end.position.index;
+        // The log may not have the entry. Without its digest, the next leader merely begins another
+        // timeline.
         let last_entry = self.read_applied(end.position).ok();
         let header = SegmentHeader {
             cluster_id: self.cluster_id.clone(),
@@ -284,20 +322,10 @@ impl Writer {
             last_entry_digest: last_entry.map(|entry| entry_digest(&entry)),
             state_hash: end.hash.map(|hash| hash.to_string()),
         };
-        let tip = Tip {
-            generation: name.clone(),
-            last: index,
-            is_forked,
-        };
-        self.put_segment(
-            tip,
-            &Segment {
-                header,
-                entries: Vec::new(),
-            },
-        )?;
-        self.highest = Some(name.clone());
-        Ok(name)
+        Segment {
+            header,
+            entries: Vec::new(),
+        }
     }
 }
 
@@ -313,13 +341,17 @@ fn prove(folder: &Folder, raft: &Raft, tip: Tip, segment: &Object) -> Continuity
     let Some(header) = verify_segment(folder, segment) else {
         return Continuity::Damaged;
     };
-    let (Some(digest), Ok(entry)) = (header.last_entry_digest, read_entry(raft, tip.last)) else {
+    // The log may be purged beyond that entry. Then there is nothing to compare.
+    let Ok(entry) = read_entry(raft, tip.last) else {
+        return Continuity::Unknown;
+    };
+    let Some(digest) = header.last_entry_digest else {
         return Continuity::Unknown;
     };
     if digest != entry_digest(&entry) {
         return Continuity::Forked;
     }
-    // A leader with faulty memory has written a hash that no restore would reach.
+    // A different hash is from a leader with faulty memory. No restore would arrive at it.
     match (header.state_hash, trusted_hash(raft, tip.last)) {
         (Some(saved), Some(own)) if saved != own.to_string() => Continuity::Damaged,
         _ => Continuity::Proved(tip),

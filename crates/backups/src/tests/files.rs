@@ -164,10 +164,8 @@ fn damaged_history_is_reported_and_the_keys_and_later_records_are_saved() {
         let mut tables = files
             .iter()
             .filter(|(path, _)| path.to_str().unwrap().ends_with(extension));
-        cluster
-            .disk
-            .flip_bits(&tables.nth(2).unwrap().0, 20, 1)
-            .unwrap();
+        let (third_table, _) = tables.nth(2).unwrap();
+        cluster.disk.flip_bits(third_table, 20, 1).unwrap();
         cluster.storage.set_cache_bytes(0);
         let backup = cluster.backup(Content::KeysAndHistory);
         let restored = Store::with_file(&backup).restore(Target::Latest).unwrap();

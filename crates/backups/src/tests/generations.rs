@@ -136,7 +136,7 @@ fn a_missing_or_damaged_segment_fails_the_restore_and_names_what_can_be_reached(
     let store = Store::new();
     let name = store.generation(&cluster, 1, 1, 10);
     let [_, middle, last] =
-        [11..=20, 21..=30, 31..=39].map(|it| store.segment(&cluster, &name, it));
+        [11..=20, 21..=30, 31..=39].map(|range| store.segment(&cluster, &name, range));
     store.put(&last, b"damaged");
     assert_eq!(store.last_reachable(Target::Latest), 30);
     store.folder.delete(&[&middle]).unwrap();
