@@ -13,17 +13,19 @@ use crate::bbolt::{Layout, Record, Writer, write_header};
 use crate::schema::{self, HASH_BYTES, KeyValue, Lease, Revision};
 
 const PAGE_SIZE: usize = 4096;
-/// For the open pages, which may hold two of the largest values, and for their encoding.
+/// The memory for the open pages, which may hold two of the largest values, and for their encoding.
 const BUFFERS_BYTES: usize = 8 << 20;
 
 /// A state that is to be written. etcd sees it as compacted at [`Export::revision`].
 pub struct Export {
     view: StateView,
     revision: Index,
-    /// The keys that this revision has deleted: a watch may still start at it.
+    /// The keys that `revision` has deleted. They are exported because a watch may still start at
+    /// that revision.
     deleted: Vec<Key>,
 }
 
+/// The keys that the entry `revision` has deleted.
 fn deleted_keys(view: &StateView, revision: Index) -> Result<Vec<Key>, ReadError> {
     let page = view.change_page(revision, &KeyRange::all(), 0, 0)?;
     let changes = match page.large {
@@ -37,12 +39,14 @@ fn deleted_keys(view: &StateView, revision: Index) -> Result<Vec<Key>, ReadError
 }
 
 impl Export {
-    /// Takes time for each change of the newest revision. Blocks.
+    /// Prepares an export of `view`. Blocks while it reads the changes of the newest revision.
     pub fn new(view: StateView) -> Self {
         let view = view.blocking();
         let newest = view.revision().max(Index::new(1));
         let (revision, deleted) = match deleted_keys(&view, newest) {
             Ok(deleted) => (newest, deleted),
+            // The changes are no longer kept, or are unreadable. If etcd is compacted one revision
+            // later, it refuses a watch that would miss them.
             Err(_) => (newest.next(), Vec::new()),
         };
         Self {
@@ -62,7 +66,7 @@ impl Export {
         BUFFERS_BYTES + self.view.len() * size_of::<(&Key, &IndexEntry)>()
     }
 
-    /// Writes the snapshot to what `open` returns for its length in bytes. Blocks.
+    /// Writes the snapshot. `open` gets its length in bytes, and returns the writer for it. Blocks.
     ///
     /// # Errors
     /// Those of the writer, or a key or a value is damaged.
@@ -75,59 +79,53 @@ impl Export {
         page_size: usize,
         open: impl FnOnce(u64) -> W,
     ) -> io::Result<()> {
-        // etcd's format has no hash of the keys as they were written.
+        // etcd's format has no checksum from the time when a key was written, so damage that is
+        // exported could not be noticed later.
         self.view.check_all().map_err(io::Error::other)?;
         let mut keys = Vec::with_capacity(self.view.len());
         keys.extend(self.view.iter());
         keys.sort_unstable_by_key(|&(key, entry)| (entry.metadata().modify_index, key));
+
         // The header names the last page, so a first pass only counts the pages.
         let blank = |_: &Key, entry: &IndexEntry| Ok(vec![0; entry.value_len()]);
         let layout = self.write_buckets(&keys, &blank, Writer::new(io::sink(), page_size))?;
+
         let out = open(layout.page_count * page_size as u64 + HASH_BYTES);
         let mut hashed = HashingWriter {
             out,
             hash: digest::Context::new(&digest::SHA256),
         };
         write_header(&mut hashed, layout)?;
-        let load = |key: &Key, entry: &IndexEntry| {
-            Ok(self
-                .view
-                .values()
-                .load(key, entry)
-                .map_err(io::Error::other)?
-                .value()
-                .as_bytes()
-                .to_vec())
-        };
+        let load = |key: &Key, entry: &IndexEntry| self.load_value(key, entry);
         self.write_buckets(&keys, &load, Writer::new(&mut hashed, page_size))?;
         hashed.out.write_all(hashed.hash.finish().as_ref())?;
         hashed.out.flush()
     }
 
+    fn load_value(&self, key: &Key, entry: &IndexEntry) -> io::Result<Vec<u8>> {
+        let values = self.view.values();
+        let loaded = values.load(key, entry).map_err(io::Error::other)?;
+        Ok(loaded.value().as_bytes().to_vec())
+    }
+
+    /// Writes all buckets. `keys` must be in the order of their revisions.
     fn write_buckets(
         &self,
         keys: &[(&Key, &IndexEntry)],
-        value: &impl Fn(&Key, &IndexEntry) -> io::Result<Vec<u8>>,
+        value_of: &impl Fn(&Key, &IndexEntry) -> io::Result<Vec<u8>>,
         mut writer: Writer<impl Write>,
     ) -> io::Result<Layout> {
         let puts = keys
             .iter()
-            .map(|(key, entry)| value(key, entry).map(|it| to_key_value(key, entry, it)));
+            .map(|(key, entry)| value_of(key, entry).map(|value| to_key_value(key, entry, value)));
         itertools::process_results(puts, |puts| {
             writer.bucket(schema::KEYS, self.changes(keys, puts))
         })??;
-        let leases = self.view.leases(None).map(|(id, lease)| {
-            let ttl_s = i64::try_from(lease.ttl_ms.div_ceil(1000)).unwrap_or(i64::MAX);
-            (
-                id.get().to_be_bytes().into(),
-                Lease {
-                    id: id.get(),
-                    ttl_s,
-                }
-                .encode_to_vec(),
-            )
-        });
+
+        let leases = self.view.leases(None);
+        let leases = leases.map(|(id, lease)| lease_record(id, lease.ttl_ms));
         writer.bucket(schema::LEASES, leases)?;
+
         let compacted = Revision {
             main: self.revision.get(),
             sub: 0,
@@ -135,54 +133,66 @@ impl Export {
         };
         let compactions = schema::COMPACTIONS.map(|name| (name.into(), compacted.encode()));
         writer.bucket(schema::META, compactions)?;
-        schema::EMPTY_BUCKETS
-            .iter()
-            .try_for_each(|name| writer.bucket(name, []))?;
+
+        for name in schema::EMPTY_BUCKETS {
+            writer.bucket(name, [])?;
+        }
         writer.finish()
     }
 
-    /// The last change of each key, and the deletions of the newest revision.
+    /// The records of the bucket [`schema::KEYS`]: the last change of each key, and then the
+    /// deletions of the newest revision.
     fn changes(
         &self,
         keys: &[(&Key, &IndexEntry)],
         puts: impl Iterator<Item = KeyValue>,
     ) -> impl Iterator<Item = Record> {
-        let revision = self.revision.get();
-        // `etcdutl snapshot status` reports the revision of the last change, so one must exist.
-        // etcd marks a revision with the empty key too, which no client can see.
-        let is_last =
-            |(_, entry): &(&Key, &IndexEntry)| entry.metadata().modify_index == self.revision;
-        let marker = (self.deleted.is_empty() && !keys.last().is_some_and(is_last)).then(Vec::new);
+        // `etcdutl snapshot status` reports the revision of the last change, so the newest revision
+        // needs one. If it has none, the empty key is deleted. etcd also marks revisions with that
+        // key, which no client can see.
+        let has_newest_put = keys
+            .last()
+            .is_some_and(|(_, entry)| entry.metadata().modify_index == self.revision);
+        let needs_marker = self.deleted.is_empty() && !has_newest_put;
         let deleted = self
             .deleted
             .iter()
             .map(|key| key.as_bytes().to_vec())
-            .chain(marker);
-        let deletions = deleted.map(move |key| {
-            (
-                revision,
-                KeyValue {
-                    key,
-                    ..KeyValue::default()
-                },
-            )
-        });
+            .chain(needs_marker.then(Vec::new));
 
-        let mut last: Option<Revision> = None;
-        puts.map(|put| (put.mod_revision, put))
-            .chain(deletions)
-            .map(move |(main, change)| {
-                let sub = last
-                    .filter(|last| last.main == main)
-                    .map_or(0, |last| last.sub + 1);
-                let revision = Revision {
-                    main,
-                    sub,
-                    is_deletion: change.version == 0,
-                };
-                (last.insert(revision).encode(), change.encode_to_vec())
-            })
+        let newest = self.revision.get();
+        let deletions = deleted.map(move |key| {
+            let deletion = KeyValue {
+                key,
+                ..KeyValue::default()
+            };
+            (newest, deletion)
+        });
+        let puts = puts.map(|put| (put.mod_revision, put));
+
+        let mut previous: Option<Revision> = None;
+        puts.chain(deletions).map(move |(main, change)| {
+            let sub = match previous {
+                Some(previous) if previous.main == main => previous.sub + 1,
+                _ => 0,
+            };
+            let revision = Revision {
+                main,
+                sub,
+                is_deletion: change.version == 0,
+            };
+            previous = Some(revision);
+            (revision.encode(), change.encode_to_vec())
+        })
     }
+}
+
+fn lease_record(id: LeaseId, ttl_ms: u64) -> Record {
+    let lease = Lease {
+        id: id.get(),
+        ttl_s: i64::try_from(ttl_ms.div_ceil(1000)).unwrap_or(i64::MAX),
+    };
+    (id.get().to_be_bytes().into(), lease.encode_to_vec())
 }
 
 fn to_key_value(key: &Key, entry: &IndexEntry, value: Vec<u8>) -> KeyValue {
@@ -205,7 +215,8 @@ struct HashingWriter<W> {
 impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.hash.update(bytes);
-        self.out.write_all(bytes).map(|()| bytes.len())
+        self.out.write_all(bytes)?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

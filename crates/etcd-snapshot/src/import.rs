@@ -20,6 +20,8 @@ const REVISION_LIMIT: u64 = 1 << 51;
 const TTL_MAX_S: i64 = 9_000_000_000;
 /// How much of a key an error shows.
 const QUOTED_KEY_CHARS: usize = 100;
+/// The file is hashed in pieces of this length.
+const HASH_CHUNK_BYTES: u64 = 1 << 20;
 const INVALID_CHANGE: Error = Error::Corrupt("a change of a key is not valid");
 
 /// What a snapshot has.
@@ -36,10 +38,11 @@ pub struct Import {
     pub roles: u64,
 }
 
-/// Verifies and reads a file from `etcdctl snapshot save`. Blocks.
+/// Verifies and reads a file from `etcdctl snapshot save`. Large values go to `values`. Blocks.
 ///
 /// # Errors
-/// [`Error`].
+/// The file is unreadable, damaged, or has no hash at its end. A key or a value exceeds the limits
+/// of bitacora, or `values` cannot store a value.
 pub fn import(mut file: impl Read + Seek, values: &mut dyn ValueSink) -> Result<Import, Error> {
     let length = verify_hash(&mut file)?;
     import_database(file, length, values)
@@ -49,7 +52,7 @@ pub fn import(mut file: impl Read + Seek, values: &mut dyn ValueSink) -> Result<
 /// it also reads `member/snap/db` of a stopped etcd, and does not notice a damaged value.
 ///
 /// # Errors
-/// [`Error`].
+/// Those of [`import`], except for a hash that is missing or does not match.
 pub fn import_unverified(
     mut file: impl Read + Seek,
     values: &mut dyn ValueSink,
@@ -58,7 +61,7 @@ pub fn import_unverified(
     import_database(file, length, values)
 }
 
-/// Returns the length without the hash.
+/// Checks the hash at the end of the file, and returns the length of the database before it.
 fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
     let length = file.seek(SeekFrom::End(0))?;
     if length % SECTOR_BYTES != HASH_BYTES {
@@ -68,7 +71,11 @@ fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
     let mut hash = digest::Context::new(&digest::SHA256);
     let mut buffer = Vec::new();
     let mut database = file.take(length - HASH_BYTES);
-    while database.by_ref().take(1 << 20).read_to_end(&mut buffer)? > 0 {
+    loop {
+        let mut chunk = database.by_ref().take(HASH_CHUNK_BYTES);
+        if chunk.read_to_end(&mut buffer)? == 0 {
+            break;
+        }
         hash.update(&buffer);
         buffer.clear();
     }
@@ -79,6 +86,10 @@ fn verify_hash(file: &mut (impl Read + Seek)) -> Result<u64, Error> {
     Ok(length - HASH_BYTES)
 }
 
+/// Reads the database in the first `length` bytes of `file`.
+///
+/// It takes two passes, so that old values are never stored: the first finds the last change of
+/// each key, and the second imports those changes.
 pub(crate) fn import_database(
     mut file: impl Read + Seek,
     length: u64,
@@ -90,55 +101,77 @@ pub(crate) fn import_database(
             "it is a bbolt database, but not one of etcd",
         ));
     }
-    // The first pass finds the position of the last change of each key.
-    let mut keys = BTreeMap::new();
-    let mut revision = 1;
-    let mut puts = 0_u64;
-    let mut position = 0_u64;
-    database.read_bucket(schema::KEYS, |at, change| {
-        let at = Revision::decode(at).ok_or(INVALID_CHANGE)?;
-        let mut change = KeyValue::decode(change).map_err(|_| INVALID_CHANGE)?;
-        let key = std::mem::take(&mut change.key);
-        revision = at.main.max(revision);
-        position = position + 1;
-        // The empty key only marks a revision.
-        if at.is_deletion || key.is_empty() {
-            keys.remove(&key);
-            return Ok(());
-        }
-        let is_valid = change.version > 0
-            && change.mod_revision == at.main
-            && change.create_revision <= at.main;
-        puts += 1;
-        keys.insert(key, is_valid.then_some(position).ok_or(INVALID_CHANGE)?);
-        Ok(())
-    })?;
-    let revision = read_compaction(&mut database)?.max(revision);
+    let changes = scan_changes(&mut database)?;
+    let revision = read_compaction(&mut database)?.max(changes.revision);
     if revision >= REVISION_LIMIT {
         return Err(Error::Corrupt("its revision is above 2^51"));
     }
     let revision = Index::new(revision);
-    let old_revisions = puts - keys.len() as u64;
     let leases = read_leases(&mut database)?;
     let users = count(&mut database, schema::USERS)?;
     let roles = count(&mut database, schema::ROLES)?;
-    let entries = read_entries(
-        Database::open(file, length)?,
-        keys.into_values().collect(),
-        &leases,
-        values,
-    )?;
+
+    // Each bucket can be read only once, so the second pass opens the database again.
+    let database = Database::open(file, length)?;
+    let entries = read_entries(database, changes.positions, &leases, values)?;
     let state = State::import(revision, entries, &leases);
     Ok(Import {
         state,
         revision,
-        old_revisions,
+        old_revisions: changes.old_revisions,
         users,
         roles,
     })
 }
 
-/// The changes at these positions, which count from 1, in the order of their keys.
+/// The result of the first pass over the changes.
+struct ScannedChanges {
+    /// For each key that exists, the position of its last change in the bucket, counted from 1.
+    positions: Vec<u64>,
+    /// The highest revision of a change, and at least 1.
+    revision: u64,
+    /// How many puts were overwritten or deleted later.
+    old_revisions: u64,
+}
+
+fn scan_changes(database: &mut Database<impl Read + Seek>) -> Result<ScannedChanges, Error> {
+    let mut last_positions = BTreeMap::new();
+    let mut revision = 1;
+    let mut puts = 0_u64;
+    let mut position = 0_u64;
+    database.read_bucket(schema::KEYS, |at, change| {
+        let at = Revision::decode(at).ok_or(INVALID_CHANGE)?;
+        let change = decode_change(change)?;
+        revision = at.main.max(revision);
+        position += 1;
+        // The empty key only marks a revision.
+        if at.is_deletion || change.key.is_empty() {
+            last_positions.remove(&change.key);
+            return Ok(());
+        }
+        let is_valid = change.version > 0
+            && change.mod_revision == at.main
+            && change.create_revision <= at.main;
+        if !is_valid {
+            return Err(INVALID_CHANGE);
+        }
+        puts += 1;
+        last_positions.insert(change.key, position);
+        Ok(())
+    })?;
+    Ok(ScannedChanges {
+        old_revisions: puts - last_positions.len() as u64,
+        positions: last_positions.into_values().collect(),
+        revision,
+    })
+}
+
+fn decode_change(bytes: &[u8]) -> Result<KeyValue, Error> {
+    KeyValue::decode(bytes).map_err(|_| INVALID_CHANGE)
+}
+
+/// Imports the changes at these positions, which count from 1. Returns them in the order of their
+/// keys.
 fn read_entries(
     mut database: Database<impl Read + Seek>,
     mut positions: Vec<u64>,
@@ -150,23 +183,21 @@ fn read_entries(
     let mut position = 0;
     database.read_bucket(schema::KEYS, |_, change| {
         position += 1;
-        if positions.get(entries.len()) == Some(&position) {
-            entries.push(to_entry(
-                &KeyValue::decode(change).map_err(|_| INVALID_CHANGE)?,
-                leases,
-                values,
-            )?);
+        let next_wanted = positions.get(entries.len());
+        if next_wanted == Some(&position) {
+            entries.push(to_entry(&decode_change(change)?, leases, values)?);
         }
         Ok(())
     })?;
-    entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
     Ok(entries)
 }
 
+/// The revision of the newest compaction, or 0 if there was none.
 fn read_compaction(database: &mut Database<impl Read + Seek>) -> Result<u64, Error> {
     let mut newest = 0;
     database.read_bucket(schema::META, |name, value| {
-        if schema::COMPACTIONS.iter().any(|it| it.as_bytes() == name) {
+        if schema::COMPACTIONS.iter().any(|key| key.as_bytes() == name) {
             let at = Revision::decode(value).ok_or(Error::Corrupt("a compaction is not valid"))?;
             newest = at.main.max(newest);
         }
@@ -202,9 +233,8 @@ fn to_entry(
     leases: &BTreeMap<LeaseId, u64>,
     values: &mut dyn ValueSink,
 ) -> Result<(Key, IndexEntry), Error> {
-    let key = &change.key;
     let unsupported = |reason| {
-        let key = String::from_utf8_lossy(key)
+        let key = String::from_utf8_lossy(&change.key)
             .chars()
             .take(QUOTED_KEY_CHARS)
             .collect();
@@ -218,8 +248,7 @@ fn to_entry(
         lease: LeaseId::new(change.lease).filter(|id| leases.contains_key(id)),
     };
     let value = Value::new(&change.value).map_err(unsupported)?;
-    Ok((
-        Key::new(key).map_err(unsupported)?,
-        values.index_entry(value, metadata).map_err(Error::Store)?,
-    ))
+    let key = Key::new(&change.key).map_err(unsupported)?;
+    let entry = values.index_entry(value, metadata).map_err(Error::Store)?;
+    Ok((key, entry))
 }

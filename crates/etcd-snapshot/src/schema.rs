@@ -2,15 +2,16 @@
 //!
 //! Source: `server/mvcc` and `server/lease` in <https://github.com/etcd-io/etcd>.
 
-/// A [`Revision`] for each change, with a [`KeyValue`].
+/// The bucket that maps the [`Revision`] of each change to a [`KeyValue`].
 pub(crate) const KEYS: &str = "key";
-/// The id of each lease, with a [`Lease`].
+/// The bucket that maps the id of each lease to a [`Lease`].
 pub(crate) const LEASES: &str = "lease";
-/// Has the [`COMPACTIONS`].
+/// The bucket that has the [`COMPACTIONS`].
 pub(crate) const META: &str = "meta";
 pub(crate) const USERS: &str = "authUsers";
 pub(crate) const ROLES: &str = "authRoles";
-/// What `etcdutl snapshot restore` replaces, or bitacora does not have.
+/// The buckets that an export leaves empty, because `etcdutl snapshot restore` replaces their
+/// content, or because bitacora does not have it.
 pub(crate) const EMPTY_BUCKETS: [&str; 7] = [
     "alarm",
     "auth",
@@ -20,7 +21,8 @@ pub(crate) const EMPTY_BUCKETS: [&str; 7] = [
     "members",
     "members_removed",
 ];
-/// Each has a [`Revision`]. etcd continues there if no change is newer.
+/// The keys in [`META`] whose value is the [`Revision`] of a compaction. etcd continues at that
+/// revision if no change is newer.
 pub(crate) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 /// The length of the SHA-256 hash at the end of a snapshot.
 pub(crate) const HASH_BYTES: u64 = 32;

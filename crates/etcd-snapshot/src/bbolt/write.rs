@@ -8,8 +8,12 @@ use super::{
     PAGE_HEADER_BYTES, VERSION, meta_checksum,
 };
 
-/// It follows the two meta pages.
+/// The page of the freelist, which follows the two meta pages.
 const FREELIST_ID: u64 = 2;
+/// The flags of a leaf element with an ordinary value.
+const VALUE_ELEMENT: u32 = 0;
+/// The sequence number of a bucket, which etcd does not use.
+const BUCKET_SEQUENCE: u64 = 0;
 
 /// A key and its value. In a branch page, the value is the id of a child.
 pub(crate) type Record = (Vec<u8>, Vec<u8>);
@@ -34,8 +38,46 @@ pub(crate) struct Writer<W> {
 #[derive(Default)]
 struct OpenPage {
     records: Vec<Record>,
-    /// At least their length in the page.
+    /// An upper bound for their length in the page.
     bytes: usize,
+}
+
+/// The kind of a page in a tree.
+#[derive(Clone, Copy)]
+enum TreePage {
+    Leaf { element_flags: u32 },
+    Branch,
+}
+
+impl TreePage {
+    /// The kind of the pages that are `level` levels above the leaves.
+    const fn at_level(level: usize, element_flags: u32) -> Self {
+        if level == 0 {
+            Self::Leaf { element_flags }
+        } else {
+            Self::Branch
+        }
+    }
+
+    /// The fewest records that a page may have. bbolt panics if a branch has only one child.
+    const fn records_min(self) -> usize {
+        match self {
+            Self::Leaf { .. } => 1,
+            Self::Branch => 2,
+        }
+    }
+
+    const fn page_flags(self) -> u16 {
+        match self {
+            Self::Leaf { .. } => LEAF_PAGE,
+            Self::Branch => BRANCH_PAGE,
+        }
+    }
+}
+
+fn length_field(length: usize) -> io::Result<[u8; 4]> {
+    let length = u32::try_from(length).map_err(io::Error::other)?;
+    Ok(length.to_le_bytes())
 }
 
 fn record_bytes((key, value): &Record) -> usize {
@@ -58,9 +100,9 @@ impl<W: Write> Writer<W> {
         name: &str,
         records: impl IntoIterator<Item = Record>,
     ) -> io::Result<()> {
-        let root = self.tree(records, 0)?;
-        self.buckets
-            .push((name.into(), [root, 0].map(u64::to_le_bytes).concat()));
+        let root = self.tree(records, VALUE_ELEMENT)?;
+        let bucket = [root, BUCKET_SEQUENCE].map(u64::to_le_bytes).concat();
+        self.buckets.push((name.into(), bucket));
         Ok(())
     }
 
@@ -76,12 +118,14 @@ impl<W: Write> Writer<W> {
         })
     }
 
-    /// Returns the id of the root page. `flags` are those of the leaf elements.
+    /// Writes a tree, and returns the id of its root page. `flags` are those of the leaf elements.
     fn tree(&mut self, records: impl IntoIterator<Item = Record>, flags: u32) -> io::Result<u64> {
         let mut levels = vec![OpenPage::default()];
         for record in records {
             self.push(&mut levels, 0, record, flags)?;
         }
+
+        // The open pages are written from the leaf upwards. The highest one is the root.
         let mut level = 0;
         loop {
             let open = levels
@@ -89,7 +133,7 @@ impl<W: Write> Writer<W> {
                 .map(std::mem::take)
                 .unwrap_or_default();
             let id = self.next_id;
-            let child = self.page(&open.records, (level == 0).then_some(flags))?;
+            let child = self.page(&open.records, TreePage::at_level(level, flags))?;
             level += 1;
             if level == levels.len() {
                 return Ok(id);
@@ -98,6 +142,8 @@ impl<W: Write> Writer<W> {
         }
     }
 
+    /// Adds a record to the open page of `level`. If that page overflows, it is written without its
+    /// last records, and added to the level above.
     fn push(
         &mut self,
         levels: &mut Vec<OpenPage>,
@@ -111,10 +157,13 @@ impl<W: Write> Writer<W> {
         };
         open.bytes += record_bytes(&record);
         open.records.push(record);
-        // bbolt panics if a branch has only one child. So the next page starts with two.
-        let records_min = if level == 0 { 1 } else { 2 };
-        if PAGE_HEADER_BYTES + open.bytes <= self.page_size || open.records.len() < 2 * records_min
-        {
+
+        let kind = TreePage::at_level(level, flags);
+        let records_min = kind.records_min();
+        let overflows = PAGE_HEADER_BYTES + open.bytes > self.page_size;
+        // Both the full page and the next one need the minimum.
+        let can_split = open.records.len() >= 2 * records_min;
+        if !overflows || !can_split {
             return Ok(());
         }
         let records = open.records.split_off(open.records.len() - records_min);
@@ -123,46 +172,37 @@ impl<W: Write> Writer<W> {
             records,
         };
         let full = std::mem::replace(open, next);
-        let child = self.page(&full.records, (level == 0).then_some(flags))?;
+        let child = self.page(&full.records, kind)?;
         self.push(levels, level + 1, child, flags)
     }
 
-    /// Writes a leaf page with these flags of its elements, or else a branch page. Returns the
-    /// record for its parent.
-    fn page(&mut self, records: &[Record], leaf_flags: Option<u32>) -> io::Result<Record> {
-        let length = |bytes: usize| {
-            u32::try_from(bytes)
-                .map(u32::to_le_bytes)
-                .map_err(io::Error::other)
-        };
+    /// Writes a page of a tree. Returns the record that its parent needs for it.
+    fn page(&mut self, records: &[Record], kind: TreePage) -> io::Result<Record> {
         let mut elements = Vec::new();
         let mut data = Vec::new();
         for (number, (key, value)) in records.iter().enumerate() {
-            let offset = length((records.len() - number) * ELEMENT_BYTES + data.len())?;
+            // The offset counts from this element, and the data follows the last element.
+            let offset = length_field((records.len() - number) * ELEMENT_BYTES + data.len())?;
+            let key_len = length_field(key.len())?;
             data.extend_from_slice(key);
-            if let Some(flags) = leaf_flags {
-                let fields = [
-                    flags.to_le_bytes(),
-                    offset,
-                    length(key.len())?,
-                    length(value.len())?,
-                ];
-                elements.extend_from_slice(fields.as_flattened());
-                data.extend_from_slice(value);
-            } else {
-                elements.extend_from_slice([offset, length(key.len())?].as_flattened());
-                elements.extend_from_slice(value);
+            match kind {
+                TreePage::Leaf { element_flags } => {
+                    let value_len = length_field(value.len())?;
+                    let fields = [element_flags.to_le_bytes(), offset, key_len, value_len];
+                    elements.extend_from_slice(fields.as_flattened());
+                    data.extend_from_slice(value);
+                }
+                TreePage::Branch => {
+                    elements.extend_from_slice([offset, key_len].as_flattened());
+                    elements.extend_from_slice(value);
+                }
             }
         }
+
         let id = self.next_id;
-        let kind = if leaf_flags.is_some() {
-            LEAF_PAGE
-        } else {
-            BRANCH_PAGE
-        };
         let page = Page {
             id,
-            kind,
+            kind: kind.page_flags(),
             count: records.len(),
             body: [&elements, &data],
         };
@@ -183,23 +223,19 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Returns how many pages it takes.
+    /// Writes the page, padded to a multiple of `page_size`. Returns how many pages that takes.
     fn write(&self, out: &mut impl Write, page_size: usize) -> io::Result<u64> {
         let bytes = PAGE_HEADER_BYTES + self.body.iter().map(|part| part.len()).sum::<usize>();
         let pages = bytes.div_ceil(page_size);
         out.write_all(&self.id.to_le_bytes())?;
         out.write_all(&self.kind.to_le_bytes())?;
-        out.write_all(
-            &u16::try_from(self.count)
-                .map_err(io::Error::other)?
-                .to_le_bytes(),
-        )?;
-        out.write_all(
-            &u32::try_from(pages - 1)
-                .map_err(io::Error::other)?
-                .to_le_bytes(),
-        )?;
-        self.body.iter().try_for_each(|part| out.write_all(part))?;
+        let count = u16::try_from(self.count).map_err(io::Error::other)?;
+        out.write_all(&count.to_le_bytes())?;
+        let further_pages = u32::try_from(pages - 1).map_err(io::Error::other)?;
+        out.write_all(&further_pages.to_le_bytes())?;
+        for part in self.body {
+            out.write_all(part)?;
+        }
         out.write_all(&vec![0; pages * page_size - bytes])?;
         Ok(pages as u64)
     }
@@ -212,16 +248,23 @@ pub(crate) fn write_header(out: &mut impl Write, layout: Layout) -> io::Result<(
         let mut meta = [MAGIC, VERSION, page_size, 0]
             .map(u32::to_le_bytes)
             .concat();
-        let numbers = [layout.root, 0, FREELIST_ID, layout.page_count, id];
+        let transaction = id;
+        let numbers = [
+            layout.root,
+            BUCKET_SEQUENCE,
+            FREELIST_ID,
+            layout.page_count,
+            transaction,
+        ];
         meta.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         let body = [&meta[..], &meta_checksum(&meta).to_le_bytes()];
-        Page {
+        let page = Page {
             id,
             kind: META_PAGE,
             count: 0,
             body,
-        }
-        .write(out, layout.page_size)?;
+        };
+        page.write(out, layout.page_size)?;
     }
     let freelist = Page {
         id: FREELIST_ID,
@@ -229,5 +272,6 @@ pub(crate) fn write_header(out: &mut impl Write, layout: Layout) -> io::Result<(
         count: 0,
         body: [&[], &[]],
     };
-    freelist.write(out, layout.page_size).map(drop)
+    freelist.write(out, layout.page_size)?;
+    Ok(())
 }
