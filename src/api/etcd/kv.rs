@@ -21,7 +21,7 @@ use super::proto::{
 use super::reply::Reply;
 use super::scan::{INLINE_KEYS_MAX, can_read_inline, check_rights, is_final};
 use super::status::Status;
-use super::translate::txn::RangeReader;
+use super::translate::txn::{RangeReader, Revisions};
 use super::write_response::{self, WriteReader};
 use crate::api::common::{read, write};
 use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, Store, StoreError};
@@ -228,7 +228,8 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
                     TxnAbort::Unreadable(error) => error.into(),
                 })?;
             let reader = &mut ViewReader { view, budget };
-            let response = request.response(&result, [header.revision; 2], reader)?;
+            let revisions = Revisions::unchanged(header.revision);
+            let response = request.response(&result, revisions, reader)?;
             Ok(TxnResponse {
                 header: Some(header),
                 ..response
@@ -237,7 +238,10 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
         .await;
     }
     let format = move |written: &Written, reader: &mut WriteReader| {
-        let revisions = [written.previous_revision, written.header.revision];
+        let revisions = Revisions {
+            before: written.previous_revision,
+            after: written.header.revision,
+        };
         let response = request.response(&written.result, revisions, reader)?;
         Ok(TxnResponse {
             header: Some(written.header),

@@ -13,23 +13,22 @@ use crate::proto::{
 };
 
 impl CampaignRequest {
-    /// The client's key, and its put. A key that is queued already keeps its position.
+    /// The client's key, and the command that sets it. A key that is queued already keeps its
+    /// position.
+    ///
+    /// # Errors
+    /// The name or the value is too long.
     pub fn enqueue_command(&self) -> Result<(Key, Command), ValidationError> {
         let sign = if self.lease < 0 { "-" } else { "" };
         let id = self.lease.unsigned_abs();
         let key = Key::new([&self.name, format!("/{sign}{id:x}").as_bytes()].concat())?;
-        let value = Value::new(&self.value)?;
-        let precondition = Precondition::None;
-        let expiry = to_lease_id(self.lease).map_or(Expiry::Never, Expiry::WithLease);
-        Ok((
-            key.clone(),
-            Command::Put {
-                key,
-                value,
-                precondition,
-                expiry,
-            },
-        ))
+        let command = Command::Put {
+            key: key.clone(),
+            value: Value::new(&self.value)?,
+            precondition: Precondition::None,
+            expiry: to_lease_id(self.lease).map_or(Expiry::Never, Expiry::WithLease),
+        };
+        Ok((key, command))
     }
 }
 
@@ -42,11 +41,13 @@ pub fn dequeue_command(key: &Key, set_at: Index, ahead: Option<&(Key, IndexEntry
         operand: Operand::Number(field, index.get()),
     };
     let mut conditions = vec![has(key, Field::ModifyIndex, set_at)];
-    conditions
-        .extend(ahead.map(|(key, it)| has(key, Field::CreateIndex, it.metadata().create_index)));
+    if let Some((ahead_key, entry)) = ahead {
+        let created = entry.metadata().create_index;
+        conditions.push(has(ahead_key, Field::CreateIndex, created));
+    }
     Command::Txn(Txn {
         conditions,
-        ..vec![TxnOp::Delete { keys: key.into() }].into()
+        ..Txn::from(vec![TxnOp::Delete { keys: key.into() }])
     })
 }
 
@@ -76,11 +77,10 @@ impl LeaderKey {
 }
 
 fn is_queued(key: &[u8], created: i64) -> Compare {
-    // No key is created at a negative revision, and 0 would stand for a missing one.
-    let target = CompareTarget::Create.into();
+    // A comparison with 0 would succeed for a missing key. One with -1 always fails, as it should.
     let create_revision = if created == 0 { -1 } else { created };
     Compare {
-        target,
+        target: CompareTarget::Create.into(),
         key: key.to_vec(),
         create_revision,
         ..Compare::default()

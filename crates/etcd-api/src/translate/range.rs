@@ -12,10 +12,13 @@ use crate::errors::{EMPTY_KEY, EtcdError, UNKNOWN_OPTION};
 use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::{KeyValue, RangeRequest, RangeResponse};
 
-/// Counted for each key in a response, besides its key and its value.
+/// The memory that each key in a response is estimated to take, besides its key and its value.
 const ITEM_BYTES: usize = 160;
 /// How many keys are scanned between two checks.
 const CHECK_INTERVAL_KEYS: u64 = if cfg!(test) { 2 } else { 1024 };
+/// A list of candidates may take this multiple of its length in memory: the vector doubles when it
+/// grows, and sorting needs a buffer.
+const LIST_MEMORY_FACTOR: usize = 3;
 
 /// The range of a request. Without `end` it has one key, and the end `"\0"` stands for no end.
 ///
@@ -38,17 +41,14 @@ pub fn key_range(key: &[u8], end: &[u8]) -> Result<KeyRange, EtcdError> {
     })
 }
 
-/// A number in a message. Indexes and sizes never come near 2^63.
+/// Converts a number for a message. It saturates, but indexes and sizes never come near 2^63.
 pub fn to_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// The index of a revision in a request; `None` for 0 or less, which stands for now.
 pub fn revision_index(revision: i64) -> Option<Index> {
-    u64::try_from(revision)
-        .ok()
-        .filter(|revision| *revision > 0)
-        .map(Index::new)
+    (revision > 0).then(|| Index::new(revision.cast_unsigned()))
 }
 
 /// A key with its metadata and its value.
@@ -66,14 +66,12 @@ pub fn field_len(bytes: usize) -> usize {
 
 /// The length of a field with this key and a value of this length in protobuf.
 pub fn key_value_len(key: &Key, metadata: KeyMetadata, value_len: usize) -> usize {
-    field_len(
-        without_value(key, metadata).encoded_len()
-            + if value_len == 0 {
-                0
-            } else {
-                field_len(value_len)
-            },
-    )
+    let mut message_len = without_value(key, metadata).encoded_len();
+    // Protobuf omits an empty value.
+    if value_len > 0 {
+        message_len += field_len(value_len);
+    }
+    field_len(message_len)
 }
 
 /// A key with its metadata.
@@ -113,24 +111,77 @@ impl Selection {
         }
     }
 
-    /// The response without its header.
+    /// Loads the values of `items`, and returns the response without its header.
+    ///
+    /// # Errors
+    /// A value cannot be read from `values`.
     pub fn response(&self, values: &Values) -> Result<RangeResponse, ReadError> {
         let kvs = self.items.iter().map(|(key, entry)| {
-            Ok(if self.keys_only {
-                without_value(key, entry.metadata())
-            } else {
-                to_key_value(key, &values.load(key, entry)?)
-            })
+            if self.keys_only {
+                return Ok(without_value(key, entry.metadata()));
+            }
+            Ok(to_key_value(key, &values.load(key, entry)?))
         });
         Ok(RangeResponse {
-            kvs: kvs.collect::<Result<_, _>>()?,
+            kvs: kvs.collect::<Result<_, ReadError>>()?,
             ..self.head()
         })
     }
 }
 
-/// A key that may be selected, with its value if the keys are sorted by it.
-type Candidate = (Key, IndexEntry, Option<KeyEntry>);
+/// A key that may be selected.
+struct Candidate {
+    key: Key,
+    entry: IndexEntry,
+    /// The entry with its value, if the keys are sorted by value.
+    loaded: Option<KeyEntry>,
+}
+
+impl Candidate {
+    fn value(&self) -> Option<&[u8]> {
+        Some(self.loaded.as_ref()?.value().as_bytes())
+    }
+
+    /// The memory of the loaded value. A value that is stored in the index takes no more.
+    fn loaded_bytes(&self) -> usize {
+        if self.loaded.is_some() && self.entry.reference().is_some() {
+            self.entry.stored_len()
+        } else {
+            0
+        }
+    }
+}
+
+/// The candidates of a selection, and the memory that they take.
+#[derive(Default)]
+struct Candidates {
+    list: Vec<Candidate>,
+    /// The memory of the keys and entries that the scan has decoded instead of sharing them with
+    /// the index. It includes those that were dropped from the list.
+    decoded_bytes: usize,
+    /// The memory of the values that were loaded for sorting.
+    loaded_bytes: usize,
+}
+
+impl Candidates {
+    fn push(&mut self, key: Cow<'_, Key>, entry: Cow<'_, IndexEntry>, loaded: Option<KeyEntry>) {
+        if matches!(entry, Cow::Owned(_)) {
+            self.decoded_bytes += key.as_bytes().len() + entry.memory_len();
+        }
+        let candidate = Candidate {
+            key: key.into_owned(),
+            entry: entry.into_owned(),
+            loaded,
+        };
+        self.loaded_bytes += candidate.loaded_bytes();
+        self.list.push(candidate);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let list_bytes = LIST_MEMORY_FACTOR * size_of_val(self.list.as_slice());
+        list_bytes + self.decoded_bytes + self.loaded_bytes
+    }
+}
 
 impl RangeRequest {
     /// The keys that the request asks for.
@@ -161,9 +212,10 @@ impl RangeRequest {
         key.as_bytes().len() + self.value_len(entry) + ITEM_BYTES
     }
 
-    /// Chooses and sorts some of the keys that were found, which come in order. If they need no sorting,
-    /// those after `keep_bytes` are only measured. Regularly calls `check` with the bytes that the
-    /// choice takes so far.
+    /// Filters, sorts and limits the keys in `found`, which must be in ascending order.
+    ///
+    /// If they need no sorting, the keys beyond `keep_bytes` are only measured, and not kept.
+    /// `check` is called regularly with the memory that the selection takes so far.
     ///
     /// # Errors
     /// Those of `check`, `found` and `values`.
@@ -174,79 +226,85 @@ impl RangeRequest {
         keep_bytes: usize,
         mut check: impl FnMut(usize) -> Result<(), E>,
     ) -> Result<Selection, E> {
-        let limit = usize::try_from(self.limit)
-            .ok()
-            .filter(|limit| *limit > 0)
-            .unwrap_or(usize::MAX);
+        let limit = self.key_limit();
         let is_sorted =
             self.sort_target() == SortTarget::Key && self.sort_order() != SortOrder::Descend;
         let mut selection = Selection {
             keys_only: self.keys_only,
             ..Selection::default()
         };
-        let mut decoded_bytes = 0;
-        let mut count = 0_u64;
+        let mut candidates = Candidates::default();
+        let mut scanned = 0_u64;
         let mut matched = 0;
         let mut kept_bytes = 0;
-        let mut loaded_bytes = 0;
-        let mut items = Vec::new();
-        for found in found {
-            let (key, entry) = found?;
-            count += 1;
-            if count.is_multiple_of(CHECK_INTERVAL_KEYS) || loaded_bytes > 0 {
-                // The vector doubles, and sorting needs a buffer.
-                check(3 * size_of_val(items.as_slice()) + decoded_bytes + loaded_bytes)?;
+        for item in found {
+            let (key, entry) = item?;
+            scanned += 1;
+            // Loaded values may be large, so with them each key is followed by a check.
+            if scanned.is_multiple_of(CHECK_INTERVAL_KEYS) || candidates.loaded_bytes > 0 {
+                check(candidates.memory_bytes())?;
             }
-            if self.count_only || (is_sorted && matched > limit) || !self.matches_filters(&entry) {
+            // One match beyond the limit shows that there are more.
+            let has_enough = is_sorted && matched > limit;
+            if self.count_only || has_enough || !self.matches_filters(&entry) {
                 continue;
             }
+
             matched += 1;
             if !is_sorted || kept_bytes <= keep_bytes {
-                let value =
-                    (self.sort_target() == SortTarget::Value).then(|| values.load(&key, &entry));
+                let loaded = if self.sort_target() == SortTarget::Value {
+                    Some(values.load(&key, &entry)?)
+                } else {
+                    None
+                };
                 kept_bytes += self.item_bytes(&key, &entry);
-                if matches!(entry, Cow::Owned(_)) {
-                    decoded_bytes += key.as_bytes().len() + entry.memory_len();
-                }
-                items.push((key.into_owned(), entry.into_owned(), value.transpose()?));
-                loaded_bytes += items.last().map_or(0, loaded_len);
+                candidates.push(key, entry, loaded);
             } else if matched <= limit {
                 selection.rest_count += 1;
                 selection.rest_len += self.item_len(&key, &entry);
             }
-            if items.len() / 2 > limit {
-                self.keep_first(&mut items, limit);
-                loaded_bytes = items.iter().map(loaded_len).sum();
+            // Sorting only at twice the limit bounds the memory without a sort for each key.
+            if candidates.list.len() / 2 > limit {
+                self.keep_first(&mut candidates.list, limit);
+                candidates.loaded_bytes = candidates.list.iter().map(Candidate::loaded_bytes).sum();
             }
         }
-        self.keep_first(&mut items, limit);
-        let estimated_bytes = items
-            .iter()
-            .map(|(key, entry, _)| self.item_bytes(key, entry))
-            .sum();
-        let items = items
+
+        self.keep_first(&mut candidates.list, limit);
+        selection.items = candidates
+            .list
             .into_iter()
-            .map(|(key, entry, _)| (key, entry))
+            .map(|candidate| (candidate.key, candidate.entry))
             .collect();
-        Ok(Selection {
-            items,
-            estimated_bytes,
-            more: matched > limit,
-            count: to_i64(count),
-            ..selection
-        })
+        selection.estimated_bytes = selection
+            .items
+            .iter()
+            .map(|(key, entry)| self.item_bytes(key, entry))
+            .sum();
+        selection.more = matched > limit;
+        selection.count = to_i64(scanned);
+        Ok(selection)
     }
 
-    fn keep_first(&self, items: &mut Vec<Candidate>, limit: usize) {
+    /// The most keys that the response may have. A `limit` of 0 or less stands for none.
+    fn key_limit(&self) -> usize {
+        match usize::try_from(self.limit) {
+            Ok(limit) if limit > 0 => limit,
+            _ => usize::MAX,
+        }
+    }
+
+    /// Sorts `candidates` as the request asks, and keeps the first `limit`.
+    fn keep_first(&self, candidates: &mut Vec<Candidate>, limit: usize) {
         let descends = self.sort_order() == SortOrder::Descend;
-        items.sort_by(|one, other| {
+        candidates.sort_by(|one, other| {
             if descends {
                 self.compare(other, one)
             } else {
                 self.compare(one, other)
             }
         });
-        items.truncate(limit);
+        candidates.truncate(limit);
     }
 
     /// Whether a key is within the bounds on revisions.
@@ -256,39 +314,24 @@ impl RangeRequest {
             let index = to_i64(index.get());
             index >= min && (max == 0 || index <= max)
         };
-        is_within(
-            metadata.modify_index,
-            self.min_mod_revision,
-            self.max_mod_revision,
-        ) && is_within(
-            metadata.create_index,
-            self.min_create_revision,
-            self.max_create_revision,
-        )
+        let modified = metadata.modify_index;
+        let created = metadata.create_index;
+        is_within(modified, self.min_mod_revision, self.max_mod_revision)
+            && is_within(created, self.min_create_revision, self.max_create_revision)
     }
 
+    /// The ascending order by the sort target.
     fn compare(&self, one: &Candidate, other: &Candidate) -> Ordering {
-        let [first, second] = [one, other].map(|(_, entry, _)| entry.metadata());
+        let first = one.entry.metadata();
+        let second = other.entry.metadata();
         match self.sort_target() {
-            SortTarget::Key => one.0.cmp(&other.0),
+            SortTarget::Key => one.key.cmp(&other.key),
             SortTarget::Version => first.version.cmp(&second.version),
             SortTarget::Create => first.create_index.cmp(&second.create_index),
             SortTarget::Mod => first.modify_index.cmp(&second.modify_index),
-            SortTarget::Value => {
-                let [first, second] =
-                    [one, other].map(|it| Some(it.2.as_ref()?.value().as_bytes()));
-                first.cmp(&second)
-            }
+            SortTarget::Value => one.value().cmp(&other.value()),
         }
     }
-}
-
-/// The memory of its value, unless the index shares it.
-fn loaded_len((_, entry, loaded): &Candidate) -> usize {
-    loaded
-        .as_ref()
-        .and(entry.reference())
-        .map_or(0, |_| entry.stored_len())
 }
 
 /// The lease with this number; `None` for 0, which stands for none.
@@ -334,7 +377,7 @@ mod tests {
             }
         };
         request.select(
-            all.iter().map(|(key, it)| Ok(borrowed((key, it)))),
+            all.iter().map(|(key, entry)| Ok(borrowed((key, entry)))),
             &Values::default(),
             keep_bytes,
             check,
@@ -356,7 +399,7 @@ mod tests {
         let kept: usize = measured
             .items
             .iter()
-            .map(|(key, it)| request.item_len(key, it))
+            .map(|(key, entry)| request.item_len(key, entry))
             .sum();
         assert_eq!(
             measured.head().encoded_len() + kept + measured.rest_len,
@@ -433,7 +476,7 @@ mod tests {
     fn a_sorted_range_with_a_limit_holds_few_keys_and_stops_at_an_error() {
         let key = |number: u64| Key::new(format!("{number:03}")).unwrap();
         let all: Vec<_> = (0..1000)
-            .map(|it| (key(it), entry("", [1, it % 500, 1])))
+            .map(|number| (key(number), entry("", [1, number % 500, 1])))
             .collect();
         let sort_target = SortTarget::Mod.into();
         let sort_order = SortOrder::Descend.into();

@@ -45,13 +45,34 @@ pub enum InvalidRequest {
     Unsupported(&'static str),
 }
 
+/// The revision of the store before and after a transaction. They are equal if it has changed no
+/// key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Revisions {
+    pub before: i64,
+    pub after: i64,
+}
+
+impl Revisions {
+    /// The revisions of a transaction that only reads at `revision`.
+    pub const fn unchanged(revision: i64) -> Self {
+        Self {
+            before: revision,
+            after: revision,
+        }
+    }
+}
+
 /// Reads the keys for the response to a write or a transaction.
 pub trait RangeReader {
     /// Why the keys cannot be returned.
     type Error;
 
-    /// Selects from the result of a scan. A range at a revision has none: what was there then does
-    /// not depend on the transaction.
+    /// Answers `range` from `scanned`, the keys that the transaction has scanned for it. A range at
+    /// an explicit revision has no scan, because its result does not depend on the transaction.
+    ///
+    /// # Errors
+    /// The keys or their values cannot be read, or exceed a limit of the reader.
     fn read(
         &mut self,
         range: &RangeRequest,
@@ -67,13 +88,12 @@ fn next_scan<'a>(results: &mut Iter<'a, TxnOpResult>) -> Option<&'a KeySnapshot>
     }
 }
 
-/// Takes the result of the scan for `prev_kv`, if there is one.
+/// Takes the next result, which is that of the scan for `prev_kv`, and returns its keys.
 fn previous_keys<R: RangeReader>(
-    prev_kv: bool,
     results: &mut Iter<'_, TxnOpResult>,
     reader: &mut R,
 ) -> Result<Vec<KeyValue>, R::Error> {
-    match prev_kv.then(|| next_scan(results)).flatten() {
+    match next_scan(results) {
         Some(keys) => Ok(reader.read(&RangeRequest::default(), Some(keys))?.kvs),
         None => Ok(Vec::new()),
     }
@@ -91,11 +111,10 @@ impl PutRequest {
     /// With `prev_kv`, the first op reads the key.
     fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let put = self.to_op()?;
-        let read = self
-            .previous_range()
-            .map(|range| range.to_op())
-            .transpose()?;
-        Ok(read.into_iter().chain([put]).collect())
+        match self.previous_range() {
+            Some(range) => Ok(vec![range.to_op()?, put]),
+            None => Ok(vec![put]),
+        }
     }
 
     /// The op that sets the key.
@@ -131,7 +150,8 @@ impl PutRequest {
     /// The command of a write.
     ///
     /// # Errors
-    /// See [`InvalidRequest`].
+    /// The key is empty, the key or the value is too long, or the request has a value or a lease
+    /// that it also asks to ignore.
     pub fn command(&self) -> Result<Command, InvalidRequest> {
         if self.prev_kv {
             return Ok(Command::Txn(self.to_ops()?.into()));
@@ -147,13 +167,21 @@ impl PutRequest {
         })
     }
 
-    /// Takes the results of the ops.
+    /// Consumes the results of this request's ops, and returns the response without its header.
+    ///
+    /// # Errors
+    /// `reader` cannot return the previous key for `prev_kv`.
     pub fn response<R: RangeReader>(
         &self,
         results: &mut Iter<'_, TxnOpResult>,
         reader: &mut R,
     ) -> Result<PutResponse, R::Error> {
-        let prev_kv = previous_keys(self.prev_kv, results, reader)?.pop();
+        let prev_kv = if self.prev_kv {
+            previous_keys(results, reader)?.pop()
+        } else {
+            None
+        };
+        // The response needs nothing from the result of the put itself.
         results.next();
         Ok(PutResponse {
             header: None,
@@ -165,18 +193,18 @@ impl PutRequest {
 impl DeleteRangeRequest {
     /// What it reads for `prev_kv`.
     pub fn previous_range(&self) -> Option<RangeRequest> {
-        let Self { key, range_end, .. } = Some(self).filter(|it| it.prev_kv)?.clone();
-        Some(RangeRequest {
-            key,
-            range_end,
+        self.prev_kv.then(|| RangeRequest {
+            key: self.key.clone(),
+            range_end: self.range_end.clone(),
             ..RangeRequest::default()
         })
     }
 
-    /// The command of a deletion. That of a single key needs no right to read.
+    /// The command of a deletion. A single key without `prev_kv` gets a plain delete, which needs
+    /// no right to read.
     ///
     /// # Errors
-    /// See [`InvalidRequest`].
+    /// The key is empty, or the key or the end of the range is too long.
     pub fn command(&self) -> Result<Command, InvalidRequest> {
         let is_single_key = self.range_end.is_empty() && !self.key.is_empty() && !self.prev_kv;
         if is_single_key {
@@ -192,17 +220,27 @@ impl DeleteRangeRequest {
     /// With `prev_kv`, the first op reads the keys.
     fn to_ops(&self) -> Result<Vec<TxnOp>, InvalidRequest> {
         let keys = range::key_range(&self.key, &self.range_end)?.validated()?;
-        let read = self.prev_kv.then(|| TxnOp::Scan { keys: keys.clone() });
-        Ok(read.into_iter().chain([TxnOp::Delete { keys }]).collect())
+        if !self.prev_kv {
+            return Ok(vec![TxnOp::Delete { keys }]);
+        }
+        let read = TxnOp::Scan { keys: keys.clone() };
+        Ok(vec![read, TxnOp::Delete { keys }])
     }
 
-    /// Takes the results of the ops.
+    /// Consumes the results of this request's ops, and returns the response without its header.
+    ///
+    /// # Errors
+    /// `reader` cannot return the previous keys for `prev_kv`.
     pub fn response<R: RangeReader>(
         &self,
         results: &mut Iter<'_, TxnOpResult>,
         reader: &mut R,
     ) -> Result<DeleteRangeResponse, R::Error> {
-        let prev_kvs = previous_keys(self.prev_kv, results, reader)?;
+        let prev_kvs = if self.prev_kv {
+            previous_keys(results, reader)?
+        } else {
+            Vec::new()
+        };
         let deleted = match results.next() {
             Some(TxnOpResult::Deleted { count }) => to_i64(*count),
             _ => 0,
@@ -216,10 +254,11 @@ impl DeleteRangeRequest {
 }
 
 impl TxnRequest {
-    /// The transaction.
+    /// Translates the request to a transaction.
     ///
     /// # Errors
-    /// See [`InvalidRequest`].
+    /// It has too many operations, is nested too deeply, or changes a key twice in one branch, or
+    /// one of its comparisons or operations is invalid.
     pub fn to_txn(&self) -> Result<Txn, InvalidRequest> {
         if self.element_count() > ELEMENTS_MAX {
             return Err(TOO_MANY_OPERATIONS.into());
@@ -230,6 +269,7 @@ impl TxnRequest {
         Ok(txn)
     }
 
+    /// Counts this transaction, its comparisons and its operations, including nested ones.
     fn element_count(&self) -> usize {
         let inner = |operation: &RequestOp| operation.nested().map_or(1, Self::element_count);
         let operations = self.success.iter().chain(&self.failure);
@@ -240,8 +280,8 @@ impl TxnRequest {
             .saturating_add(1)
     }
 
-    /// A transaction that is inside `depth` others, and whose lists have at most `len_max`
-    /// elements.
+    /// Translates a transaction that is inside `depth` others, and whose lists may have at most
+    /// `len_max` elements.
     fn translate_nested(&self, len_max: usize, depth: u32) -> Result<Txn, InvalidRequest> {
         if depth > NESTING_MAX {
             return Err(InvalidRequest::Unsupported(
@@ -284,22 +324,28 @@ impl TxnRequest {
     /// All ranges that the response may have, in the order of the request.
     pub fn ranges(&self) -> Vec<RangeRequest> {
         let operations = self.success.iter().chain(&self.failure);
-        let ranges = operations.flat_map(|operation| match &operation.request {
-            Some(RequestRange(range)) => vec![range.clone()],
-            Some(RequestPut(put)) => Vec::from_iter(put.previous_range()),
-            Some(RequestDeleteRange(delete)) => Vec::from_iter(delete.previous_range()),
-            Some(RequestTxn(txn)) => txn.ranges(),
-            None => Vec::new(),
-        });
-        ranges.collect()
+        let mut ranges = Vec::new();
+        for operation in operations {
+            match &operation.request {
+                Some(RequestRange(range)) => ranges.push(range.clone()),
+                Some(RequestPut(put)) => ranges.extend(put.previous_range()),
+                Some(RequestDeleteRange(delete)) => ranges.extend(delete.previous_range()),
+                Some(RequestTxn(txn)) => ranges.extend(txn.ranges()),
+                None => {}
+            }
+        }
+        ranges
     }
 
-    /// What the transaction did. The responses inside it have the revision before the first change,
-    /// or after it.
+    /// The response without its header. The responses of the operations have the revision
+    /// `revisions.before` until one changes a key, and `revisions.after` from that one on.
+    ///
+    /// # Errors
+    /// `reader` cannot return the keys of a range, or the previous keys for `prev_kv`.
     pub fn response<R: RangeReader>(
         &self,
         txn_result: &TxnResult,
-        [mut now, after]: [i64; 2],
+        revisions: Revisions,
         reader: &mut R,
     ) -> Result<TxnResponse, R::Error> {
         let operations = if txn_result.succeeded {
@@ -308,18 +354,23 @@ impl TxnRequest {
             &self.failure
         };
         let mut results = txn_result.results.iter();
-        let responses = operations.iter().map(|one| {
-            let next = one.revision(&results, [now, after]);
-            let before = std::mem::replace(&mut now, next);
+        let mut revision = revisions.before;
+        let mut responses = Vec::new();
+        for operation in operations {
+            let nested_revisions = Revisions {
+                before: revision,
+                after: revisions.after,
+            };
+            if operation.has_changed_a_key(&results) {
+                revision = revisions.after;
+            }
             let header = Some(ResponseHeader {
-                revision: now,
+                revision,
                 ..ResponseHeader::default()
             });
-            Ok(ResponseOp {
-                response: one.response(&mut results, header, [before, after], reader)?,
-            })
-        });
-        let responses = responses.collect::<Result<_, _>>()?;
+            let response = operation.response(&mut results, header, nested_revisions, reader)?;
+            responses.push(ResponseOp { response });
+        }
         Ok(TxnResponse {
             header: None,
             succeeded: txn_result.succeeded,
@@ -357,9 +408,16 @@ impl RequestOp {
 
     fn to_ops(&self, remaining: usize, depth: u32) -> Result<Vec<TxnOp>, InvalidRequest> {
         match &self.request {
-            Some(RequestRange(range)) => Ok(Vec::from_iter(
-                Some(range.to_op()?).filter(|_| range.revision <= 0),
-            )),
+            Some(RequestRange(range)) => {
+                // A range at an explicit revision is validated too, but it is read outside of the
+                // transaction.
+                let scan = range.to_op()?;
+                Ok(if range.revision > 0 {
+                    Vec::new()
+                } else {
+                    vec![scan]
+                })
+            }
             Some(RequestPut(put)) => put.to_ops(),
             Some(RequestDeleteRange(delete)) => delete.to_ops(),
             Some(RequestTxn(txn)) => {
@@ -370,26 +428,24 @@ impl RequestOp {
         }
     }
 
-    /// The revision after this operation. `results` begins with the results of this operation.
-    fn revision(&self, results: &Iter<'_, TxnOpResult>, [before, after]: [i64; 2]) -> i64 {
+    /// Whether this operation has changed a key. `results` must begin with its results.
+    fn has_changed_a_key(&self, results: &Iter<'_, TxnOpResult>) -> bool {
         let op_count = match &self.request {
             Some(RequestPut(put)) => 1 + usize::from(put.prev_kv),
             Some(RequestDeleteRange(delete)) => 1 + usize::from(delete.prev_kv),
             Some(RequestTxn(_)) => 1,
             Some(RequestRange(_)) | None => 0,
         };
-        if results.clone().take(op_count).any(has_changed_a_key) {
-            after
-        } else {
-            before
-        }
+        results.clone().take(op_count).any(has_changed_a_key)
     }
 
+    /// Consumes the results of this operation, and returns its response. Only a nested transaction
+    /// needs `revisions`.
     fn response<R: RangeReader>(
         &self,
         results: &mut Iter<'_, TxnOpResult>,
         header: Option<ResponseHeader>,
-        revisions: [i64; 2],
+        revisions: Revisions,
         reader: &mut R,
     ) -> Result<Option<Response>, R::Error> {
         let Some(request) = &self.request else {
@@ -445,84 +501,92 @@ fn condition(compare: &Compare) -> Result<Condition, InvalidRequest> {
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
     };
-    let (field, number) =
-        match CompareTarget::try_from(compare.target).map_err(|_| UNKNOWN_OPTION)? {
-            CompareTarget::Value => {
-                let operand = Operand::Value(Value::new(&compare.value)?);
-                return Ok(Condition {
-                    keys,
-                    relation,
-                    operand,
-                });
-            }
-            CompareTarget::Version => (Field::Version, compare.version),
-            CompareTarget::Create => (Field::CreateIndex, compare.create_revision),
-            CompareTarget::Mod => (Field::ModifyIndex, compare.mod_revision),
-            CompareTarget::Lease => {
-                let operand = Operand::Number(Field::Lease, compare.lease.cast_unsigned());
-                return Ok(Condition {
-                    keys,
-                    relation,
-                    operand,
-                });
-            }
-        };
-    // No key has a negative number, or one that is as large as this.
-    let (relation, number) = match (u64::try_from(number), relation) {
-        (Ok(number), relation) => (relation, number),
-        (Err(_), Relation::Greater) => (Relation::NotEqual, u64::MAX),
-        (Err(_), Relation::Less) => (Relation::Equal, u64::MAX),
-        (Err(_), relation) => (relation, u64::MAX),
+    let target = CompareTarget::try_from(compare.target).map_err(|_| UNKNOWN_OPTION)?;
+    let (relation, operand) = match target {
+        CompareTarget::Value => (relation, Operand::Value(Value::new(&compare.value)?)),
+        CompareTarget::Lease => {
+            let lease = compare.lease.cast_unsigned();
+            (relation, Operand::Number(Field::Lease, lease))
+        }
+        CompareTarget::Version => unsigned(Field::Version, relation, compare.version),
+        CompareTarget::Create => unsigned(Field::CreateIndex, relation, compare.create_revision),
+        CompareTarget::Mod => unsigned(Field::ModifyIndex, relation, compare.mod_revision),
     };
     Ok(Condition {
         keys,
         relation,
-        operand: Operand::Number(field, number),
+        operand,
     })
 }
 
-/// The keys that operations set and delete. A key may be set once, and not be deleted too. Like
-/// etcd, this overlooks a nested transaction that deletes a key which an earlier one has set.
-fn check_duplicate_keys(
-    operations: &[RequestOp],
-) -> Result<(BTreeSet<&[u8]>, Vec<KeyRange>), EtcdError> {
-    let deleted = |operation: &RequestOp| {
-        let Some(RequestDeleteRange(delete)) = &operation.request else {
-            return None;
-        };
-        range::key_range(&delete.key, &delete.range_end).ok()
+/// Translates the comparison of an unsigned field with a signed number.
+///
+/// The comparison with a negative number has the same result for every key. No key has `u64::MAX`
+/// in such a field, so `NotEqual` to that stands for true, and `Equal` for false.
+fn unsigned(field: Field, relation: Relation, number: i64) -> (Relation, Operand) {
+    if let Ok(number) = u64::try_from(number) {
+        return (relation, Operand::Number(field, number));
+    }
+    let relation = match relation {
+        Relation::Greater => Relation::NotEqual,
+        Relation::Less => Relation::Equal,
+        equality => equality,
     };
-    let mut deletes: Vec<KeyRange> = operations.iter().filter_map(deleted).collect();
-    let mut puts = BTreeSet::new();
-    let is_free = |key: &[u8], deletes: &[KeyRange]| {
-        let is_deleted = |keys: &KeyRange| {
+    (relation, Operand::Number(field, u64::MAX))
+}
+
+/// The keys that a list of operations sets and deletes.
+#[derive(Default)]
+struct ChangedKeys<'a> {
+    puts: BTreeSet<&'a [u8]>,
+    deletes: Vec<KeyRange>,
+}
+
+impl<'a> ChangedKeys<'a> {
+    /// Fails if the key is set or deleted already.
+    fn add_put(&mut self, key: &'a [u8]) -> Result<(), EtcdError> {
+        let covers_key = |keys: &KeyRange| {
             keys.start.as_slice() <= key && keys.end.as_ref().is_none_or(|end| key < end.as_slice())
         };
-        !deletes.iter().any(is_deleted)
-    };
-    for txn in operations.iter().filter_map(RequestOp::nested) {
-        let (then, then_deletes) = check_duplicate_keys(&txn.success)?;
-        let (otherwise, other_deletes) = check_duplicate_keys(&txn.failure)?;
-        // Only one of its branches runs.
-        let nested_puts: BTreeSet<_> = then.into_iter().chain(otherwise).collect();
-        if nested_puts
-            .iter()
-            .any(|key| puts.contains(key) || !is_free(key, &deletes))
-        {
+        if self.deletes.iter().any(covers_key) || !self.puts.insert(key) {
             return Err(DUPLICATE_KEY);
         }
-        puts.extend(nested_puts);
-        deletes.extend(then_deletes.into_iter().chain(other_deletes));
+        Ok(())
     }
+}
+
+/// Checks that `operations` set each key at most once, and do not also delete it. Returns the keys
+/// that they change.
+///
+/// Like etcd, this overlooks a nested transaction that deletes a key which an earlier one has set.
+fn check_duplicate_keys(operations: &[RequestOp]) -> Result<ChangedKeys<'_>, EtcdError> {
+    let mut changed = ChangedKeys::default();
     for operation in operations {
-        let Some(RequestPut(put)) = &operation.request else {
-            continue;
-        };
-        if !is_free(&put.key, &deletes) || !puts.insert(&put.key) {
-            return Err(DUPLICATE_KEY);
+        // The translation has refused invalid ranges already.
+        if let Some(RequestDeleteRange(delete)) = &operation.request
+            && let Ok(keys) = range::key_range(&delete.key, &delete.range_end)
+        {
+            changed.deletes.push(keys);
         }
     }
-    Ok((puts, deletes))
+
+    for txn in operations.iter().filter_map(RequestOp::nested) {
+        let then = check_duplicate_keys(&txn.success)?;
+        let otherwise = check_duplicate_keys(&txn.failure)?;
+        // Only one of its branches runs, so both may change the same key.
+        for key in then.puts.union(&otherwise.puts) {
+            changed.add_put(key)?;
+        }
+        changed.deletes.extend(then.deletes);
+        changed.deletes.extend(otherwise.deletes);
+    }
+
+    for operation in operations {
+        if let Some(RequestPut(put)) = &operation.request {
+            changed.add_put(&put.key)?;
+        }
+    }
+    Ok(changed)
 }
 
 #[cfg(test)]
