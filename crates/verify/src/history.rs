@@ -118,14 +118,19 @@ pub enum Change {
 impl Change {
     /// Each key with its new value; `None` if the key is removed.
     pub fn effects(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
-        let (one, pairs) = match self {
-            Self::Put { key, value, .. } => (Some((key.as_str(), Some(value.as_str()))), None),
-            Self::Delete { key, .. } => (Some((key.as_str(), None)), None),
-            Self::Write { pairs } => (None, Some(pairs)),
+        let single = match self {
+            Self::Put { key, value, .. } => Some((key.as_str(), Some(value.as_str()))),
+            Self::Delete { key, .. } => Some((key.as_str(), None)),
+            Self::Write { .. } => None,
         };
-        let pairs = pairs.into_iter().flatten();
-        one.into_iter()
-            .chain(pairs.map(|(key, value)| (key.as_str(), Some(value.as_str()))))
+        let pairs = match self {
+            Self::Write { pairs } => pairs.as_slice(),
+            Self::Put { .. } | Self::Delete { .. } => &[],
+        };
+        let several = pairs
+            .iter()
+            .map(|(key, value)| (key.as_str(), Some(value.as_str())));
+        single.into_iter().chain(several)
     }
 
     /// What must hold for the change to happen.
@@ -289,6 +294,9 @@ pub enum ParseError {
 
 impl History {
     /// The lines of the text form, without line ends.
+    ///
+    /// # Errors
+    /// An item is an error if `serde_json` cannot serialize that line.
     pub fn to_lines(&self) -> impl Iterator<Item = serde_json::Result<String>> {
         let head = std::iter::once(Line::Head(self.head.clone()));
         let operations = self.operations.iter().cloned().map(Line::Operation);
@@ -309,6 +317,10 @@ impl History {
     }
 
     /// Reads the text form. A last line without a line end was cut off, so it is ignored.
+    ///
+    /// # Errors
+    /// A line is not valid, the text does not begin with a head, or it has another version than
+    /// [`VERSION`].
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let mut history = Self::default();
         let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);

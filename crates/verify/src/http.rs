@@ -24,87 +24,98 @@ impl Outcome {
         header: impl Fn(&str) -> Option<&'a str>,
         body: &[u8],
     ) -> Option<Self> {
+        match action {
+            Action::Get { .. } => Self::of_read(status, header, body),
+            Action::Change(_) => Self::of_change(status, body),
+        }
+    }
+
+    fn of_read<'a>(
+        status: u16,
+        header: impl Fn(&str) -> Option<&'a str>,
+        body: &[u8],
+    ) -> Option<Self> {
         let number = |name| header(name)?.trim_matches('"').parse().ok();
-        let problem = || serde_json::from_slice::<Problem>(body).unwrap_or_default();
-        Some(match (action, status) {
-            (Action::Get { .. }, 200) => {
-                let value = String::from_utf8_lossy(body).into();
-                let modify_index = number("etag")?;
-                Self::Read {
+        match status {
+            200 => {
+                let found = VersionedValue {
+                    value: String::from_utf8_lossy(body).into(),
+                    modify_index: number("etag")?,
+                };
+                Some(Self::Read {
                     index: number("bitacora-index")?,
-                    found: Some(VersionedValue {
-                        value,
-                        modify_index,
-                    }),
-                }
+                    found: Some(found),
+                })
             }
             // A node that has not applied any entry yet reports no index.
-            (Action::Get { .. }, 404) if problem().code == "key_not_found" => Self::Read {
+            404 if parse_problem(body).code == "key_not_found" => Some(Self::Read {
                 index: number("bitacora-index").unwrap_or(0),
                 found: None,
-            },
-            (Action::Get { .. }, _) => Self::Unknown,
-            (Action::Change(_), 200..300) => {
-                let Receipt {
-                    index,
-                    term,
-                    effect,
-                    ..
-                } = serde_json::from_slice(body).ok()?;
-                let existed = effect.deleted.or(effect.created.map(|created| !created));
-                (index > 0).then_some(Self::Changed {
-                    index,
-                    term,
-                    existed,
-                })?
-            }
-            (Action::Change(_), _) => {
-                let Problem { outcome, more, .. } = problem();
-                match (more.actual, outcome) {
-                    (Some(actual), _) => Self::PreconditionFailed { actual },
-                    (None, Some(api::Outcome::NotApplied)) => Self::NotApplied,
-                    (None, _) => Self::Unknown,
-                }
-            }
+            }),
+            _ => Some(Self::Unknown),
+        }
+    }
+
+    fn of_change(status: u16, body: &[u8]) -> Option<Self> {
+        if !(200..300).contains(&status) {
+            return Some(Self::of_failed_change(&parse_problem(body)));
+        }
+        // A body that is not a receipt lacks an index too.
+        let receipt: Receipt = serde_json::from_slice(body).ok()?;
+        if receipt.index == 0 {
+            return None;
+        }
+        let effect = &receipt.effect;
+        Some(Self::Changed {
+            index: receipt.index,
+            term: receipt.term,
+            existed: effect.deleted.or(effect.created.map(|created| !created)),
         })
+    }
+
+    fn of_failed_change(problem: &Problem) -> Self {
+        if let Some(actual) = problem.more.actual {
+            Self::PreconditionFailed { actual }
+        } else if matches!(problem.outcome, Some(api::Outcome::NotApplied)) {
+            Self::NotApplied
+        } else {
+            Self::Unknown
+        }
     }
 }
 
+/// Parses the body of a failed request. Any other body, such as the error page of a proxy, gives an
+/// empty problem, which proves nothing.
+fn parse_problem(body: &[u8]) -> Problem {
+    serde_json::from_slice(body).unwrap_or_default()
+}
+
 impl From<Record> for Entry {
-    /// It has a change if it has deleted one key, or has only set keys.
-    fn from(
-        Record {
-            index,
-            term,
-            changes,
-            ..
-        }: Record,
-    ) -> Self {
-        let deletes = changes
-            .iter()
-            .filter(|change| change.op == "delete")
-            .count();
-        let pairs: Vec<_> = changes
+    /// The entry has a change if the record has deleted one key, or has only set keys.
+    fn from(record: Record) -> Self {
+        let has_delete = record.changes.iter().any(|change| change.op == "delete");
+        let pairs: Vec<_> = record
+            .changes
             .into_iter()
-            .map(|change| pair(change.item))
+            .map(|change| key_and_value(change.item))
             .collect();
-        let condition = Condition::None;
-        let change = match (pairs.as_slice(), deletes) {
-            ([(key, _)], 1) => Some(Change::Delete {
+        let change = match pairs.as_slice() {
+            [] => None,
+            [(key, _)] if has_delete => Some(Change::Delete {
                 key: key.clone(),
-                condition,
+                condition: Condition::None,
             }),
-            ([(key, value)], _) => Some(Change::Put {
+            [(key, value)] => Some(Change::Put {
                 key: key.clone(),
                 value: value.clone(),
-                condition,
+                condition: Condition::None,
             }),
-            ([_, ..], 0) => Some(Change::Write { pairs }),
-            _ => None,
+            _ if has_delete => None,
+            _ => Some(Change::Write { pairs }),
         };
         Self {
-            index,
-            term,
+            index: record.index,
+            term: record.term,
             change,
         }
     }
@@ -112,26 +123,21 @@ impl From<Record> for Entry {
 
 impl From<Item> for ScannedKey {
     fn from(item: Item) -> Self {
-        let Item {
-            modify_index,
-            create_index,
-            version,
-            ..
-        } = item;
-        let (key, value) = pair(item);
+        let modify_index = item.modify_index.unwrap_or_default();
+        let create_index = item.create_index;
+        let version = item.version;
+        let (key, value) = key_and_value(item);
         Self {
             key,
             value,
-            modify_index: modify_index.unwrap_or_default(),
+            modify_index,
             create_index,
             version,
         }
     }
 }
 
-fn pair(item: Item) -> (String, String) {
-    (
-        item.key,
-        item.value.or(item.value_base64).unwrap_or_default(),
-    )
+fn key_and_value(item: Item) -> (String, String) {
+    let value = item.value.or(item.value_base64).unwrap_or_default();
+    (item.key, value)
 }

@@ -13,7 +13,7 @@ mod replay;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::history::{Change, Entry, History, NodeLog, Outcome};
+use super::history::{Change, Entry, History, NodeLog, Operation, Outcome};
 use super::violation::{Rule, Violation, describe_change, printable};
 use super::write_map::WriteMap;
 
@@ -30,21 +30,21 @@ pub(super) fn check(
     if history.logs.is_empty() {
         return LogCoverage::default();
     }
-    let known = out.len();
+    let violations_before = out.len();
     let merged = merge(&history.logs, out);
-    let has_no_gap = out.len() == known;
+    let logs_agree = out.len() == violations_before;
+    let owners = EntryOwners::build(writes, &merged, out);
+
     let first = merged.keys().next().copied();
     let last = merged.keys().next_back().copied();
     let is_complete = |log: &&NodeLog| {
         log.entries.first().map(|entry| entry.index) <= history.head.log_from
             && log.entries.last().map(|entry| entry.index) == last
     };
-    let owners = EntryOwners::build(writes, &merged, out);
-    let covers_start = history
-        .head
-        .log_from
-        .zip(first)
-        .is_some_and(|(from, first)| first <= from);
+    let covers_start = match (first, history.head.log_from) {
+        (Some(first), Some(run_start)) => first <= run_start,
+        _ => false,
+    };
     let mut coverage = LogCoverage {
         nodes: history.logs.len(),
         complete: history.logs.iter().filter(is_complete).count(),
@@ -55,7 +55,7 @@ pub(super) fn check(
             .filter(|entry| entry.change.is_some())
             .count(),
         trimmed: check_acknowledged(writes, &merged, &owners, out),
-        replayed: has_no_gap && covers_start,
+        replayed: logs_agree && covers_start,
         ..LogCoverage::default()
     };
     if coverage.replayed {
@@ -66,6 +66,7 @@ pub(super) fn check(
 
 /// Merges the logs into one, and reports where they differ.
 fn merge<'a>(logs: &'a [NodeLog], out: &mut Vec<Violation>) -> MergedLog<'a> {
+    // Each entry, with the name of the first node that has shown it.
     let mut merged: BTreeMap<u64, (&'a Entry, &'a str)> = BTreeMap::new();
     for log in logs {
         check_contiguous(log, out);
@@ -126,6 +127,7 @@ fn describe_entry(entry: &Entry) -> String {
 
 /// Which entry belongs to which operation.
 struct EntryOwners {
+    /// The number of the operation that each index belongs to.
     by_index: HashMap<u64, usize>,
     /// The index of each operation. If an operation has several, that is reported as a violation.
     positions: HashMap<usize, u64>,
@@ -140,10 +142,9 @@ impl EntryOwners {
         let mut unmatched: HashMap<&Change, Vec<u64>> = HashMap::new();
         for (index, entry) in merged {
             let Some(change) = &entry.change else {
-                let number = writes
-                    .operation_at(*index)
-                    .filter(|it| is_empty_delete(writes, *it));
-                if let Some(number) = number {
+                if let Some(number) = writes.operation_at(*index)
+                    && is_empty_delete(writes, number)
+                {
                     owners.record(writes, *index, number, out);
                 }
                 continue;
@@ -171,14 +172,8 @@ impl EntryOwners {
                 format!("the change is in the log twice, at index {other} and at index {index}");
             out.push(Violation::new(Rule::Duplicate, [number], message));
         }
-        let outcome = writes
-            .operations
-            .get(number)
-            .map(|operation| &operation.outcome);
-        if matches!(
-            outcome,
-            Some(Outcome::NotApplied | Outcome::PreconditionFailed { .. })
-        ) {
+        let operation = writes.operations.get(number);
+        if operation.is_some_and(Operation::is_reported_as_not_applied) {
             let message = format!(
                 "the change was reported as not applied, but is in the log at index {index}"
             );
@@ -189,16 +184,13 @@ impl EntryOwners {
 
 /// Whether an operation is a delete that may have found no key.
 fn is_empty_delete(writes: &WriteMap<'_>, number: usize) -> bool {
-    writes.operations.get(number).is_some_and(|operation| {
-        matches!(operation.change(), Some(Change::Delete { .. }))
-            && matches!(
-                operation.outcome,
-                Outcome::Changed {
-                    existed: None | Some(false),
-                    ..
-                }
-            )
-    })
+    let Some(operation) = writes.operations.get(number) else {
+        return false;
+    };
+    let Outcome::Changed { existed, .. } = operation.outcome else {
+        return false;
+    };
+    matches!(operation.change(), Some(Change::Delete { .. })) && existed != Some(true)
 }
 
 /// Finds the operation of an entry: by its value, or by the index of an acknowledged delete.
@@ -208,26 +200,27 @@ fn find_operation(
     change: &Change,
     out: &mut Vec<Violation>,
 ) -> Option<usize> {
-    let requested = |number: usize| writes.operations.get(number).and_then(|one| one.change());
-    if let Change::Delete { .. } = change {
-        let is_same =
-            |number: &usize| requested(*number).is_some_and(|it| is_same_change(it, change));
-        return writes.operation_at(index).filter(is_same);
-    }
-    let (key, value) = change.effects().next()?;
-    let writer = writes.writer(value?);
-    let Some((number, _)) = writer.filter(|(number, _)| {
-        requested(*number).is_some_and(|requested| is_same_change(requested, change))
-    }) else {
-        let message = format!(
-            "index {index} is {}, but no client requested it",
-            describe_change(change)
-        );
-        let involved = writer.map(|(number, _)| number);
-        out.push(Violation::new(Rule::Phantom, involved, message).with_key(key));
-        return None;
+    let has_requested_change = |number: &usize| {
+        let requested = writes.operations.get(*number).and_then(Operation::change);
+        requested.is_some_and(|requested| is_same_change(requested, change))
     };
-    Some(number)
+    if let Change::Delete { .. } = change {
+        return writes.operation_at(index).filter(has_requested_change);
+    }
+
+    let (key, value) = change.effects().next()?;
+    let writer = writes.writer(value?).map(|writer| writer.number);
+    if let Some(number) = writer
+        && has_requested_change(&number)
+    {
+        return Some(number);
+    }
+    let message = format!(
+        "index {index} is {}, but no client requested it",
+        describe_change(change)
+    );
+    out.push(Violation::new(Rule::Phantom, writer, message).with_key(key));
+    None
 }
 
 /// Whether two changes have the same effects, in any order. A record does not show the request.
@@ -245,35 +238,29 @@ fn check_unmatched_deletes(
     if unmatched.is_empty() {
         return;
     }
-    let mut possible: HashMap<Vec<_>, Vec<usize>> = HashMap::new();
+    // The changes with an unknown outcome, by their effects.
+    let mut unknown: HashMap<Vec<_>, Vec<usize>> = HashMap::new();
     for (number, operation) in writes.operations.iter().enumerate() {
-        if let Some(change) = operation
-            .change()
-            .filter(|_| operation.outcome == Outcome::Unknown)
+        if operation.outcome == Outcome::Unknown
+            && let Some(change) = operation.change()
         {
-            possible
-                .entry(change.effects().collect())
-                .or_default()
-                .push(number);
+            let effects = change.effects().collect();
+            unknown.entry(effects).or_default().push(number);
         }
     }
     for (change, indexes) in unmatched {
-        let possible = possible
-            .get(&change.effects().collect::<Vec<_>>())
-            .map_or(&[][..], Vec::as_slice);
-        if indexes.len() > possible.len() {
+        let effects: Vec<_> = change.effects().collect();
+        let candidates = unknown.get(&effects).map(Vec::as_slice).unwrap_or_default();
+        let logged = indexes.len();
+        let requested = candidates.len();
+        if logged > requested {
             let what = describe_change(change);
-            let logged = indexes.len();
-            let requested = possible.len();
             let message = format!(
                 "{what} is in the log {logged} times (at {indexes:?}), not counting the \
                  acknowledged ones, but only {requested} operations can explain this"
             );
-            out.push(Violation::new(
-                Rule::Duplicate,
-                possible.iter().copied(),
-                message,
-            ));
+            let involved = candidates.iter().copied();
+            out.push(Violation::new(Rule::Duplicate, involved, message));
         }
     }
 }
@@ -302,28 +289,23 @@ fn check_acknowledged(
             None => format!("the write was acknowledged at index {}", position.index),
             Some(read) => format!("#{read} read the write with index {}", position.index),
         };
-        let found = match (
-            owners.by_index.get(&position.index),
-            merged.get(&position.index),
-        ) {
-            (Some(at), Some(entry)) if *at == number => match position.term {
+        let is_owner = owners.by_index.get(&position.index) == Some(&number);
+        let found = match merged.get(&position.index) {
+            None => format!("but the logs ({first} to {last}) do not have this index"),
+            Some(entry) if is_owner => match position.term {
                 Some(term) if term != entry.term => {
                     format!("in term {term}, but the log says term {}", entry.term)
                 }
                 _ => continue,
             },
-            (_, None) => format!("but the logs ({first} to {last}) do not have this index"),
-            (_, Some(entry)) => match owners.positions.get(&number) {
+            Some(entry) => match owners.positions.get(&number) {
                 Some(other) => format!("but the log has it at index {other}"),
                 None => format!("but the log has {} there", describe_entry(entry)),
             },
         };
         let involved = [number].into_iter().chain(position.seen_by);
-        out.push(Violation::new(
-            Rule::Lost,
-            involved,
-            format!("{claim}, {found}"),
-        ));
+        let message = format!("{claim}, {found}");
+        out.push(Violation::new(Rule::Lost, involved, message));
     }
     trimmed
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::history::{Action, Change, Consistency, History, Outcome};
 use super::linearizability::{self, SearchResult};
 pub use super::log::LogCoverage;
-use super::violation::{Rule, Violation, describe_operation, format_seconds};
+use super::violation::{Violation, describe_operation, format_seconds, printable};
 use super::write_map::WriteMap;
 use super::{log, order};
 
@@ -106,30 +106,21 @@ pub(super) fn check_with_step_limit(history: &History, steps_max: u64) -> Verdic
 
 /// The operations of the violations that are printed.
 fn involved(history: &History, violations: &[Violation]) -> BTreeMap<usize, String> {
-    let reported = reported(violations).flat_map(|(_, reported, _)| reported);
-    let numbers: BTreeSet<usize> = reported
-        .flat_map(|one| one.operations.iter().copied())
-        .collect();
-    let describe = |number: usize| {
-        let operation = history.operations.get(number)?;
-        Some((number, describe_operation(number, operation)))
-    };
-    numbers.into_iter().filter_map(describe).collect()
+    let mut descriptions = BTreeMap::new();
+    let reported = by_rule(violations).flat_map(|group| group.iter().take(REPORTED_MAX));
+    for violation in reported {
+        for &number in &violation.operations {
+            if let Some(operation) = history.operations.get(number) {
+                descriptions.insert(number, describe_operation(number, operation));
+            }
+        }
+    }
+    descriptions
 }
 
-/// For each rule: the violations that are printed, and how many there are.
-fn reported(
-    violations: &[Violation],
-) -> impl Iterator<Item = (Rule, impl Iterator<Item = &Violation>, usize)> {
-    violations
-        .chunk_by(|one, other| one.rule == other.rule)
-        .filter_map(|group| {
-            Some((
-                group.first()?.rule,
-                group.iter().take(REPORTED_MAX),
-                group.len(),
-            ))
-        })
+/// Groups the violations of each rule. They must be sorted by rule.
+fn by_rule(violations: &[Violation]) -> impl Iterator<Item = &[Violation]> {
+    violations.chunk_by(|one, other| one.rule == other.rule)
 }
 
 fn count(history: &History) -> OperationCounts {
@@ -173,43 +164,38 @@ fn count(history: &History) -> OperationCounts {
     }
     counts.clients = clients.len();
     counts.keys = keys.len();
-    let first = history
-        .operations
-        .iter()
-        .map(|operation| operation.call_ns)
-        .min()
-        .unwrap_or(0);
-    let last = history
-        .operations
-        .iter()
-        .map(|operation| operation.return_ns)
-        .max()
-        .unwrap_or(0);
-    counts.lasted_ns = last.saturating_sub(first);
-    acknowledged.extend([first, last]);
-    acknowledged.sort_unstable();
-    let pauses = acknowledged
-        .array_windows::<2>()
-        .map(|[one, other]| other.saturating_sub(*one));
-    counts.longest_pause_ns = pauses.max().unwrap_or(0);
+
+    let operations = history.operations.iter();
+    let calls = operations.clone().map(|operation| operation.call_ns);
+    let returns = operations.map(|operation| operation.return_ns);
+    let start_ns = calls.min().unwrap_or(0);
+    let end_ns = returns.max().unwrap_or(0);
+    counts.lasted_ns = end_ns.saturating_sub(start_ns);
+    acknowledged.extend([start_ns, end_ns]);
+    counts.longest_pause_ns = longest_gap(acknowledged);
     counts
+}
+
+/// The longest time between two consecutive ones of these times.
+fn longest_gap(mut times_ns: Vec<u64>) -> u64 {
+    times_ns.sort_unstable();
+    times_ns
+        .array_windows::<2>()
+        .map(|[earlier, later]| later.saturating_sub(*earlier))
+        .max()
+        .unwrap_or(0)
 }
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.counts.fmt(f)?;
         self.fmt_checks(f)?;
-        for (rule, reported, count) in reported(&self.violations) {
-            writeln!(f, "\nVIOLATION: {} ({count} found)", rule.as_str())?;
-            for violation in reported {
-                let key = violation.key.as_deref().map(super::violation::printable);
-                let about = key.map_or_else(String::new, |key| format!("{key}: "));
-                writeln!(f, "  - {about}{}", violation.says)?;
-                for number in &violation.operations {
-                    if let Some(line) = self.involved.get(number) {
-                        writeln!(f, "      {line}")?;
-                    }
-                }
+        for group in by_rule(&self.violations) {
+            let Some(first) = group.first() else { continue };
+            let count = group.len();
+            writeln!(f, "\nVIOLATION: {} ({count} found)", first.rule.as_str())?;
+            for violation in group.iter().take(REPORTED_MAX) {
+                self.fmt_violation(violation, f)?;
             }
         }
         Ok(())
@@ -217,6 +203,19 @@ impl fmt::Display for Verdict {
 }
 
 impl Verdict {
+    fn fmt_violation(&self, violation: &Violation, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &violation.key {
+            Some(key) => writeln!(f, "  - {}: {}", printable(key), violation.says)?,
+            None => writeln!(f, "  - {}", violation.says)?,
+        }
+        for number in &violation.operations {
+            if let Some(line) = self.involved.get(number) {
+                writeln!(f, "      {line}")?;
+            }
+        }
+        Ok(())
+    }
+
     fn fmt_checks(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let LogCoverage {
             nodes,
@@ -256,7 +255,7 @@ impl Verdict {
         )?;
         if let Some(key) = self.keys_given_up.first() {
             let count = self.keys_given_up.len();
-            let key = super::violation::printable(key);
+            let key = printable(key);
             writeln!(
                 f,
                 "\nNOT PROVEN: the search for an order gave up on {count} keys, the first of them \

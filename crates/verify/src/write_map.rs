@@ -17,11 +17,20 @@ pub(super) struct LogPosition {
     pub seen_by: Option<usize>,
 }
 
+/// The write of a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Writer<'a> {
+    /// The number of the operation.
+    pub number: usize,
+    /// The key to which it wrote the value.
+    pub key: &'a str,
+}
+
 /// The writer of each value, and the log position of each write.
 pub(super) struct WriteMap<'a> {
     pub operations: &'a [Operation],
-    /// For each value: the operation that wrote it, and the key.
-    writers: HashMap<&'a str, (usize, &'a str)>,
+    /// The write of each value.
+    writers: HashMap<&'a str, Writer<'a>>,
     /// For each operation that is known to have changed something: its position.
     positions: HashMap<usize, LogPosition>,
     operation_at: HashMap<u64, usize>,
@@ -31,14 +40,11 @@ impl<'a> WriteMap<'a> {
     /// Builds the map, and returns the violations found on the way.
     pub(super) fn build(operations: &'a [Operation]) -> (Self, Vec<Violation>) {
         let mut violations = Vec::new();
-        let writers = HashMap::new();
-        let positions = HashMap::new();
-        let operation_at = HashMap::new();
         let mut writes = Self {
             operations,
-            writers,
-            positions,
-            operation_at,
+            writers: HashMap::new(),
+            positions: HashMap::new(),
+            operation_at: HashMap::new(),
         };
         for (number, operation) in operations.iter().enumerate() {
             writes.record_values(number, operation, &mut violations);
@@ -58,7 +64,7 @@ impl<'a> WriteMap<'a> {
     }
 
     /// The operation that wrote this value, and the key.
-    pub(super) fn writer(&self, value: &str) -> Option<(usize, &'a str)> {
+    pub(super) fn writer(&self, value: &str) -> Option<Writer<'a>> {
         self.writers.get(value).copied()
     }
 
@@ -78,21 +84,18 @@ impl<'a> WriteMap<'a> {
             out.push(Violation::new(Rule::Flaw, [number], message));
         }
         if !operation.is_well_formed() {
-            out.push(Violation::new(
-                Rule::Flaw,
-                [number],
-                "the response does not match the request",
-            ));
+            let message = "the response does not match the request";
+            out.push(Violation::new(Rule::Flaw, [number], message));
         }
         for (key, value) in operation.change().into_iter().flat_map(Change::effects) {
             let Some(value) = value else { continue };
-            if let Some((other, _)) = self.writer(value) {
+            if let Some(other) = self.writer(value) {
                 let value = printable(value);
                 let message =
                     format!("{value} is written twice, but each value must identify its write");
-                out.push(Violation::new(Rule::Flaw, [other, number], message));
+                out.push(Violation::new(Rule::Flaw, [other.number, number], message));
             } else {
-                self.writers.insert(value, (number, key));
+                self.writers.insert(value, Writer { number, key });
             }
         }
     }
@@ -113,51 +116,43 @@ impl<'a> WriteMap<'a> {
             return;
         };
         let value = printable(&seen.value);
-        let Some((writer, written_key)) = self.writer(&seen.value) else {
+        let Some(writer) = self.writer(&seen.value) else {
             let message = format!("{value} was read, but no client wrote it");
             out.push(Violation::new(Rule::Phantom, [number], message).with_key(key));
             return;
         };
-        let Some(write) = self.operations.get(writer) else {
+        let Some(write) = self.operations.get(writer.number) else {
             return;
         };
+
         let mut report = |rule: Rule, message: String| {
-            out.push(Violation::new(rule, [writer, number], message).with_key(key));
+            out.push(Violation::new(rule, [writer.number, number], message).with_key(key));
         };
-        if written_key != key {
-            let written_key = printable(written_key);
-            report(
-                Rule::Phantom,
-                format!("{value} was read, but it was written to {written_key}"),
-            );
+        if writer.key != key {
+            let written_key = printable(writer.key);
+            let message = format!("{value} was read, but it was written to {written_key}");
+            report(Rule::Phantom, message);
             return;
         }
         if write.call_ns > read.return_ns {
-            report(
-                Rule::Future,
-                format!("{value} was read before its write was sent"),
-            );
+            let message = format!("{value} was read before its write was sent");
+            report(Rule::Future, message);
         }
-        if matches!(
-            write.outcome,
-            Outcome::NotApplied | Outcome::PreconditionFailed { .. }
-        ) {
+        if write.is_reported_as_not_applied() {
             let message = format!("{value} was read, but its write was reported as not applied");
             report(Rule::NotApplied, message);
             return;
         }
+
         let index = seen.modify_index;
-        match self.position(writer) {
+        match self.position(writer.number) {
             None => {
-                self.record_position(
-                    writer,
-                    LogPosition {
-                        index,
-                        term: None,
-                        seen_by: Some(number),
-                    },
-                    out,
-                );
+                let position = LogPosition {
+                    index,
+                    term: None,
+                    seen_by: Some(number),
+                };
+                self.record_position(writer.number, position, out);
             }
             Some(position) if position.index != index => {
                 let message = format!(
@@ -165,7 +160,7 @@ impl<'a> WriteMap<'a> {
                      twice",
                     position.index
                 );
-                let involved = [Some(writer), position.seen_by, Some(number)]
+                let involved = [Some(writer.number), position.seen_by, Some(number)]
                     .into_iter()
                     .flatten();
                 out.push(Violation::new(Rule::Duplicate, involved, message).with_key(key));
@@ -176,6 +171,21 @@ impl<'a> WriteMap<'a> {
 }
 
 impl Operation {
+    /// The keys that it reads or changes.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
+        let read_key = self.read_key().map(|(key, _)| key);
+        let changed = self.change().into_iter().flat_map(Change::effects);
+        read_key.into_iter().chain(changed.map(|(key, _)| key))
+    }
+
+    /// Whether the response says that nothing has happened.
+    pub(super) const fn is_reported_as_not_applied(&self) -> bool {
+        matches!(
+            self.outcome,
+            Outcome::NotApplied | Outcome::PreconditionFailed { .. }
+        )
+    }
+
     /// The key of a read, and its consistency.
     pub(super) fn read_key(&self) -> Option<(&str, Consistency)> {
         match &self.action {
@@ -184,7 +194,7 @@ impl Operation {
         }
     }
 
-    /// The key that a read has found.
+    /// The value that a read has found.
     pub(super) fn found_value(&self) -> Option<&VersionedValue> {
         match &self.outcome {
             Outcome::Read { found, .. } => found.as_ref(),

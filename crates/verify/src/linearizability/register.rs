@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 
-use crate::history::{Change, Condition, Consistency, Operation, Outcome};
+use crate::history::{Change, Condition, Consistency, Operation, Outcome, VersionedValue};
 use crate::write_map::WriteMap;
 
 /// What the register holds.
@@ -43,7 +43,7 @@ impl Constraint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Step {
     pub call: u64,
-    /// It took effect before this time: it returned, or another operation saw it.
+    /// The time by which it had taken effect: when it returned, or when another operation saw it.
     pub due: u64,
     /// Its number in the history.
     pub number: usize,
@@ -89,48 +89,56 @@ impl<'a> Register<'a> {
         for group in &mut register.unobserved {
             group.calls.sort_unstable();
         }
-        // Removes unknown writes that cannot explain any response.
-        let constraints = register.steps.iter().map(|step| step.constraint);
-        let constraints =
-            constraints.chain(register.unobserved.iter().map(|group| group.constraint));
-        let constraints: Vec<Constraint> = constraints
+        register.remove_useless_unobserved();
+        register
+    }
+
+    /// Removes the unknown writes that cannot explain any response.
+    fn remove_useless_unobserved(&mut self) {
+        let of_steps = self.steps.iter().map(|step| step.constraint);
+        let of_unobserved = self.unobserved.iter().map(|group| group.constraint);
+        let constraints: Vec<Constraint> = of_steps
+            .chain(of_unobserved)
             .filter(|constraint| *constraint != Constraint::Anything)
             .collect();
-        register.unobserved.retain(|group| {
+        self.unobserved.retain(|group| {
             constraints
                 .iter()
                 .any(|constraint| constraint.holds(group.effect))
         });
-        register
     }
 
-    /// The writes that other operations saw, and when the first of these returned.
+    /// For each write that other operations saw, the time when the first of them returned.
     fn first_observed(&self, numbers: &BTreeSet<usize>) -> HashMap<usize, u64> {
         let mut first_observed = HashMap::new();
-        for operation in numbers
-            .iter()
-            .filter_map(|number| self.writes.operations.get(*number))
-        {
-            let by_value = operation
-                .found_value()
-                .and_then(|found| self.writes.writer(&found.value));
-            let by_value = by_value
-                .filter(|(_, key)| *key == self.key)
-                .map(|(number, _)| number);
-            let named = match (
-                &operation.outcome,
-                operation.change().map(Change::condition),
-            ) {
-                (Outcome::PreconditionFailed { actual }, _) => *actual,
-                (Outcome::Changed { .. }, Some(Condition::ModifiedAt(index))) => Some(index),
-                _ => None,
-            };
-            if let Some(number) = by_value.or_else(|| self.writes.operation_at(named?)) {
-                let first = first_observed.entry(number).or_insert(u64::MAX);
+        for number in numbers {
+            if let Some(operation) = self.writes.operations.get(*number)
+                && let Some(write) = self.observed_write(operation)
+            {
+                let first = first_observed.entry(write).or_insert(u64::MAX);
                 *first = operation.return_ns.min(*first);
             }
         }
         first_observed
+    }
+
+    /// The write that `operation` saw: it has read the value, or its response confirms the index.
+    fn observed_write(&self, operation: &Operation) -> Option<usize> {
+        let condition = operation.change().map(Change::condition);
+        match (&operation.outcome, condition) {
+            (Outcome::Read { found, .. }, _) => self.writer_of(&found.as_ref()?.value),
+            (Outcome::PreconditionFailed { actual }, _) => self.writes.operation_at((*actual)?),
+            (Outcome::Changed { .. }, Some(Condition::ModifiedAt(index))) => {
+                self.writes.operation_at(index)
+            }
+            _ => None,
+        }
+    }
+
+    /// The operation that wrote `value` to the key of this register.
+    fn writer_of(&self, value: &str) -> Option<usize> {
+        let writer = self.writes.writer(value)?;
+        (writer.key == self.key).then_some(writer.number)
     }
 
     /// Adds an operation. `observed_ns` is the time by which another operation had seen it.
@@ -167,28 +175,31 @@ impl<'a> Register<'a> {
                 } else {
                     State::Unobserved
                 };
-                let is_equivalent = |group: &&mut UnobservedWrites| {
-                    (group.constraint, group.effect) == (constraint, effect)
-                };
-                if let Some(group) = self.unobserved.iter_mut().find(is_equivalent) {
-                    group.calls.push(call);
-                } else {
-                    let id = self.unobserved.len();
-                    let used = Cell::default();
-                    self.unobserved.push(UnobservedWrites {
-                        id,
-                        constraint,
-                        effect,
-                        calls: vec![call],
-                        used,
-                    });
-                }
+                self.add_unobserved(call, constraint, effect);
             }
             (None, None) => {}
         }
     }
 
-    /// `None` if the operation says nothing about the register.
+    /// Adds an unknown write that no operation saw to the group of those that are equivalent.
+    fn add_unobserved(&mut self, call: u64, constraint: Constraint, effect: State) {
+        for group in &mut self.unobserved {
+            if group.constraint == constraint && group.effect == effect {
+                group.calls.push(call);
+                return;
+            }
+        }
+        self.unobserved.push(UnobservedWrites {
+            id: self.unobserved.len(),
+            constraint,
+            effect,
+            calls: vec![call],
+            used: Cell::default(),
+        });
+    }
+
+    /// What the register must hold for the response to be right. `None` if the operation says
+    /// nothing about the register.
     fn constraint(&self, operation: &Operation) -> Option<Constraint> {
         let condition = || operation.change().map(Change::condition);
         Some(match &operation.outcome {
@@ -205,15 +216,24 @@ impl<'a> Register<'a> {
             Outcome::PreconditionFailed {
                 actual: Some(index),
             } => self.index_constraint(*index),
-            Outcome::Read { found, .. } => match (operation.read_key()?, found) {
-                ((_, Consistency::Stale), _) => return None,
-                (_, None) => Constraint::Exactly(State::Absent),
-                (_, Some(found)) => match self.writes.writer(&found.value) {
-                    Some((number, key)) if key == self.key => self.write_constraint(number),
-                    _ => Constraint::Impossible,
-                },
-            },
+            Outcome::Read { found, .. } => {
+                let (_, consistency) = operation.read_key()?;
+                if consistency == Consistency::Stale {
+                    return None;
+                }
+                self.read_constraint(found.as_ref())
+            }
         })
+    }
+
+    fn read_constraint(&self, found: Option<&VersionedValue>) -> Constraint {
+        let Some(found) = found else {
+            return Constraint::Exactly(State::Absent);
+        };
+        match self.writer_of(&found.value) {
+            Some(number) => self.write_constraint(number),
+            None => Constraint::Impossible,
+        }
     }
 
     fn condition_constraint(&self, condition: Condition) -> Constraint {
@@ -225,13 +245,13 @@ impl<'a> Register<'a> {
         }
     }
 
-    /// The write at an index. If no operation is known to have this index, it is an unknown write
-    /// that no operation saw.
+    /// The constraint that the key was last changed at `index`. If no operation is known to have
+    /// this index, it belongs to an unknown write that no operation saw.
     fn index_constraint(&self, index: u64) -> Constraint {
-        let number = self.writes.operation_at(index);
-        number.map_or(Constraint::Exactly(State::Unobserved), |number| {
-            self.write_constraint(number)
-        })
+        match self.writes.operation_at(index) {
+            Some(number) => self.write_constraint(number),
+            None => Constraint::Exactly(State::Unobserved),
+        }
     }
 
     fn write_constraint(&self, number: usize) -> Constraint {
@@ -254,6 +274,9 @@ impl<'a> Register<'a> {
             .change()?
             .effects()
             .find(|(key, _)| *key == self.key)?;
-        Some(value.map_or(State::Absent, |_| State::WrittenBy(number)))
+        match value {
+            Some(_) => Some(State::WrittenBy(number)),
+            None => Some(State::Absent),
+        }
     }
 }

@@ -39,12 +39,14 @@ struct Candidates {
 /// The furthest point that the search has reached.
 #[derive(Default)]
 struct FurthestPoint {
+    /// How many steps were taken.
     done: usize,
     /// The last steps that were taken.
     before: Vec<usize>,
     state: State,
     /// A step that must still see this state.
     pending_reader: Option<usize>,
+    /// The steps that could have come next, judging by their times.
     next: Vec<Step>,
 }
 
@@ -59,7 +61,9 @@ pub(super) struct Search<'a> {
     hash: u128,
     /// The order so far: each part, with the state before it.
     trail: Vec<(TrailEntry<'a>, State)>,
+    /// The stack of the moves that are still to be tried.
     moves: Vec<Move<'a>>,
+    /// Each combination of `hash` and `state` whose moves were generated already.
     visited: HashSet<(u128, State)>,
     furthest: FurthestPoint,
 }
@@ -99,19 +103,14 @@ impl<'a> Search<'a> {
                 let moves = self.moves(&next);
                 self.moves.extend(moves.into_iter().rev());
             }
-            let Some(Move {
-                from,
-                unobserved,
-                step,
-            }) = self.moves.pop()
-            else {
+            let Some(next_move) = self.moves.pop() else {
                 return SearchResult::Violated(self.violation());
             };
-            self.backtrack_to(from);
-            for group in unobserved {
+            self.backtrack_to(next_move.from);
+            for group in next_move.unobserved {
                 self.apply_unobserved(group);
             }
-            self.apply_step(step);
+            self.apply_step(next_move.step);
         }
     }
 
@@ -165,14 +164,15 @@ impl<'a> Search<'a> {
         moves
     }
 
-    /// Whether the state may be replaced, because no other step must still see it.
+    /// Whether a step with the constraint `own` may replace the state. A value that was written
+    /// never comes back, so no other step may still need to see it.
     fn may_overwrite(&self, own: Constraint) -> bool {
-        let sees_it = usize::from(own == Constraint::Exactly(self.state));
-        !matches!(self.state, State::WrittenBy(_))
-            || self
-                .pending_reads
-                .get(&self.state)
-                .is_none_or(|wanted| *wanted <= sees_it)
+        if !matches!(self.state, State::WrittenBy(_)) {
+            return true;
+        }
+        let pending_reads = self.pending_reads.get(&self.state).copied().unwrap_or(0);
+        let own_reads = usize::from(own == Constraint::Exactly(self.state));
+        pending_reads <= own_reads
     }
 
     /// Finds the chains of unknown writes that extend the given one and satisfy the step.
@@ -212,7 +212,7 @@ impl<'a> Search<'a> {
         if let Constraint::Exactly(state) = step.constraint {
             *self.pending_reads.entry(state).or_default() -= 1;
         }
-        self.hash ^= entry_hash(step.number, 0);
+        self.hash ^= step_hash(step);
         self.trail.push((TrailEntry::Step(step), self.state));
         self.state = step.effect.unwrap_or(self.state);
     }
@@ -223,7 +223,7 @@ impl<'a> Search<'a> {
         if let Constraint::Exactly(state) = step.constraint {
             *self.pending_reads.entry(state).or_default() += 1;
         }
-        self.hash ^= entry_hash(step.number, 0);
+        self.hash ^= step_hash(step);
     }
 
     fn apply_unobserved(&mut self, group: &'a UnobservedWrites) {
@@ -249,11 +249,8 @@ impl<'a> Search<'a> {
     }
 
     fn record_furthest(&mut self, next: &[Step]) {
-        let done = self
-            .register
-            .steps
-            .len()
-            .saturating_sub(self.remaining.len());
+        let step_count = self.register.steps.len();
+        let done = step_count.saturating_sub(self.remaining.len());
         if done <= self.furthest.done && !self.furthest.next.is_empty() {
             return;
         }
@@ -267,15 +264,12 @@ impl<'a> Search<'a> {
             });
         let mut before: Vec<usize> = steps.take(REPORTED_STEPS_MAX).collect();
         before.reverse();
-        let state = self.state;
-        let pending_reader = self.pending_reader();
-        let next = next.to_vec();
         self.furthest = FurthestPoint {
             done,
             before,
-            state,
-            pending_reader,
-            next,
+            state: self.state,
+            pending_reader: self.pending_reader(),
+            next: next.to_vec(),
         };
     }
 
@@ -321,10 +315,10 @@ impl<'a> Search<'a> {
     fn explain_blocked(&self, step: &Step) -> String {
         let number = step.number;
         match (step.constraint, self.furthest.pending_reader) {
-            (demand, Some(other)) if demand.holds(self.furthest.state) => {
+            (constraint, Some(other)) if constraint.holds(self.furthest.state) => {
                 format!("#{number} would change this, but #{other} saw it later")
             }
-            (demand, None) if demand.holds(self.furthest.state) => {
+            (constraint, None) if constraint.holds(self.furthest.state) => {
                 format!("#{number} fits, but then no order is possible")
             }
             (Constraint::Exactly(wanted), _) => {
@@ -356,7 +350,13 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The hash of one part of the order: two rounds of `splitmix64`.
+/// The hash of a step. Its use number is 0, which sets it apart from all unknown writes.
+fn step_hash(step: Step) -> u128 {
+    entry_hash(step.number, 0)
+}
+
+/// The hash of one part of the order: two rounds of `splitmix64`. `use_number` counts the writes
+/// that are used from one group of unknown writes, from 1.
 fn entry_hash(id: usize, use_number: usize) -> u128 {
     let mix = |number: u64| {
         let mut z = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);

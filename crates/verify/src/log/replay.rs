@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::MergedLog;
-use crate::history::{Change, History, Operation, Outcome, Scan, ScannedKey, VersionedValue};
+use crate::history::{Change, History, Operation, Outcome, Scan, VersionedValue};
 use crate::verdict::LogCoverage;
 use crate::violation::{Rule, Violation, printable};
 
@@ -18,28 +18,28 @@ struct KeyState<'a> {
 }
 
 #[derive(Default)]
-struct State<'a>(HashMap<&'a str, KeyState<'a>>);
+struct State<'a> {
+    keys: HashMap<&'a str, KeyState<'a>>,
+}
 
 impl<'a> State<'a> {
     fn modified(&self, key: &str) -> Option<u64> {
-        self.0.get(key).map(|stored| stored.modified)
+        self.keys.get(key).map(|stored| stored.modified)
     }
 
     fn apply(&mut self, index: u64, change: &'a Change) {
         for (key, value) in change.effects() {
-            let before = self.0.remove(key);
+            let before = self.keys.remove(key);
             if let Some(value) = value {
                 let created = before.map_or(index, |before| before.created);
                 let version = before.map_or(0, |before| before.version).saturating_add(1);
-                self.0.insert(
-                    key,
-                    KeyState {
-                        value,
-                        modified: index,
-                        created,
-                        version,
-                    },
-                );
+                let after = KeyState {
+                    value,
+                    modified: index,
+                    created,
+                    version,
+                };
+                self.keys.insert(key, after);
             }
         }
     }
@@ -47,8 +47,21 @@ impl<'a> State<'a> {
 
 /// What must be compared after an index was applied.
 enum Checkpoint<'a> {
-    Read(usize, &'a str, Option<&'a VersionedValue>),
+    Read {
+        /// The number of the operation.
+        number: usize,
+        key: &'a str,
+        found: Option<&'a VersionedValue>,
+    },
     Scan(&'a Scan),
+}
+
+/// Whether the replay has applied the change of an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replayed {
+    Applied,
+    /// The entry belongs to a delete, but has no change, although the key existed.
+    Skipped,
 }
 
 /// Compares every read and every scan with the result of the log.
@@ -73,17 +86,20 @@ pub(super) fn check(
         };
         let key = change.effects().next().map_or("", |(key, _)| key);
         let before = state.modified(key);
-        let changed = entry.change.is_some() || before.is_none();
-        if changed {
+        let replayed = if entry.change.is_some() || before.is_none() {
             state.apply(*index, change);
-        }
+            Replayed::Applied
+        } else {
+            Replayed::Skipped
+        };
         if let Some((number, operation)) = number.zip(operation)
-            && let Some(message) = outcome_mismatch(operation, changed, before)
+            && let Some(message) = outcome_mismatch(operation, replayed, before)
         {
             let message = format!("{message} at index {index}");
             out.push(Violation::new(Rule::Replay, [*number], message).with_key(key));
         }
     }
+
     let last = merged.keys().next_back().copied().unwrap_or(0);
     for (index, checkpoint) in checkpoints {
         if index <= last {
@@ -91,10 +107,9 @@ pub(super) fn check(
             continue;
         }
         let message = format!("data was read at index {index}, but the log ends at {last}");
-        let read = if let Checkpoint::Read(number, ..) = checkpoint {
-            Some(number)
-        } else {
-            None
+        let read = match checkpoint {
+            Checkpoint::Read { number, .. } => Some(number),
+            Checkpoint::Scan(_) => None,
         };
         out.push(Violation::new(Rule::Replay, read, message));
     }
@@ -102,48 +117,47 @@ pub(super) fn check(
 
 /// Reads and scans, ordered by their index.
 fn checkpoints(history: &History) -> Vec<(u64, Checkpoint<'_>)> {
-    let reads = history
-        .operations
-        .iter()
-        .enumerate()
-        .filter_map(|(number, operation)| {
-            let (key, _) = operation.read_key()?;
-            match &operation.outcome {
-                Outcome::Read { index, found } => {
-                    Some((*index, Checkpoint::Read(number, key, found.as_ref())))
-                }
-                _ => None,
-            }
-        });
-    let scans = history
-        .scans
-        .iter()
-        .map(|scan| (scan.index, Checkpoint::Scan(scan)));
-    let mut checkpoints: Vec<_> = reads.chain(scans).collect();
+    let mut checkpoints = Vec::new();
+    for (number, operation) in history.operations.iter().enumerate() {
+        if let Some((key, _)) = operation.read_key()
+            && let Outcome::Read { index, found } = &operation.outcome
+        {
+            let found = found.as_ref();
+            checkpoints.push((*index, Checkpoint::Read { number, key, found }));
+        }
+    }
+    for scan in &history.scans {
+        checkpoints.push((scan.index, Checkpoint::Scan(scan)));
+    }
     checkpoints.sort_by_key(|(index, _)| *index);
     checkpoints
 }
 
-/// Explains how a response contradicts the replay of its entry.
-fn outcome_mismatch(operation: &Operation, changed: bool, before: Option<u64>) -> Option<String> {
-    match &operation.outcome {
-        Outcome::Changed { .. } if !changed => {
-            Some("the delete was acknowledged, but its record has no change".to_owned())
+/// Explains how a response contradicts the replay of its entry. `before` is the index of the key's
+/// last change before that entry, if the key existed.
+fn outcome_mismatch(
+    operation: &Operation,
+    replayed: Replayed,
+    before: Option<u64>,
+) -> Option<String> {
+    if let Outcome::Changed { existed, .. } = operation.outcome {
+        if replayed == Replayed::Skipped {
+            return Some("the delete was acknowledged, but its record has no change".to_owned());
         }
-        Outcome::Changed {
-            existed: Some(existed),
-            ..
-        } if *existed != before.is_some() => {
-            let was = if *existed { "existed" } else { "did not exist" };
-            Some(format!(
+        if let Some(existed) = existed
+            && existed != before.is_some()
+        {
+            let was = if existed { "existed" } else { "did not exist" };
+            return Some(format!(
                 "the response says that the key {was}, but the log says otherwise"
-            ))
+            ));
         }
-        _ if changed && !operation.change()?.condition().holds(before) => {
-            Some("the change was applied, but its condition did not hold".to_owned())
-        }
-        _ => None,
     }
+    let condition = operation.change()?.condition();
+    if replayed == Replayed::Applied && !condition.holds(before) {
+        return Some("the change was applied, but its condition did not hold".to_owned());
+    }
+    None
 }
 
 fn compare(
@@ -153,19 +167,15 @@ fn compare(
     out: &mut Vec<Violation>,
 ) {
     match checkpoint {
-        Checkpoint::Read(number, key, found) => {
+        Checkpoint::Read { number, key, found } => {
             coverage.reads += 1;
-            let stored = state.0.get(key);
-            let read = found.map(
-                |VersionedValue {
-                     value,
-                     modify_index,
-                 }| KeyState {
-                    value,
-                    modified: *modify_index,
-                    ..stored.copied().unwrap_or_default()
-                },
-            );
+            let stored = state.keys.get(key);
+            // A read shows neither the creation nor the version, so the log supplies them.
+            let read = found.map(|found| KeyState {
+                value: &found.value,
+                modified: found.modify_index,
+                ..stored.copied().unwrap_or_default()
+            });
             if read.as_ref() != stored {
                 let read = describe_key(read.as_ref());
                 let stored = describe_key(stored);
@@ -206,34 +216,32 @@ fn describe_key(stored: Option<&KeyState<'_>>) -> String {
 /// The first key of a scan that differs from the log.
 fn scan_mismatch(state: &State<'_>, scan: &Scan) -> Option<Violation> {
     let mut scanned: HashMap<&str, KeyState<'_>> = HashMap::new();
-    for ScannedKey {
-        key,
-        value,
-        modify_index,
-        create_index,
-        version,
-    } in &scan.items
-    {
-        let log = state.0.get(key.as_str()).copied().unwrap_or_default();
-        let stored = KeyState {
-            value,
-            modified: *modify_index,
-            created: create_index.unwrap_or(log.created),
-            version: version.unwrap_or(log.version),
+    for item in &scan.items {
+        // The log supplies the fields that are not to be checked.
+        let logged = state
+            .keys
+            .get(item.key.as_str())
+            .copied()
+            .unwrap_or_default();
+        let shown = KeyState {
+            value: &item.value,
+            modified: item.modify_index,
+            created: item.create_index.unwrap_or(logged.created),
+            version: item.version.unwrap_or(logged.version),
         };
-        scanned.insert(key, stored);
+        scanned.insert(&item.key, shown);
     }
-    let mut keys: Vec<&str> = scanned.keys().chain(state.0.keys()).copied().collect();
+    let mut keys: Vec<&str> = scanned.keys().chain(state.keys.keys()).copied().collect();
     keys.sort_unstable();
     let key = keys
         .into_iter()
-        .find(|key| scanned.get(key) != state.0.get(key))?;
+        .find(|key| scanned.get(key) != state.keys.get(key))?;
     let message = format!(
         "at index {} {} has {}, but the log says {}",
         scan.index,
         printable(&scan.node),
         describe_key(scanned.get(key)),
-        describe_key(state.0.get(key))
+        describe_key(state.keys.get(key))
     );
     Some(Violation::new(Rule::Replay, [], message).with_key(key))
 }

@@ -73,9 +73,9 @@ fn reads_are_monotonic_across_clients() {
     assert!(!is_linearizable(&history));
     assert_violates(&history, Rule::RealTime);
     history.operations.swap(2, 3);
-    let times = |at: u64| (at * 20, at * 20 + 10);
     for (at, operation) in (0..).zip(&mut history.operations).skip(2) {
-        (operation.call_ns, operation.return_ns) = times(at);
+        operation.call_ns = at * 20;
+        operation.return_ns = at * 20 + 10;
     }
     assert_holds(&history);
 }

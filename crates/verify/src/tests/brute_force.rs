@@ -83,7 +83,7 @@ impl<'a> BruteForce<'a> {
                 actual: Some(index),
             } => self.is_version(*index, state),
             Outcome::Changed { existed, .. } => {
-                let existed = existed.filter(|_| condition.is_none());
+                let existed = if condition.is_none() { *existed } else { None };
                 self.holds(condition, state) && existed.is_none_or(|was| was == state.is_some())
             }
             Outcome::Unknown => self.holds(condition, state),
