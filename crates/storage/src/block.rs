@@ -76,8 +76,10 @@ impl Block {
 
     /// The position of the first record whose key is not before `key`.
     pub(crate) fn seek(&self, key: &[u8]) -> usize {
-        self.offsets
-            .partition_point(|offset| self.at(*offset).0 < key)
+        self.offsets.partition_point(|offset| {
+            let (found, _) = self.at(*offset);
+            found < key
+        })
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {

@@ -13,12 +13,15 @@ use crate::block::Block;
 
 /// Sizes the list of recently evicted keys.
 const ESTIMATED_ITEMS: usize = 16_384;
-/// The rest is for items that were used only once.
+/// The share of the capacity for items that are used repeatedly. The rest is for those that were
+/// used only once.
 const HOT_SHARE: f64 = 0.8;
 /// From this size on, an allocation has its own pages, which any other size can reuse.
 const OWN_PAGES_MIN_BYTES: u64 = 16 << 10;
 /// The cache is cleared when its gaps take this part of its capacity.
 const GAPS_DIVISOR: u64 = 4;
+/// An estimate of the memory that a cached index takes beyond its records.
+const INDEX_OVERHEAD_BYTES: u64 = 192;
 
 #[derive(PartialEq, Eq, Hash)]
 enum Key {
@@ -32,6 +35,7 @@ enum Item {
     Index(Arc<Block>),
 }
 
+/// Weighs an item by the memory that it takes.
 #[derive(Clone)]
 struct Memory;
 
@@ -40,7 +44,7 @@ impl Weighter<Key, Item> for Memory {
         match item {
             // The allocator rounds up by as much as a quarter.
             Item::Value(value) => value.estimated_bytes() / 4 * 5,
-            Item::Index(block) => block.memory_bytes() + 192,
+            Item::Index(block) => block.memory_bytes() + INDEX_OVERHEAD_BYTES,
         }
     }
 }
@@ -48,15 +52,18 @@ impl Weighter<Key, Item> for Memory {
 /// The gaps that removed values have left in the heap. The allocator keeps values of about one size
 /// together, so the remaining ones hold all pages that their size class has ever needed.
 #[derive(Clone, Default)]
-struct Gaps(Arc<Mutex<BTreeMap<u64, u64>>>);
+struct Gaps {
+    bytes_by_size_class: Arc<Mutex<BTreeMap<u64, u64>>>,
+}
 
 impl Gaps {
-    /// Changes the bytes of the gaps in the size class of a value, which has four for each doubling.
+    /// Applies `change` to the gaps in the size class of a value, with the size of that class. The
+    /// allocator has four classes for each doubling of the size.
     fn update(&self, value: &LargeValue, change: fn(u64, u64) -> u64) {
         let bytes = value.estimated_bytes();
         if bytes < OWN_PAGES_MIN_BYTES {
             let class = bytes.next_multiple_of(bytes.next_power_of_two() / 8);
-            let mut classes = lock(&self.0);
+            let mut classes = lock(&self.bytes_by_size_class);
             let gap_bytes = classes.entry(class).or_default();
             *gap_bytes = change(*gap_bytes, class);
         }
@@ -71,7 +78,7 @@ impl Gaps {
     }
 
     fn total_bytes(&self) -> u64 {
-        lock(&self.0).values().sum()
+        lock(&self.bytes_by_size_class).values().sum()
     }
 }
 
@@ -85,7 +92,8 @@ impl Lifecycle<Key, Item> for Gaps {
     }
 }
 
-/// With a random seed, evictions would differ between two runs of a simulation. No client chooses a key.
+/// A hasher without a random seed, which would make evictions differ between two runs of a
+/// simulation. That is safe, because no client chooses a key of the cache.
 type FixedHasher = BuildHasherDefault<DefaultHasher>;
 
 pub(crate) struct Cache {
@@ -132,10 +140,15 @@ impl Cache {
         self.items.insert(Key::Value { id }, Item::Value(value));
     }
 
-    /// For values that are freed now, and were allocated among those that are inserted.
+    /// Counts the gaps of values that are freed without being cached, and that were allocated among
+    /// the cached ones.
     pub(crate) fn skip_values<'a>(&self, values: impl Iterator<Item = &'a LargeValue> + Clone) {
-        values.clone().for_each(|value| self.gaps.fill(value));
-        values.for_each(|value| self.gaps.open(value));
+        for value in values.clone() {
+            self.gaps.fill(value);
+        }
+        for value in values {
+            self.gaps.open(value);
+        }
     }
 
     pub(crate) fn remove_value(&self, id: u64) {
@@ -144,6 +157,7 @@ impl Cache {
         }
     }
 
+    /// The index of the table with this file number. Calls `read` if it is not cached.
     pub(crate) fn index(
         &self,
         file: u64,
@@ -164,15 +178,14 @@ impl Cache {
 
     pub(crate) fn clear(&self) {
         self.items.clear();
-        lock(&self.gaps.0).clear();
+        lock(&self.gaps.bytes_by_size_class).clear();
     }
 
-    /// Returns the pages that few values hold to the allocator. Reads load these values again.
-    /// The next writes are expected to fill `refilled_bytes` of the gaps.
+    /// Clears the cache if the gaps between its values are large, so that the allocator can free
+    /// their pages. The next writes are expected to fill `refilled_bytes` of the gaps.
     pub(crate) fn clear_if_fragmented(&self, refilled_bytes: u64) {
-        if self.gaps.total_bytes().saturating_sub(refilled_bytes)
-            > self.items.capacity() / GAPS_DIVISOR
-        {
+        let lasting_gap_bytes = self.gaps.total_bytes().saturating_sub(refilled_bytes);
+        if lasting_gap_bytes > self.items.capacity() / GAPS_DIVISOR {
             self.clear();
         }
     }

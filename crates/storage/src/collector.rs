@@ -1,5 +1,6 @@
 //! Garbage collection: rewrites the value tables that have values which nothing needs any more.
 
+use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,12 +48,15 @@ pub(crate) struct Collector {
     pub(crate) is_idle: bool,
     /// When a history table was last trimmed, or when a rewrite of one has last failed.
     pub(crate) history_paused_at: Option<Duration>,
+    /// The monotonic time of the last search for garbage.
     searched_at: Duration,
-    /// What that search has looked for.
+    /// The share of garbage that the last search has looked for.
     share: GarbageShare,
-    /// Stays valid for the tables of that search, because a value is never needed again.
+    /// The ids that were needed at the last search. They stay sufficient for the tables in
+    /// `rewrites`, because a value that is garbage is never needed again.
     needed: RoaringTreemap,
-    /// The cheapest one is last.
+    /// The rewrites that remain from the last search, by descending size of their result. They are
+    /// taken from the end, so the one that needs the least free space is done first.
     rewrites: Vec<Rewrite>,
 }
 
@@ -62,30 +66,42 @@ struct Rewrite {
     tables: Vec<Arc<Table>>,
     /// The length of the needed values without compression, roughly.
     raw_bytes: u64,
-    /// The same on disk.
+    /// The length of the needed values on disk, roughly.
     file_bytes: u64,
+    /// Whether one of the tables has enough garbage to be worth the rewrite.
     has_garbage: bool,
 }
 
+/// The ids of the values that must be kept.
+pub(crate) struct NeededIds {
+    pub(crate) known: RoaringTreemap,
+    /// Any id below this one may be needed too, because a history table is damaged or the
+    /// checkpoint was not loaded.
+    pub(crate) unknown_end: u64,
+}
+
 impl Collector {
-    /// The ids that the checkpoint and the history before it need. Below the second result, more
-    /// may be needed, because a history table is damaged.
-    pub(crate) fn needed_ids(&self, durable: &TableSet) -> (RoaringTreemap, u64) {
-        let Some(mut needed) = self.live.clone() else {
-            return (RoaringTreemap::new(), u64::MAX);
+    /// The ids that the checkpoint and the history before it need.
+    pub(crate) fn needed_ids(&self, durable: &TableSet) -> NeededIds {
+        let Some(mut known) = self.live.clone() else {
+            return NeededIds {
+                known: RoaringTreemap::new(),
+                unknown_end: u64::MAX,
+            };
         };
         let mut unknown_end = 0;
-        for table in durable
-            .history
-            .iter()
-            .filter(|it| it.meta.history.replaced_end > 0)
-        {
+        for table in &durable.history {
+            let replaced_end = table.meta.history.replaced_end;
+            if replaced_end == 0 {
+                continue;
+            }
             match table.replaced() {
-                Ok(replaced) => needed |= replaced,
-                Err(_) => unknown_end = table.meta.history.replaced_end.max(unknown_end),
+                Ok(replaced) => known |= replaced,
+                // The failed read has marked the table as damaged.
+                Err(_) => unknown_end = unknown_end.max(replaced_end),
             }
         }
-        (needed, unknown_end)
+        NeededIds { known, unknown_end }
     }
 
     /// Searches for tables to rewrite, if there may be new ones.
@@ -98,7 +114,8 @@ impl Collector {
     ) {
         let tables = u32::try_from(durable.iter().count()).unwrap_or(u32::MAX);
         let has_paused = now >= self.searched_at + SEARCH_PAUSE_PER_TABLE * tables;
-        if share != self.share || (self.has_changed && has_paused && self.rewrites.is_empty()) {
+        let is_outdated = self.has_changed && self.rewrites.is_empty();
+        if share != self.share || (is_outdated && has_paused) {
             self.share = share;
             self.searched_at = now;
             self.search(durable, table_bytes);
@@ -109,38 +126,35 @@ impl Collector {
         !self.rewrites.is_empty()
     }
 
+    /// Groups neighbouring tables that are small or have garbage into rewrites.
     fn search(&mut self, durable: &TableSet, table_bytes: u64) {
-        let (needed, unknown_end) = self.needed_ids(durable);
-        let mut all = Vec::new();
-        let mut open = Rewrite::default();
-        for table in durable
-            .values
-            .iter()
-            .filter(|table| table.meta.start >= unknown_end)
-        {
-            let next = Rewrite::of(table, &needed, self.share)
-                .filter(|it| it.has_garbage || it.raw_bytes < table_bytes / 4);
-            // A table without needed values is removed by itself, which needs no space.
-            let joins = |it: &Rewrite| {
-                open.raw_bytes + it.raw_bytes <= table_bytes
-                    && (open.raw_bytes == 0) == (it.raw_bytes == 0)
-            };
-            if !next.as_ref().is_some_and(joins) {
-                all.push(std::mem::take(&mut open));
+        let needed = self.needed_ids(durable);
+        let mut rewrites = Vec::new();
+        let mut group = Rewrite::default();
+        for table in &durable.values {
+            if table.meta.start < needed.unknown_end {
+                continue;
             }
-            open.append(next.unwrap_or_default());
+            let candidate = Rewrite::of(table, &needed.known, self.share)
+                .filter(|rewrite| rewrite.has_garbage || rewrite.raw_bytes < table_bytes / 4);
+            match candidate {
+                Some(next) if group.can_append(&next, table_bytes) => group.append(next),
+                Some(next) => rewrites.push(std::mem::replace(&mut group, next)),
+                None => rewrites.push(std::mem::take(&mut group)),
+            }
         }
-        all.push(open);
-        all.retain(|it| it.has_garbage || it.tables.len() >= SMALL_TABLES_MAX);
-        all.sort_by_key(|it| std::cmp::Reverse(it.file_bytes));
-        self.needed = needed;
-        self.rewrites = all;
+        rewrites.push(group);
+
+        rewrites.retain(|rewrite| rewrite.has_garbage || rewrite.tables.len() >= SMALL_TABLES_MAX);
+        rewrites.sort_by_key(|rewrite| Reverse(rewrite.file_bytes));
+        self.needed = needed.known;
+        self.rewrites = rewrites;
         self.has_changed = false;
     }
 }
 
 impl Rewrite {
-    /// `None` for a table that must be repaired first.
+    /// The rewrite of a single table; `None` if the table must be repaired first.
     fn of(table: &Arc<Table>, needed: &RoaringTreemap, share: GarbageShare) -> Option<Self> {
         let meta = &table.meta;
         let bytes = meta.file.bytes;
@@ -148,10 +162,13 @@ impl Rewrite {
             0 => bytes,
             _ if table.is_damaged() => return None,
             count if count == meta.records => 0,
-            _ => table
-                .garbage_bytes(needed)
-                .map_err(|error| table.report(&error))
-                .ok()?,
+            _ => match table.garbage_bytes(needed) {
+                Ok(garbage) => garbage,
+                Err(error) => {
+                    table.report(&error);
+                    return None;
+                }
+            },
         };
         let file_bytes = bytes - garbage;
         let has_garbage = share.is_reached(garbage, bytes);
@@ -162,6 +179,13 @@ impl Rewrite {
             file_bytes,
             has_garbage,
         })
+    }
+
+    /// Whether both fit in one table. Tables without needed values are not mixed with others,
+    /// because removing them by themselves needs no free space.
+    const fn can_append(&self, next: &Self, table_bytes: u64) -> bool {
+        self.raw_bytes + next.raw_bytes <= table_bytes
+            && (self.raw_bytes == 0) == (next.raw_bytes == 0)
     }
 
     fn append(&mut self, next: Self) {
@@ -179,15 +203,15 @@ impl Storage {
             return Ok(());
         };
         // A repair or an installed snapshot may have replaced a table since the search.
-        if !rewrite
+        let is_current = rewrite
             .tables
             .iter()
-            .all(|table| durable.tables.contains(table))
-        {
+            .all(|table| durable.tables.contains(table));
+        if !is_current {
             return Ok(());
         }
         self.rewrite(writer, durable, &rewrite).inspect_err(|_| {
-            // The others are larger.
+            // The remaining rewrites are larger, so they would not fit either.
             writer.rewrites.clear();
             writer.has_changed = true;
         })
@@ -199,18 +223,18 @@ impl Storage {
         durable: &Snapshot,
         rewrite: &Rewrite,
     ) -> io::Result<()> {
-        let Some((first, last)) = rewrite.tables.first().zip(rewrite.tables.last()) else {
+        let (Some(first), Some(last)) = (rewrite.tables.first(), rewrite.tables.last()) else {
             return Ok(());
         };
         let span = first.meta.start..last.meta.end;
         let mut new = None;
         if writer.needed.range_cardinality(span.clone()) > 0 {
             let mut out = TableWriter::create(&self.dir, FileKind::Values, rewrite.file_bytes)?;
-            for record in rewrite
+            let records = rewrite
                 .tables
                 .iter()
-                .flat_map(|table| table.numbered(table.meta.start))
-            {
+                .flat_map(|table| table.numbered(table.meta.start));
+            for record in records {
                 // The table is marked as damaged, and stays until it is repaired.
                 let Ok((id, value)) = record else {
                     return Ok(());
@@ -222,7 +246,7 @@ impl Storage {
             new = Some(out.finish(span.clone())?);
         }
         let replace = |tables: &mut TableSet| tables.replace(FileKind::Values, &span, new.as_ref());
-        self.commit(writer, durable.checkpoint.clone(), replace)
-            .map(drop)
+        self.commit(writer, durable.checkpoint.clone(), replace)?;
+        Ok(())
     }
 }

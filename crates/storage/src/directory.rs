@@ -18,12 +18,14 @@ use crate::manifest::{FileMeta, MANIFEST_MAX_BYTES, Manifest, invalid};
 
 const MANIFEST: &str = "manifest";
 const MANIFEST_COPY: &str = "manifest.copy";
+/// A new manifest, until it is renamed.
 const NEXT_MANIFEST: &str = "manifest.tmp";
 const BUFFER_BYTES: usize = 256 << 10;
-/// One large sync at the end of a file would stall the syncs of the log.
+/// A new file is synced in steps of this size, because one large sync at its end would stall the
+/// syncs of the log.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// What a file has.
+/// What a file contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
     Values,
@@ -42,23 +44,30 @@ impl FileKind {
     }
 }
 
+/// The number in the name of a table or a checkpoint; `None` for any other name.
 fn parse_number(name: &str) -> Option<u64> {
     let kinds = [FileKind::Values, FileKind::History, FileKind::Checkpoint];
-    kinds
+    let digits = kinds
         .iter()
-        .find_map(|kind| name.strip_suffix(kind.suffix()))?
-        .parse()
-        .ok()
+        .find_map(|kind| name.strip_suffix(kind.suffix()))?;
+    digits.parse().ok()
 }
 
-/// A reference to this keeps the file on disk, unless the disk is full.
+/// A table or a checkpoint. A reference to this keeps the file on disk, unless the disk is full.
 pub(crate) struct File {
     pub(crate) kind: FileKind,
     pub(crate) number: u64,
     pub(crate) path: PathBuf,
-    /// Since when the durable manifest no longer names it, and its length.
-    pub(crate) retired: OnceLock<(Duration, u64)>,
+    /// Set when the durable manifest no longer names it.
+    pub(crate) retired: OnceLock<Retirement>,
     is_removed: AtomicBool,
+}
+
+/// When a file has left the manifest, and how much space removing it frees.
+pub(crate) struct Retirement {
+    /// Monotonic time.
+    pub(crate) at: Duration,
+    pub(crate) bytes: u64,
 }
 
 impl File {
@@ -67,7 +76,10 @@ impl File {
     }
 
     fn is_retired_before(&self, time: Option<Duration>) -> bool {
-        self.retired.get().is_some_and(|(at, _)| Some(*at) < time)
+        match (self.retired.get(), time) {
+            (Some(retirement), Some(time)) => retirement.at < time,
+            _ => false,
+        }
     }
 }
 
@@ -77,6 +89,7 @@ pub(crate) struct Directory {
     pub(crate) cache: Cache,
     /// How many values were read from tables.
     pub(crate) value_reads: AtomicU64,
+    /// The files that were registered and not yet removed.
     files: Mutex<Vec<Arc<File>>>,
     next_number: AtomicU64,
     is_writable: AtomicBool,
@@ -99,7 +112,7 @@ impl Directory {
         }
     }
 
-    /// Unlimited if the file system does not say.
+    /// The free space on the disk; unlimited if the file system does not report it.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.disk
             .space(&self.path)
@@ -115,11 +128,8 @@ impl Directory {
 
     /// The numbers of all tables and checkpoints on the disk.
     pub(crate) fn file_numbers(&self) -> io::Result<BTreeSet<u64>> {
-        Ok(self
-            .names()?
-            .iter()
-            .filter_map(|name| parse_number(name))
-            .collect())
+        let names = self.names()?;
+        Ok(names.iter().filter_map(|name| parse_number(name)).collect())
     }
 
     /// Reads the manifest, or else its copy.
@@ -129,7 +139,8 @@ impl Directory {
             Err(error) => error,
         };
         let numbers = self.file_numbers()?;
-        // 0.2.0 does not update the copy. An old one would remove the files that replaced its own.
+        // The copy must match the files, because 0.2.0 does not update it. With an outdated copy,
+        // recovery would remove the files that have replaced those that it names.
         if let Ok(copy) = self.read_manifest_file(MANIFEST_COPY)
             && copy.checkpoint.is_some() != numbers.is_empty()
             && copy.file_numbers().all(|number| numbers.contains(&number))
@@ -177,11 +188,13 @@ impl Directory {
         self.lacks_manifest_copy.load(Ordering::Relaxed)
     }
 
-    /// Commits. After an error, either nothing has changed, or the directory is closed.
+    /// Replaces the manifest and its copy durably, which is the commit. After an error, either
+    /// nothing has changed, or the directory is closed.
     pub(crate) fn write_manifest(&self, bytes: &Bytes) -> io::Result<()> {
         self.check_writable()?;
         match self.replace_manifest_file(MANIFEST, bytes) {
-            // Each way out of a full disk begins with a commit, which fits in the space of the copy.
+            // Each way out of a full disk begins with a commit, which fits in the space of the
+            // copy.
             Err(error) if disk::is_full(&error) && !self.lacks_manifest_copy() => {
                 self.remove_manifest_copy()?;
                 self.replace_manifest_file(MANIFEST, bytes)?;
@@ -221,13 +234,16 @@ impl Directory {
         }
         match self.disk.rename(&next, &self.path.join(name)) {
             Err(error) if disk::is_full(&error) => Err(error),
-            renamed => renamed
-                .inspect_err(|_| self.close())
-                .and_then(|()| self.sync()),
+            Err(error) => {
+                self.close();
+                Err(error)
+            }
+            Ok(()) => self.sync(),
         }
     }
 
-    /// A failure is final, also for lack of space: it is unknown which names are durable.
+    /// Syncs the directory. A failure is final, also for lack of space: it is unknown which names
+    /// are durable.
     fn sync(&self) -> io::Result<()> {
         self.disk
             .sync_dir(&self.path)
@@ -248,24 +264,31 @@ impl Directory {
         {
             self.copy_manifest(&manifest.to_bytes())?;
         }
+
         let named: BTreeSet<_> = lock(&self.files)
             .iter()
             .map(|file| file.path.clone())
             .collect();
-        let names = self.names()?;
-        for name in &names {
-            let path = self.path.join(name);
-            let number = parse_number(name);
-            if name == NEXT_MANIFEST || (number.is_some() && !named.contains(&path)) {
-                disk::remove_if_exists(&*self.disk, &path)?;
-            }
-        }
+        self.remove_leftovers(&named)?;
+
         self.is_writable.store(true, Ordering::SeqCst);
         if !named.is_empty() || self.read_manifest_file(MANIFEST).is_ok() {
-            // Their numbers are used again.
+            // The removals must be durable, because the numbers of those files are used again.
             return self.sync();
         }
         self.write_manifest(&Manifest::default().to_bytes())
+    }
+
+    /// Removes an incomplete manifest, and the tables and checkpoints that are not in `named`.
+    fn remove_leftovers(&self, named: &BTreeSet<PathBuf>) -> io::Result<()> {
+        for name in self.names()? {
+            let path = self.path.join(&name);
+            let is_orphan = parse_number(&name).is_some() && !named.contains(&path);
+            if name == NEXT_MANIFEST || is_orphan {
+                disk::remove_if_exists(&*self.disk, &path)?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn close(&self) {
@@ -273,13 +296,17 @@ impl Directory {
     }
 
     fn check_writable(&self) -> io::Result<()> {
-        let closed = || io::Error::new(io::ErrorKind::WouldBlock, "the storage is closed");
-        self.is_writable
-            .load(Ordering::SeqCst)
-            .then_some(())
-            .ok_or_else(closed)
+        if self.is_writable.load(Ordering::SeqCst) {
+            Ok(())
+        } else {
+            Err(io::Error::new(
+                io::ErrorKind::WouldBlock,
+                "the storage is closed",
+            ))
+        }
     }
 
+    /// Starts to track a file, which a sweep removes when the last reference to it is gone.
     pub(crate) fn register(&self, kind: FileKind, number: u64) -> Arc<File> {
         let path = self.path.join(format!("{number:012}{}", kind.suffix()));
         let file = Arc::new(File {
@@ -347,18 +374,25 @@ impl Directory {
         }
     }
 
-    /// Removes the files that nothing refers to, and those that were retired before this time.
-    pub(crate) fn sweep(&self, retired_before: Option<Duration>) -> io::Result<()> {
+    /// Removes the files that nothing refers to.
+    pub(crate) fn sweep(&self) -> io::Result<()> {
+        self.sweep_and_evict(None)
+    }
+
+    /// Like [`Self::sweep`], and also removes the files that were retired before this time,
+    /// although readers still refer to them.
+    pub(crate) fn sweep_and_evict(&self, retired_before: Option<Duration>) -> io::Result<()> {
         self.check_writable()?;
         let is_unused = |file: &mut Arc<File>| {
             Arc::strong_count(file) == 1 || file.is_retired_before(retired_before)
         };
         let unused: Vec<_> = lock(&self.files).extract_if(.., is_unused).collect();
-        unused.iter().try_for_each(|file| {
+        for file in &unused {
             file.is_removed.store(true, Ordering::SeqCst);
             self.cache.remove_index(file.number);
-            disk::remove_if_exists(&*self.disk, &file.path)
-        })
+            disk::remove_if_exists(&*self.disk, &file.path)?;
+        }
+        Ok(())
     }
 
     /// Whether readers keep a file that was retired before this time.
@@ -373,7 +407,7 @@ impl Directory {
         lock(&self.files)
             .iter()
             .filter_map(|file| file.retired.get())
-            .map(|(_, bytes)| bytes)
+            .map(|retirement| retirement.bytes)
             .sum()
     }
 }
@@ -382,7 +416,7 @@ impl Directory {
 pub(crate) struct FileWriter {
     file: Arc<File>,
     handle: Arc<dyn DiskFile>,
-    /// Includes the buffer.
+    /// The length and the checksum so far, including the bytes in `buffer`.
     pub(crate) meta: FileMeta,
     buffer: Vec<u8>,
 }
@@ -396,14 +430,15 @@ impl FileWriter {
             return Ok(());
         }
         let range = self.write_buffer()?..self.meta.bytes;
-        if range.start / SYNC_BYTES != range.end / SYNC_BYTES {
+        let completes_step = range.start / SYNC_BYTES != range.end / SYNC_BYTES;
+        if completes_step {
             return self.handle.sync_data();
         }
         self.handle.start_writeback(range);
         Ok(())
     }
 
-    /// Returns its offset.
+    /// Writes the buffer to the file, without a sync. Returns the offset at which it was written.
     fn write_buffer(&mut self) -> io::Result<u64> {
         let offset = self.meta.bytes - self.buffer.len() as u64;
         self.handle.write_all_at(&self.buffer, offset)?;

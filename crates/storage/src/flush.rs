@@ -13,14 +13,15 @@ use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
-use crate::records::{HistoryWriter, add_value};
+use crate::records::{HistoryWriter, WrittenHistory, add_value};
 use crate::table::{Table, TableWriter};
 use crate::version::TableSet;
 
 /// A flush that only frees memory leaves room for this many more of its size: applying continues
 /// until twice as much is unflushed, and the checkpoint grows meanwhile.
 const HEADROOM_FLUSHES: u64 = 3;
-/// The free space does not show all that may have changed, such as a quota.
+/// A flush that did not fit is tried again after this time even if nothing seems to have changed,
+/// because the free space does not show everything, such as a quota.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +34,9 @@ enum Purpose {
 /// at once only if something has changed.
 #[derive(Clone, Copy)]
 pub(crate) struct Attempt {
+    /// Where the new tables would end.
     end: Frontier,
+    /// The records before this index are omitted.
     cutoff: Index,
     free_bytes: u64,
     /// Monotonic time.
@@ -41,7 +44,8 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    fn is_as_good_as(self, next: Self) -> bool {
+    /// Whether the failure of this attempt means that `next` would fail too.
+    fn predicts_failure_of(self, next: Self) -> bool {
         self.end == next.end
             && self.cutoff == next.cutoff
             && self.free_bytes >= next.free_bytes
@@ -67,14 +71,20 @@ impl Storage {
     /// may still fit.
     pub fn flush(&self, view: &StateView) -> io::Result<()> {
         let _flushing = lock(&self.flushing);
-        let cut = lock(&self.current).cut.clone();
+        let next_checkpoint = lock(&self.current).next_checkpoint.clone();
         self.with_sweep(|| {
-            cut.iter()
-                .try_for_each(|cut| self.write_tables(cut, Purpose::Checkpoint))?;
+            // Tables must end at the checkpoint, so its part is written first.
+            if let Some(checkpoint) = &next_checkpoint {
+                self.write_tables(checkpoint, Purpose::Checkpoint)?;
+            }
             self.write_tables(view, Purpose::FreeMemory)
         })?;
+
         let end = self.version().tables.end;
-        let _flushed = lock(&self.current).cut.take_if(|cut| cut.frontier() <= end);
+        // The binding drops the view after the lock is released.
+        let _flushed = lock(&self.current)
+            .next_checkpoint
+            .take_if(|checkpoint| checkpoint.frontier() <= end);
         Ok(())
     }
 
@@ -92,22 +102,24 @@ impl Storage {
         } else {
             start.index
         };
-        let kept_free_bytes = self.check_space(view, purpose, end.index <= cutoff)?;
+        let kept_free_bytes = self.check_space(view, purpose, cutoff)?;
+
         let attempt = Attempt {
             end,
             cutoff,
             free_bytes: self.dir.free_bytes(),
             at: self.clock.monotonic(),
         };
-        if let Some(failed) = lock(&self.current)
-            .failed_flush
-            .filter(|it| it.is_as_good_as(attempt))
+        let failed_flush = lock(&self.current).failed_flush;
+        if let Some(failed) = failed_flush
+            && failed.predicts_failure_of(attempt)
         {
             return Err(disk::no_space_error(
                 failed.free_bytes + 1,
                 attempt.free_bytes,
             ));
         }
+
         let added = self.add_tables(view, &version.tables, cutoff, kept_free_bytes);
         let is_full = added.as_ref().is_err_and(disk::is_full);
         lock(&self.current).failed_flush = is_full.then_some(attempt);
@@ -128,31 +140,31 @@ impl Storage {
         let all_values = [old.values.as_slice(), &new_values].concat();
         let history = self.write_history(view, start, cutoff, &all_values)?;
         self.require_free(kept_free_bytes)?;
-        let (history, replaced) = history.unzip();
-        self.update_cache(view, start, &replaced.unwrap_or_default());
+
+        let (new_history, replaced_ids) = match history {
+            Some(written) => (Some(written.table), written.replaced_ids),
+            None => (None, RoaringTreemap::new()),
+        };
+        self.update_cache(view, start, &replaced_ids);
         self.edit(|tables| {
             tables.values.extend(new_values);
-            tables.history.extend(history);
+            tables.history.extend(new_history);
             tables.end = end;
         });
         Ok(())
     }
 
     fn write_values(&self, view: &StateView, ids: Range<u64>) -> io::Result<Vec<Arc<Table>>> {
-        let mut values = ValueWriter::new(self, ids.start, 2 * self.table_bytes);
+        let mut writer = ValueWriter::new(self, ids.start, 2 * self.table_bytes);
         for id in ids {
             let value = view
                 .values()
                 .unflushed(id)
-                .filter(|value| value.is_intact());
-            values.store(
-                value
-                    .ok_or_else(|| io::Error::other(Corruption { key: None }))?
-                    .entry
-                    .value(),
-            )?;
+                .filter(|value| value.is_intact())
+                .ok_or_else(|| io::Error::other(Corruption { key: None }))?;
+            writer.store(value.entry.value())?;
         }
-        values.into_tables()
+        writer.into_tables()
     }
 
     /// Writes the unflushed records from the entry `cutoff` on, if there are any.
@@ -162,7 +174,7 @@ impl Storage {
         from: Frontier,
         cutoff: Index,
         values: &[Arc<Table>],
-    ) -> io::Result<Option<(Arc<Table>, RoaringTreemap)>> {
+    ) -> io::Result<Option<WrittenHistory>> {
         let mut start = HistoryStart {
             sequence: from.sequence,
             index: from.index,
@@ -176,18 +188,15 @@ impl Storage {
             return Ok(None);
         }
         let mut writer = HistoryWriter::create(&self.dir, start, values)?;
-        items.try_for_each(|item| writer.add(item))?;
+        for item in items {
+            writer.add(item)?;
+        }
         writer.finish().map(Some)
     }
 
-    /// Fails if a flush is not worth trying. Returns the space that must be free after it: room for a
-    /// checkpoint, because only after one can its values be collected.
-    fn check_space(
-        &self,
-        view: &StateView,
-        purpose: Purpose,
-        omits_history: bool,
-    ) -> io::Result<u64> {
+    /// Fails if a flush is not worth trying. Returns the space that must be free after it: room for
+    /// a checkpoint, because only after one can its values be collected.
+    fn check_space(&self, view: &StateView, purpose: Purpose, cutoff: Index) -> io::Result<u64> {
         let checkpoint_bytes = encoded_len(view, &[], Form::Checkpoint);
         if purpose == Purpose::FreeMemory {
             self.require_free((1 + HEADROOM_FLUSHES) * view.unflushed_bytes() + checkpoint_bytes)?;
@@ -195,9 +204,11 @@ impl Storage {
         }
         // Records take far less space on disk than in memory, so only an attempt shows if they fit.
         let value_bytes = view.values().unflushed_bytes();
+        let omits_history = view.frontier().index <= cutoff;
         match self.require_free(value_bytes + checkpoint_bytes) {
             Ok(()) => Ok(checkpoint_bytes),
-            // Nothing is left to free. Applying may still reach deletes, which shrink the checkpoint.
+            // Nothing is left to free, so flush without room for the checkpoint. Applying can then
+            // continue, and may reach deletes, which shrink the checkpoint.
             Err(_) if omits_history && lock(&self.writer).is_idle => {
                 self.require_free(value_bytes).map(|()| 0)
             }
@@ -214,7 +225,8 @@ impl Storage {
         }
     }
 
-    /// Values that were just written are likely to be read, and replaced ones are not.
+    /// Caches the values that were just written, which are likely to be read, and evicts the
+    /// replaced ones, which are not.
     fn update_cache(&self, view: &StateView, start: Frontier, replaced: &RoaringTreemap) {
         for id in replaced {
             self.dir.cache.remove_value(id);
@@ -235,6 +247,7 @@ pub(crate) struct ValueWriter<'a> {
     storage: &'a Storage,
     table_bytes: u64,
     next_id: u64,
+    /// The table that is being written.
     open: Option<TableWriter>,
     tables: Vec<Arc<Table>>,
 }
@@ -256,15 +269,16 @@ impl<'a> ValueWriter<'a> {
             Some(table) => table,
             none => none.insert(TableWriter::create(&self.storage.dir, FileKind::Values, 0)?),
         };
-        add_value(table, self.next_id, value)?;
+        let id = self.next_id;
+        add_value(table, id, value)?;
         self.next_id += 1;
         if table.meta.raw_bytes >= self.table_bytes {
             self.finish_table()?;
         }
-        Ok(self.next_id - 1)
+        Ok(id)
     }
 
-    /// Returns all tables so far.
+    /// Finishes the table that is being written, if any. Returns all tables so far.
     pub(crate) fn finish_table(&mut self) -> io::Result<&[Arc<Table>]> {
         if let Some(table) = self.open.take() {
             let span = self.next_id - table.meta.records..self.next_id;

@@ -13,7 +13,7 @@ use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Annotation, Command, Proposal};
-use bitacora_state::{Load, State};
+use bitacora_state::{Load, State, StateView};
 use bitacora_types::{Index, Key, Position, Term, Value};
 use bytes::Bytes;
 use prost::Message;
@@ -23,7 +23,29 @@ use crate::manifest::{Manifest, TableMeta};
 use crate::table::{Table, TableWriter};
 use crate::{Goals, RecordsRequest, Storage};
 
-/// One table of each kind.
+/// The part of the files that an input replaces.
+#[derive(Clone, Copy)]
+enum Target {
+    /// The records of the table at this position: 0 for the values, 1 for the history.
+    Records(usize),
+    /// The index of the table at this position.
+    Index(usize),
+    Manifest,
+}
+
+impl Target {
+    const fn from_byte(byte: u8) -> Self {
+        match byte % 5 {
+            0 => Self::Records(0),
+            1 => Self::Records(1),
+            2 => Self::Index(0),
+            3 => Self::Index(1),
+            _ => Self::Manifest,
+        }
+    }
+}
+
+/// A storage with one table of each kind.
 fn sample() -> (Os, Storage) {
     let os = Os {
         disk: Arc::new(MemDisk::new()),
@@ -44,15 +66,11 @@ fn sample() -> (Os, Storage) {
             annotation: Annotation::default(),
             command,
         };
-        state
-            .apply(
-                Position {
-                    term: Term::new(1),
-                    index: Index::new(index),
-                },
-                Some(proposal),
-            )
-            .unwrap();
+        let position = Position {
+            term: Term::new(1),
+            index: Index::new(index),
+        };
+        state.apply(position, Some(proposal)).unwrap();
     }
     storage.checkpoint(&state.view(), Bytes::new()).unwrap();
     (os, storage)
@@ -77,60 +95,59 @@ pub fn seeds() -> Vec<Vec<u8>> {
             .unwrap();
         seeds.extend([records, [vec![2 + kind], index].concat()]);
     }
-    seeds.push(
-        [
-            vec![4],
-            Manifest::from_bytes(&snapshot.manifest)
-                .unwrap()
-                .encode_to_vec(),
-        ]
-        .concat(),
-    );
+    let manifest = Manifest::from_bytes(&snapshot.manifest).unwrap();
+    seeds.push([vec![4], manifest.encode_to_vec()].concat());
     seeds
 }
 
 /// The first byte selects what the rest replaces: the records or the index of either table, or the
 /// manifest. No read may panic, and a large value is right or unreadable.
 pub fn fuzz_tables(input: &[u8]) {
-    let (Some((kind, bytes)), (os, storage)) = (input.split_first(), sample()) else {
+    let Some((selector, bytes)) = input.split_first() else {
         return;
     };
-    let Some(manifest) = replace_part(&storage, kind % 5, bytes) else {
+    let (os, storage) = sample();
+    let Some(manifest) = replace_part(&storage, Target::from_byte(*selector), bytes) else {
         return;
     };
     storage.dir.write_manifest(&manifest.to_bytes()).unwrap();
+
     let Ok(storage) = Storage::open(&os, Path::new("data"), 4096) else {
         return;
     };
     let Ok(state) = storage.load() else { return };
     let view = state.view().blocking();
+    read_everything(&view);
+    storage.read_records(&view, &RecordsRequest::decode(bytes).unwrap_or_default());
+    storage.recover().unwrap();
+    repair_and_maintain(&storage);
+}
+
+/// Runs each kind of read. Errors are expected; only a panic or a wrong value is a bug.
+fn read_everything(view: &StateView) {
     let key = Key::new("a").unwrap();
     if let Some(Ok(found)) = view.get(&key).map(|entry| view.values().load(&key, entry)) {
         assert_eq!(found.value().as_bytes(), [7; 257]);
     }
-    for (index, keys) in (0..4)
-        .map(Index::new)
-        .zip([KeyRange::all(), (&key).into()].iter().cycle())
-    {
-        let _ = view
-            .change_page(index, keys, 9, 999)
-            .map(|page| page.changes.load(view.values()));
-        let _ = view
-            .range_at(index, keys)
-            .map(|found| found.take(99).count());
-        let _ = (
-            view.key_history(&key, index).take(99).count(),
-            view.index_at(index.get(), 0),
-        );
+    let ranges = [KeyRange::all(), (&key).into()];
+    for (index, keys) in (0..4).map(Index::new).zip(ranges.iter().cycle()) {
+        if let Ok(page) = view.change_page(index, keys, 9, 999) {
+            let _ = page.changes.load(view.values());
+        }
+        if let Ok(found) = view.range_at(index, keys) {
+            found.take(99).for_each(drop);
+        }
+        view.key_history(&key, index).take(99).for_each(drop);
+        let _ = view.index_at(index.get(), 0);
     }
-    storage.read_records(&view, &RecordsRequest::decode(bytes).unwrap_or_default());
-    storage.recover().unwrap();
-    for repair in storage
-        .damaged_tables()
-        .into_iter()
-        .filter_map(|it| storage.start_repair(it))
-    {
-        let _ = storage.finish_repair(&repair);
+}
+
+/// Runs each kind of rewrite. Errors are expected; only a panic is a bug.
+fn repair_and_maintain(storage: &Storage) {
+    for file_number in storage.damaged_tables() {
+        if let Some(repair) = storage.start_repair(file_number) {
+            let _ = storage.finish_repair(&repair);
+        }
     }
     let _ = storage.cutoff_for_size(0, &(0..9));
     for cutoff in 0..4 {
@@ -139,19 +156,20 @@ pub fn fuzz_tables(input: &[u8]) {
     }
 }
 
-fn replace_part(storage: &Storage, kind: u8, bytes: &[u8]) -> Option<Manifest> {
-    if kind == 4 {
+/// The manifest after the replacement; `None` if the bytes cannot be put there.
+fn replace_part(storage: &Storage, target: Target, bytes: &[u8]) -> Option<Manifest> {
+    let (Target::Records(position) | Target::Index(position)) = target else {
         return Manifest::decode(bytes).ok();
-    }
+    };
     let snapshot = storage.snapshot()?;
     let mut manifest = Manifest::from_bytes(&snapshot.manifest).ok()?;
-    let old = snapshot.tables.iter().nth(usize::from(kind % 2))?;
+    let old = snapshot.tables.iter().nth(position)?;
     let meta = manifest
         .values
         .iter_mut()
         .chain(&mut manifest.history)
-        .nth(usize::from(kind % 2))?;
-    *meta = if kind < 2 {
+        .nth(position)?;
+    *meta = if matches!(target, Target::Records(_)) {
         with_records(storage, old, bytes)?
     } else {
         with_index(storage, old, bytes)?
@@ -171,11 +189,12 @@ fn with_records(storage: &Storage, old: &Table, records: &[u8]) -> Option<TableM
 
 fn with_index(storage: &Storage, old: &Table, index: &[u8]) -> Option<TableMeta> {
     let mut out = storage.dir.create(old.file.kind, 0).ok()?;
-    out.append(&storage.dir.read(&old.file, 0, old.meta.index_offset).ok()?)
-        .ok()?;
+    let blocks = storage.dir.read(&old.file, 0, old.meta.index_offset).ok()?;
+    out.append(&blocks).ok()?;
     out.append(index).ok()?;
+    let (_, file) = out.finish().ok()?;
     Some(TableMeta {
-        file: out.finish().ok()?.1,
+        file,
         index_crc: crc32c::crc32c(index),
         ..old.meta
     })

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
 use bitacora_state::command::Cutoff;
@@ -19,39 +20,35 @@ use crate::version::TableSet;
 
 /// The tables that have only records before the cutoff.
 pub(crate) fn prunable(tables: &[Arc<Table>], cutoff: Index) -> &[Arc<Table>] {
-    tables
-        .split_at(tables.partition_point(|it| it.meta.history.end_index <= cutoff.get()))
-        .0
+    let count = tables.partition_point(|table| table.meta.history.end_index <= cutoff.get());
+    let (before_cutoff, _) = tables.split_at(count);
+    before_cutoff
 }
 
-/// The oldest table, if it has records from both sides of the cutoff.
+/// The oldest table, if it is intact and has records from both sides of the cutoff.
 pub(crate) fn straddling(tables: &[Arc<Table>], cutoff: Index) -> Option<&[Arc<Table>]> {
-    let straddles = |table: &Arc<Table>| {
-        let history = &table.meta.history;
-        history.start_index < cutoff.get()
-            && cutoff.get() < history.end_index
-            && !table.is_damaged()
-    };
-    tables
-        .get(..1)
-        .filter(|oldest| oldest.iter().all(straddles))
+    let oldest = tables.first()?;
+    let history = &oldest.meta.history;
+    let straddles = history.start_index < cutoff.get() && cutoff.get() < history.end_index;
+    (straddles && !oldest.is_damaged()).then_some(slice::from_ref(oldest))
 }
 
-/// A table of 0.2.0, or else neighbours that are small together.
+/// The tables to rewrite as one: a single table of 0.2.0, or else intact neighbours that are small
+/// together.
 pub(crate) fn mergeable(tables: &[Arc<Table>], table_bytes: u64) -> Option<&[Arc<Table>]> {
-    let are_small = |run: &&[Arc<Table>]| {
-        let bytes = run
+    if let Some(outdated) = tables.iter().find(|table| is_outdated(table)) {
+        return Some(slice::from_ref(outdated));
+    }
+    tables.windows(SMALL_TABLES_MAX).find(|neighbours| {
+        let bytes: u64 = neighbours
             .iter()
-            .map(|it| it.meta.raw_bytes + it.meta.history.replaced_bytes);
-        bytes.sum::<u64>() <= table_bytes / 4 && !run.iter().any(|table| table.is_damaged())
-    };
-    let outdated = tables
-        .windows(1)
-        .find(|one| one.iter().all(|table| is_outdated(table)));
-    outdated.or_else(|| tables.windows(SMALL_TABLES_MAX).find(are_small))
+            .map(|table| table.meta.raw_bytes + table.meta.history.replaced_bytes)
+            .sum();
+        bytes <= table_bytes / 4 && !neighbours.iter().any(|table| table.is_damaged())
+    })
 }
 
-/// Whether a rewrite would add what 0.2.0 has not recorded about it.
+/// Whether the table is from 0.2.0, which did not record its extremes, and can be rewritten.
 fn is_outdated(table: &Table) -> bool {
     table.meta.history.extremes.is_none() && !table.is_damaged()
 }
@@ -64,23 +61,28 @@ fn latest_unix_ms(table: &TableMeta) -> u64 {
 }
 
 impl Storage {
-    /// Where the history could begin and still take `max_bytes`, if that is after a durable table. `recent_unix_ms`
-    /// are the times up to now whose largest record does not count.
+    /// The latest cutoff at the end of a durable table that leaves at least `max_bytes` of history.
+    /// `None` if there is none, or while a table of 0.2.0 waits for its rewrite.
+    ///
+    /// `recent_unix_ms` is a period that ends now. Its largest record does not count.
     pub fn cutoff_for_size(&self, max_bytes: u64, recent_unix_ms: &Range<u64>) -> Option<Cutoff> {
         let durable_end = self.snapshot()?.tables.end.sequence;
         let version = self.version();
         let all = &version.tables.history;
-        let tables = all.split_at(prunable(all, self.cutoff()).len()).1;
-        if tables.iter().any(|table| is_outdated(table)) {
+        let (_, kept) = all.split_at(prunable(all, self.cutoff()).len());
+        if kept.iter().any(|table| is_outdated(table)) {
             return None;
         }
-        let tables: Vec<_> = tables.iter().map(|table| &table.meta).collect();
+
+        let tables: Vec<_> = kept.iter().map(|table| &table.meta).collect();
         let surplus = count_surplus(&tables, max_bytes, recent_unix_ms.start);
         let removed = tables
             .into_iter()
             .take(surplus)
             .filter(|table| table.end <= durable_end);
-        let times = removed.clone().flat_map(|table| {
+        let end_index = removed.clone().map(|table| table.history.end_index).max()?;
+
+        let times = removed.flat_map(|table| {
             [
                 table.history.first_unix_ms,
                 table.history.last_unix_ms,
@@ -90,7 +92,7 @@ impl Storage {
         // A time in the future is from a wrong clock.
         let latest = times.filter(|unix_ms| *unix_ms < recent_unix_ms.end).max();
         Some(Cutoff {
-            index: Index::new(removed.map(|table| table.history.end_index).max()?),
+            index: Index::new(end_index),
             unix_ms: latest.map_or(0, |unix_ms| unix_ms + 1),
         })
     }
@@ -104,8 +106,8 @@ impl Storage {
         let span = 0..last.meta.end;
         drop(version);
         let remove = |tables: &mut TableSet| tables.replace(FileKind::History, &span, None);
-        self.commit(writer, durable.checkpoint.clone(), remove)
-            .map(drop)
+        self.commit(writer, durable.checkpoint.clone(), remove)?;
+        Ok(())
     }
 
     /// Like [`Self::prune`], before the first checkpoint.
@@ -113,15 +115,15 @@ impl Storage {
         let cutoff = self.cutoff();
         if !prunable(&self.version().tables.history, cutoff).is_empty() {
             self.edit(|tables| {
-                tables
-                    .history
-                    .drain(..prunable(&tables.history, cutoff).len());
+                let count = prunable(&tables.history, cutoff).len();
+                tables.history.drain(..count);
             });
         }
     }
 
-    /// Replaces durable neighbours by one table with their records from the entry `first` on, of which
-    /// there must be some. Does nothing but mark a table that turns out to be damaged.
+    /// Replaces the neighbouring durable tables `old` by one table with their records from the
+    /// entry `first` on, of which there must be some. If a table turns out to be damaged, it is
+    /// marked for repair and nothing is replaced.
     pub(crate) fn rewrite_history(
         &self,
         writer: &mut Collector,
@@ -129,7 +131,7 @@ impl Storage {
         old: &[Arc<Table>],
         first: Index,
     ) -> io::Result<()> {
-        let Some((oldest, newest)) = old.first().zip(old.last()) else {
+        let (Some(oldest), Some(newest)) = (old.first(), old.last()) else {
             return Ok(());
         };
         let mut start = oldest.meta.history_start();
@@ -138,20 +140,23 @@ impl Storage {
             .flat_map(|table| table.items(table.meta.start))
             .peekable();
         while let Some(Ok(item)) =
-            items.next_if(|it| it.as_ref().is_ok_and(|it| it.index() < first))
+            items.next_if(|read| matches!(read, Ok(item) if item.index() < first))
         {
             start.skip(&item);
         }
+
         let mut out = HistoryWriter::create(&self.dir, start, &durable.tables.values)?;
         for item in items {
+            // The failed read has marked the table as damaged.
             let Ok(item) = item else { return Ok(()) };
             out.add(&item)?;
         }
-        let (new, _) = out.finish()?;
+        let new = out.finish()?.table;
+
         let span = oldest.meta.start..newest.meta.end;
         let replace = |tables: &mut TableSet| tables.replace(FileKind::History, &span, Some(&new));
-        self.commit(writer, durable.checkpoint.clone(), replace)
-            .map(drop)
+        self.commit(writer, durable.checkpoint.clone(), replace)?;
+        Ok(())
     }
 }
 
@@ -165,11 +170,11 @@ fn count_surplus(tables: &[&TableMeta], max_bytes: u64, recent_unix_ms: u64) -> 
     for (position, table) in tables.iter().enumerate().rev() {
         bytes += table.history_bytes();
         if first_recent.is_some_and(|first| first <= position) {
-            let own = table
+            let largest_in_table = table
                 .history
                 .extremes
                 .map_or(0, |known| known.largest_record_bytes);
-            largest_record_bytes = own.max(largest_record_bytes);
+            largest_record_bytes = largest_in_table.max(largest_record_bytes);
         }
         if bytes.saturating_sub(largest_record_bytes) >= max_bytes {
             return position;

@@ -17,10 +17,11 @@ pub struct Import<'a> {
     storage: &'a Storage,
     values: ValueWriter<'a>,
     history: Vec<Arc<Table>>,
-    /// The items of the next table, and where they begin.
+    /// The items of the next history table.
     items: Vec<HistoryItem>,
+    /// Where the next history table begins.
     start: HistoryStart,
-    /// Their memory and their values, as a running node counts them for a flush.
+    /// The size of `items` and their values, as a running node counts it for a flush.
     item_bytes: u64,
 }
 
@@ -40,6 +41,9 @@ impl Storage {
 
 impl Import<'_> {
     /// Lets the imported state read from the tables. Only a checkpoint makes them durable. Blocks.
+    ///
+    /// # Errors
+    /// A table cannot be written, or an item of the history is not intact.
     pub fn finish(mut self, state: &mut State) -> io::Result<()> {
         self.write_history_table()?;
         let values = self.values.into_tables()?;
@@ -63,8 +67,7 @@ impl Import<'_> {
             writer.add(&item)?;
             self.start.skip(&item);
         }
-        let (table, _) = writer.finish()?;
-        self.history.push(table);
+        self.history.push(writer.finish()?.table);
         self.item_bytes = 0;
         Ok(())
     }

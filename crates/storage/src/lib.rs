@@ -1,9 +1,9 @@
 //! The files of the state: large values and the history in tables, and the index in a checkpoint.
 //! `docs/adr/0039-values-and-history-on-disk.md` has the design.
 //!
-//! This crate starts no task. Its caller flushes, writes checkpoints, and runs [`Storage::maintain`],
-//! [`Storage::scrub`] and repairs, each on a thread that may block. An error for which
-//! `disk::is_full` holds has changed nothing. Any other error of a write is final.
+//! This crate starts no task. Its caller flushes, writes checkpoints, and runs
+//! [`Storage::maintain`], [`Storage::scrub`] and repairs, each on a thread that may block. An error
+//! for which `disk::is_full` holds has changed nothing. Any other error of a write is final.
 //!
 //! # Invariants
 //! - Replacing the manifest is the only commit. Each file that it names is durable before.
@@ -52,13 +52,13 @@ use roaring::RoaringTreemap;
 pub use self::directory::FileKind;
 pub use self::import::Import;
 pub use self::maintenance::Goals;
-pub use self::repair::{RecordsRequest, RecordsResponse, Repair};
-pub use self::snapshot::{Progress, Snapshot};
-pub use self::transfer::IncomingSnapshot;
+pub use self::repair::{RecordsRequest, RecordsResponse, Repair, ScrubbedFile};
+pub use self::snapshot::{Progress, Snapshot, TableReport};
+pub use self::transfer::{IncomingSnapshot, OwnTables};
 
 use self::cache::Cache;
 use self::collector::Collector;
-use self::directory::Directory;
+use self::directory::{Directory, Retirement};
 use self::snapshot::Checkpoint;
 use self::version::{TableSet, Version};
 
@@ -77,19 +77,31 @@ pub struct Storage {
     current: Mutex<Current>,
 }
 
+/// The state that readers share. Its lock is never held during I/O.
 struct Current {
+    /// All tables, including those that were flushed after the last checkpoint.
     version: Arc<Version>,
+    /// What the manifest on the disk names; `None` before the first checkpoint.
     durable: Option<Arc<Snapshot>>,
     /// The last flush, if it did not fit.
     failed_flush: Option<flush::Attempt>,
-    /// See the module `reuse`.
+    /// The tables from before the node rejoined its cluster. See the module `reuse`.
     reusable: Option<TableSet>,
     /// The state of the next checkpoint, until it is flushed.
-    cut: Option<StateView>,
-    /// For a snapshot that did not fit: the bytes that it needs, and the index after its last entry.
-    wanted: Option<(u64, u64)>,
+    next_checkpoint: Option<StateView>,
+    /// The last snapshot of another node, if it did not fit.
+    refused_snapshot: Option<RefusedSnapshot>,
     /// See [`Storage::raise_cutoff`].
     cutoff: Index,
+}
+
+/// A snapshot of another node for which the disk had no room.
+#[derive(Clone, Copy)]
+struct RefusedSnapshot {
+    /// The free space that its files need.
+    needed_bytes: u64,
+    /// The index after its last entry.
+    next_index: u64,
 }
 
 /// Sizes and counts for operators.
@@ -99,7 +111,7 @@ pub struct Usage {
     pub value_table_bytes: u64,
     /// The length of all history tables.
     pub history_table_bytes: u64,
-    /// The same, and the large values that only the history has, roughly.
+    /// The history tables plus an estimate of the large values that only the history needs.
     pub history_bytes: u64,
     pub damaged_tables: u64,
     pub cache_bytes: u64,
@@ -108,44 +120,41 @@ pub struct Usage {
 }
 
 impl Storage {
-    /// Reads the manifest. Nothing on the disk changes before [`Self::recover`]. A table should have
-    /// about `table_bytes`. Blocks.
+    /// Reads the manifest. Nothing on the disk changes before [`Self::recover`]. A table should
+    /// have about `table_bytes`. Blocks.
     ///
     /// # Errors
     /// `InvalidData` if the manifest and its copy are corrupt, or are missing beside other files.
     pub fn open(os: &Os, data_dir: &Path, table_bytes: u64) -> io::Result<Self> {
+        let cache = Cache::new(table_bytes)?;
         let dir = Arc::new(Directory::new(
             os.disk.clone(),
             data_dir.join(STATE_DIR),
-            Cache::new(table_bytes)?,
+            cache,
         ));
         let manifest = dir.read_manifest()?;
         let durable = Snapshot::open(&dir, &manifest).map(Arc::new);
         let reusable = reuse::open_reusable(&dir, &manifest);
-        let version = Version::new(
-            &dir,
-            durable
-                .as_ref()
-                .map(|it| it.tables.clone())
-                .unwrap_or_default(),
-        );
-        let current = Mutex::new(Current {
-            version,
+        let tables = match &durable {
+            Some(snapshot) => snapshot.tables.clone(),
+            None => TableSet::default(),
+        };
+        let current = Current {
+            version: Version::new(&dir, tables),
             durable,
             reusable,
             failed_flush: None,
-            cut: None,
-            wanted: None,
+            next_checkpoint: None,
+            refused_snapshot: None,
             cutoff: Index::default(),
-        });
-        let (flushing, writer) = Default::default();
+        };
         Ok(Self {
             dir,
             clock: os.clock.clone(),
             table_bytes,
-            flushing,
-            writer,
-            current,
+            flushing: Mutex::default(),
+            writer: Mutex::default(),
+            current: Mutex::new(current),
         })
     }
 
@@ -154,18 +163,21 @@ impl Storage {
     /// # Errors
     /// Those of [`Snapshot::decode`].
     pub fn load(&self) -> io::Result<State> {
-        let mut state = self
-            .snapshot()
-            .map(|it| it.decode(&|_| Ok(())))
-            .transpose()?
-            .unwrap_or_default();
+        let mut state = match self.snapshot() {
+            Some(snapshot) => snapshot.decode(&|_| Ok(()))?,
+            None => State::default(),
+        };
         lock(&self.writer).live = Some(live_ids(state.current()));
         self.attach(&mut state);
         Ok(state)
     }
 
-    /// Removes the files that the manifest does not name, reports missing tables, and allows writes.
-    /// Blocks.
+    /// Removes the files that the manifest does not name, reports missing tables, and allows
+    /// writes. Blocks.
+    ///
+    /// # Errors
+    /// The directory cannot be created, listed or synced, a file cannot be removed, or the manifest
+    /// cannot be written. A missing table is not an error.
     pub fn recover(&self) -> io::Result<()> {
         for table in self.version().tables.iter() {
             if let Err(error) = self.dir.open(&table.file) {
@@ -181,7 +193,7 @@ impl Storage {
         self.dir.cache.clear();
     }
 
-    /// Lets a state read from the current tables, and free what they have.
+    /// Lets a state read from the current tables, and free the memory of what they contain.
     pub fn attach(&self, state: &mut State) {
         state.attach(self.version(), 2 * self.table_bytes);
     }
@@ -210,31 +222,37 @@ impl Storage {
 
     /// The free space that a flush, a rewrite and a checkpoint of this state need.
     pub fn reserve_bytes(&self, view: &StateView) -> u64 {
-        let checkpoint = encoded_len(view, &[], Form::Checkpoint);
-        let rewrite = self
-            .version()
+        let checkpoint_bytes = encoded_len(view, &[], Form::Checkpoint);
+        let version = self.version();
+        let table_sizes = version
             .tables
             .values
             .iter()
-            .map(|it| it.meta.file.bytes)
-            .max();
-        checkpoint + view.unflushed_bytes() + rewrite.unwrap_or_default()
+            .map(|table| table.meta.file.bytes);
+        let rewrite_bytes = table_sizes.max().unwrap_or_default();
+        checkpoint_bytes + view.unflushed_bytes() + rewrite_bytes
     }
 
     /// The free space for a snapshot that did not fit, unless the state has caught up without it.
     pub fn wanted_bytes(&self, next: Index) -> Option<u64> {
-        lock(&self.current)
-            .wanted
-            .filter(|(_, end)| next.get() < *end)
-            .map(|(bytes, _)| bytes)
+        let refused = lock(&self.current).refused_snapshot?;
+        (next.get() < refused.next_index).then_some(refused.needed_bytes)
     }
 
-    /// Takes time for each table.
+    /// The current sizes and counts. Takes time for each table.
     pub fn usage(&self) -> Usage {
         let tables = &self.version().tables;
         Usage {
-            value_table_bytes: tables.values.iter().map(|it| it.meta.file.bytes).sum(),
-            history_table_bytes: tables.history.iter().map(|it| it.meta.file.bytes).sum(),
+            value_table_bytes: tables
+                .values
+                .iter()
+                .map(|table| table.meta.file.bytes)
+                .sum(),
+            history_table_bytes: tables
+                .history
+                .iter()
+                .map(|table| table.meta.file.bytes)
+                .sum(),
             history_bytes: tables.history_bytes(),
             damaged_tables: tables.iter().filter(|table| table.is_damaged()).count() as u64,
             cache_bytes: self.dir.cache.used_bytes(),
@@ -244,25 +262,29 @@ impl Storage {
 
     /// Announces a checkpoint. Call this before a later view is taken for [`Self::flush`].
     pub fn begin_checkpoint(&self, view: &StateView) {
-        lock(&self.current).cut = Some(view.clone());
+        lock(&self.current).next_checkpoint = Some(view.clone());
     }
 
     /// Flushes the view of [`Self::begin_checkpoint`], and commits it with the caller's `extra`
-    /// bytes, unless a later snapshot was installed meanwhile. Returns the durable snapshot. Blocks.
+    /// bytes, unless a later snapshot was installed meanwhile. Returns the durable snapshot.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// Those of [`Self::flush`], or the checkpoint or the manifest cannot be written.
     pub fn checkpoint(&self, view: &StateView, extra: Bytes) -> io::Result<Arc<Snapshot>> {
         self.flush(view)?;
         self.with_sweep(|| {
             let checkpoint = Checkpoint::write(&self.dir, view, extra)?;
             let live = live_ids(view);
             let mut writer = lock(&self.writer);
-            let is_later =
-                |it: &Arc<Snapshot>| it.checkpoint.meta.next_index > checkpoint.meta.next_index;
-            if let Some(installed) = self.snapshot().filter(is_later) {
+            if let Some(installed) = self.snapshot()
+                && installed.checkpoint.meta.next_index > checkpoint.meta.next_index
+            {
                 return Ok(installed);
             }
             let snapshot = self.commit(&mut writer, checkpoint, |_| {})?;
             writer.live = Some(live);
-            lock(&self.current).wanted = None;
+            lock(&self.current).refused_snapshot = None;
             Ok(snapshot)
         })
     }
@@ -279,7 +301,8 @@ impl Storage {
         current.version = Version::new(&self.dir, tables);
     }
 
-    /// Changes the tables durably, and then in memory, where a flush may have added some.
+    /// Writes a manifest with this checkpoint and the edited tables up to it. Then applies `edit`
+    /// again to the tables in memory, to which a flush may have added some meanwhile.
     fn commit(
         &self,
         writer: &mut Collector,
@@ -293,25 +316,39 @@ impl Storage {
         // A manifest that the next start would refuse must not replace a good one.
         manifest::Manifest::from_bytes(&snapshot.manifest)?;
         self.dir.write_manifest(&snapshot.manifest)?;
+
         self.edit(edit);
-        let before = lock(&self.current).durable.replace(snapshot.clone());
+        let previous = lock(&self.current).durable.replace(snapshot.clone());
         lock(&self.current).reusable = None;
-        let kept: BTreeSet<_> = snapshot.files().map(|(file, _)| file.number).collect();
-        for (file, bytes) in before.iter().flat_map(|it| it.files()) {
-            if !kept.contains(&file.number) {
-                file.retired.get_or_init(|| (self.clock.monotonic(), bytes));
-            }
+        if let Some(previous) = &previous {
+            self.retire_replaced_files(previous, &snapshot);
         }
         writer.has_changed = true;
         writer.is_idle = false;
         Ok(snapshot)
     }
 
-    /// Afterwards removes what `write` has replaced, or has left incomplete on a full disk.
+    /// Marks the files of `previous` that `next` no longer names.
+    fn retire_replaced_files(&self, previous: &Snapshot, next: &Snapshot) {
+        let kept: BTreeSet<_> = next.files().map(|(file, _)| file.number).collect();
+        for (file, bytes) in previous.files() {
+            if !kept.contains(&file.number) {
+                file.retired.get_or_init(|| Retirement {
+                    at: self.clock.monotonic(),
+                    bytes,
+                });
+            }
+        }
+    }
+
+    /// Runs `write`, then removes the files that it has replaced, or has left incomplete on a full
+    /// disk. An error of `write` takes precedence.
     fn with_sweep<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let written = write();
-        let swept = self.dir.sweep(None);
-        written.and_then(|written| swept.map(|()| written))
+        let result = write();
+        let swept = self.dir.sweep();
+        let written = result?;
+        swept?;
+        Ok(written)
     }
 }
 

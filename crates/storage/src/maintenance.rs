@@ -16,7 +16,7 @@ use crate::snapshot::Snapshot;
 const READER_GRACE: Duration = Duration::from_secs(10);
 /// The pause after a history table was trimmed, because the cutoff may move all the time.
 const TRIM_PAUSE: Duration = Duration::from_secs(10);
-/// Two manifests fit in this much more than their length.
+/// The free space that writing the manifest and its copy needs beyond their length.
 const MANIFEST_SLACK_BYTES: u64 = 64 << 10;
 
 /// What the maintenance aims at.
@@ -39,8 +39,8 @@ struct Observations {
     has_prunable_table: bool,
     has_straddling_table: bool,
     has_garbage: bool,
-    /// And there is room for it.
-    lacks_manifest_copy: bool,
+    /// The manifest or its copy is missing or damaged, and there is room to write both.
+    can_restore_manifest_copy: bool,
     has_mergeable_tables: bool,
 }
 
@@ -54,45 +54,35 @@ enum Remedy {
     Trim,
     /// Rewrites value tables without their garbage.
     Collect,
+    /// Writes the manifest and its copy again.
     CopyManifest,
-    /// Rewrites small history tables as one, or one of 0.2.0.
+    /// Rewrites small history tables as one, or a table of 0.2.0 in the current format.
     Merge,
 }
 
-/// First what needs no space, then what frees some, and last what only tidies up. None of it removes
-/// a record after the cutoff.
+/// Chooses the next step: first one that needs no space, then one that frees some, and last one
+/// that only tidies up. No step removes a record after the cutoff.
 const fn next_remedy(found: Observations) -> Option<Remedy> {
-    Some(match found {
-        Observations {
-            has_prunable_table: true,
-            ..
-        } => Remedy::Prune,
-        Observations {
-            is_full: true,
-            has_overdue_readers: true,
-            ..
-        } => Remedy::EvictReaders,
-        Observations {
-            has_straddling_table: true,
-            ..
-        } => Remedy::Trim,
-        Observations {
-            has_garbage: true, ..
-        } => Remedy::Collect,
-        Observations {
-            lacks_manifest_copy: true,
-            ..
-        } => Remedy::CopyManifest,
-        Observations {
-            has_mergeable_tables: true,
-            ..
-        } => Remedy::Merge,
-        _ => return None,
-    })
+    if found.has_prunable_table {
+        Some(Remedy::Prune)
+    } else if found.is_full && found.has_overdue_readers {
+        Some(Remedy::EvictReaders)
+    } else if found.has_straddling_table {
+        Some(Remedy::Trim)
+    } else if found.has_garbage {
+        Some(Remedy::Collect)
+    } else if found.can_restore_manifest_copy {
+        Some(Remedy::CopyManifest)
+    } else if found.has_mergeable_tables {
+        Some(Remedy::Merge)
+    } else {
+        None
+    }
 }
 
 impl Storage {
-    /// Whether the checkpoint is damaged, or is before this cutoff: it then keeps replaced values.
+    /// Whether a new checkpoint is needed, because the current one is damaged or is before this
+    /// cutoff. A checkpoint before the cutoff keeps values that were replaced since.
     pub fn is_checkpoint_due(&self, cutoff: Index) -> bool {
         let Some(durable) = self.snapshot() else {
             return cutoff > Index::default();
@@ -101,8 +91,12 @@ impl Storage {
     }
 
     /// Takes one step to free space. False if there is nothing to do now. Blocks.
+    ///
+    /// # Errors
+    /// The storage is closed, or a file cannot be written or removed. A step that does not fit on
+    /// the disk is not an error.
     pub fn maintain(&self, goals: &Goals) -> io::Result<bool> {
-        self.dir.sweep(None)?;
+        self.dir.sweep()?;
         self.dir.cache.clear_if_fragmented(self.table_bytes);
         let writer = &mut lock(&self.writer);
         let Some(durable) = self.snapshot() else {
@@ -127,7 +121,8 @@ impl Storage {
     fn observe(&self, writer: &mut Collector, durable: &Snapshot, goals: &Goals) -> Observations {
         let now = self.clock.monotonic();
         let cutoff = self.cutoff();
-        let wanted_bytes = lock(&self.current).wanted.map_or(0, |(bytes, _)| bytes);
+        let refused_snapshot = lock(&self.current).refused_snapshot;
+        let wanted_bytes = refused_snapshot.map_or(0, |refused| refused.needed_bytes);
         let full_bytes = goals.full_free_bytes.max(wanted_bytes);
         let free_bytes = self.dir.free_bytes();
         let share = match free_bytes.saturating_add(self.dir.retired_bytes()) {
@@ -135,6 +130,7 @@ impl Storage {
             free if free < goals.low_free_bytes => GarbageShare::Eighth,
             _ => GarbageShare::Half,
         };
+
         let history = &durable.tables.history;
         let may_rewrite = writer
             .history_paused_at
@@ -144,6 +140,7 @@ impl Storage {
         if !has_prunable_table && !has_straddling_table {
             writer.search_if_due(&durable.tables, share, self.table_bytes, now);
         }
+
         let manifests_bytes = 2 * durable.manifest.len() as u64 + MANIFEST_SLACK_BYTES;
         Observations {
             is_full: free_bytes < full_bytes,
@@ -151,7 +148,8 @@ impl Storage {
             has_prunable_table,
             has_straddling_table,
             has_garbage: writer.has_rewrite(),
-            lacks_manifest_copy: self.dir.lacks_manifest_copy() && free_bytes >= manifests_bytes,
+            can_restore_manifest_copy: self.dir.lacks_manifest_copy()
+                && free_bytes >= manifests_bytes,
             has_mergeable_tables: may_rewrite && mergeable(history, self.table_bytes).is_some(),
         }
     }
@@ -167,15 +165,17 @@ impl Storage {
         let history = &durable.tables.history;
         match remedy {
             Remedy::Prune => self.prune(writer, durable),
-            Remedy::EvictReaders => self.dir.sweep(now.checked_sub(READER_GRACE)),
+            Remedy::EvictReaders => self.dir.sweep_and_evict(now.checked_sub(READER_GRACE)),
             Remedy::Trim => {
                 writer.history_paused_at = Some(now);
+                // There is none if the cutoff has moved or damage was found since `observe`.
                 let old = straddling(history, cutoff).unwrap_or_default();
                 self.rewrite_history(writer, durable, old, cutoff)
             }
             Remedy::Collect => self.collect(writer, durable),
             Remedy::CopyManifest => self.dir.write_manifest(&durable.manifest),
             Remedy::Merge => {
+                // There are none if damage was found since `observe`.
                 let old = mergeable(history, self.table_bytes).unwrap_or_default();
                 self.rewrite_history(writer, durable, old, Index::default())
                     .inspect_err(|_| writer.history_paused_at = Some(now))

@@ -11,7 +11,6 @@ use std::ops::Range;
 use bitacora_state::Frontier;
 use bitacora_types::Index;
 use bytes::{BufMut, Bytes};
-use itertools::Itertools;
 use prost::Message;
 
 /// This many bytes name about a million tables.
@@ -31,7 +30,7 @@ pub(crate) struct FileMeta {
     pub(crate) number: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) bytes: u64,
-    /// Of the whole file.
+    /// The CRC-32C of the whole file.
     #[prost(fixed32, tag = "3")]
     pub(crate) crc: u32,
 }
@@ -54,7 +53,7 @@ pub(crate) struct TableMeta {
     /// How many records the file has.
     #[prost(uint64, tag = "6")]
     pub(crate) records: u64,
-    /// Their length without compression.
+    /// The length of its records without compression.
     #[prost(uint64, tag = "7")]
     pub(crate) raw_bytes: u64,
     /// Whether it waits for a repair.
@@ -79,7 +78,7 @@ pub(crate) struct HistoryMeta {
     /// About the disk space of the large values that its changes have replaced.
     #[prost(uint64, tag = "5")]
     pub(crate) replaced_bytes: u64,
-    /// Their ids are below this one.
+    /// The ids of the replaced values are below this one.
     #[prost(uint64, tag = "6")]
     pub(crate) replaced_end: u64,
     /// No entry from this index up to the table has changed a key.
@@ -178,56 +177,71 @@ impl Manifest {
         bytes.into()
     }
 
+    /// Fails with `InvalidData` if the checksum is wrong or the tables do not fit together.
     pub(crate) fn from_bytes(bytes: &[u8]) -> io::Result<Self> {
-        let checked = bytes
-            .split_last_chunk()
-            .filter(|(rest, crc)| crc32c::crc32c(rest).to_le_bytes() == **crc);
-        let message = checked.and_then(|(rest, _)| rest.get(4..));
-        let manifest =
-            Self::decode(message.ok_or_else(|| invalid("the manifest has a wrong checksum"))?);
-        manifest
-            .ok()
-            .filter(Self::is_valid)
-            .ok_or_else(|| invalid("the manifest is not valid"))
+        let message =
+            verified_message(bytes).ok_or_else(|| invalid("the manifest has a wrong checksum"))?;
+        match Self::decode(message) {
+            Ok(manifest) if manifest.is_valid() => Ok(manifest),
+            _ => Err(invalid("the manifest is not valid")),
+        }
     }
 
+    fn tables(&self) -> impl Iterator<Item = &TableMeta> {
+        self.values.iter().chain(&self.history)
+    }
+
+    /// The numbers of the tables and the checkpoint.
     pub(crate) fn file_numbers(&self) -> impl Iterator<Item = u64> {
-        let tables = self
-            .values
-            .iter()
-            .chain(&self.history)
-            .map(|table| table.file.number);
-        tables.chain(
-            self.checkpoint
-                .as_ref()
-                .map(|checkpoint| checkpoint.file.number),
-        )
+        let tables = self.tables().map(|table| table.file.number);
+        let checkpoint = self
+            .checkpoint
+            .as_ref()
+            .map(|checkpoint| checkpoint.file.number);
+        tables.chain(checkpoint)
     }
 
     fn is_valid(&self) -> bool {
-        let end = self.checkpoint.clone().unwrap_or_default();
-        let is_complete = |it: &TableMeta| {
-            it.end - it.start <= it.records && it.history.start_index < it.history.end_index
-        };
-        let adjoins = |(one, next): (&TableMeta, &TableMeta)| {
-            (one.end, one.history.end_index) == (next.start, next.history.start_index)
-        };
-        end.file.bytes < SIZE_LIMIT
-            && self
-                .values
-                .iter()
-                .chain(&self.history)
-                .all(TableMeta::is_valid)
-            && self.values.is_sorted_by(|one, next| one.end <= next.start)
-            && self
-                .values
-                .last()
-                .is_none_or(|last| last.end <= end.value_id)
-            && self.history.iter().all(is_complete)
-            && self.history.iter().tuple_windows().all(adjoins)
-            && self
-                .history
-                .last()
-                .is_none_or(|last| (last.end, last.history.end_index) == (end.sequence, end.index))
+        let checkpoint = self.checkpoint.clone().unwrap_or_default();
+        checkpoint.file.bytes < SIZE_LIMIT
+            && self.tables().all(TableMeta::is_valid)
+            && self.has_valid_values(&checkpoint)
+            && self.has_valid_history(&checkpoint)
     }
+
+    /// Whether the value tables are in order, do not overlap, and are not beyond the checkpoint.
+    fn has_valid_values(&self, checkpoint: &CheckpointMeta) -> bool {
+        self.values
+            .is_sorted_by(|table, next| table.end <= next.start)
+            && self
+                .values
+                .last()
+                .is_none_or(|last| last.end <= checkpoint.value_id)
+    }
+
+    /// Whether the history has no gaps, and ends at the checkpoint. Each table must be valid.
+    fn has_valid_history(&self, checkpoint: &CheckpointMeta) -> bool {
+        let is_complete = |table: &TableMeta| {
+            table.end - table.start <= table.records
+                && table.history.start_index < table.history.end_index
+        };
+        let adjoins = |table: &TableMeta, next: &TableMeta| {
+            table.end == next.start && table.history.end_index == next.history.start_index
+        };
+        let ends_at_checkpoint = |last: &TableMeta| {
+            last.end == checkpoint.sequence && last.history.end_index == checkpoint.index
+        };
+        self.history.iter().all(is_complete)
+            && self.history.is_sorted_by(adjoins)
+            && self.history.last().is_none_or(ends_at_checkpoint)
+    }
+}
+
+/// The bytes between the length and the checksum of a manifest, if the checksum is right.
+fn verified_message(bytes: &[u8]) -> Option<&[u8]> {
+    let (checked, crc) = bytes.split_last_chunk()?;
+    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
+        return None;
+    }
+    checked.get(size_of::<u32>()..)
 }

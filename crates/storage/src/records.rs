@@ -1,4 +1,4 @@
-//! What tables have.
+//! The keys and values of the records in value tables and history tables.
 //!
 //! ```text
 //! value table:    0, u64 id        -> u8 length of the content type | value | content type
@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bitacora_state::{HistoryItem, HistoryStart, KeyIndex, ReadError, RecordHeader, Sequence};
-use bitacora_types::{Index, IndexEntry, Key, Value};
+use bitacora_types::{Index, IndexEntry, Key, Value, ValueRef};
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 
@@ -22,6 +22,7 @@ use crate::manifest::{Extremes, HistoryMeta, TableMeta, invalid};
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::stored_bytes;
 
+/// The key of the record with the ids of the replaced values.
 const REPLACED: &[u8] = &[2];
 
 const fn index_prefix(index: KeyIndex) -> u8 {
@@ -63,11 +64,12 @@ impl TableMeta {
     }
 }
 
-/// The size of a record.
+/// The size of one entry's record in the history.
 #[derive(Clone, Copy, Default)]
 struct RecordSize {
     /// Its items, without compression.
     raw_bytes: u64,
+    /// The disk space of the large values that it has replaced.
     replaced_bytes: u64,
 }
 
@@ -75,6 +77,13 @@ impl RecordSize {
     const fn total_bytes(self) -> u64 {
         self.raw_bytes + self.replaced_bytes
     }
+}
+
+/// The result of a [`HistoryWriter`].
+pub(crate) struct WrittenHistory {
+    pub(crate) table: Arc<Table>,
+    /// The ids of the large values that its changes have replaced.
+    pub(crate) replaced_ids: RoaringTreemap,
 }
 
 /// Writes a history table from consecutive items.
@@ -129,23 +138,24 @@ impl<'a> HistoryWriter<'a> {
         self.buffer.clear();
         item.encode(&mut self.buffer);
         self.table.add(&numbered_key(sequence), &[&self.buffer])?;
-        if self.meta.end_index != item.index().next().get() {
+
+        let begins_record = self.meta.end_index != item.index().next().get();
+        if begins_record {
             self.begin_record(item.header());
         }
-        let by_key = if item.as_change().is_some() {
-            &mut self.changed
-        } else {
-            &mut self.unchanged
-        };
-        by_key.extend(item.key().map(|key| (key.clone(), sequence)));
+        if let Some(key) = item.key() {
+            let index = if item.as_change().is_some() {
+                &mut self.changed
+            } else {
+                &mut self.unchanged
+            };
+            index.push((key.clone(), sequence));
+        }
         let before = item.as_change().and_then(|change| change.before.as_ref());
         if let Some(value) = before.and_then(IndexEntry::reference) {
-            let bytes = stored_bytes(self.values, value);
-            self.replaced.insert(value.id);
-            self.meta.replaced_bytes += bytes;
-            self.meta.replaced_end = self.meta.replaced_end.max(value.id.saturating_add(1));
-            self.last_record.replaced_bytes += bytes;
+            self.count_replaced(value);
         }
+
         self.raw_bytes += self.buffer.len() as u64;
         self.last_record.raw_bytes += self.buffer.len() as u64;
         if self.last_record.total_bytes() > self.largest_record.total_bytes() {
@@ -153,6 +163,15 @@ impl<'a> HistoryWriter<'a> {
         }
         self.sequences.end += 1;
         Ok(())
+    }
+
+    /// Notes that the current record has replaced this large value.
+    fn count_replaced(&mut self, value: ValueRef) {
+        let bytes = stored_bytes(self.values, value);
+        self.replaced.insert(value.id);
+        self.meta.replaced_bytes += bytes;
+        self.meta.replaced_end = self.meta.replaced_end.max(value.id.saturating_add(1));
+        self.last_record.replaced_bytes += bytes;
     }
 
     fn begin_record(&mut self, header: &RecordHeader) {
@@ -167,27 +186,31 @@ impl<'a> HistoryWriter<'a> {
         self.last_record = RecordSize::default();
     }
 
-    /// Also returns the ids of the replaced values.
-    pub(crate) fn finish(mut self) -> io::Result<(Arc<Table>, RoaringTreemap)> {
+    /// Adds the indexes and the ids of the replaced values, and syncs the file.
+    pub(crate) fn finish(mut self) -> io::Result<WrittenHistory> {
         add_index(&mut self.table, KeyIndex::Changed, self.changed)?;
         self.buffer.clear();
         self.replaced.serialize_into(&mut self.buffer)?;
         self.table.add(REPLACED, &[&self.buffer])?;
         add_index(&mut self.table, KeyIndex::Unchanged, self.unchanged)?;
-        let file_share = (self
-            .table
-            .stored_bytes()?
-            .saturating_mul(self.largest_record.raw_bytes))
-            / self.raw_bytes.max(1);
+
+        // The largest record's share of the file is taken to be its share of the items.
+        let file_bytes = self.table.stored_bytes()?;
+        let file_share =
+            file_bytes.saturating_mul(self.largest_record.raw_bytes) / self.raw_bytes.max(1);
         self.extremes.largest_record_bytes = file_share + self.largest_record.replaced_bytes;
         self.table.meta.history = HistoryMeta {
             extremes: Some(self.extremes),
             ..self.meta
         };
-        Ok((self.table.finish(self.sequences)?, self.replaced))
+        Ok(WrittenHistory {
+            table: self.table.finish(self.sequences)?,
+            replaced_ids: self.replaced,
+        })
     }
 }
 
+/// Adds one record for each key, with the sequence numbers of its items.
 fn add_index(
     table: &mut TableWriter,
     index: KeyIndex,
@@ -195,7 +218,7 @@ fn add_index(
 ) -> io::Result<()> {
     items.sort_unstable();
     let mut record = Vec::new();
-    for group in items.chunk_by(|one, next| one.0 == next.0) {
+    for group in items.chunk_by(|(key, _), (next_key, _)| key == next_key) {
         let Some((key, _)) = group.first() else {
             continue;
         };
@@ -213,28 +236,38 @@ fn add_index(
     Ok(())
 }
 
+/// The sequence numbers in the record of a key, from `from` on.
+fn decode_sequences(record: &[u8], from: Sequence) -> Vec<Sequence> {
+    let (encoded, _) = record.as_chunks();
+    encoded
+        .iter()
+        .map(|bytes| u64::from_le_bytes(*bytes))
+        .filter(|sequence| *sequence >= from)
+        .collect()
+}
+
 /// The records of a history table.
 impl Table {
     fn invalid_record(&self) -> ReadError {
         self.report(&invalid("a record is not valid"))
     }
 
+    /// The items from this one to the end of the table. A missing item is an error.
     pub(crate) fn items(
         &self,
         from: Sequence,
     ) -> impl Iterator<Item = Result<HistoryItem, ReadError>> {
         let mut records = self.numbered(from);
         (from..self.meta.end).map(move |sequence| {
-            let record = records
-                .next()
-                .transpose()?
-                .filter(|(found, _)| *found == sequence);
-            record
-                .and_then(|(_, record)| HistoryItem::decode(&record))
-                .ok_or_else(|| self.invalid_record())
+            let item = match records.next().transpose()? {
+                Some((found, record)) if found == sequence => HistoryItem::decode(&record),
+                _ => None,
+            };
+            item.ok_or_else(|| self.invalid_record())
         })
     }
 
+    /// The keys of an index from `first_key` on, each with its sequence numbers from `from` on.
     pub(crate) fn indexed_keys(
         &self,
         index: KeyIndex,
@@ -242,21 +275,17 @@ impl Table {
         first_key: &[u8],
     ) -> impl Iterator<Item = Result<(Key, Vec<Sequence>), ReadError>> + use<'_> {
         let prefix = [index_prefix(index)];
-        let records = self.scan([&prefix, first_key].concat().into());
-        records
-            .take_while(move |it| !matches!(it, Ok((key, _)) if !key.starts_with(&prefix)))
+        self.scan([&prefix, first_key].concat().into())
+            .take_while(move |record| match record {
+                Ok((key, _)) => key.starts_with(&prefix),
+                // The caller gets the error.
+                Err(_) => true,
+            })
             .map(move |record| {
                 let (key, sequences) = record?;
                 let key = key.strip_prefix(&prefix).and_then(|key| Key::new(key).ok());
-                let sequences = sequences
-                    .as_chunks()
-                    .0
-                    .iter()
-                    .map(|bytes| u64::from_le_bytes(*bytes));
-                Ok((
-                    key.ok_or_else(|| self.invalid_record())?,
-                    sequences.filter(|it| *it >= from).collect(),
-                ))
+                let key = key.ok_or_else(|| self.invalid_record())?;
+                Ok((key, decode_sequences(&sequences, from)))
             })
     }
 

@@ -16,6 +16,7 @@ use prost::Message;
 use roaring::RoaringTreemap;
 
 use crate::Storage;
+use crate::collector::Collector;
 use crate::directory::FileKind;
 use crate::records::{HistoryWriter, decode_value, encode_value};
 use crate::table::{Table, TableWriter, numbered_key};
@@ -64,8 +65,8 @@ impl RecordsResponse {
 fn checksum(request: &RecordsRequest, records: &[Bytes]) -> u32 {
     records
         .iter()
-        .fold(crc32c::crc32c(&request.encode_to_vec()), |crc, it| {
-            crc32c::crc32c_append(crc, it)
+        .fold(crc32c::crc32c(&request.encode_to_vec()), |crc, record| {
+            crc32c::crc32c_append(crc, record)
         })
 }
 
@@ -74,17 +75,34 @@ pub struct Repair {
     table: Arc<Table>,
     /// The records that the table still gives. They are read again for the new one.
     readable: RoaringTreemap,
-    /// Those from the cache or from other nodes.
+    /// The records that were found in the cache or on other nodes.
     fetched: BTreeMap<u64, Bytes>,
+    /// The records that may be needed, and are neither readable nor fetched.
     missing: RoaringTreemap,
-    /// The records without which the table stays, because a later read of it may succeed. The
-    /// others are values that only this node's history may still need.
+    /// While one of these records is missing, the damaged table is kept, because a later read of it
+    /// may succeed. The other records are values that only this node's history may still need.
     required: RoaringTreemap,
     /// Whether another node has given a record.
     has_gained: bool,
     /// Where a new history table begins. Other nodes may have removed what is before the cutoff.
     start: HistoryStart,
     cutoff: Index,
+}
+
+/// Which records of a damaged table its replacement should have.
+struct NeededRecords {
+    /// Those that may be needed.
+    wanted: RoaringTreemap,
+    /// See [`Repair::required`].
+    required: RoaringTreemap,
+}
+
+/// The file that [`Storage::scrub`] has verified.
+#[derive(Debug, Clone, Copy)]
+pub struct ScrubbedFile {
+    pub number: u64,
+    /// Its length.
+    pub bytes: u64,
 }
 
 impl Repair {
@@ -97,7 +115,7 @@ impl Repair {
         let numbers: Vec<_> = self
             .missing
             .iter()
-            .skip_while(|it| *it < from)
+            .skip_while(|number| *number < from)
             .take(REQUEST_NUMBERS_MAX)
             .collect();
         (!numbers.is_empty()).then(|| RecordsRequest {
@@ -106,11 +124,14 @@ impl Repair {
         })
     }
 
-    /// Takes the records of a response. Returns the number to continue at; `None` if it is not valid.
+    /// Takes the records of a response. Returns the number to continue at; `None` if it is not
+    /// valid.
     pub fn add(&mut self, request: &RecordsRequest, response: RecordsResponse) -> Option<u64> {
-        let mut next = None;
-        (checksum(request, &response.records) == response.crc).then_some(())?;
+        if checksum(request, &response.records) != response.crc {
+            return None;
+        }
         self.skip_to(response.first_sequence, Index::new(response.first_index));
+        let mut next = None;
         for (number, record) in request.numbers.iter().zip(response.records) {
             self.has_gained |= self.insert(*number, record);
             next = number.checked_add(1);
@@ -134,24 +155,27 @@ impl Repair {
         self.fetched = self.fetched.split_off(&sequence);
     }
 
+    /// Whether the record can be decoded and, for an item, belongs to an entry of this table.
     fn is_valid(&self, record: &[u8]) -> bool {
-        let history = self.table.meta.history;
-        let is_within =
-            |it: HistoryItem| (history.start_index..history.end_index).contains(&it.index().get());
-        if self.is_history() {
-            HistoryItem::decode(record).is_some_and(is_within)
-        } else {
-            decode_value(record).is_some()
+        if !self.is_history() {
+            return decode_value(record).is_some();
         }
+        let history = self.table.meta.history;
+        let indexes = history.start_index..history.end_index;
+        HistoryItem::decode(record).is_some_and(|item| indexes.contains(&item.index().get()))
     }
 
+    /// Keeps a record if it is valid and was missing. Returns whether it was kept.
     fn insert(&mut self, number: u64, record: Bytes) -> bool {
         let is_new = self.is_valid(&record) && self.missing.remove(number);
-        self.fetched.extend(is_new.then_some((number, record)));
+        if is_new {
+            self.fetched.insert(number, record);
+        }
         is_new
     }
 
-    /// In the order of their numbers. Some lack if the damage has spread.
+    /// The readable and the fetched records, in the order of their numbers. Unreadable blocks are
+    /// skipped, so some records are absent if the damage has spread since the repair began.
     fn records(&self) -> impl Iterator<Item = (u64, Bytes)> {
         let own = self.table.numbered(self.table.meta.start).flatten();
         let fetched = self
@@ -159,42 +183,48 @@ impl Repair {
             .iter()
             .map(|(number, record)| (*number, record.clone()));
         own.filter(|(number, _)| self.readable.contains(*number))
-            .merge_by(fetched, |own, fetched| own.0 < fetched.0)
+            .merge_by(fetched, |(own, _), (fetched, _)| own < fetched)
     }
 }
 
 impl Storage {
-    /// Verifies the first file whose number is at least `from`. Returns its number and its length in
-    /// bytes; `None` after the last one. Blocks.
-    pub fn scrub(&self, from: u64) -> Option<(u64, u64)> {
+    /// Verifies the first file whose number is at least `from`; `None` if there is none. Blocks.
+    pub fn scrub(&self, from: u64) -> Option<ScrubbedFile> {
         let version = self.version();
         let durable = self.snapshot();
-        let table = version
+        let next_table = version
             .tables
             .iter()
-            .filter(|it| it.file.number >= from)
-            .min_by_key(|it| it.file.number);
-        let before_table = from..table.map_or(u64::MAX, |table| table.file.number);
-        let file = if let Some(it) =
-            durable.filter(|it| before_table.contains(&it.checkpoint.file.number))
-        {
-            it.scrub_checkpoint();
-            it.checkpoint.meta.file
+            .filter(|table| table.file.number >= from)
+            .min_by_key(|table| table.file.number);
+        let before_table = from..next_table.map_or(u64::MAX, |table| table.file.number);
+        let next_snapshot =
+            durable.filter(|snapshot| before_table.contains(&snapshot.checkpoint.file.number));
+
+        let file = if let Some(snapshot) = next_snapshot {
+            snapshot.scrub_checkpoint();
+            snapshot.checkpoint.meta.file
         } else {
+            let table = next_table?;
             // The table records its damage.
-            let _ = table?.verify();
-            table?.meta.file
+            let _ = table.verify();
+            table.meta.file
         };
-        Some((file.number, file.bytes))
+        Some(ScrubbedFile {
+            number: file.number,
+            bytes: file.bytes,
+        })
     }
 
     /// The number of the newest file, at which a pass of [`Self::scrub`] may end.
     pub fn last_file_number(&self) -> u64 {
-        let checkpoint = self.snapshot().map(|it| it.checkpoint.file.number);
+        let checkpoint = self
+            .snapshot()
+            .map(|durable| durable.checkpoint.file.number);
         self.version()
             .tables
             .iter()
-            .map(|it| it.file.number)
+            .map(|table| table.file.number)
             .chain(checkpoint)
             .max()
             .unwrap_or_default()
@@ -206,40 +236,43 @@ impl Storage {
             .tables
             .iter()
             .rev()
-            .filter(|it| it.is_damaged())
-            .map(|it| it.file.number)
+            .filter(|table| table.is_damaged())
+            .map(|table| table.file.number)
             .collect()
     }
 
-    /// Reads what is left of a damaged table; `None` if it is gone. Blocks.
+    /// Reads what is left of a damaged table; `None` if it is gone or not damaged. Blocks.
     pub fn start_repair(&self, file_number: u64) -> Option<Repair> {
         let table = self
             .version()
             .tables
             .iter()
-            .find(|it| it.file.number == file_number)?
+            .find(|table| table.file.number == file_number)?
             .clone();
-        let wrong = lock(&table.damage).clone()?;
-        let (missing, required) = self.needed_numbers(&table);
+        let wrong_ids = lock(&table.damage).clone()?;
+        let needed = self.needed_records(&table);
         let mut repair = Repair {
             table: table.clone(),
             readable: RoaringTreemap::new(),
             fetched: BTreeMap::new(),
-            missing,
-            required,
+            missing: needed.wanted,
+            required: needed.required,
             has_gained: false,
             start: table.meta.history_start(),
             cutoff: self.cutoff(),
         };
+
+        // The records of unreadable blocks stay missing.
         for (number, record) in table.numbered(table.meta.start).flatten() {
             if table.meta.span().contains(&number)
-                && !wrong.contains(number)
+                && !wrong_ids.contains(number)
                 && repair.is_valid(&record)
             {
                 repair.readable.insert(number);
             }
         }
         repair.missing -= &repair.readable;
+
         if !repair.is_history() {
             for id in repair.missing.clone() {
                 if let Some(record) = self.dir.cache.value(id).as_ref().and_then(intact_record) {
@@ -250,32 +283,37 @@ impl Storage {
         Some(repair)
     }
 
-    /// The records that may be needed, and those that are required.
-    fn needed_numbers(&self, table: &Table) -> (RoaringTreemap, RoaringTreemap) {
+    /// Only a value table that the checkpoint covers can have garbage. Of any other table, all
+    /// records are required.
+    fn needed_records(&self, table: &Table) -> NeededRecords {
         let writer = lock(&self.writer);
         let span = table.meta.span();
         let all: RoaringTreemap = span.clone().collect();
-        let is_covered = |end| table.file.kind == FileKind::Values && span.end <= end;
-        let Some(durable) = self
-            .snapshot()
-            .filter(|it| is_covered(it.tables.end.value_id))
-        else {
-            return (all.clone(), all);
+        let covering_snapshot = self.snapshot().filter(|durable| {
+            table.file.kind == FileKind::Values && span.end <= durable.tables.end.value_id
+        });
+        let Some(durable) = covering_snapshot else {
+            return NeededRecords {
+                wanted: all.clone(),
+                required: all,
+            };
         };
-        let (needed, unknown_end) = writer.needed_ids(&durable.tables);
+
+        let needed = writer.needed_ids(&durable.tables);
         let required = writer.live.as_ref().unwrap_or(&all) & &all;
-        (
-            if span.start < unknown_end {
-                all
-            } else {
-                all & needed
-            },
-            required,
-        )
+        let wanted = if span.start < needed.unknown_end {
+            all
+        } else {
+            all & needed.known
+        };
+        NeededRecords { wanted, required }
     }
 
     /// Replaces the table if that makes more records readable. Returns whether it is complete now.
     /// Blocks.
+    ///
+    /// # Errors
+    /// The storage is closed, or the new table or the manifest cannot be written.
     pub fn finish_repair(&self, repair: &Repair) -> io::Result<bool> {
         let old = &repair.table;
         let is_complete = repair.missing.is_empty();
@@ -285,18 +323,7 @@ impl Storage {
         if !is_better || !self.version().tables.contains(old) {
             return Ok(false);
         }
-        let is_replaced = self.with_sweep(|| {
-            let Some(new) = self.write_repaired(repair)? else {
-                return Ok(false);
-            };
-            let replace =
-                |tables: &mut TableSet| tables.replace(old.file.kind, &old.meta.span(), Some(&new));
-            match self.snapshot() {
-                Some(durable) => drop(self.commit(writer, durable.checkpoint.clone(), replace)?),
-                None => self.edit(replace),
-            }
-            Ok(true)
-        })?;
+        let is_replaced = self.with_sweep(|| self.replace_damaged(writer, repair))?;
         if !is_replaced {
             return Ok(false);
         }
@@ -306,41 +333,62 @@ impl Storage {
         Ok(is_complete)
     }
 
-    /// `None` if a record that was readable no longer is.
-    fn write_repaired(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
-        let meta = &repair.table.meta;
-        let count = repair.readable.len() + repair.fetched.len() as u64;
-        if repair.is_history() {
-            return self.write_repaired_history(repair);
+    /// Writes the new table and commits it. False if it could not be written completely.
+    fn replace_damaged(&self, writer: &mut Collector, repair: &Repair) -> io::Result<bool> {
+        let written = if repair.is_history() {
+            self.write_repaired_history(repair)?
+        } else {
+            self.write_repaired_values(repair)?
+        };
+        let Some(new) = written else {
+            return Ok(false);
+        };
+        let old = &repair.table;
+        let replace =
+            |tables: &mut TableSet| tables.replace(old.file.kind, &old.meta.span(), Some(&new));
+        if let Some(durable) = self.snapshot() {
+            self.commit(writer, durable.checkpoint.clone(), replace)?;
+        } else {
+            self.edit(replace);
         }
-        let mut out = TableWriter::create(&self.dir, FileKind::Values, meta.file.bytes)?;
-        out.meta.is_damaged = !repair.missing.is_empty();
-        repair
-            .records()
-            .try_for_each(|(id, record)| out.add(&numbered_key(id), &[&record]))?;
-        (out.meta.records == count)
-            .then(|| out.finish(meta.span()))
-            .transpose()
+        Ok(true)
     }
 
+    /// `None` if a record that was readable no longer is.
+    fn write_repaired_values(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
+        let meta = &repair.table.meta;
+        let mut out = TableWriter::create(&self.dir, FileKind::Values, meta.file.bytes)?;
+        out.meta.is_damaged = !repair.missing.is_empty();
+        for (id, record) in repair.records() {
+            out.add(&numbered_key(id), &[&record])?;
+        }
+        let expected_records = repair.readable.len() + repair.fetched.len() as u64;
+        if out.meta.records != expected_records {
+            return Ok(None);
+        }
+        out.finish(meta.span()).map(Some)
+    }
+
+    /// `None` if the new table would leave a gap in the history.
     fn write_repaired_history(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
         let tables = &self.version().tables;
         let is_oldest = tables
             .history
             .first()
-            .is_some_and(|it| Arc::ptr_eq(it, &repair.table));
+            .is_some_and(|oldest| Arc::ptr_eq(oldest, &repair.table));
         if repair.start.sequence != repair.table.meta.start && !is_oldest {
-            // It would leave a gap until the older tables are pruned.
+            // The new table begins later than the old one, so the older tables must be pruned
+            // first.
             return Ok(None);
         }
         let mut writer = HistoryWriter::create(&self.dir, repair.start, &tables.values)?;
-        for item in repair
+        let items = repair
             .records()
-            .filter_map(|(_, record)| HistoryItem::decode(&record))
-        {
+            .filter_map(|(_, record)| HistoryItem::decode(&record));
+        for item in items {
             writer.add(&item)?;
         }
-        let (new, _) = writer.finish()?;
+        let new = writer.finish()?.table;
         Ok((new.meta.end == repair.table.meta.end).then_some(new))
     }
 
@@ -360,6 +408,7 @@ impl Storage {
                 break;
             }
         }
+
         let tables = &self.version().tables;
         let oldest = tables
             .history
@@ -374,6 +423,7 @@ impl Storage {
         }
     }
 
+    /// `None` if this node has no intact value with this id. The other node then asks elsewhere.
     fn value_record(&self, view: &StateView, id: u64) -> Option<Bytes> {
         if let Some(value) = view.values().unflushed(id) {
             return intact_record(value);
@@ -383,7 +433,8 @@ impl Storage {
         let is_wrong = lock(&table.damage)
             .as_ref()
             .is_some_and(|wrong| wrong.contains(id));
-        table.get(id).ok().filter(|_| !is_wrong)
+        let record = table.get(id).ok()?;
+        (!is_wrong).then_some(record)
     }
 }
 
@@ -391,11 +442,11 @@ fn intact_record(value: &LargeValue) -> Option<Bytes> {
     value.is_intact().then(|| encode_value(value.entry.value()))
 }
 
+/// `None` if this node has no intact item with this number. The other node then asks elsewhere.
 fn change_record(view: &StateView, sequence: u64) -> Option<Bytes> {
+    let item = view.history_item(sequence).ok()?;
+    item.check().ok()?;
     let mut record = Vec::new();
-    view.history_item(sequence)
-        .ok()
-        .filter(|item| item.check().is_ok())?
-        .encode(&mut record);
+    item.encode(&mut record);
     Some(record.into())
 }

@@ -1,8 +1,9 @@
-//! Reuses the tables of a node that rejoins its cluster, so that it needs no room for a second copy.
+//! Reuses the tables of a node that rejoins its cluster, so that it needs no room for a second
+//! copy.
 //!
 //! A number means the same record on every node, so its tables are still right although its log or
-//! its checkpoint is lost. Until the first snapshot arrives, the manifest has no checkpoint, and names
-//! them as reusable.
+//! its checkpoint is lost. Until the first snapshot arrives, the manifest has no checkpoint, and
+//! names them as reusable.
 
 use std::io;
 use std::path::Path;
@@ -24,6 +25,7 @@ impl Storage {
     /// # Errors
     /// Those of the disk. The next start then removes the tables that were moved.
     pub fn move_tables(os: &Os, old: &Path, new: &Path) -> io::Result<()> {
+        // Reuse only saves space: without these tables, the node receives all of them.
         let Some(snapshot) = Self::open(os, old, 0).ok().and_then(|old| old.snapshot()) else {
             return Ok(());
         };
@@ -36,10 +38,9 @@ impl Storage {
         target.dir.write_manifest(&manifest.to_bytes())?;
         for table in snapshot.tables.iter() {
             let name = table.file.path.file_name().unwrap_or_default();
-            match os
-                .disk
-                .rename(&table.file.path, &target.dir.path.join(name))
-            {
+            let new_path = target.dir.path.join(name);
+            match os.disk.rename(&table.file.path, &new_path) {
+                // `open_reusable` notices a missing table.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 moved => moved?,
             }
@@ -54,7 +55,9 @@ impl Storage {
         if tables.end.sequence <= end.sequence && tables.end.value_id <= end.value_id {
             return Some(tables);
         }
-        // The snapshot is older. Only the history has kept the values that were replaced since.
+
+        // The snapshot is older than the tables. Its values that were replaced since are still
+        // there only if the history reaches back to it.
         let oldest = tables.history.first().map(|table| table.meta)?;
         if oldest.start > end.sequence {
             return None;
@@ -67,7 +70,9 @@ impl Storage {
         tables.end = Frontier {
             sequence: newest.map_or(oldest.start, |table| table.end),
             value_id: tables.values.last().map_or(0, |table| table.meta.end),
-            index: Index::new(newest.map_or(oldest.history.start_index, |it| it.history.end_index)),
+            index: Index::new(
+                newest.map_or(oldest.history.start_index, |table| table.history.end_index),
+            ),
         };
         Some(tables)
     }
@@ -82,12 +87,13 @@ impl Storage {
             self.dir.write_manifest(&Manifest::default().to_bytes())?;
         }
         lock(&self.current).reusable = None;
-        self.dir.sweep(None)
+        self.dir.sweep()
     }
 }
 
 /// The tables that a manifest names as reusable, if all of them were moved.
 pub(crate) fn open_reusable(dir: &Arc<Directory>, manifest: &Manifest) -> Option<TableSet> {
+    // Most manifests have no such bytes. After any other failure, the node receives all tables.
     let old = Manifest::from_bytes(&manifest.reusable).ok()?;
     let numbers = dir.file_numbers().ok()?;
     let mut tables = old.values.iter().chain(&old.history);

@@ -37,10 +37,8 @@ impl Checkpoint {
     }
 
     pub(crate) fn write(dir: &Directory, view: &StateView, extra: Bytes) -> io::Result<Arc<Self>> {
-        let mut out = dir.create(
-            FileKind::Checkpoint,
-            snapshot::encoded_len(view, &extra, Form::Checkpoint),
-        )?;
+        let expected_bytes = snapshot::encoded_len(view, &extra, Form::Checkpoint);
+        let mut out = dir.create(FileKind::Checkpoint, expected_bytes)?;
         for chunk in snapshot::encode(view, &extra, Form::Checkpoint) {
             out.append(&chunk.map_err(io::Error::other)?)?;
         }
@@ -48,6 +46,7 @@ impl Checkpoint {
         Ok(Self::new(file, describe(view, meta, extra)))
     }
 
+    /// Marks the checkpoint as damaged, so that a new one is written. Logs the first error.
     pub(crate) fn report(&self, error: &io::Error) {
         if !self.file.is_removed() && !self.is_damaged.swap(true, Ordering::Relaxed) {
             tracing::error!(
@@ -78,18 +77,28 @@ pub struct Snapshot {
     pub(crate) dir: Arc<Directory>,
     pub(crate) checkpoint: Arc<Checkpoint>,
     pub(crate) tables: TableSet,
+    /// The encoded manifest that names these files.
     pub(crate) manifest: Bytes,
     /// Which tables it was received without.
     pub(crate) skipped: Skipped,
+}
+
+/// The result of [`Snapshot::verify_tables`] for one table.
+#[derive(Debug, Clone, Copy)]
+pub struct TableReport<'a> {
+    pub path: &'a Path,
+    /// The length of the file according to the manifest.
+    pub bytes: u64,
+    pub is_intact: bool,
 }
 
 /// The tables that the receiver of a snapshot already has.
 #[derive(Clone)]
 pub(crate) enum Skipped {
     None,
-    /// Those of its state.
+    /// The tables of its current state.
     Own,
-    /// Those from before it has rejoined.
+    /// The tables from before it rejoined its cluster.
     Reused(TableSet),
 }
 
@@ -123,7 +132,7 @@ impl Snapshot {
         Some(Self::new(dir, checkpoint, tables))
     }
 
-    /// The tables, then the checkpoint.
+    /// The tables, then the checkpoint, each with its length in bytes.
     pub(crate) fn files(&self) -> impl Iterator<Item = (&File, u64)> {
         let tables = self
             .tables
@@ -152,22 +161,27 @@ impl Snapshot {
     /// # Errors
     /// `InvalidData` if it is corrupt or missing, and `Unsupported` for another format.
     pub fn decode(&self, progress: Progress<'_>) -> io::Result<State> {
-        let state = self.read_checkpoint(progress, |it| {
-            snapshot::decode(it, process::run_in_parallel)
+        let state = self.read_checkpoint(progress, |reader| {
+            snapshot::decode(reader, process::run_in_parallel)
         })?;
         let view = state.current();
         let meta = &self.checkpoint.meta;
-        if (view.frontier(), view.next_index().get()) != (meta.frontier(), meta.next_index) {
+        if view.frontier() != meta.frontier() || view.next_index().get() != meta.next_index {
             return Err(invalid("the checkpoint does not match the manifest"));
         }
         Ok(state)
     }
 
     /// Like [`Self::decode`], without the memory for the state. Returns the number of keys.
+    ///
+    /// # Errors
+    /// `InvalidData` if it is corrupt or missing, `Unsupported` for another format, and the errors
+    /// of the disk and of `progress`.
     pub fn verify_checkpoint(&self, progress: Progress<'_>) -> io::Result<u64> {
-        Ok(self
-            .read_checkpoint(progress, |it| snapshot::verify(it, Form::Checkpoint))?
-            .keys)
+        let summary = self.read_checkpoint(progress, |reader| {
+            snapshot::verify(reader, Form::Checkpoint)
+        })?;
+        Ok(summary.keys)
     }
 
     fn read_checkpoint<T>(
@@ -197,15 +211,12 @@ impl Snapshot {
         }
     }
 
-    /// Reads each table while the iterator runs. Returns its path, its length in bytes, and whether
-    /// it is intact.
-    pub fn verify_tables(&self) -> impl Iterator<Item = (&Path, u64, bool)> {
-        self.tables.iter().map(|it| {
-            (
-                &*it.file.path,
-                it.meta.file.bytes,
-                it.verify().is_ok() && !it.is_damaged(),
-            )
+    /// Verifies the checksum of each table. The iterator reads the files, and blocks.
+    pub fn verify_tables(&self) -> impl Iterator<Item = TableReport<'_>> {
+        self.tables.iter().map(|table| TableReport {
+            path: &table.file.path,
+            bytes: table.meta.file.bytes,
+            is_intact: table.verify().is_ok() && !table.is_damaged(),
         })
     }
 

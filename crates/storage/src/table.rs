@@ -8,6 +8,7 @@
 //! The manifest has the checksum of the index, and the index those of the blocks. So a block at a
 //! wrong place, or from another file, is noticed too.
 
+use std::borrow::Borrow;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -22,10 +23,10 @@ use crate::block::{Block, put_record};
 use crate::directory::{Directory, File, FileKind, FileWriter};
 use crate::manifest::{TableMeta, invalid};
 
-/// Only a block with a single record or with long keys is longer, before compression.
+/// The length of a block before compression. Only one with a single record or long keys is longer.
 const BLOCK_BYTES: usize = 8 << 10;
-/// A block may be this many times as long as its last key. The index has that key, and is read as a
-/// whole.
+/// A block may be this many times as long as its last key. That keeps the index small, which has
+/// the last key of each block and is read as a whole.
 const BLOCK_BYTES_PER_KEY_BYTE: usize = 64;
 /// The first byte of the key of a value or a change. Its number follows in big endian.
 const NUMBERED: u8 = 0;
@@ -37,9 +38,17 @@ pub(crate) fn numbered_key(number: u64) -> [u8; 9] {
 }
 
 fn key_number(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(
-        key.strip_prefix(&[NUMBERED])?.try_into().ok()?,
-    ))
+    let number = key.strip_prefix(&[NUMBERED])?;
+    Some(u64::from_be_bytes(number.try_into().ok()?))
+}
+
+/// The keys and values of a block from the key `first` on.
+fn records_from<B: Borrow<Block>>(
+    block: B,
+    first: &[u8],
+) -> impl Iterator<Item = (Bytes, Bytes)> + use<B> {
+    let start = block.borrow().seek(first);
+    (start..).map_while(move |position| block.borrow().get(position))
 }
 
 /// The value of an index record.
@@ -52,11 +61,9 @@ struct BlockHandle {
 
 impl BlockHandle {
     fn decode(mut bytes: Bytes) -> io::Result<Self> {
-        let offset = bytes.try_get_u64_le()?;
-        let length = bytes.try_get_u32_le()?.into();
         Ok(Self {
-            offset,
-            length,
+            offset: bytes.try_get_u64_le()?,
+            length: bytes.try_get_u32_le()?.into(),
             crc: bytes.try_get_u32_le()?,
             records: bytes.try_get_u32_le()?.into(),
         })
@@ -67,7 +74,8 @@ pub(crate) struct Table {
     dir: Arc<Directory>,
     pub(crate) file: Arc<File>,
     pub(crate) meta: TableMeta,
-    /// If it needs a repair: the values that are wrong although their block has its checksum.
+    /// `Some` if the table needs a repair. It then has the ids of the values whose hash is wrong
+    /// although the checksum of their block is right.
     pub(crate) damage: Mutex<Option<RoaringTreemap>>,
 }
 
@@ -103,7 +111,7 @@ impl Table {
         ReadError::Damaged(None)
     }
 
-    /// Reads the whole file.
+    /// Compares the whole file with its checksum, and records any damage.
     pub(crate) fn verify(&self) -> Result<(), ReadError> {
         self.dir
             .verify(&self.file, &self.meta.file)
@@ -140,19 +148,15 @@ impl Table {
         &self,
         first: Bytes,
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), ReadError>> {
-        let handles = self
-            .index()
-            .map(|index| (index.seek(&first)..).map_while(move |position| index.get(position)));
-        let blocks = std::iter::once(handles).flatten_ok().map(move |handle| {
-            let BlockHandle {
-                offset,
-                length,
-                crc,
-                ..
-            } = BlockHandle::decode(handle?.1)?;
-            let block = self.read_block(offset, length, crc)?;
-            Ok((block.seek(&first)..).map_while(move |position| block.get(position)))
-        });
+        let index_records = self.index().map(|index| records_from(index, &first));
+        let blocks = std::iter::once(index_records)
+            .flatten_ok()
+            .map(move |index_record| {
+                let (_, handle) = index_record?;
+                let handle = BlockHandle::decode(handle)?;
+                let block = self.read_block(handle.offset, handle.length, handle.crc)?;
+                Ok(records_from(block, &first))
+            });
         blocks
             .map(|block| block.map_err(|error| self.report(&error)))
             .flatten_ok()
@@ -178,22 +182,21 @@ impl Table {
         }
     }
 
-    /// The bytes of the other values on disk, if the values of a block had equal lengths.
+    /// Estimates the disk space of the values that are not in `needed`. Reads only the index, and
+    /// assumes that the values of a block have equal lengths.
     pub(crate) fn garbage_bytes(&self, needed: &RoaringTreemap) -> io::Result<u64> {
         let index = self.index()?;
         let mut start = self.meta.start;
         let mut garbage = 0;
-        for (last, handle) in (0..).map_while(|position| index.get(position)) {
-            let BlockHandle {
-                length, records, ..
-            } = BlockHandle::decode(handle)?;
-            let end = key_number(&last)
-                .unwrap_or_default()
-                .saturating_add(1)
-                .max(start);
-            let unneeded = records.saturating_sub(needed.range_cardinality(start..end));
+        for (last_key, handle) in (0..).map_while(|position| index.get(position)) {
+            let block = BlockHandle::decode(handle)?;
+            let last_id = key_number(&last_key).unwrap_or_default();
+            let end = last_id.saturating_add(1).max(start);
+            let unneeded = block
+                .records
+                .saturating_sub(needed.range_cardinality(start..end));
+            garbage += (block.length * unneeded).div_ceil(block.records.max(1));
             start = end;
-            garbage = garbage + (length * unneeded).div_ceil(records.max(1));
         }
         Ok(garbage.min(self.meta.file.bytes))
     }
@@ -217,25 +220,22 @@ impl TableWriter {
         kind: FileKind,
         expected_bytes: u64,
     ) -> io::Result<Self> {
-        let (dir, out) = (dir.clone(), dir.create(kind, expected_bytes)?);
-        let (meta, index, block, last_key) = Default::default();
         Ok(Self {
-            dir,
-            out,
-            meta,
-            index,
-            block,
+            dir: dir.clone(),
+            out: dir.create(kind, expected_bytes)?,
+            meta: TableMeta::default(),
+            index: Vec::new(),
+            block: Vec::new(),
             block_records: 0,
-            last_key,
+            last_key: Vec::new(),
         })
     }
 
     /// Adds a record whose value has these parts.
     pub(crate) fn add(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<()> {
         let length = key.len() + value.iter().map(|part| part.len()).sum::<usize>();
-        if self.block.len() + length
-            > BLOCK_BYTES.max(BLOCK_BYTES_PER_KEY_BYTE * self.last_key.len())
-        {
+        let block_max_bytes = BLOCK_BYTES.max(BLOCK_BYTES_PER_KEY_BYTE * self.last_key.len());
+        if self.block.len() + length > block_max_bytes {
             self.finish_block()?;
         }
         self.block_records += 1;
@@ -266,21 +266,22 @@ impl TableWriter {
         self.out.append(&stored)
     }
 
+    /// Writes the index and syncs the file. `span` has the ids or sequence numbers that it covers.
     pub(crate) fn finish(mut self, span: Range<u64>) -> io::Result<Arc<Table>> {
         self.finish_block()?;
         let index = lz4_flex::block::compress_prepend_size(&self.index);
         let index_offset = self.out.meta.bytes;
         let index_crc = crc32c::crc32c(&index);
         self.out.append(&index)?;
-        let (name, file) = self.out.finish()?;
+        let (file, file_meta) = self.out.finish()?;
         let meta = TableMeta {
-            file,
+            file: file_meta,
             index_offset,
             index_crc,
             start: span.start,
             end: span.end,
             ..self.meta
         };
-        Ok(Table::new(&self.dir, name, &meta))
+        Ok(Table::new(&self.dir, file, &meta))
     }
 }

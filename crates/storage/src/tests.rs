@@ -18,7 +18,7 @@ use bytes::Bytes;
 use itertools::Itertools;
 use rand::prelude::*;
 
-use crate::{Goals, IncomingSnapshot, Storage, fuzzing};
+use crate::{Goals, IncomingSnapshot, OwnTables, Storage, fuzzing};
 
 const TABLE_BYTES: u64 = 12_000;
 
@@ -98,7 +98,13 @@ fn any_command(random: &mut StdRng) -> Command {
 }
 
 /// A log, with the outcome of each entry and the state after it.
-struct Model(Vec<(Proposal, Outcome, StateView)>);
+struct Model(Vec<Step>);
+
+struct Step {
+    proposal: Proposal,
+    outcome: Outcome,
+    after: StateView,
+}
 
 fn at(index: usize) -> Position {
     Position {
@@ -122,11 +128,11 @@ impl Model {
                 },
                 command,
             };
-            (
-                proposal.clone(),
-                state.apply(at(index), Some(proposal)).unwrap(),
-                state.view(),
-            )
+            Step {
+                proposal: proposal.clone(),
+                outcome: state.apply(at(index), Some(proposal)).unwrap(),
+                after: state.view(),
+            }
         };
         Self(commands.into_iter().enumerate().map(apply).collect())
     }
@@ -207,8 +213,12 @@ impl Node {
     }
 
     fn apply(&mut self, model: &Model, end: usize) -> io::Result<()> {
-        for (index, (proposal, outcome, _)) in
-            model.0.iter().enumerate().take(end).skip(self.next())
+        for (
+            index,
+            Step {
+                proposal, outcome, ..
+            },
+        ) in model.0.iter().enumerate().take(end).skip(self.next())
         {
             let before = self.state.current().hash();
             let found = self
@@ -285,7 +295,8 @@ impl Node {
     fn install_from(&mut self, sender: &Self) -> io::Result<u64> {
         let sent = sender.storage.snapshot().unwrap();
         let mut bytes = 0;
-        let mut incoming = IncomingSnapshot::new(self.storage.clone(), sent.stream_bytes(), true);
+        let mut incoming =
+            IncomingSnapshot::new(self.storage.clone(), sent.stream_bytes(), OwnTables::Keep);
         loop {
             let chunk = sent.read_stream(incoming.position(), 1500)?;
             bytes += chunk.len() as u64;
@@ -299,7 +310,7 @@ impl Node {
     }
 
     fn scrub_and_repair(&mut self, peers: &[&Self]) -> io::Result<()> {
-        std::iter::successors(Some(0), |from| Some(self.storage.scrub(*from)?.0 + 1)).count();
+        std::iter::successors(Some(0), |from| Some(self.storage.scrub(*from)?.number + 1)).count();
         for file in self.storage.damaged_tables() {
             let mut repair = self.storage.start_repair(file).unwrap();
             for peer in peers {
@@ -321,13 +332,16 @@ impl Node {
         self.disk
             .file_lengths()
             .into_iter()
-            .filter(|it| it.0.to_str().unwrap().ends_with(suffix))
+            .filter(|(path, _)| path.to_str().unwrap().ends_with(suffix))
             .collect()
     }
 
     /// Each read fails, or agrees with the model.
     fn check(&self, model: &Model) -> Result<(), ReadError> {
-        let Some((.., expected)) = model.0[..self.next()].last() else {
+        let Some(Step {
+            after: expected, ..
+        }) = model.0[..self.next()].last()
+        else {
             return Ok(());
         };
         let view = self.state.view().blocking();
@@ -351,7 +365,7 @@ impl Node {
         }
         let kept: Range<usize> = usize::try_from(start.get()).unwrap()..self.next();
         for index in kept.clone().step_by(1 + kept.len() / 3) {
-            let then = &model.0[index].2;
+            let then = &model.0[index].after;
             let index = at(index).index;
             let found: Vec<_> = view.range_at(index, &KeyRange::all())?.try_collect()?;
             assert_eq!(found, then.iter().map(borrowed).collect_vec());
@@ -367,7 +381,7 @@ impl Node {
                 expected
                     .key_history(&one, index)
                     .flatten()
-                    .take_while(|it| it.index >= start)
+                    .take_while(|change| change.index >= start)
                     .collect_vec()
             );
         }
@@ -433,11 +447,13 @@ fn compare_with_model(seeds: u64) -> usize {
                     node.cut(cutoff).unwrap();
                 }
                 3 | 4 if is_behind => {
-                    node.checkpoint_while(|it| it.install_from(other).map(drop))
+                    node.checkpoint_while(|node| node.install_from(other).map(drop))
                         .unwrap();
                     installs += 1;
                 }
-                3..7 => node.checkpoint_while(|it| it.apply(&model, end)).unwrap(),
+                3..7 => node
+                    .checkpoint_while(|node| node.apply(&model, end))
+                    .unwrap(),
                 _ => node.apply(&model, end).unwrap(),
             }
             node.check(&model).unwrap();
@@ -455,7 +471,7 @@ fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
         let mut node = Node::open(disk)?;
         for end in [25, 50, 70] {
             node.apply(&model, end)?;
-            node.checkpoint_while(|it| it.apply(&model, end + 12))?;
+            node.checkpoint_while(|node| node.apply(&model, end + 12))?;
             *durable = end;
             node.cut(end - 10)?;
         }
@@ -479,7 +495,10 @@ fn a_crash_or_an_error_at_any_disk_call_keeps_the_last_checkpoint() {
             let node = Node::open(&disk.after_crash(tear, call)).unwrap();
             assert!(node.next() >= durable, "call {call}");
             node.check(&model).unwrap();
-            let named = node.storage.snapshot().map_or(0, |it| it.files().count());
+            let named = node
+                .storage
+                .snapshot()
+                .map_or(0, |snapshot| snapshot.files().count());
             assert_eq!(
                 node.files("").len(),
                 named + 2,
@@ -513,7 +532,8 @@ fn damage_anywhere_is_never_read_and_a_peer_repairs_it() {
             let before = disk.all_file_contents();
             let Ok(mut node) = Node::open(&disk) else {
                 assert!(
-                    path.extension().is_some_and(|it| it == "checkpoint"),
+                    path.extension()
+                        .is_some_and(|suffix| suffix == "checkpoint"),
                     "{path:?}"
                 );
                 assert_eq!(
@@ -533,7 +553,7 @@ fn damage_anywhere_is_never_read_and_a_peer_repairs_it() {
                     .snapshot()
                     .unwrap()
                     .verify_tables()
-                    .all(|(.., is_intact)| is_intact)
+                    .all(|table| table.is_intact)
             );
             node.restarted().check(&model).unwrap();
         }
@@ -849,7 +869,7 @@ fn a_full_disk_keeps_the_history_and_frees_each_deleted_value_after_a_cutoff() {
     assert_eq!(
         reader
             .values()
-            .load(&key(0), model.0[0].2.get(&key(0)).unwrap()),
+            .load(&key(0), model.0[0].after.get(&key(0)).unwrap()),
         Err(ReadError::Removed)
     );
     node.check(&model).unwrap();
@@ -1034,7 +1054,7 @@ fn an_old_state_of_thousands_of_keys_is_read_in_pages() {
         Command::put_all(
             (0..2500)
                 .step_by(step)
-                .map(|it| (key(it), Value::from(7)))
+                .map(|number| (key(number), Value::from(7)))
                 .collect(),
         )
     };
@@ -1045,8 +1065,11 @@ fn an_old_state_of_thousands_of_keys_is_read_in_pages() {
         let read = |from| view.record_piece(Index::new(3), from, |_| true).unwrap();
         std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?)))).collect_vec()
     };
-    assert!(pieces(&model.0[3].2).len() > 1);
-    assert_eq!(pieces(&node.state.view().blocking()), pieces(&model.0[3].2));
+    assert!(pieces(&model.0[3].after).len() > 1);
+    assert_eq!(
+        pieces(&node.state.view().blocking()),
+        pieces(&model.0[3].after)
+    );
 }
 
 #[test]

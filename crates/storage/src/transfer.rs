@@ -8,22 +8,24 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bitacora_os::{disk, lock};
 use bitacora_state::{Frontier, State};
 use bytes::Bytes;
 
-use crate::directory::{FileKind, FileWriter};
+use crate::directory::{File, FileKind, FileWriter};
 use crate::manifest::{
     CheckpointMeta, FileMeta, HistoryMeta, MANIFEST_MAX_BYTES, Manifest, TableMeta, invalid,
 };
 use crate::snapshot::{Checkpoint, Skipped, Snapshot};
 use crate::table::Table;
 use crate::version::{TableSet, from_number};
-use crate::{Storage, live_ids};
+use crate::{RefusedSnapshot, Storage, live_ids};
 
-/// The receiver syncs each file before it responds.
+/// A chunk has parts of at most this many files, because the receiver syncs each file before it
+/// responds.
 const CHUNK_FILES_MAX: usize = 32;
 
 impl Snapshot {
@@ -32,7 +34,8 @@ impl Snapshot {
         self.manifest.len() as u64 + self.files().map(|(_, bytes)| bytes).sum::<u64>()
     }
 
-    /// Tells the streams of one checkpoint apart: each node has other tables.
+    /// The checksum of the manifest. It tells the streams of one checkpoint apart, because each
+    /// node has other tables.
     pub fn fingerprint(&self) -> u32 {
         self.manifest
             .last_chunk()
@@ -41,51 +44,107 @@ impl Snapshot {
 
     /// At most `max_bytes` of the stream; empty only at its end. Unreadable parts of a table are
     /// zeros, so that one bad sector does not keep a node from joining. Blocks.
+    ///
+    /// # Errors
+    /// The checkpoint is unreadable, or a file was removed to free space on a full disk.
     pub fn read_stream(&self, offset: u64, max_bytes: u64) -> io::Result<Bytes> {
-        let mut start = 0;
-        let end = offset.saturating_add(max_bytes);
-        let mut overlap = |bytes: u64| {
-            let [from, to] = [offset, end].map(|at| at.saturating_sub(start).min(bytes));
-            start += bytes;
-            (from < to).then(|| (from, to - from))
+        let mut window = StreamWindow {
+            wanted: offset..offset.saturating_add(max_bytes),
+            file_start: 0,
         };
-        let to_usize = |number| usize::try_from(number).map_err(io::Error::other);
-        let mut parts = Vec::new();
-        if let Some((from, length)) = overlap(self.manifest.len() as u64) {
-            parts.push(
+        let mut pieces = Vec::new();
+        if let Some(range) = window.next_file(self.manifest.len() as u64) {
+            pieces.push(
                 self.manifest
-                    .slice(to_usize(from)?..to_usize(from + length)?),
+                    .slice(to_usize(range.start)?..to_usize(range.end)?),
             );
         }
+
+        // The last file is the checkpoint, which is not a table.
         let tables = self.tables.iter().map(Some).chain([None]);
-        let files = self
-            .files()
-            .zip(tables)
-            .filter_map(|((file, bytes), table)| Some((file, overlap(bytes)?, table)));
-        for (file, (from, length), table) in files.take(CHUNK_FILES_MAX) {
-            parts.push(match (self.dir.read(file, from, length), table) {
-                (Ok(bytes), _) => bytes.into(),
-                (Err(error), _) if file.is_removed() => return Err(error),
-                (Err(error), Some(table)) => {
-                    table.report(&error);
-                    vec![0; to_usize(length)?].into()
-                }
-                (Err(error), None) => {
-                    self.checkpoint.report(&error);
-                    return Err(error);
-                }
-            });
+        let mut files_read = 0;
+        for ((file, bytes), table) in self.files().zip(tables) {
+            let Some(range) = window.next_file(bytes) else {
+                continue;
+            };
+            pieces.push(self.read_piece(file, table, range)?);
+            files_read += 1;
+            if files_read == CHUNK_FILES_MAX {
+                break;
+            }
         }
-        Ok(if let [only] = parts.as_slice() {
-            only.clone()
-        } else {
-            parts.concat().into()
-        })
+
+        match pieces.as_slice() {
+            [only] => Ok(only.clone()),
+            _ => Ok(pieces.concat().into()),
+        }
     }
+
+    /// Reads a range of the file of `table`, or of the checkpoint if that is `None`.
+    fn read_piece(
+        &self,
+        file: &File,
+        table: Option<&Arc<Table>>,
+        range: Range<u64>,
+    ) -> io::Result<Bytes> {
+        let length = range.end - range.start;
+        let error = match self.dir.read(file, range.start, length) {
+            Ok(bytes) => return Ok(bytes.into()),
+            Err(error) => error,
+        };
+        if file.is_removed() {
+            return Err(error);
+        }
+        let Some(table) = table else {
+            self.checkpoint.report(&error);
+            return Err(error);
+        };
+        table.report(&error);
+        Ok(vec![0; to_usize(length)?].into())
+    }
+}
+
+fn to_usize(number: u64) -> io::Result<usize> {
+    usize::try_from(number).map_err(io::Error::other)
+}
+
+/// Maps a range of the stream to ranges of its files.
+struct StreamWindow {
+    wanted: Range<u64>,
+    /// The offset of the next file in the stream.
+    file_start: u64,
+}
+
+impl StreamWindow {
+    /// Moves past the next file, which has this length. Returns the wanted range of it, if any.
+    fn next_file(&mut self, file_bytes: u64) -> Option<Range<u64>> {
+        let start = self
+            .wanted
+            .start
+            .saturating_sub(self.file_start)
+            .min(file_bytes);
+        let end = self
+            .wanted
+            .end
+            .saturating_sub(self.file_start)
+            .min(file_bytes);
+        self.file_start += file_bytes;
+        (start < end).then_some(start..end)
+    }
+}
+
+/// What the receiver of a snapshot does with the tables that it already has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OwnTables {
+    /// It keeps them, and receives only what follows them.
+    Keep,
+    /// It receives all tables, because its state may be wrong.
+    Replace,
 }
 
 /// A file that the receiver needs. For the checkpoint, only `meta.file` is set.
 struct Part {
+    /// Where the file begins in the stream.
     offset: u64,
     kind: FileKind,
     meta: TableMeta,
@@ -95,35 +154,41 @@ struct Part {
 pub struct IncomingSnapshot {
     storage: Arc<Storage>,
     total_bytes: u64,
-    /// The tables before this are skipped.
+    /// Where this node's own tables end, if it keeps them. The stream's tables up to there are
+    /// skipped.
     own_end: Option<Frontier>,
-    /// The tables that end there, if they are not those of the state.
+    /// This node's own tables, if they are from before it rejoined and not those of its state.
     reused: Option<TableSet>,
     position: u64,
     manifest: Vec<u8>,
     /// `None` until the manifest is complete.
     checkpoint: Option<CheckpointMeta>,
+    /// The files that are not complete yet, in the order of the stream.
     parts: VecDeque<Part>,
+    /// The file of the first part, if some of it has arrived.
     open: Option<FileWriter>,
+    /// The tables that have arrived.
     tables: TableSet,
 }
 
 impl IncomingSnapshot {
-    /// For a stream of `total_bytes`. `keeps_tables` is false if this node's state may be wrong.
-    pub fn new(storage: Arc<Storage>, total_bytes: u64, keeps_tables: bool) -> Self {
-        let own_end = keeps_tables.then(|| storage.version().tables.end);
-        let (manifest, checkpoint, parts, open, tables) = Default::default();
+    /// Prepares for a stream of `total_bytes`.
+    pub fn new(storage: Arc<Storage>, total_bytes: u64, own_tables: OwnTables) -> Self {
+        let own_end = match own_tables {
+            OwnTables::Keep => Some(storage.version().tables.end),
+            OwnTables::Replace => None,
+        };
         Self {
             storage,
             total_bytes,
             own_end,
             reused: None,
             position: 0,
-            manifest,
-            checkpoint,
-            parts,
-            open,
-            tables,
+            manifest: Vec::new(),
+            checkpoint: None,
+            parts: VecDeque::new(),
+            open: None,
+            tables: TableSet::default(),
         }
     }
 
@@ -138,9 +203,9 @@ impl IncomingSnapshot {
     /// `InvalidData` if the stream is not valid. After any error, the transfer must start again.
     pub fn append(&mut self, chunk: &[u8]) -> io::Result<Option<Snapshot>> {
         let start = self.position;
-        while let Some(rest) = usize::try_from(self.position - start)
-            .ok()
-            .and_then(|at| chunk.get(at..))
+        // The position jumps over skipped tables, possibly beyond this chunk.
+        while let Ok(consumed) = usize::try_from(self.position - start)
+            && let Some(rest) = chunk.get(consumed..)
             && !rest.is_empty()
         {
             if self.checkpoint.is_none() {
@@ -158,13 +223,10 @@ impl IncomingSnapshot {
     fn append_to_manifest(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.manifest.extend_from_slice(bytes);
         self.position += bytes.len() as u64;
-        let Some(length) = self
-            .manifest
-            .first_chunk()
-            .map(|it| u32::from_le_bytes(*it) as usize)
-        else {
+        let Some(length) = self.manifest.first_chunk() else {
             return Ok(());
         };
+        let length = u32::from_le_bytes(*length) as usize;
         if length > MANIFEST_MAX_BYTES {
             return Err(invalid("the manifest is too long"));
         }
@@ -173,52 +235,50 @@ impl IncomingSnapshot {
         };
         self.plan(Manifest::from_bytes(manifest)?, length as u64)?;
         self.check_space()?;
-        self.position = self
-            .parts
-            .front()
-            .map_or(self.total_bytes, |first| first.offset);
+        self.seek_next_part();
         Ok(())
     }
 
+    fn seek_next_part(&mut self) {
+        self.position = self
+            .parts
+            .front()
+            .map_or(self.total_bytes, |part| part.offset);
+    }
+
+    /// Decides which files of the stream are needed. The first one begins at `offset`.
     fn plan(&mut self, manifest: Manifest, mut offset: u64) -> io::Result<()> {
         let checkpoint = manifest
             .checkpoint
             .ok_or_else(|| invalid("the snapshot has no checkpoint"))?;
-        // Tables that reach beyond a later snapshot are from a state that has diverged.
-        self.own_end.take_if(|own| {
-            own.value_id > checkpoint.value_id || own.sequence > checkpoint.sequence
-        });
-        self.reused = self
-            .own_end
-            .and_then(|_| self.storage.reusable_tables(checkpoint.frontier()));
-        self.own_end = self
-            .reused
-            .as_ref()
-            .map(|tables| tables.end)
-            .or(self.own_end);
+        self.choose_own_tables(checkpoint.frontier());
         let own = self.own_end.unwrap_or_default();
-        let values = manifest
-            .values
-            .into_iter()
-            .map(|it| (FileKind::Values, it, it.end > own.value_id));
         let cutoff = self.storage.cutoff().get();
-        let history = manifest.history.into_iter().map(|table| {
-            let is_needed = table.end > own.sequence && table.history.end_index > cutoff;
-            (FileKind::History, table, is_needed)
-        });
-        let last = (
-            FileKind::Checkpoint,
-            TableMeta {
+
+        let kind = FileKind::Values;
+        for meta in manifest.values {
+            if meta.end > own.value_id {
+                self.parts.push_back(Part { offset, kind, meta });
+            }
+            offset += meta.file.bytes;
+        }
+        let kind = FileKind::History;
+        for meta in manifest.history {
+            if meta.end > own.sequence && meta.history.end_index > cutoff {
+                self.parts.push_back(Part { offset, kind, meta });
+            }
+            offset += meta.file.bytes;
+        }
+        self.parts.push_back(Part {
+            offset,
+            kind: FileKind::Checkpoint,
+            meta: TableMeta {
                 file: checkpoint.file,
                 ..TableMeta::default()
             },
-            true,
-        );
-        for (kind, meta, is_needed) in values.chain(history).chain([last]) {
-            self.parts
-                .extend(is_needed.then_some(Part { offset, kind, meta }));
-            offset += meta.file.bytes;
-        }
+        });
+        offset += checkpoint.file.bytes;
+
         self.tables.end = checkpoint.frontier();
         self.checkpoint = Some(checkpoint);
         if offset == self.total_bytes {
@@ -228,23 +288,43 @@ impl IncomingSnapshot {
         }
     }
 
-    /// If the files do not fit, this node collects its garbage for the next attempt.
+    /// Decides which of this node's tables are kept for a snapshot that ends at `end`.
+    fn choose_own_tables(&mut self, end: Frontier) {
+        let Some(own) = self.own_end else {
+            return;
+        };
+        if own.value_id > end.value_id || own.sequence > end.sequence {
+            // Tables that reach beyond a later snapshot are from a state that has diverged.
+            self.own_end = None;
+        } else if let Some(reusable) = self.storage.reusable_tables(end) {
+            self.own_end = Some(reusable.end);
+            self.reused = Some(reusable);
+        }
+    }
+
+    /// Fails if the files do not fit. This node then collects its garbage for the next attempt.
     fn check_space(&self) -> io::Result<()> {
         let dir = &self.storage.dir;
         // An earlier attempt may have left files.
-        dir.sweep(None)?;
+        dir.sweep()?;
         let free = dir.free_bytes();
         let needed: u64 = self.parts.iter().map(|part| part.meta.file.bytes).sum();
         if needed > free && self.reused.is_none() {
             self.storage.drop_reusable_tables()?;
         }
-        let wanted = self
-            .checkpoint
-            .as_ref()
-            .filter(|_| needed > free)
-            .map(|it| (needed, it.next_index));
-        let before = std::mem::replace(&mut lock(&self.storage.current).wanted, wanted);
-        if before.is_none() && wanted.is_some() {
+
+        let refused = match &self.checkpoint {
+            Some(checkpoint) if needed > free => Some(RefusedSnapshot {
+                needed_bytes: needed,
+                next_index: checkpoint.next_index,
+            }),
+            _ => None,
+        };
+        let before = std::mem::replace(&mut lock(&self.storage.current).refused_snapshot, refused);
+        if refused.is_none() {
+            return Ok(());
+        }
+        if before.is_none() {
             tracing::error!(
                 event = "snapshot_refused",
                 needed_bytes = needed,
@@ -252,71 +332,78 @@ impl IncomingSnapshot {
                 "the leader's snapshot does not fit on this disk; run bitacora doctor"
             );
         }
-        wanted.map_or(Ok(()), |_| Err(disk::no_space_error(needed, free)))
+        Err(disk::no_space_error(needed, free))
     }
 
+    /// Writes the bytes that belong to the current file. Returns the snapshot after the last file.
     fn append_to_file(&mut self, bytes: &[u8]) -> io::Result<Option<Snapshot>> {
-        let Part { kind, meta, .. } = *self
-            .parts
-            .front()
-            .ok_or_else(|| invalid("the snapshot is complete"))?;
-        let dir = &self.storage.dir;
-        let mut out = self
-            .open
-            .take()
-            .map_or_else(|| dir.create(kind, meta.file.bytes), Ok)?;
-        let lacking = usize::try_from(meta.file.bytes - out.meta.bytes).unwrap_or(usize::MAX);
-        out.append(bytes.get(..lacking).unwrap_or(bytes))?;
-        if bytes.len() < lacking {
-            self.position = self.position + bytes.len() as u64;
+        let Some(&Part { kind, meta, .. }) = self.parts.front() else {
+            return Err(invalid("the snapshot is complete"));
+        };
+        let mut out = match self.open.take() {
+            Some(out) => out,
+            None => self.storage.dir.create(kind, meta.file.bytes)?,
+        };
+        let remaining = usize::try_from(meta.file.bytes - out.meta.bytes).unwrap_or(usize::MAX);
+        out.append(bytes.get(..remaining).unwrap_or(bytes))?;
+        if bytes.len() < remaining {
+            self.position += bytes.len() as u64;
             self.open = Some(out);
             return Ok(None);
         }
-        let (name, written) = out.finish()?;
-        let file = FileMeta {
+
+        let (file, written) = out.finish()?;
+        self.parts.pop_front();
+        self.seek_next_part();
+        // The file has a number of this node, and keeps the checksum of the sender.
+        let file_meta = FileMeta {
             number: written.number,
             ..meta.file
         };
-        self.parts.pop_front();
-        self.position = self
-            .parts
-            .front()
-            .map_or(self.total_bytes, |next| next.offset);
         let tables = match kind {
             FileKind::Values => &mut self.tables.values,
             FileKind::History => &mut self.tables.history,
-            FileKind::Checkpoint => {
-                let checkpoint = Checkpoint::new(
-                    name,
-                    CheckpointMeta {
-                        file,
-                        ..self.checkpoint.clone().unwrap_or_default()
-                    },
-                );
-                let snapshot = Snapshot::new(dir, checkpoint, std::mem::take(&mut self.tables));
-                let skipped = match (self.reused.take(), self.own_end) {
-                    (Some(tables), _) => Skipped::Reused(tables),
-                    (None, Some(_)) => Skipped::Own,
-                    (None, None) => Skipped::None,
-                };
-                return Ok(Some(Snapshot {
-                    skipped,
-                    ..snapshot
-                }));
-            }
+            FileKind::Checkpoint => return Ok(Some(self.finish(file, file_meta))),
         };
-        let table = Table::new(dir, name, &TableMeta { file, ..meta });
-        if written.crc != file.crc {
+        let table = Table::new(
+            &self.storage.dir,
+            file,
+            &TableMeta {
+                file: file_meta,
+                ..meta
+            },
+        );
+        if written.crc != file_meta.crc {
             table.report(&invalid("it has arrived with a wrong checksum"));
         }
         tables.push(table);
         Ok(None)
     }
+
+    /// Builds the snapshot when the file of its checkpoint has arrived.
+    fn finish(&mut self, file: Arc<File>, file_meta: FileMeta) -> Snapshot {
+        let meta = CheckpointMeta {
+            file: file_meta,
+            ..self.checkpoint.clone().unwrap_or_default()
+        };
+        let tables = std::mem::take(&mut self.tables);
+        let mut snapshot = Snapshot::new(&self.storage.dir, Checkpoint::new(file, meta), tables);
+        snapshot.skipped = match (self.reused.take(), self.own_end) {
+            (Some(tables), _) => Skipped::Reused(tables),
+            (None, Some(_)) => Skipped::Own,
+            (None, None) => Skipped::None,
+        };
+        snapshot
+    }
 }
 
 impl Storage {
-    /// Commits a received snapshot, and attaches its decoded state. Without that state, the node must
-    /// restart. Blocks.
+    /// Commits a received snapshot, and attaches its decoded state. Without that state, the node
+    /// must restart. Blocks.
+    ///
+    /// # Errors
+    /// `InvalidData` if the received tables do not continue this node's tables. Otherwise, the
+    /// storage is closed, or the manifest cannot be written.
     pub fn install(&self, snapshot: &Snapshot, state: Option<&mut State>) -> io::Result<()> {
         let live = state.as_ref().map(|state| live_ids(state.current()));
         let _flushing = lock(&self.flushing);
@@ -328,10 +415,10 @@ impl Storage {
         };
         let joined = self.join(own, &snapshot.tables);
         self.commit(&mut writer, snapshot.checkpoint.clone(), |tables| {
-            tables.clone_from(&joined)
+            tables.clone_from(&joined);
         })?;
         writer.live = live;
-        // It has the values of the old index.
+        // The cache has the values of the old index.
         self.dir.cache.clear();
         if let Some(state) = state {
             self.attach(state);
@@ -342,40 +429,36 @@ impl Storage {
     /// This node's tables, and the parts of the received ones that follow them.
     fn join(&self, mut own: TableSet, received: &TableSet) -> TableSet {
         let end = own.end;
-        let clip = |table: &Arc<Table>, start: u64, history| {
-            let start = table.meta.start.max(start);
-            let is_damaged = table.is_damaged();
-            let meta = TableMeta {
-                start,
-                is_damaged,
-                history,
-                ..table.meta
-            };
-            Table::new(&self.dir, table.file.clone(), &meta)
-        };
         let history = from_number(&received.history, end.sequence);
-        if history
+        let received_start = history
             .first()
-            .map_or(received.end.sequence, |first| first.meta.start)
-            > end.sequence
-        {
-            // The sender has removed only what is before a committed cutoff, and these are older.
+            .map_or(received.end.sequence, |first| first.meta.start);
+        if received_start > end.sequence {
+            // The history must have no gap. The sender has removed only what is before a committed
+            // cutoff, and this node's tables are older still.
             own.history.clear();
         }
-        own.history.extend(
-            history
-                .iter()
-                .map(|table| clip(table, end.sequence, history_from(table, end))),
-        );
-        own.values.extend(
-            from_number(&received.values, end.value_id)
-                .iter()
-                .map(|it| clip(it, end.value_id, it.meta.history)),
-        );
-        TableSet {
-            end: received.end,
-            ..own
+        for table in history {
+            own.history
+                .push(self.clip(table, end.sequence, history_from(table, end)));
         }
+        for table in from_number(&received.values, end.value_id) {
+            own.values
+                .push(self.clip(table, end.value_id, table.meta.history));
+        }
+        own.end = received.end;
+        own
+    }
+
+    /// A table on the same file that ignores the records before `start`.
+    fn clip(&self, table: &Table, start: u64, history: HistoryMeta) -> Arc<Table> {
+        let meta = TableMeta {
+            start: table.meta.start.max(start),
+            is_damaged: table.is_damaged(),
+            history,
+            ..table.meta
+        };
+        Table::new(&self.dir, table.file.clone(), &meta)
     }
 }
 

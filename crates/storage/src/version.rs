@@ -23,25 +23,25 @@ use crate::table::Table;
 pub(crate) struct TableSet {
     pub(crate) values: Vec<Arc<Table>>,
     pub(crate) history: Vec<Arc<Table>>,
+    /// Where the last flush has ended. Later values and items are only in memory.
     pub(crate) end: Frontier,
 }
 
 /// The tables that end after this number.
 pub(crate) fn from_number(tables: &[Arc<Table>], number: u64) -> &[Arc<Table>] {
-    tables
-        .split_at(tables.partition_point(|table| table.meta.end <= number))
-        .1
+    let (_, later) = tables.split_at(tables.partition_point(|table| table.meta.end <= number));
+    later
 }
 
 /// The table whose span has this number.
 pub(crate) fn find(tables: &[Arc<Table>], number: u64) -> Result<&Table, ReadError> {
-    let found = from_number(tables, number)
-        .first()
-        .filter(|table| table.meta.start <= number);
-    found.map(|table| &**table).ok_or(ReadError::Removed)
+    match from_number(tables, number).first() {
+        Some(table) if table.meta.start <= number => Ok(table),
+        _ => Err(ReadError::Removed),
+    }
 }
 
-/// About the disk space of a value in one of these tables, at the compression ratio of its table.
+/// Estimates the disk space of a value from the compression ratio of its table.
 pub(crate) fn stored_bytes(tables: &[Arc<Table>], value: ValueRef) -> u64 {
     let raw_bytes = u64::from(value.value_len);
     let Ok(table) = find(tables, value.id) else {
@@ -76,7 +76,7 @@ impl TableSet {
     }
 
     pub(crate) fn contains(&self, table: &Arc<Table>) -> bool {
-        self.iter().any(|it| Arc::ptr_eq(it, table))
+        self.iter().any(|own| Arc::ptr_eq(own, table))
     }
 
     pub(crate) fn history_bytes(&self) -> u64 {
@@ -100,8 +100,8 @@ impl TableSet {
         } else {
             &mut self.values
         };
-        let [start, end] = [span.start, span.end]
-            .map(|number| tables.partition_point(|it| it.meta.start < number));
+        let start = tables.partition_point(|table| table.meta.start < span.start);
+        let end = tables.partition_point(|table| table.meta.start < span.end);
         tables.splice(start..end, new.cloned());
     }
 }
@@ -109,30 +109,16 @@ impl TableSet {
 pub(crate) struct Version {
     dir: Arc<Directory>,
     pub(crate) tables: TableSet,
+    /// One for each history table.
     spans: Vec<HistorySpan>,
 }
 
 impl Version {
     pub(crate) fn new(dir: &Arc<Directory>, tables: TableSet) -> Arc<Self> {
-        let span = |TableMeta {
-                        start,
-                        end,
-                        history,
-                        ..
-                    }| HistorySpan {
-            sequences: start..end,
-            indexes: Index::new(history.start_index)..Index::new(history.end_index),
-            earlier_changes_end: Index::new(history.earlier_changes_end),
-            first_unix_ms: history.first_unix_ms,
-            last_unix_ms: history.last_unix_ms,
-            times: (history.extremes).map_or(0..=u64::MAX, |known| {
-                known.earliest_unix_ms..=known.latest_unix_ms
-            }),
-        };
         let spans = tables
             .history
             .iter()
-            .map(|table| span(table.meta))
+            .map(|table| history_span(&table.meta))
             .collect();
         Arc::new(Self {
             dir: dir.clone(),
@@ -140,6 +126,35 @@ impl Version {
             spans,
         })
     }
+}
+
+fn history_span(table: &TableMeta) -> HistorySpan {
+    let history = &table.history;
+    let times = match history.extremes {
+        Some(extremes) => extremes.earliest_unix_ms..=extremes.latest_unix_ms,
+        None => 0..=u64::MAX,
+    };
+    HistorySpan {
+        sequences: table.span(),
+        indexes: Index::new(history.start_index)..Index::new(history.end_index),
+        earlier_changes_end: Index::new(history.earlier_changes_end),
+        first_unix_ms: history.first_unix_ms,
+        last_unix_ms: history.last_unix_ms,
+        times,
+    }
+}
+
+/// Decodes the record of a large value. `None` unless it has the expected length and hash.
+fn decode_verified(record: &[u8], expected: ValueRef, metadata: KeyMetadata) -> Option<LargeValue> {
+    let value = decode_value(record)?;
+    if value.as_bytes().len() != expected.value_len as usize {
+        return None;
+    }
+    let value = LargeValue {
+        hash: expected.hash,
+        entry: KeyEntry::new(value, metadata),
+    };
+    value.is_intact().then_some(value)
 }
 
 impl fmt::Debug for Version {
@@ -169,16 +184,10 @@ impl Tables for Version {
     }
 
     fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError> {
-        let ValueRef { id, hash, .. } = value;
-        let table = find(&self.tables.values, value.id)?;
+        let id = value.id;
+        let table = find(&self.tables.values, id)?;
         self.dir.value_reads.fetch_add(1, Ordering::Relaxed);
-        let found = decode_value(&table.get(id)?)
-            .filter(|it| it.as_bytes().len() == value.value_len as usize);
-        let found = found.map(|found| LargeValue {
-            hash,
-            entry: KeyEntry::new(found, metadata),
-        });
-        let Some(found) = found.filter(LargeValue::is_intact) else {
+        let Some(found) = decode_verified(&table.get(id)?, value, metadata) else {
             let error = table.report(&invalid(format_args!("value {id} has a wrong hash")));
             lock(&table.damage).get_or_insert_default().insert(id);
             self.dir.cache.remove_value(id);
@@ -198,10 +207,14 @@ impl Tables for Version {
         from: Sequence,
         first_key: &[u8],
     ) -> Records<'_, (Key, Vec<Sequence>)> {
-        flatten(find(&self.tables.history, from).map(|it| it.indexed_keys(index, from, first_key)))
+        flatten(
+            find(&self.tables.history, from)
+                .map(|table| table.indexed_keys(index, from, first_key)),
+        )
     }
 }
 
+/// Turns a failure to find the table into an iterator whose only item is that error.
 fn flatten<'a, T: 'a>(
     records: Result<impl Iterator<Item = Result<T, ReadError>> + 'a, ReadError>,
 ) -> Records<'a, T> {
