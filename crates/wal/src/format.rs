@@ -51,6 +51,7 @@ pub(crate) const ALIGNMENT: u64 = 8;
 
 const MAGIC: &[u8; 8] = b"BITACWAL";
 pub(crate) const BATCH_MAGIC: &[u8; 4] = b"BTCH";
+/// Stands for an absent index.
 const NONE: u64 = u64::MAX;
 
 /// The first block of a segment.
@@ -108,6 +109,7 @@ impl SegmentHeader {
         Self::parse(block).unwrap_or(Err(HeaderError::Unreadable))
     }
 
+    /// `None` if the block is too short, or its magic or its checksum is wrong.
     fn parse(block: &[u8]) -> Option<Result<(Self, u32), HeaderError>> {
         let head = block.get(..12)?;
         let rest = block.get(16..4096)?;
@@ -124,11 +126,11 @@ impl SegmentHeader {
             cluster: ClusterId::from_bytes(block.get(16..32)?.try_into().ok()?),
             node: RaftId::new(u64_at(block, 32)?),
             segment: u64_at(block, 40)?,
-            next_index: optional(u64_at(block, 48)?),
+            next_index: optional_index(u64_at(block, 48)?),
             salt: u64_at(block, 56)?,
             size: u64_at(block, 64)?,
             chain: u32_at(block, 72)?,
-            first_index: optional(u64_at(block, 80)?),
+            first_index: optional_index(u64_at(block, 80)?),
         };
         Some(Ok((header, crc)))
     }
@@ -169,10 +171,18 @@ pub(crate) enum RecordKind {
 }
 
 impl RecordKind {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Entry,
+        Self::Truncate,
+        Self::Vote,
+        Self::Committed,
+        Self::Purge,
+        Self::Seal,
+        Self::Marker,
+    ];
+
     fn from_code(code: u32) -> Option<Self> {
-        use RecordKind::{Committed, Entry, Marker, Purge, Seal, Truncate, Vote};
-        let all = [Entry, Truncate, Vote, Committed, Purge, Seal, Marker];
-        all.into_iter().find(|kind| *kind as u32 == code)
+        Self::ALL.into_iter().find(|kind| *kind as u32 == code)
     }
 }
 
@@ -203,6 +213,7 @@ pub(crate) fn decode_record(bytes: &[u8]) -> Option<Record<'_>> {
     if is_valid { parse_record(whole) } else { None }
 }
 
+/// Decodes exactly one record, without verifying its checksum.
 fn parse_record(whole: &[u8]) -> Option<Record<'_>> {
     let kind = RecordKind::from_code(u32_at(whole, 16)?)?;
     let index = Index::new(u64_at(whole, 8)?);
@@ -275,12 +286,14 @@ impl BatchBuilder {
         offset: u64,
         link: BatchLink,
     ) -> (&mut Vec<u8>, u32) {
-        let body = self.bytes.len().saturating_sub(BATCH_HEADER_BYTES);
+        let body_bytes = self.bytes.len().saturating_sub(BATCH_HEADER_BYTES);
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
         let body_crc = crc32c::crc32c(self.bytes.get(BATCH_HEADER_BYTES..).unwrap_or_default());
+
+        // The fields of the header that its checksum covers.
         let mut tail = [0; BATCH_HEADER_BYTES - 8];
         let mut out = tail.as_mut_slice();
-        out.put_u32_le(u32::try_from(body).unwrap_or(u32::MAX));
+        out.put_u32_le(u32::try_from(body_bytes).unwrap_or(u32::MAX));
         out.put_u32_le(self.records);
         out.put_u32_le(link.previous);
         out.put_u32_le(body_crc);
@@ -288,6 +301,7 @@ impl BatchBuilder {
         out.put_u32_le(0);
         out.put_u64_le(link.synced.map_or(NONE, Index::get));
         let checksum = crc32c::crc32c_append(segment_ref.seed(offset), &tail);
+
         // The bytes start with space for the header.
         let mut header = self.bytes.as_mut_slice();
         header.put_slice(BATCH_MAGIC.as_slice());
@@ -310,7 +324,8 @@ pub(crate) struct BatchHeader {
     pub(crate) checksum: u32,
     pub(crate) link: BatchLink,
     pub(crate) records: u32,
-    body: usize,
+    /// Length of the records, without padding.
+    body_bytes: usize,
     body_crc: u32,
 }
 
@@ -330,21 +345,21 @@ impl BatchHeader {
         let link = BatchLink {
             previous: u32_at(bytes, 16)?,
             synced_offset: u32_at(bytes, 24)?,
-            synced: optional(u64_at(bytes, 32)?),
+            synced: optional_index(u64_at(bytes, 32)?),
         };
-        let body = usize::try_from(u32_at(bytes, 8)?).ok()?;
+        let body_bytes = usize::try_from(u32_at(bytes, 8)?).ok()?;
         Some(Self {
             checksum,
             link,
             records: u32_at(bytes, 12)?,
-            body,
+            body_bytes,
             body_crc: u32_at(bytes, 20)?,
         })
     }
 
     /// Size of the whole batch with its padding.
     pub(crate) fn total_bytes(&self) -> usize {
-        self.body
+        self.body_bytes
             .saturating_add(BATCH_HEADER_BYTES)
             .next_multiple_of(8)
     }
@@ -356,27 +371,28 @@ impl BatchHeader {
             .get(start..start.checked_add(self.total_bytes())?)?
             .get(BATCH_HEADER_BYTES..)
             .filter(|padded| crc32c::crc32c(padded) == self.body_crc)?;
-        padded.get(..self.body)
+        padded.get(..self.body_bytes)
     }
 }
 
-/// Iterates over the records of a verified body. An item is `None` if the record cannot be decoded.
+/// Iterates over the records of a verified body, each with its offset in the body. If a record
+/// cannot be decoded, the last item is `None`.
 pub(crate) fn records(body: &[u8]) -> impl Iterator<Item = Option<(usize, Record<'_>)>> {
-    let mut at = 0_usize;
+    let mut next = 0_usize;
     std::iter::from_fn(move || {
-        let rest = body.get(at..).filter(|rest| !rest.is_empty())?;
-        let found = record_length(rest).and_then(|length| {
-            let record = parse_record(rest.get(..length)?)?;
-            Some((length, record))
-        });
-        let start = at;
-        let step = found.as_ref().map_or(rest.len(), |(length, _)| *length);
-        at = at.saturating_add(step);
-        Some(found.map(|(_, record)| (start, record)))
+        let start = next;
+        let rest = body.get(start..).filter(|rest| !rest.is_empty())?;
+        let whole = record_length(rest).and_then(|length| rest.get(..length));
+        let Some(record) = whole.and_then(parse_record) else {
+            next = body.len();
+            return Some(None);
+        };
+        next = start.saturating_add(record_bytes(record.payload.len()));
+        Some(Some((start, record)))
     })
 }
 
-fn optional(number: u64) -> Option<Index> {
+fn optional_index(number: u64) -> Option<Index> {
     (number != NONE).then(|| Index::new(number))
 }
 

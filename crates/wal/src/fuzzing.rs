@@ -22,7 +22,7 @@ use bytes::{Buf, Bytes};
 
 use super::format::{
     BATCH_HEADER_BYTES, BatchBuilder, BatchHeader, BatchLink, HEADER_BYTES, RECORD_HEADER_BYTES,
-    RecordKind, SegmentHeader, SegmentRef, decode_record, records as records_of,
+    Record, RecordKind, SegmentHeader, SegmentRef, decode_record, records as records_of,
 };
 use super::{
     CreatePolicy, Handle, NoopObserver, OpenedLog, Options, Queue, RecoveryReport, Request, Slot,
@@ -150,16 +150,7 @@ fn batch(bytes: &[u8]) {
     let mut builder = BatchBuilder::default();
     let mut written = Vec::new();
     while !input.is_empty() && written.len() < 64 {
-        let kinds = [
-            RecordKind::Entry,
-            RecordKind::Truncate,
-            RecordKind::Vote,
-            RecordKind::Committed,
-            RecordKind::Purge,
-            RecordKind::Seal,
-            RecordKind::Marker,
-        ];
-        let kind = kinds
+        let kind = RecordKind::ALL
             .get(usize::from(take_u8(&mut input) % 7))
             .copied()
             .unwrap_or(RecordKind::Entry);
@@ -171,7 +162,11 @@ fn batch(bytes: &[u8]) {
         let length = usize::from(take_u8(&mut input));
         let payload = take(&mut input, length);
         builder.push(kind, index, payload);
-        written.push((kind, index, payload));
+        written.push(Record {
+            kind,
+            index,
+            payload,
+        });
     }
     let (batch, check) = builder.finish(SEGMENT, OFFSET, link());
     let mut file = vec![0; usize::try_from(OFFSET).unwrap_or_default()];
@@ -186,16 +181,16 @@ fn batch(bytes: &[u8]) {
         "W11: a batch's header"
     );
     let body = read.as_ref().and_then(|header| header.body(&file, OFFSET));
-    let found: Option<Vec<_>> = body.map(|body| records_of(body).flatten().collect());
-    let found = found.unwrap_or_default();
-    let same = |(one, other): (
-        &(usize, super::format::Record<'_>),
-        &(RecordKind, Index, &[u8]),
-    )| { (one.1.kind, one.1.index, one.1.payload) == *other };
-    assert!(
-        found.len() == written.len() && found.iter().zip(&written).all(same),
-        "W11: records"
-    );
+    let found: Vec<_> = records_of(body.unwrap_or_default())
+        .flatten()
+        .map(|(_, record)| record)
+        .collect();
+    assert_eq!(found, written, "W11: records");
+    check_moved_and_flipped(file, batch);
+}
+
+/// Checks that `batch`, which `file` has at [`OFFSET`], is valid only there and only unchanged.
+fn check_moved_and_flipped(mut file: Vec<u8>, batch: &[u8]) {
     assert!(
         BatchHeader::decode(&file, OFFSET.saturating_sub(8), SEGMENT).is_none(),
         "a moved batch is accepted"
@@ -271,6 +266,7 @@ fn fix_batch_checksums(file: &mut [u8], at: usize, segment_ref: SegmentRef) {
 
 /// Decodes a header block of the input and zeros, with a correct checksum and without.
 fn header(bytes: &[u8]) {
+    // Any result is right, as long as there is no panic.
     let _ = SegmentHeader::decode(bytes);
     let mut block = bytes.to_vec();
     block.resize(usize::try_from(HEADER_BYTES).unwrap_or_default(), 0);
@@ -384,6 +380,7 @@ impl TestLog {
         let kind = take_u8(input);
         let payload = || Bytes::from(vec![kind; usize::from(kind).saturating_mul(5)]);
         let back = |by: u8| last.map(|last| Index::new(last.get().saturating_sub(u64::from(by))));
+        // The history records the content after each step, so the result does not matter.
         let _ = match kind % 10 {
             0..=3 => {
                 let next = last.map_or(Index::new(u64::from(kind)), Index::next);
@@ -444,34 +441,56 @@ pub fn fuzz_recovery(bytes: &[u8]) {
         create_policy: CreatePolicy::CreateIfMissing,
         ..options.clone()
     };
-    let Ok(mut rig) = TestLog::open(&disk, &create_options) else {
+    let Ok(mut log) = TestLog::open(&disk, &create_options) else {
         return;
     };
-    let mut history = vec![rig.contents()];
+    let mut history = vec![log.contents()];
     for _ in 0..steps {
-        rig.step(&mut input);
-        history.push(rig.contents());
+        log.step(&mut input);
+        history.push(log.contents());
     }
-    rig.process();
+    log.process();
     let is_closed = flags & 8 == 0;
     if is_closed {
-        assert!(rig.writer.close().is_ok(), "a log on a good disk closes");
+        assert!(log.writer.close().is_ok(), "a log on a good disk closes");
     }
-    let repair = flags & 16 != 0;
-    let corrupted = !input.is_empty();
+    let damage = if input.is_empty() {
+        Damage::None
+    } else {
+        Damage::Some
+    };
+    let checksums = if flags & 16 == 0 {
+        Checksums::Unchanged
+    } else {
+        Checksums::Corrected
+    };
     // The in-memory disk keeps overwritten bytes, so the number of changes is limited to limit its
     // memory.
     for _ in 0..CORRUPTIONS_MAX {
         if input.is_empty() {
             break;
         }
-        corrupt_file(&disk, &mut input, repair);
+        corrupt_file(&disk, &mut input, checksums);
     }
-    check(&disk, &options, &history, corrupted, repair);
+    check(&disk, &options, &history, damage, checksums);
 }
 
-/// Corrupts one file. With `repair` the checksums are corrected afterwards.
-fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
+/// Whether the files of a log were corrupted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Damage {
+    None,
+    Some,
+}
+
+/// What happens to the checksums of a file after it is corrupted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Checksums {
+    Unchanged,
+    Corrected,
+}
+
+/// Corrupts one file, in a way that the input selects.
+fn corrupt_file(disk: &MemDisk, input: &mut &[u8], checksums: Checksums) {
     let files: Vec<(PathBuf, Vec<u8>)> = disk.all_file_contents().into_iter().collect();
     let kind = take_u8(input);
     let which = usize::from(take_u8(input));
@@ -526,7 +545,7 @@ fn corrupt_file(disk: &MemDisk, input: &mut &[u8], repair: bool) {
             return disk.put(&Path::new(DIR).join(name), &bytes);
         }
     }
-    if repair {
+    if checksums == Checksums::Corrected {
         fix_file_checksums(&mut bytes);
     }
     disk.put(path, &bytes);
@@ -559,19 +578,26 @@ fn fix_file_checksums(file: &mut [u8]) {
 
 type History = [Result<LogContents, WalError>];
 
-fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, repaired: bool) {
+/// Opens the log after the corruption, and checks W13 and W14.
+fn check(
+    disk: &MemDisk,
+    options: &Options,
+    history: &History,
+    damage: Damage,
+    checksums: Checksums,
+) {
     let before = disk.all_file_contents();
     let seen = inspect(disk, Path::new(DIR), None);
     assert!(disk.all_file_contents() == before, "inspect changed a file");
-    let rig = match TestLog::open(disk, options) {
-        Ok(rig) => rig,
+    let log = match TestLog::open(disk, options) {
+        Ok(log) => log,
         Err(error) => {
-            assert!(corrupted, "an intact log is refused: {error}");
+            assert!(damage == Damage::Some, "an intact log is refused: {error}");
             return;
         }
     };
-    let contents = rig.contents();
-    if !repaired {
+    let contents = log.contents();
+    if checksums == Checksums::Unchanged {
         let contents = contents.as_ref().map_err(ToString::to_string);
         assert!(
             contents.is_ok(),
@@ -587,14 +613,14 @@ fn check(disk: &MemDisk, options: &Options, history: &History, corrupted: bool, 
         );
     }
     if let Ok(report) = &seen
-        && !rig.recovered.created
+        && !log.recovered.created
     {
         let torn = match &report.verdict {
             Verdict::Clean => Ok(None),
             Verdict::TornTail(torn) => Ok(Some((torn.segment, torn.offset))),
             Verdict::Refused(error) => Err(error.to_string()),
         };
-        let cut = rig.recovered.torn.map(|torn| (torn.segment, torn.offset));
+        let cut = log.recovered.torn.map(|torn| (torn.segment, torn.offset));
         assert_eq!(torn, Ok(cut), "W14: check and recovery disagree");
     }
     check_second_recovery(disk, options, contents.ok().as_ref());
@@ -608,9 +634,9 @@ fn check_second_recovery(disk: &MemDisk, options: &Options, contents: Option<&Lo
         "W14: it opens the first time but not the second: {:?}",
         again.err()
     );
-    let Ok(mut rig) = again else { return };
+    let Ok(mut log) = again else { return };
     assert!(
-        rig.recovered.torn.is_none() && !rig.recovered.seal_finished,
+        log.recovered.torn.is_none() && !log.recovered.seal_finished,
         "W14: repaired twice"
     );
     assert!(
@@ -618,25 +644,25 @@ fn check_second_recovery(disk: &MemDisk, options: &Options, contents: Option<&Lo
         "W14: the second recovery changes files"
     );
     assert_eq!(
-        rig.contents().ok().as_ref(),
+        log.contents().ok().as_ref(),
         contents,
         "W14: the second recovery changes the content"
     );
-    let bounds = rig.handle.bounds();
+    let bounds = log.handle.bounds();
     let last = bounds.last.or(bounds.purged);
     let next = last.map_or(Index::new(5), Index::next);
     if next.get() > u64::MAX / 2 {
         return;
     }
     let payload = Bytes::from_static(b"one more");
-    let taken = rig
+    let taken = log
         .handle
         .append(next, vec![payload.clone()], Box::new(|_| ()));
     assert!(
         taken.is_ok(),
         "W14: a recovered log refuses an entry: {taken:?}"
     );
-    rig.process();
+    log.process();
     let again = TestLog::open(disk, options);
     let kept = again.map(|again| again.handle.read(next, next.next(), 100));
     assert!(

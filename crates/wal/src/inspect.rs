@@ -104,24 +104,22 @@ impl ReadOnlyLog {
     /// Those of [`super::open`].
     pub fn open(disk: &dyn Disk, dir: &Path, covered: Option<Index>) -> Result<Self, WalError> {
         let mut report = Report::default();
-        let (content, map) = read_all(
-            disk,
-            dir,
-            &DirListing::read(disk, dir)?,
-            covered,
-            &mut report,
-        )?;
-        if report.damage.is_some() {
-            report.purged = report
-                .purged
-                .max(covered.filter(|last| map.find(*last).is_none()));
+        let listing = DirListing::read(disk, dir)?;
+        let (content, positions) = read_all(disk, dir, &listing, covered, &mut report)?;
+        // If the damage has taken the last entry of the snapshot, the log counts as purged up to
+        // it.
+        if report.damage.is_some()
+            && let Some(last) = covered
+            && positions.find(last).is_none()
+        {
+            report.purged = report.purged.max(Some(last));
         }
         if report.segments.is_empty() {
             return Err(WalError::Missing(dir.to_owned()));
         }
         Ok(Self {
             report,
-            view: View::new(content, map, 0),
+            view: View::new(content, positions, 0),
         })
     }
 
@@ -134,6 +132,7 @@ impl ReadOnlyLog {
     }
 }
 
+/// Scans all segments. After an error, `report` describes the part that was read.
 fn read_all(
     disk: &dyn Disk,
     dir: &Path,
@@ -152,7 +151,7 @@ fn read_all(
     }
     let mut scanner = LogScanner::new(None, covered);
     let ids = &listing.segments;
-    let read = scanner.read_segments((disk, dir), ids, OpenMode::Read, |loaded, scan| {
+    let read = scanner.read_segments(disk, dir, ids, OpenMode::Read, |loaded, scan| {
         report.segments.push(SegmentReport {
             id: scan.id,
             first: scan.first,
@@ -163,7 +162,7 @@ fn read_all(
             sealed: scan.sealed,
         });
         if Some(&scan.id) == ids.last()
-            && let (_, Some(torn)) = find_torn_tail(loaded, scan)
+            && let Some(torn) = find_torn_tail(loaded, scan).torn
         {
             report.verdict = Verdict::TornTail(torn);
         }
@@ -171,16 +170,17 @@ fn read_all(
     let LogScanner {
         owner,
         content,
-        map,
+        positions,
         damage,
         ..
     } = scanner;
     report.owner = owner;
     report.purged = content.purged_upto();
-    (report.first, report.last) = content.range.unzip();
+    report.first = content.first();
+    report.last = content.last();
     report.has_vote = content.vote.is_some();
     report.has_committed = content.committed.is_some();
     read?;
     report.damage = damage;
-    Ok((content, map))
+    Ok((content, positions))
 }

@@ -62,7 +62,8 @@ pub use inspect::{ReadOnlyLog, Report, SegmentReport, Verdict, inspect};
 pub use recovery::{OpenedLog, RecoveryReport, open};
 pub use request::{Callback, CommitHintBuffer, Queue, Request, Slot, SubmitError};
 pub use scan::TornTail;
-pub use view::{Bounds, ENTRY_MAX_BYTES, Handle, Log, SLOT_MAX_BYTES};
+pub use segment::SpareLimit;
+pub use view::{Bounds, ENTRY_MAX_BYTES, Handle, Log, LogEnd, SLOT_MAX_BYTES};
 pub use writer::Writer;
 
 use std::time::Duration;
@@ -124,6 +125,7 @@ impl Options {
     /// The salt of a segment. It differs for each segment, and clients who write entries cannot
     /// know it.
     fn salt(&self, segment: u64) -> u64 {
+        // The mixing function of SplitMix64.
         let mut mixed = self.salt_seed ^ segment.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);

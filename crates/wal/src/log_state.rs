@@ -1,7 +1,7 @@
 //! The logical state of a log: its range of entries, the purge frontier and the two slots.
 //!
 //! Three copies follow the same rules: what callers see ([`super::view`]), what the writer has
-//! written ([`super::writer`]) and what recovery reads back ([`super::fuzz_recovery`]).
+//! written ([`super::writer`]) and what recovery reads back ([`super::scan`]).
 //!
 //! Keeps invariants W1 and W2, listed in `lib.rs`: an entry is appended at
 //! [`LogState::next_index`], or at any index if the log is empty and was never purged.
@@ -18,16 +18,37 @@ pub(crate) struct PurgeFrontier {
     pub(crate) note: Bytes,
 }
 
+/// Consecutive entries, including both ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EntryRange {
+    pub(crate) first: Index,
+    pub(crate) last: Index,
+}
+
+impl EntryRange {
+    pub(crate) fn contains(self, index: Index) -> bool {
+        self.first <= index && index <= self.last
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogState {
     pub(crate) purged: Option<PurgeFrontier>,
-    /// First and last entry.
-    pub(crate) range: Option<(Index, Index)>,
+    /// `None` if the log has no entries.
+    pub(crate) range: Option<EntryRange>,
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<Bytes>,
 }
 
 impl LogState {
+    pub(crate) fn first(&self) -> Option<Index> {
+        self.range.map(|range| range.first)
+    }
+
+    pub(crate) fn last(&self) -> Option<Index> {
+        self.range.map(|range| range.last)
+    }
+
     /// The index of the next entry; `None` if any index is allowed.
     pub(crate) fn next_index(&self) -> Option<Index> {
         self.last_or_purged().map(Index::next)
@@ -35,7 +56,7 @@ impl LogState {
 
     /// The index of the last entry, or the purge frontier if no entry follows it.
     pub(crate) fn last_or_purged(&self) -> Option<Index> {
-        self.range.map(|(_, last)| last).or(self.purged_upto())
+        self.last().or(self.purged_upto())
     }
 
     /// Last index that was purged.
@@ -43,17 +64,25 @@ impl LogState {
         self.purged.as_ref().map(|frontier| frontier.upto)
     }
 
+    /// Whether the purge frontier is at `index` or later.
+    pub(crate) fn is_purged(&self, index: Index) -> bool {
+        self.purged_upto().is_some_and(|upto| index <= upto)
+    }
+
     /// Adds the entry at `index`. The caller has checked [`LogState::next_index`].
     pub(crate) fn append(&mut self, index: Index) {
-        let first = self.range.map_or(index, |(first, _)| first);
-        self.range = Some((first, index));
+        let first = self.first().unwrap_or(index);
+        self.range = Some(EntryRange { first, last: index });
     }
 
     /// Removes the entries from `from` on.
     pub(crate) fn truncate_from(&mut self, from: Index) {
         self.range = match (self.range, from.previous()) {
-            (Some((first, last)), Some(before)) if before >= first => {
-                Some((first, last.min(before)))
+            (Some(EntryRange { first, last }), Some(before)) if before >= first => {
+                Some(EntryRange {
+                    first,
+                    last: last.min(before),
+                })
             }
             _ => None,
         };
@@ -61,14 +90,17 @@ impl LogState {
 
     /// Removes the entries up to `upto`. The frontier never goes back.
     pub(crate) fn purge(&mut self, upto: Index, note: Bytes) {
-        if self.purged_upto().is_some_and(|known| known >= upto) {
+        if self.is_purged(upto) {
             return;
         }
         self.purged = Some(PurgeFrontier { upto, note });
-        self.range = self
-            .range
-            .filter(|(_, last)| *last > upto)
-            .map(|(first, last)| (first.max(upto.next()), last));
+        self.range = match self.range {
+            Some(EntryRange { first, last }) if last > upto => Some(EntryRange {
+                first: first.max(upto.next()),
+                last,
+            }),
+            _ => None,
+        };
     }
 
     /// Saves bytes in a slot.
@@ -87,8 +119,8 @@ impl LogState {
     }
 
     /// Applies the effect of a request.
-    pub(crate) fn apply(&mut self, work: &Operation) {
-        match work {
+    pub(crate) fn apply(&mut self, operation: &Operation) {
+        match operation {
             Operation::Append { first, payloads } => {
                 let mut index = *first;
                 for _ in payloads {
@@ -127,7 +159,8 @@ mod tests {
         let mut content = with(0, 9);
         content.purge(Index::new(4), Bytes::from_static(b"4"));
         content.purge(Index::new(3), Bytes::from_static(b"3"));
-        assert_eq!(content.range, Some((Index::new(5), Index::new(9))));
+        assert_eq!(content.first(), Some(Index::new(5)));
+        assert_eq!(content.last(), Some(Index::new(9)));
         content.truncate_from(Index::new(0));
         assert_eq!(content.next_index(), Some(Index::new(5)));
     }

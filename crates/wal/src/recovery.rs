@@ -75,20 +75,10 @@ pub fn open(
     // Another node may accept the longest entry. A node that may not write it would exit each time
     // the leader sends it.
     let longest = options.segment_size_bytes.max(ENTRY_MAX_BYTES);
-    disk::check_file_size_limit(longest).map_err(|e| WalError::io("open", dir, e))?;
+    disk::check_file_size_limit(longest).map_err(|error| WalError::io("open", dir, error))?;
+
     let started = clock.monotonic();
-    disk.create_dir_all(dir)
-        .map_err(|e| WalError::io("create", dir, e))?;
-    let listing = DirListing::read(&*disk, dir)?;
-    for name in &listing.temporary {
-        let path = dir.join(name);
-        disk.remove(&path)
-            .map_err(|e| WalError::io("remove", &path, e))?;
-    }
-    // Sync the directory first: after a kill the name of the newest segment may not be durable. A
-    // power loss must not leave the seal of the previous segment without its successor.
-    disk.sync_dir(dir)
-        .map_err(|e| WalError::io("sync", dir, e))?;
+    let listing = prepare_directory(&*disk, dir)?;
     let mut initial = if listing.segments.is_empty() {
         create_log(&disk, dir, options, &listing)?
     } else {
@@ -96,9 +86,10 @@ pub fn open(
     };
     let spares = usable_spares(&*disk, dir, options.segment_size_bytes, &listing.spares)?;
     initial.recovered.duration = clock.monotonic().saturating_sub(started);
+
     let view = Arc::new(View::new(
         initial.content.clone(),
-        initial.map,
+        initial.positions,
         options.cache_bytes,
     ));
     let spares = Arc::new(SparePool::new(
@@ -125,16 +116,33 @@ pub fn open(
     };
     Ok(OpenedLog {
         writer,
-        log: Log(view, spares),
+        log: Log { view, spares },
         recovered: initial.recovered,
     })
+}
+
+/// Creates the directory if it is missing, removes incomplete files, and makes the names durable.
+fn prepare_directory(disk: &dyn Disk, dir: &Path) -> Result<DirListing, WalError> {
+    disk.create_dir_all(dir)
+        .map_err(|error| WalError::io("create", dir, error))?;
+    let listing = DirListing::read(disk, dir)?;
+    for name in &listing.temporary {
+        let path = dir.join(name);
+        disk.remove(&path)
+            .map_err(|error| WalError::io("remove", &path, error))?;
+    }
+    // After a kill, the name of the newest segment may not be durable. It must be before recovery
+    // writes: a power loss must not leave the seal of the previous segment without its successor.
+    disk.sync_dir(dir)
+        .map_err(|error| WalError::io("sync", dir, error))?;
+    Ok(listing)
 }
 
 /// The initial state of the writer and the view.
 struct InitialState {
     active: ActiveSegment,
     content: LogState,
-    map: OffsetIndex,
+    positions: OffsetIndex,
     recovered: RecoveryReport,
 }
 
@@ -151,7 +159,7 @@ fn create_log(
     }
     if let Some(parent) = dir.parent() {
         disk.sync_dir(parent)
-            .map_err(|e| WalError::io("sync", parent, e))?;
+            .map_err(|error| WalError::io("sync", parent, error))?;
     }
     let size = options.segment_size_bytes;
     let temporary = dir.join(format!("{}.tmp", segment_name(1)));
@@ -168,8 +176,8 @@ fn create_log(
     };
     let spares = SparePool::new(disk.clone(), dir, size, &[]);
     let (file, crc) = spares.install(&temporary, &header)?;
-    let mut map = OffsetIndex::default();
-    map.push_segment(Segment::new(1, file.clone(), size));
+    let mut positions = OffsetIndex::default();
+    positions.push_segment(Segment::new(1, file.clone(), size));
     let recovered = RecoveryReport {
         created: true,
         segments: 1,
@@ -179,11 +187,54 @@ fn create_log(
     Ok(InitialState {
         active,
         content: LogState::default(),
-        map,
+        positions,
         recovered,
     })
 }
 
+/// What recovery has found in the newest segment.
+struct NewestSegment {
+    rewrite: Rewrite,
+    torn: Option<TornTail>,
+    active: ActiveSegment,
+}
+
+impl NewestSegment {
+    fn new(loaded: &LoadedSegment, scan: &SegmentScan) -> Self {
+        let remains = find_torn_tail(loaded, scan);
+        let mut active = ActiveSegment::new(loaded.file.clone(), &loaded.header, loaded.header_crc);
+        active.resume(scan);
+        let bytes = tail(loaded, scan, &remains.header_offsets);
+        Self {
+            rewrite: Rewrite::new(loaded, scan.durable_offset, bytes),
+            torn: remains.torn,
+            active,
+        }
+    }
+}
+
+/// What recovery has found in the last readable segment before the newest one.
+struct PreviousSegment {
+    /// Writes the seal again, or adds it if it is missing.
+    rewrite: Rewrite,
+    is_sealed: bool,
+}
+
+impl PreviousSegment {
+    fn new(loaded: &LoadedSegment, scan: &SegmentScan) -> Self {
+        let rewrite = if scan.sealed {
+            Rewrite::new(loaded, scan.durable_offset, tail(loaded, scan, &[]))
+        } else {
+            Rewrite::new(loaded, scan.end, build_seal(loaded, scan))
+        };
+        Self {
+            rewrite,
+            is_sealed: scan.sealed,
+        }
+    }
+}
+
+/// Reads an existing log, and makes the ends of its last two segments durable.
 fn recover(
     disk: &dyn Disk,
     dir: &Path,
@@ -191,61 +242,40 @@ fn recover(
     ids: &[u64],
 ) -> Result<InitialState, WalError> {
     let mut scanner = LogScanner::new(Some((options.cluster, options.node)), options.covered);
-    let mut before = None;
+    let mut previous = None;
     let mut newest = None;
     // Nothing is written until all files are read: if a later file is corrupt, all files must stay
     // as they are.
-    scanner.read_segments((disk, dir), ids, OpenMode::Write, |loaded, scan| {
+    scanner.read_segments(disk, dir, ids, OpenMode::Write, |loaded, scan| {
         if Some(&scan.id) == ids.last() {
-            let (torn_offsets, torn) = find_torn_tail(loaded, scan);
-            let mut active =
-                ActiveSegment::new(loaded.file.clone(), &loaded.header, loaded.header_crc);
-            active.resume(scan);
-            let bytes = tail(loaded, scan, &torn_offsets);
-            newest = Some((
-                Rewrite::new(loaded, scan.durable_offset, bytes),
-                torn,
-                active,
-            ));
-        } else if scan.sealed {
-            before = Some((
-                Rewrite::new(loaded, scan.durable_offset, tail(loaded, scan, &[])),
-                true,
-            ));
+            newest = Some(NewestSegment::new(loaded, scan));
         } else {
-            before = Some((
-                Rewrite::new(loaded, scan.end, build_seal(loaded, scan)),
-                false,
-            ));
+            previous = Some(PreviousSegment::new(loaded, scan));
         }
     })?;
-    let (rewrite, torn, active) = newest.ok_or_else(|| WalError::Missing(dir.to_owned()))?;
-    let LogScanner {
-        content,
-        map,
-        entries,
-        damage,
-        unsealed,
-        ..
-    } = scanner;
-    let seal_finished = unsealed.is_some();
+    let newest = newest.ok_or_else(|| WalError::Missing(dir.to_owned()))?;
+
+    let seal_finished = scanner.unsealed.is_some();
     // A segment whose end is damaged gets no seal.
-    if let Some((before, _)) = before.filter(|(_, is_sealed)| *is_sealed || seal_finished) {
-        before.write(dir)?;
+    if let Some(previous) = previous
+        && (previous.is_sealed || seal_finished)
+    {
+        previous.rewrite.write(dir)?;
     }
-    rewrite.write(dir)?;
+    newest.rewrite.write(dir)?;
+
     let recovered = RecoveryReport {
-        segments: map.len(),
-        entries,
-        torn,
+        segments: scanner.positions.len(),
+        entries: scanner.entries,
+        torn: newest.torn,
         seal_finished,
-        damage,
+        damage: scanner.damage,
         ..RecoveryReport::default()
     };
     Ok(InitialState {
-        active,
-        content,
-        map,
+        active: newest.active,
+        content: scanner.content,
+        positions: scanner.positions,
         recovered,
     })
 }
@@ -261,25 +291,30 @@ fn build_seal(loaded: &LoadedSegment, scan: &SegmentScan) -> Vec<u8> {
         synced_offset,
         synced: None,
     };
-    std::mem::take(builder.finish(loaded.segment_ref(), scan.end, link).0)
+    let (bytes, _) = builder.finish(loaded.segment_ref(), scan.end, link);
+    std::mem::take(bytes)
 }
 
 /// Returns the end of a file, from the point up to which a later batch proves it durable. Old batch
 /// headers that could become valid again after the next write are replaced with zeros.
 fn tail(loaded: &LoadedSegment, scan: &SegmentScan, torn_offsets: &[u64]) -> Vec<u8> {
-    let index = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
-    // Nothing is read after a seal.
-    let next = (!scan.sealed).then_some(&scan.written);
-    let cleared = || torn_offsets.iter().chain(next).map(|at| index(*at));
-    let end = cleared()
-        .map(|at| at.saturating_add(BATCH_HEADER_BYTES))
-        .max();
-    let end = end.unwrap_or(index(scan.written)).min(loaded.bytes.len());
-    let start = index(scan.durable_offset);
+    let to_usize = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX);
+    // The place of the next batch is cleared too, unless there is a seal: nothing is read after it.
+    let next_batch = (!scan.sealed).then_some(scan.written);
+    let cleared_headers = torn_offsets.iter().copied().chain(next_batch).map(to_usize);
+
+    let start = to_usize(scan.durable_offset);
+    let end = match cleared_headers.clone().max() {
+        Some(last_header) => last_header.saturating_add(BATCH_HEADER_BYTES),
+        None => to_usize(scan.written),
+    };
+    let end = end.min(loaded.bytes.len());
     let mut tail = loaded.bytes.get(start..end).unwrap_or_default().to_vec();
-    for at in cleared() {
-        let rest = tail.iter_mut().skip(at.saturating_sub(start));
-        rest.take(BATCH_HEADER_BYTES).for_each(|byte| *byte = 0);
+    for offset in cleared_headers {
+        let from_header = tail.iter_mut().skip(offset.saturating_sub(start));
+        for byte in from_header.take(BATCH_HEADER_BYTES) {
+            *byte = 0;
+        }
     }
     tail
 }
@@ -289,6 +324,7 @@ struct Rewrite {
     segment: u64,
     file: Arc<dyn DiskFile>,
     offset: u64,
+    /// The bytes that `new` replaces.
     old: Vec<u8>,
     new: Vec<u8>,
 }
@@ -313,10 +349,11 @@ impl Rewrite {
     fn write(&self, dir: &Path) -> Result<(), WalError> {
         let path = dir.join(segment_name(self.segment));
         let written = self.file.write_all_at(&self.new, self.offset);
-        written.map_err(|e| WalError::io("write", &path, e))?;
+        written.map_err(|error| WalError::io("write", &path, error))?;
         self.file.sync_data().map_err(|error| {
             // The disk may still have the bytes that were replaced with zeros. Write them back to
-            // the page cache, so that the next start sees them.
+            // the page cache, so that the next start sees them. If that fails too, the error of the
+            // sync is still the one to report.
             let _ = self.file.write_all_at(&self.old, self.offset);
             WalError::io("sync", &path, error)
         })
@@ -334,12 +371,12 @@ fn usable_spares(
     for number in numbers {
         let path = dir.join(spare_name(*number));
         let length = disk.open(&path, OpenMode::Read).and_then(|file| file.len());
-        let length = length.map_err(|e| WalError::io("stat", &path, e))?;
+        let length = length.map_err(|error| WalError::io("stat", &path, error))?;
         if length == size && size > HEADER_BYTES && usable.len() < SPARES_MAX {
             usable.push(*number);
         } else {
             disk.remove(&path)
-                .map_err(|e| WalError::io("remove", &path, e))?;
+                .map_err(|error| WalError::io("remove", &path, error))?;
         }
     }
     Ok(usable)

@@ -81,7 +81,7 @@ impl std::fmt::Debug for Request {
 /// Holds a [`Callback`]. If it is dropped without a result, it reports [`WalError::Closed`].
 pub(crate) struct Completion {
     done: Option<Callback>,
-    /// The requests that this one replaces.
+    /// The completions of the requests that this one replaces. They get the same result.
     older: Vec<Completion>,
 }
 

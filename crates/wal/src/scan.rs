@@ -21,10 +21,10 @@ use bytes::Bytes;
 
 use super::error::{Corruption, WalError};
 use super::format::{
-    ALIGNMENT, BATCH_MAGIC, BatchHeader, HEADER_BYTES, HeaderError, Record, RecordKind,
-    SegmentHeader, SegmentRef, VERSION, records,
+    ALIGNMENT, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, HEADER_BYTES, HeaderError, Record,
+    RecordKind, SegmentHeader, SegmentRef, VERSION, records,
 };
-use super::log_state::LogState;
+use super::log_state::{EntryRange, LogState};
 use super::request::Slot;
 use super::segment::{FileName, OffsetChange, OffsetIndex, Segment, segment_name};
 
@@ -38,7 +38,9 @@ pub(crate) struct DirListing {
 
 impl DirListing {
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, WalError> {
-        let names = disk.list(dir).map_err(|e| WalError::io("list", dir, e))?;
+        let names = disk
+            .list(dir)
+            .map_err(|error| WalError::io("list", dir, error))?;
         let mut listing = Self::default();
         for name in names {
             match FileName::parse(&name) {
@@ -70,7 +72,7 @@ impl LoadedSegment {
         let bytes = file
             .len()
             .and_then(read)
-            .map_err(|e| WalError::io("read", path, e))?;
+            .map_err(|error| WalError::io("read", path, error))?;
         let corrupt = |corruption| WalError::Corrupt {
             segment: id,
             offset: 0,
@@ -169,11 +171,13 @@ pub(crate) struct LogScanner {
     pub(crate) owner: Option<(ClusterId, RaftId)>,
     covered: Option<Index>,
     pub(crate) content: LogState,
-    pub(crate) map: OffsetIndex,
+    pub(crate) positions: OffsetIndex,
     pub(crate) entries: u64,
     /// The last damage that was skipped.
     pub(crate) damage: Option<WalError>,
+    /// The number of the oldest readable segment.
     oldest: Option<u64>,
+    /// The segment that the next one must continue; `None` at the start and after damage.
     previous: Option<SegmentScan>,
     /// The segment before the last one, if a crash came before its seal was durable.
     pub(crate) unsealed: Option<SegmentScan>,
@@ -192,7 +196,8 @@ impl LogScanner {
     /// Reads and verifies the segments, one at a time, and passes each readable one to `visit`.
     pub(crate) fn read_segments(
         &mut self,
-        (disk, dir): (&dyn Disk, &Path),
+        disk: &dyn Disk,
+        dir: &Path,
         ids: &[u64],
         mode: OpenMode,
         mut visit: impl FnMut(&LoadedSegment, &SegmentScan),
@@ -202,10 +207,11 @@ impl LogScanner {
             let is_last = Some(id) == ids.last();
             let file = disk
                 .open(&path, mode)
-                .map_err(|e| WalError::io("open", &path, e))?;
+                .map_err(|error| WalError::io("open", &path, error))?;
             let loaded = LoadedSegment::read(file.clone(), &path, *id);
             let size_bytes = loaded.as_ref().map_or(0, |loaded| loaded.header.size);
-            self.map.push_segment(Segment::new(*id, file, size_bytes));
+            self.positions
+                .push_segment(Segment::new(*id, file, size_bytes));
             match loaded {
                 Ok(loaded) => visit(&loaded, &self.scan_segment(&loaded, is_last)?),
                 Err(damage @ WalError::Corrupt { .. }) if !is_last => self.skip(damage)?,
@@ -220,7 +226,7 @@ impl LogScanner {
         if self.covered.is_none() {
             return Err(damage);
         }
-        self.map.apply(OffsetChange::Clear);
+        self.positions.apply(OffsetChange::Clear);
         self.content.vote = None;
         self.previous = None;
         self.damage = Some(damage);
@@ -242,35 +248,16 @@ impl LogScanner {
         loaded: &LoadedSegment,
         is_last: bool,
     ) -> Result<SegmentScan, WalError> {
-        use Corruption::{MissingFile, Unsealed};
         let header = &loaded.header;
-        let expected = *self.owner.get_or_insert((header.cluster, header.node));
-        if (header.cluster, header.node) != expected {
-            let owner = |cluster, node| format!("node {node} of cluster {cluster}");
-            return Err(WalError::IdentityMismatch {
-                file: segment_name(header.segment),
-                found: owner(header.cluster, header.node),
-                expected: owner(expected.0, expected.1),
-            });
-        }
+        self.check_owner(header)?;
         self.oldest.get_or_insert(header.segment);
+
         let previous = self.previous.take();
-        match previous
-            .as_ref()
-            .map(|it| self.check_continuity(it, loaded, is_last))
-        {
+        match &previous {
+            Some(previous) => self.continue_after(previous, loaded, is_last)?,
             None => self.start_at(header),
-            Some(Err(
-                damage @ WalError::Corrupt {
-                    corruption: Unsealed | MissingFile,
-                    ..
-                },
-            )) => {
-                self.skip(damage)?;
-                self.start_at(header);
-            }
-            Some(checked) => checked?,
         }
+
         let scan = self.scan(loaded)?;
         if previous.is_none() && header.segment > 1 && scan.batches == 0 {
             self.skip(self.corrupt(header.segment, scan.end, Corruption::NoValidBatch))?;
@@ -282,13 +269,56 @@ impl LogScanner {
         Ok(scan)
     }
 
+    /// Checks that a segment belongs to the owner of the log. If that is unknown, it becomes so.
+    fn check_owner(&mut self, header: &SegmentHeader) -> Result<(), WalError> {
+        let (cluster, node) = *self.owner.get_or_insert((header.cluster, header.node));
+        if header.cluster == cluster && header.node == node {
+            return Ok(());
+        }
+        let describe = |cluster, node| format!("node {node} of cluster {cluster}");
+        Err(WalError::IdentityMismatch {
+            file: segment_name(header.segment),
+            found: describe(header.cluster, header.node),
+            expected: describe(cluster, node),
+        })
+    }
+
+    /// Moves on to the next segment. A missing file or seal before it is damage that a snapshot may
+    /// cover.
+    fn continue_after(
+        &mut self,
+        previous: &SegmentScan,
+        loaded: &LoadedSegment,
+        is_last: bool,
+    ) -> Result<(), WalError> {
+        use Corruption::{MissingFile, Unsealed};
+        match self.check_continuity(previous, loaded, is_last) {
+            Err(
+                damage @ WalError::Corrupt {
+                    corruption: Unsealed | MissingFile,
+                    ..
+                },
+            ) => {
+                self.skip(damage)?;
+                self.start_at(&loaded.header);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
     /// Starts at the oldest remaining file. Everything before it is purged or repeated in its first
     /// batch.
     fn start_at(&mut self, header: &SegmentHeader) {
         let last = header.next_index.and_then(Index::previous);
-        self.content.range = header.first_index.zip(last);
+        self.content.range = match (header.first_index, last) {
+            (Some(first), Some(last)) => Some(EntryRange { first, last }),
+            _ => None,
+        };
     }
 
+    /// Checks that a segment begins where `previous` ends, and notes a seal that a crash has left
+    /// unwritten.
     fn check_continuity(
         &mut self,
         previous: &SegmentScan,
@@ -301,8 +331,8 @@ impl LogScanner {
             return Err(self.corrupt(wanted, 0, Corruption::MissingFile));
         }
         // A damaged part may have had a purge.
-        let has_same_start = self.damage.is_some()
-            || loaded.header.first_index == self.content.range.map(|(first, _)| first);
+        let has_same_start =
+            self.damage.is_some() || loaded.header.first_index == self.content.first();
         let continues = loaded.header.chain == previous.chain
             && has_same_start
             && loaded.header.next_index == self.content.next_index();
@@ -326,6 +356,7 @@ impl LogScanner {
         Ok(())
     }
 
+    /// Replays the valid batches of a segment.
     fn scan(&mut self, loaded: &LoadedSegment) -> Result<SegmentScan, WalError> {
         let id = loaded.header.segment;
         let mut scan = SegmentScan {
@@ -387,21 +418,20 @@ impl LogScanner {
         self.content.range = link
             .synced
             .filter(|last| first <= *last)
-            .map(|last| (first, last));
+            .map(|last| EntryRange { first, last });
         scan.end = offset;
         scan.chain = link.previous;
         Ok(true)
     }
 
+    /// Applies the records of the batch at `scan.end`, which should have `count` of them.
     fn replay(
         &mut self,
         body: &[u8],
         count: u32,
         scan: &mut SegmentScan,
     ) -> Result<(), &'static str> {
-        let body_at = scan
-            .end
-            .saturating_add(super::format::BATCH_HEADER_BYTES as u64);
+        let body_at = scan.end.saturating_add(BATCH_HEADER_BYTES as u64);
         let mut seen = 0_u32;
         for found in records(body) {
             let (begin, record) = found.ok_or("a record cannot be decoded")?;
@@ -426,29 +456,29 @@ impl LogScanner {
         let payload = || Bytes::copy_from_slice(record.payload);
         match record.kind {
             RecordKind::Entry => {
-                if self
-                    .content
-                    .next_index()
-                    .is_some_and(|expected| expected != record.index)
+                if let Some(expected) = self.content.next_index()
+                    && expected != record.index
                 {
                     return Err("an entry does not follow the one before it");
                 }
                 self.content.append(record.index);
-                self.map.apply(OffsetChange::Entry(record.index, offset));
+                self.positions
+                    .apply(OffsetChange::Entry(record.index, offset));
                 self.entries = self.entries.saturating_add(1);
                 scan.first = scan.first.or(Some(record.index));
                 scan.last = Some(record.index);
             }
             RecordKind::Truncate => {
                 self.content.truncate_from(record.index);
-                self.map.apply(OffsetChange::TruncateFrom(record.index));
+                self.positions
+                    .apply(OffsetChange::TruncateFrom(record.index));
             }
             RecordKind::Vote => self.content.save_slot(Slot::Vote, payload()),
             RecordKind::Committed => self.content.save_slot(Slot::Committed, payload()),
             RecordKind::Purge => {
                 self.content.purge(record.index, payload());
                 if self.content.range.is_none() {
-                    self.map.apply(OffsetChange::Clear);
+                    self.positions.apply(OffsetChange::Clear);
                 }
             }
             RecordKind::Seal => scan.sealed = true,
@@ -472,7 +502,7 @@ impl LogScanner {
 
     /// Checks that the files have the vote, and each entry that the snapshot does not cover.
     fn check_complete(&mut self) -> Result<(), WalError> {
-        if let Some(index) = self.map.first_missing(self.content.range) {
+        if let Some(index) = self.positions.first_missing(self.content.range) {
             // Without other damage, the files have no gaps: the entry was before the oldest one.
             self.damage.get_or_insert(WalError::Corrupt {
                 segment: self.oldest.unwrap_or_default().saturating_sub(1),
@@ -485,11 +515,12 @@ impl LogScanner {
             return Ok(());
         };
         let uncovered = self.covered.map_or(Index::default(), Index::next);
-        let needed = self
-            .content
-            .range
-            .map(|(first, last)| (first.max(uncovered), last));
-        let is_harmless = self.content.vote.is_some() && self.map.first_missing(needed).is_none();
+        let needed = self.content.range.map(|range| EntryRange {
+            first: range.first.max(uncovered),
+            ..range
+        });
+        let is_harmless =
+            self.content.vote.is_some() && self.positions.first_missing(needed).is_none();
         if is_harmless {
             Ok(())
         } else {
@@ -510,30 +541,26 @@ pub struct TornTail {
     pub bytes: u64,
 }
 
-/// Finds what a crash left after the valid part of a segment: the offsets of bytes that look like
-/// the beginning of a batch. Old bytes of a reused file do not count: nothing is found if the next
-/// batch's position is zero and no valid header follows.
-pub(crate) fn find_torn_tail(
-    loaded: &LoadedSegment,
-    scan: &SegmentScan,
-) -> (Vec<u64>, Option<TornTail>) {
+/// What a crash has left after the valid part of a segment.
+pub(crate) struct TailRemains {
+    /// The offsets of bytes that look like the beginning of a batch.
+    pub(crate) header_offsets: Vec<u64>,
+    /// `None` if there are no such bytes.
+    pub(crate) torn: Option<TornTail>,
+}
+
+/// Finds what a crash has left after the valid part of a segment. Old bytes of a reused file do not
+/// count: nothing is found if the next batch's position is zero and no valid header follows.
+pub(crate) fn find_torn_tail(loaded: &LoadedSegment, scan: &SegmentScan) -> TailRemains {
     let end = scan.end;
     let rest = usize::try_from(end)
         .ok()
         .and_then(|at| loaded.bytes.get(at..))
         .unwrap_or_default();
-    let mut offsets = Vec::new();
-    let mut bytes = 0;
-    if rest.iter().take(8).any(|byte| *byte != 0) {
-        let ends = |chunk: &[u8]| chunk.iter().all(|byte| *byte == 0);
-        let length = rest
-            .chunks(8)
-            .position(ends)
-            .unwrap_or(rest.len().div_ceil(8));
-        bytes = (length as u64)
-            .saturating_mul(ALIGNMENT)
-            .min(rest.len() as u64);
-        offsets.push(end);
+    let mut header_offsets = Vec::new();
+    let mut bytes = bytes_before_end_mark(rest);
+    if bytes > 0 {
+        header_offsets.push(end);
     }
     for (at, header) in loaded.headers_from(end) {
         let batch_end = at
@@ -541,14 +568,25 @@ pub(crate) fn find_torn_tail(
             .min(loaded.header.size);
         bytes = bytes.max(batch_end.saturating_sub(end));
         if at != end {
-            offsets.push(at);
+            header_offsets.push(at);
         }
     }
-    let torn = TornTail {
+    let torn = (!header_offsets.is_empty()).then_some(TornTail {
         segment: scan.id,
         offset: end,
         bytes,
-    };
-    let torn = (!offsets.is_empty()).then_some(torn);
-    (offsets, torn)
+    });
+    TailRemains {
+        header_offsets,
+        torn,
+    }
+}
+
+/// The number of bytes before the first eight aligned zeros, which mark the end of a log.
+fn bytes_before_end_mark(bytes: &[u8]) -> u64 {
+    bytes
+        .chunks(8)
+        .take_while(|chunk| chunk.iter().any(|byte| *byte != 0))
+        .map(|chunk| chunk.len() as u64)
+        .sum()
 }

@@ -17,6 +17,7 @@ use bitacora_types::Index;
 use super::Observer;
 use super::error::WalError;
 use super::format::SegmentHeader;
+use super::log_state::EntryRange;
 
 /// Spare segments to keep when the disk is low on space.
 const SPARES_MIN: usize = 2;
@@ -33,6 +34,15 @@ const THROTTLE_STEP_BYTES: u64 = 8 * ZERO_CHUNK_BYTES as u64;
 const THROTTLE_PAUSE: Duration = Duration::from_millis(2);
 /// How often to check whether a full disk has space again.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How many files of purged segments the log keeps as spares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpareLimit {
+    /// For a disk that is low on space.
+    Few,
+    /// For a disk with enough space. Reusing a file is faster than creating one.
+    Many,
+}
 
 /// What a file name in the log directory means.
 #[derive(Debug, PartialEq, Eq)]
@@ -91,7 +101,7 @@ fn create_in_steps(
 ) -> Result<Arc<dyn DiskFile>, WalError> {
     let file = disk
         .open(path, OpenMode::CreateNew)
-        .map_err(|e| WalError::io("create", path, e))?;
+        .map_err(|error| WalError::io("create", path, error))?;
     let write = || -> io::Result<()> {
         let chunk = vec![0; ZERO_CHUNK_BYTES];
         let mut at = 0_u64;
@@ -107,7 +117,7 @@ fn create_in_steps(
         }
         file.sync_data()
     };
-    write().map_err(|e| WalError::io("fill with zeros", path, e))?;
+    write().map_err(|error| WalError::io("fill with zeros", path, error))?;
     Ok(file)
 }
 
@@ -229,6 +239,7 @@ impl SparePool {
         });
         match result {
             Ok(path) => lock(&self.ready).push_back(path),
+            // The spare is no longer needed, and the error is probably the interruption above.
             Err(_) if is_closing() => {}
             Err(error) => return Err(error),
         }
@@ -252,18 +263,20 @@ impl SparePool {
         if let Err(error) = created {
             // An incomplete spare is useless and takes space on the full disk.
             if error.is_disk_full() {
+                // If this fails, the next start removes the file.
                 let _ = self.disk.remove(&temporary);
             }
             return Err(error);
         }
         let renamed = self.disk.rename(&temporary, &path);
-        renamed.map_err(|e| WalError::io("rename", &temporary, e))?;
+        renamed.map_err(|error| WalError::io("rename", &temporary, error))?;
         Ok(path)
     }
 
     /// Checks the free space first, so that the last bytes of a disk are not spent on an incomplete
     /// spare.
     fn check_free_space(&self, path: &Path, size: u64) -> Result<(), WalError> {
+        // If the free space is unknown, the write itself shows whether the file fits.
         let Ok(space) = self.disk.space(&self.dir) else {
             return Ok(());
         };
@@ -292,7 +305,8 @@ impl SparePool {
                 Err(error)
                     if error.is_disk_full() && self.waits_for_space.load(Ordering::Relaxed) =>
                 {
-                    if !std::mem::replace(&mut is_reported, true) {
+                    if !is_reported {
+                        is_reported = true;
                         observer.waiting_for_space(&error);
                     }
                     self.wait_for_space();
@@ -302,25 +316,29 @@ impl SparePool {
         }
     }
 
-    /// Sets whether the disk has space for the maximum number of spares. If not, surplus spares are
-    /// removed. Returns whether any were removed.
-    pub(crate) fn allow_many_spares(&self, allowed: bool) -> Result<bool, WalError> {
-        let spares_max = if allowed { SPARES_MAX } else { SPARES_MIN };
+    /// Sets the limit and removes the spares beyond it. Returns whether there were any. If a file
+    /// cannot be removed, it still tries the others, and returns the last error.
+    pub(crate) fn set_limit(&self, limit: SpareLimit) -> Result<bool, WalError> {
+        let spares_max = match limit {
+            SpareLimit::Few => SPARES_MIN,
+            SpareLimit::Many => SPARES_MAX,
+        };
         self.spares_max.store(spares_max, Ordering::Relaxed);
         let mut ready = lock(&self.ready);
         let keep = ready.len().min(spares_max);
-        // Files are removed without the lock, because this is slow and the writer must not wait for
-        // it.
-        let too_many = ready.split_off(keep);
+        let surplus = ready.split_off(keep);
+        // Removing a file is slow, and the writer must not wait for the lock meanwhile.
         drop(ready);
-        let remove = |path: &PathBuf| match self.disk.remove(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Some(WalError::io("remove", path, error))
+
+        let mut result = Ok(!surplus.is_empty());
+        for path in &surplus {
+            if let Err(error) = self.disk.remove(path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                result = Err(WalError::io("remove", path, error));
             }
-            _ => None,
-        };
-        let mut errors: Vec<_> = too_many.iter().filter_map(remove).collect();
-        errors.pop().map_or(Ok(!too_many.is_empty()), Err)
+        }
+        result
     }
 
     /// Keeps the file of a purged segment as a spare, or removes it. The directory is synced before
@@ -330,18 +348,18 @@ impl SparePool {
         let length = segment
             .file
             .len()
-            .map_err(|e| WalError::io("stat", &path, e))?;
-        let wanted = length == self.size
+            .map_err(|error| WalError::io("stat", &path, error))?;
+        let is_reusable = length == self.size
             && lock(&self.ready).len() < self.spares_max.load(Ordering::Relaxed);
-        let kept = wanted.then(|| self.next_path());
+        let kept = is_reusable.then(|| self.next_path());
         let result = match &kept {
             Some(spare) => self.disk.rename(&path, spare),
             None => self.disk.remove(&path),
         };
-        result.map_err(|e| WalError::io("retire", &path, e))?;
+        result.map_err(|error| WalError::io("retire", &path, error))?;
         self.disk
             .sync_dir(&self.dir)
-            .map_err(|e| WalError::io("sync", &self.dir, e))?;
+            .map_err(|error| WalError::io("sync", &self.dir, error))?;
         if let Some(spare) = kept {
             lock(&self.ready).push_back(spare);
             self.changed.notify_all();
@@ -360,17 +378,17 @@ impl SparePool {
         let to = self.segment_path(header.segment);
         let (block, crc) = header.encode();
         let open = self.disk.open(from, OpenMode::Write);
-        let file = open.map_err(|e| WalError::io("open", from, e))?;
+        let file = open.map_err(|error| WalError::io("open", from, error))?;
         file.write_all_at(&block, 0)
-            .map_err(|e| WalError::io("write", from, e))?;
+            .map_err(|error| WalError::io("write", from, error))?;
         file.sync_data()
-            .map_err(|e| WalError::io("sync", from, e))?;
+            .map_err(|error| WalError::io("sync", from, error))?;
         self.disk
             .rename(from, &to)
-            .map_err(|e| WalError::io("rename", from, e))?;
+            .map_err(|error| WalError::io("rename", from, error))?;
         self.disk
             .sync_dir(&self.dir)
-            .map_err(|e| WalError::io("sync", &self.dir, e))?;
+            .map_err(|error| WalError::io("sync", &self.dir, error))?;
         Ok((file, crc))
     }
 }
@@ -380,7 +398,9 @@ pub(crate) struct Segment {
     pub(crate) id: u64,
     pub(crate) file: Arc<dyn DiskFile>,
     size_bytes: u64,
+    /// The index of the entry at the first offset.
     first: Index,
+    /// Where the record of each entry begins in the file.
     offsets: Vec<u32>,
 }
 
@@ -395,13 +415,13 @@ impl Segment {
         }
     }
 
-    /// First and last index in this segment.
-    pub(crate) fn index_range(&self) -> Option<(Index, Index)> {
-        let more = u64::try_from(self.offsets.len()).ok()?.checked_sub(1)?;
-        Some((
-            self.first,
-            Index::new(self.first.get().saturating_add(more)),
-        ))
+    /// The entries in this segment; `None` if it has none.
+    pub(crate) fn index_range(&self) -> Option<EntryRange> {
+        let after_first = (self.offsets.len() as u64).checked_sub(1)?;
+        Some(EntryRange {
+            first: self.first,
+            last: Index::new(self.first.get().saturating_add(after_first)),
+        })
     }
 
     /// Offsets of the entries from index `from` on.
@@ -423,7 +443,7 @@ impl Segment {
         // purge frontier. They are never read again.
         let follows = self
             .index_range()
-            .is_some_and(|(_, last)| last.next() == index);
+            .is_some_and(|range| range.last.next() == index);
         if !follows {
             self.offsets.clear();
             self.first = index;
@@ -462,45 +482,55 @@ impl OffsetIndex {
                 }
             }
             OffsetChange::TruncateFrom(from) => {
-                self.segments
-                    .iter_mut()
-                    .for_each(|segment| segment.truncate_from(from));
+                for segment in &mut self.segments {
+                    segment.truncate_from(from);
+                }
             }
             OffsetChange::Clear => {
-                self.segments
-                    .iter_mut()
-                    .for_each(|segment| segment.offsets.clear());
+                for segment in &mut self.segments {
+                    segment.offsets.clear();
+                }
             }
         }
     }
 
     /// The segment that contains the entry.
     pub(crate) fn find(&self, index: Index) -> Option<&Segment> {
-        let has = |segment: &&Segment| {
+        self.segments.iter().rev().find(|segment| {
             segment
                 .index_range()
-                .is_some_and(|(first, last)| first <= index && index <= last)
-        };
-        self.segments.iter().rev().find(has)
+                .is_some_and(|range| range.contains(index))
+        })
     }
 
     /// See [`super::Handle::entry_before`].
     pub(crate) fn entry_before(&self, index: Index, distance_bytes: u64) -> Option<Index> {
         let newest = self.find(index)?;
-        let mut start = Some(u64::from(*newest.offsets_from(index).first()?));
-        let mut left_bytes = distance_bytes;
-        for segment in self
+        let entry_offset = u64::from(*newest.offsets_from(index).first()?);
+        let backwards = self
             .segments
             .iter()
             .rev()
-            .skip_while(|it| it.id != newest.id)
-        {
-            let end = start.take().unwrap_or(segment.size_bytes);
-            let is_before = |at: &u32| u64::from(*at).saturating_add(left_bytes) <= end;
-            if let Some(last) = segment.offsets.partition_point(is_before).checked_sub(1) {
+            .skip_while(|segment| segment.id != newest.id);
+        let mut remaining_bytes = distance_bytes;
+        for (position, segment) in backwards.enumerate() {
+            // The distance counts from the entry in its own segment, and from the end in older
+            // ones.
+            let end = if position == 0 {
+                entry_offset
+            } else {
+                segment.size_bytes
+            };
+            let is_far_enough =
+                |offset: &u32| u64::from(*offset).saturating_add(remaining_bytes) <= end;
+            if let Some(last) = segment
+                .offsets
+                .partition_point(is_far_enough)
+                .checked_sub(1)
+            {
                 return Some(Index::new(segment.first.get().saturating_add(last as u64)));
             }
-            left_bytes = left_bytes.saturating_sub(end);
+            remaining_bytes = remaining_bytes.saturating_sub(end);
         }
         None
     }
@@ -509,25 +539,25 @@ impl OffsetIndex {
     /// newest segment.
     pub(crate) fn pop_purged(&mut self, purged: Index) -> Option<Segment> {
         let oldest = self.segments.front()?;
-        let needed = oldest.index_range().is_some_and(|(_, last)| last > purged);
-        if needed || self.segments.len() < 2 {
+        let is_needed = oldest
+            .index_range()
+            .is_some_and(|range| range.last > purged);
+        if is_needed || self.segments.len() < 2 {
             return None;
         }
         self.segments.pop_front()
     }
 
     /// The first index of the range that is in no segment.
-    pub(crate) fn first_missing(&self, range: Option<(Index, Index)>) -> Option<Index> {
-        let (mut wanted, last) = range?;
-        for segment in &self.segments {
-            let Some((first, end)) = segment.index_range() else {
-                continue;
-            };
-            if first <= wanted && wanted <= end {
-                wanted = end.next();
+    pub(crate) fn first_missing(&self, range: Option<EntryRange>) -> Option<Index> {
+        let range = range?;
+        let mut wanted = range.first;
+        for stored in self.segments.iter().filter_map(Segment::index_range) {
+            if stored.contains(wanted) {
+                wanted = stored.last.next();
             }
         }
-        (wanted <= last).then_some(wanted)
+        (wanted <= range.last).then_some(wanted)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -34,11 +34,10 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        let idle_after = Duration::from_millis(50);
         Self {
             queue_requests: 16_384,
             batch_bytes: 4 << 20,
-            idle_after,
+            idle_after: Duration::from_millis(50),
         }
     }
 }
@@ -58,18 +57,9 @@ pub struct LogThread {
 pub fn spawn(opened: OpenedLog, limits: Limits) -> io::Result<(Handle, LogThread)> {
     let OpenedLog { writer, log, .. } = opened;
     let (sender, receiver) = channel();
-    let send_state = Mutex::new(SendState {
-        sender: Some(sender),
-        hints: CommitHintBuffer::default(),
-    });
-    let waiting = AtomicUsize::new(0);
-    let capacity = limits.queue_requests;
-    let queue = Arc::new(ThreadQueue {
-        send_state,
-        waiting,
-        capacity,
-    });
+    let queue = Arc::new(ThreadQueue::new(sender, limits.queue_requests));
     let handle = log.handle(queue.clone());
+
     let (wake, woken) = sync_channel(1);
     let spares = writer.spare_pool();
     let observer = writer.observer();
@@ -115,10 +105,12 @@ impl LogThread {
         self.queue.close();
         let result = match self.writer.take().map(JoinHandle::join) {
             Some(Ok(result)) => result,
+            // The thread has panicked, which the panic hook has reported.
             Some(Err(_)) => Err(WalError::Closed),
             None => Ok(()),
         };
         if let Some(spare) = self.spare.take() {
+            // This fails only after a panic, and the log does not depend on that thread.
             let _ended = spare.join();
         }
         result
@@ -155,6 +147,18 @@ struct Queued {
 }
 
 impl ThreadQueue {
+    fn new(sender: Sender<Queued>, capacity: usize) -> Self {
+        let send_state = SendState {
+            sender: Some(sender),
+            hints: CommitHintBuffer::default(),
+        };
+        Self {
+            send_state: Mutex::new(send_state),
+            waiting: AtomicUsize::new(0),
+            capacity,
+        }
+    }
+
     /// The hint to write now, because no requests arrive. `None` while requests are queued: a hint
     /// must not be on disk before the entry that it refers to.
     fn take_idle_hint(&self) -> Option<Request> {
@@ -173,10 +177,11 @@ impl ThreadQueue {
 
     fn close(&self) {
         let mut send_state = lock(&self.send_state);
-        let last = (send_state.sender.take(), send_state.hints.take_remaining());
+        let sender = send_state.sender.take();
+        let hint = send_state.hints.take_remaining();
         // Callbacks run without the lock.
         drop(send_state);
-        if let (Some(sender), Some(hint)) = last {
+        if let (Some(sender), Some(hint)) = (sender, hint) {
             self.waiting.fetch_add(1, Ordering::Relaxed);
             // If this hint is lost, a restart only takes a little longer.
             let _sent = sender.send(Queued {
@@ -205,17 +210,14 @@ impl Queue for ThreadQueue {
             return Err(SubmitError::Full(request));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        sender
-            .send(Queued {
-                hint: hints.take(),
-                request,
-            })
-            .map_err(|SendError(lost)| {
-                if let Some(hint) = lost.hint {
-                    hints.put_back(hint);
-                }
-                SubmitError::Closed(lost.request)
-            })
+        let hint = hints.take();
+        if let Err(SendError(unsent)) = sender.send(Queued { hint, request }) {
+            if let Some(hint) = unsent.hint {
+                hints.put_back(hint);
+            }
+            return Err(SubmitError::Closed(unsent.request));
+        }
+        Ok(())
     }
 }
 
@@ -242,10 +244,12 @@ fn run_writer(
         };
         match first {
             Ok(first) => {
-                if std::mem::take(&mut is_idle) {
+                if is_idle {
+                    is_idle = false;
                     lock(&queue.send_state).hints.on_writer_busy();
                 }
-                queue.release(collect_batch(first, requests, &mut batch, limits));
+                let taken = collect_batch(first, requests, &mut batch, limits);
+                queue.release(taken);
                 writer.process(&mut batch);
             }
             Err(RecvTimeoutError::Timeout) => {
@@ -292,7 +296,8 @@ fn prepare_spares(woken: &Receiver<()>, spares: &SparePool, observer: &dyn Obser
         match spares.prepare_throttled() {
             Ok(()) => is_reported = false,
             Err(error) => {
-                if !std::mem::replace(&mut is_reported, true) {
+                if !is_reported {
+                    is_reported = true;
                     observer.spare_failed(&error);
                 }
                 if !error.is_disk_full() {
@@ -314,24 +319,13 @@ mod tests {
 
     fn queue(capacity: usize) -> (ThreadQueue, Receiver<Queued>) {
         let (sender, requests) = channel();
-        let send_state = Mutex::new(SendState {
-            sender: Some(sender),
-            hints: CommitHintBuffer::default(),
-        });
-        (
-            ThreadQueue {
-                send_state,
-                waiting: AtomicUsize::new(0),
-                capacity,
-            },
-            requests,
-        )
+        (ThreadQueue::new(sender, capacity), requests)
     }
 
-    fn submit(queue: &ThreadQueue, work: Operation) -> Result<(), SubmitError> {
+    fn submit(queue: &ThreadQueue, operation: Operation) -> Result<(), SubmitError> {
         let completion = Completion::new(Box::new(|_| ()));
         queue.submit(Request {
-            operation: work,
+            operation,
             stamp: ViewStamp::default(),
             completion,
         })

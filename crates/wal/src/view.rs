@@ -8,6 +8,7 @@
 //! position in the queue.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use bitacora_os::disk::{DiskFile, read_exact_at};
@@ -21,7 +22,7 @@ use super::log_state::LogState;
 use super::request::{
     Callback, Completion, Operation, Queue, Request, Slot, SubmitError, ViewStamp,
 };
-use super::segment::{OffsetChange, OffsetIndex, Segment, SparePool};
+use super::segment::{OffsetChange, OffsetIndex, Segment, SpareLimit, SparePool, segment_name};
 
 /// Maximum size of a vote, a committed hint or a purge note, in bytes. Each segment repeats them.
 pub const SLOT_MAX_BYTES: usize = 512;
@@ -49,6 +50,15 @@ impl Bounds {
     }
 }
 
+/// Where the log ends, and how much of it is durable, at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEnd {
+    /// Last entry.
+    pub last: Option<Index>,
+    /// See [`Handle::synced_index`].
+    pub synced: Option<Index>,
+}
+
 /// State that the handles and the writer share.
 pub(crate) struct View {
     inner: Mutex<Inner>,
@@ -57,13 +67,17 @@ pub(crate) struct View {
 
 #[derive(Default)]
 struct Inner {
+    /// The log after all requests so far, durable or not.
     content: LogState,
+    /// See [`ViewStamp::generation`].
     generation: u64,
+    /// The last durable index.
     synced: Option<Index>,
     /// The newest entries, without gaps up to the last one.
     cache: VecDeque<Bytes>,
     cached_bytes: u64,
-    map: OffsetIndex,
+    positions: OffsetIndex,
+    /// Why the log accepts no more requests.
     failed: Option<WalError>,
 }
 
@@ -80,17 +94,24 @@ impl Inner {
         }
     }
 
+    fn drop_newest_cached(&mut self) {
+        if let Some(payload) = self.cache.pop_back() {
+            self.cached_bytes = self.cached_bytes.saturating_sub(payload.len() as u64);
+        }
+    }
+
+    /// Drops the oldest entries until the cache is within `limit`, but only durable ones (W7).
     fn evict(&mut self, limit: u64) {
         while self.cached_bytes > limit && self.synced.is_some_and(|at| at >= self.cache_start()) {
             self.drop_oldest_cached();
         }
     }
 
-    fn apply(&mut self, work: &Operation) {
+    fn apply(&mut self, operation: &Operation) {
         let start = self.cache_start();
         let last_before = self.content.last_or_purged();
-        self.content.apply(work);
-        match work {
+        self.content.apply(operation);
+        match operation {
             Operation::Append { payloads, .. } => {
                 for payload in payloads {
                     self.cached_bytes = self.cached_bytes.saturating_add(payload.len() as u64);
@@ -100,16 +121,15 @@ impl Inner {
             Operation::TruncateFrom(_) => {
                 let kept = self
                     .content
-                    .range
-                    .map_or(0, |(_, last)| last.next().get().saturating_sub(start.get()));
+                    .last()
+                    .map_or(0, |last| last.next().get().saturating_sub(start.get()));
                 while (self.cache.len() as u64) > kept {
-                    let gone = self.cache.pop_back().map_or(0, |payload| payload.len());
-                    self.cached_bytes = self.cached_bytes.saturating_sub(gone as u64);
+                    self.drop_newest_cached();
                 }
                 self.advance_generation();
             }
             Operation::Purge { .. } => {
-                let first = self.content.range.map(|(first, _)| first);
+                let first = self.content.first();
                 let mut at = start;
                 while !self.cache.is_empty() && first.is_none_or(|first| at < first) {
                     self.drop_oldest_cached();
@@ -120,6 +140,89 @@ impl Inner {
                 }
             }
             Operation::Save(..) => {}
+        }
+    }
+
+    /// Plans a read from `from` on and before `to`, within the cache or within one segment.
+    fn plan_read(&self, from: Index, to: Index, max_bytes: u64) -> Result<ReadPlan, WalError> {
+        if let Some(upto) = self.content.purged_upto()
+            && from <= upto
+        {
+            return Err(WalError::Purged { upto });
+        }
+        let last = match self.content.range {
+            Some(range) if range.contains(from) && from < to => range.last,
+            _ => return Ok(ReadPlan::Empty),
+        };
+        let end = to.min(last.next());
+        let cache_start = self.cache_start();
+        if from >= cache_start {
+            return Ok(ReadPlan::Cached(self.cached_entries(from, end, max_bytes)));
+        }
+        // Entries from `cache_start` on may have an outdated position, because they were replaced.
+        self.stored_entries(from, end.min(cache_start), max_bytes)
+            .map(ReadPlan::OnDisk)
+    }
+
+    /// The cached entries of `from..to` up to `max_bytes` in total, but at least one.
+    fn cached_entries(&self, from: Index, to: Index, max_bytes: u64) -> Vec<Bytes> {
+        let wanted = self
+            .cache
+            .iter()
+            .skip(distance(self.cache_start(), from))
+            .take(distance(from, to));
+        let mut found = Vec::new();
+        let mut total_bytes = 0_u64;
+        for payload in wanted {
+            total_bytes = total_bytes.saturating_add(payload.len() as u64).max(1);
+            if !found.is_empty() && total_bytes > max_bytes {
+                break;
+            }
+            found.push(payload.clone());
+        }
+        found
+    }
+
+    /// The entries of `from..to` that begin within `max_bytes` of the first one, in its segment.
+    fn stored_entries(
+        &self,
+        from: Index,
+        to: Index,
+        max_bytes: u64,
+    ) -> Result<StoredEntries, WalError> {
+        let Some(segment) = self.positions.find(from) else {
+            return Err(corrupt(0, 0, from, Corruption::MissingEntry));
+        };
+        let offsets = segment.offsets_from(from);
+        let start = u64::from(offsets.first().copied().unwrap_or_default());
+        let offsets = offsets
+            .iter()
+            .copied()
+            .take(distance(from, to))
+            .take_while(|offset| u64::from(*offset).saturating_sub(start) < max_bytes.max(1))
+            .collect();
+        Ok(StoredEntries {
+            segment: segment.id,
+            file: segment.file.clone(),
+            first: from,
+            offsets,
+        })
+    }
+
+    /// The stamp that this view will have after [`Self::apply`].
+    fn stamp_after(&self, operation: &Operation) -> ViewStamp {
+        let mut after = self.content.clone();
+        after.apply(operation);
+        let advances_generation = match operation {
+            Operation::TruncateFrom(_) => true,
+            Operation::Purge { .. } => after.last_or_purged() != self.content.last_or_purged(),
+            Operation::Append { .. } | Operation::Save(..) => false,
+        };
+        ViewStamp {
+            generation: self
+                .generation
+                .saturating_add(u64::from(advances_generation)),
+            last: after.last_or_purged(),
         }
     }
 
@@ -135,21 +238,31 @@ impl Inner {
 enum ReadPlan {
     Empty,
     Cached(Vec<Bytes>),
-    OnDisk {
-        segment: u64,
-        file: Arc<dyn DiskFile>,
-        first: Index,
-        offsets: Vec<u32>,
-    },
+    OnDisk(StoredEntries),
+}
+
+/// Where consecutive entries are in one segment.
+struct StoredEntries {
+    segment: u64,
+    file: Arc<dyn DiskFile>,
+    /// The index of the entry at the first offset.
+    first: Index,
+    offsets: Vec<u32>,
+}
+
+/// A request that was not queued. Its completion must be finished without the lock.
+struct Refusal {
+    completion: Completion,
+    error: WalError,
 }
 
 impl View {
-    pub(crate) fn new(content: LogState, map: OffsetIndex, cache_bytes: u64) -> Self {
+    pub(crate) fn new(content: LogState, positions: OffsetIndex, cache_bytes: u64) -> Self {
         let synced = content.last_or_purged();
         let inner = Inner {
             content,
             synced,
-            map,
+            positions,
             ..Inner::default()
         };
         Self {
@@ -166,19 +279,23 @@ impl View {
         stamp: Option<ViewStamp>,
     ) {
         let mut inner = lock(&self.inner);
-        changes.drain(..).for_each(|change| inner.map.apply(change));
-        if let Some(stamp) = stamp.filter(|stamp| stamp.generation == inner.generation) {
+        for change in changes.drain(..) {
+            inner.positions.apply(change);
+        }
+        if let Some(stamp) = stamp
+            && stamp.generation == inner.generation
+        {
             inner.synced = stamp.last;
         }
         inner.evict(self.cache_bytes);
     }
 
     pub(crate) fn push_segment(&self, segment: Segment) {
-        lock(&self.inner).map.push_segment(segment);
+        lock(&self.inner).positions.push_segment(segment);
     }
 
     pub(crate) fn pop_purged(&self, purged: Index) -> Option<Segment> {
-        lock(&self.inner).map.pop_purged(purged)
+        lock(&self.inner).positions.pop_purged(purged)
     }
 
     pub(crate) fn poison(&self, first: &WalError) {
@@ -192,17 +309,14 @@ impl View {
         from: Index,
         max_bytes: u64,
     ) -> Result<Vec<Bytes>, WalError> {
-        match self.plan_read(from, Index::new(u64::MAX), max_bytes)?.0 {
-            ReadPlan::OnDisk {
-                segment,
-                file,
-                first,
-                offsets,
-            } => read_stored(&*file, segment, first, &offsets),
+        let (plan, _) = self.plan_read(from, Index::new(u64::MAX), max_bytes)?;
+        match plan {
+            ReadPlan::OnDisk(stored) => stored.read(),
             ReadPlan::Empty | ReadPlan::Cached(_) => Ok(Vec::new()),
         }
     }
 
+    /// Plans a read, and returns the generation for which the plan is valid.
     fn plan_read(
         &self,
         from: Index,
@@ -210,57 +324,13 @@ impl View {
         max_bytes: u64,
     ) -> Result<(ReadPlan, u64), WalError> {
         let inner = lock(&self.inner);
-        if let Some(upto) = inner.content.purged_upto().filter(|upto| from <= *upto) {
-            return Err(WalError::Purged { upto });
-        }
-        let within = inner
-            .content
-            .range
-            .filter(|(first, last)| *first <= from && from <= *last);
-        let Some((_, last)) = within.filter(|_| from < to) else {
-            return Ok((ReadPlan::Empty, inner.generation));
-        };
-        let count = to.get().min(last.next().get()).saturating_sub(from.get());
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
-        if let Some(skip) = from.get().checked_sub(inner.cache_start().get()) {
-            let skip = usize::try_from(skip).unwrap_or(usize::MAX);
-            let mut sum = 0_u64;
-            let fits = |payload: &&Bytes| {
-                let is_first = sum == 0;
-                sum = sum.saturating_add(payload.len() as u64).max(1);
-                is_first || sum <= max_bytes
-            };
-            let found = inner.cache.iter().skip(skip).take(count).take_while(fits);
-            return Ok((ReadPlan::Cached(found.cloned().collect()), inner.generation));
-        }
-        // Entries from `cache_start` on may have an outdated position in the map, because they were
-        // replaced.
-        let stored = inner.cache_start().get().saturating_sub(from.get());
-        let count = count.min(usize::try_from(stored).unwrap_or(usize::MAX));
-        let Some(segment) = inner.map.find(from) else {
-            return Err(corrupt(0, 0, from, Corruption::MissingEntry));
-        };
-        let offsets = segment.offsets_from(from);
-        let start = u64::from(offsets.first().copied().unwrap_or_default());
-        let near = |at: &&u32| u64::from(**at).saturating_sub(start) < max_bytes.max(1);
-        let offsets: Vec<u32> = offsets
-            .iter()
-            .take(count)
-            .take_while(near)
-            .copied()
-            .collect();
-        let id = segment.id;
-        let file = segment.file.clone();
-        Ok((
-            ReadPlan::OnDisk {
-                segment: id,
-                file,
-                first: from,
-                offsets,
-            },
-            inner.generation,
-        ))
+        Ok((inner.plan_read(from, to, max_bytes)?, inner.generation))
     }
+}
+
+/// The number of indexes in `from..to`.
+fn distance(from: Index, to: Index) -> usize {
+    usize::try_from(to.get().saturating_sub(from.get())).unwrap_or(usize::MAX)
 }
 
 fn corrupt(segment: u64, offset: u64, index: Index, corruption: Corruption) -> WalError {
@@ -272,56 +342,70 @@ fn corrupt(segment: u64, offset: u64, index: Index, corruption: Corruption) -> W
     }
 }
 
-/// Reads consecutive entries of one segment with one read and verifies each.
-fn read_stored(
-    file: &dyn DiskFile,
-    segment: u64,
-    first: Index,
-    offsets: &[u32],
-) -> Result<Vec<Bytes>, WalError> {
-    let path = std::path::PathBuf::from(super::segment::segment_name(segment));
-    let failed = |error| WalError::io("read", &path, error);
-    let (Some(start), Some(end)) = (offsets.first(), offsets.last()) else {
-        return Ok(Vec::new());
-    };
-    let bad =
-        |offset: u32, index| corrupt(segment, u64::from(offset), index, Corruption::EntryChecksum);
-    let start_offset = u64::from(*start);
-    let size = file.len().map_err(failed)?;
-    let head = read_exact_at(file, u64::from(*end), RECORD_HEADER_BYTES).map_err(failed)?;
-    let length = record_length(&head).unwrap_or(usize::MAX) as u64;
-    let remaining = size.saturating_sub(u64::from(*end));
-    if length > remaining {
-        return Err(bad(*end, first));
+impl StoredEntries {
+    /// Reads the entries and verifies each. Blocks.
+    fn read(&self) -> Result<Vec<Bytes>, WalError> {
+        let (Some(&start), Some(&last)) = (self.offsets.first(), self.offsets.last()) else {
+            return Ok(Vec::new());
+        };
+        let bytes = self.read_records(start, last)?;
+        let mut payloads = Vec::with_capacity(self.offsets.len());
+        let mut index = self.first;
+        for &offset in &self.offsets {
+            let at = usize::try_from(offset.saturating_sub(start)).unwrap_or(usize::MAX);
+            let record = bytes
+                .get(at..)
+                .and_then(decode_record)
+                .filter(|record| record.kind == RecordKind::Entry && record.index == index)
+                .ok_or_else(|| self.checksum_error(offset, index))?;
+            payloads.push(bytes.slice_ref(record.payload));
+            index = index.next();
+        }
+        Ok(payloads)
     }
-    let wanted = u64::from(*end)
-        .saturating_add(length)
-        .saturating_sub(start_offset);
-    let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
-    let run = Bytes::from(read_exact_at(file, start_offset, wanted).map_err(failed)?);
-    let mut found = Vec::with_capacity(offsets.len());
-    let mut index = first;
-    for offset in offsets {
-        let at = usize::try_from(offset.saturating_sub(*start)).unwrap_or(usize::MAX);
-        let record = run.get(at..).and_then(decode_record);
-        let record = record.filter(|it| it.kind == RecordKind::Entry && it.index == index);
-        let payload = record.ok_or_else(|| bad(*offset, index))?.payload;
-        found.push(run.slice_ref(payload));
-        index = index.next();
+
+    /// Reads the file from the offset `start` to the end of the record at the offset `last`.
+    fn read_records(&self, start: u32, last: u32) -> Result<Bytes, WalError> {
+        let file = &*self.file;
+        let path = PathBuf::from(segment_name(self.segment));
+        let read_error = |error| WalError::io("read", &path, error);
+
+        let file_bytes = file.len().map_err(read_error)?;
+        let header = read_exact_at(file, last.into(), RECORD_HEADER_BYTES).map_err(read_error)?;
+        let last_bytes = record_length(&header).unwrap_or(usize::MAX) as u64;
+        if last_bytes > file_bytes.saturating_sub(last.into()) {
+            return Err(self.checksum_error(last, self.first));
+        }
+
+        let end = u64::from(last).saturating_add(last_bytes);
+        let length = usize::try_from(end.saturating_sub(start.into())).unwrap_or(usize::MAX);
+        let bytes = read_exact_at(file, start.into(), length).map_err(read_error)?;
+        Ok(bytes.into())
     }
-    Ok(found)
+
+    fn checksum_error(&self, offset: u32, index: Index) -> WalError {
+        corrupt(
+            self.segment,
+            offset.into(),
+            index,
+            Corruption::EntryChecksum,
+        )
+    }
 }
 
 /// An opened log, from which handles are created.
 #[derive(Clone)]
-pub struct Log(pub(crate) Arc<View>, pub(crate) Arc<SparePool>);
+pub struct Log {
+    pub(crate) view: Arc<View>,
+    pub(crate) spares: Arc<SparePool>,
+}
 
 impl Log {
     /// Returns a handle that sends its requests to the writer through `queue`.
     pub fn handle(&self, queue: Arc<dyn Queue>) -> Handle {
         Handle {
-            view: self.0.clone(),
-            spares: self.1.clone(),
+            view: self.view.clone(),
+            spares: self.spares.clone(),
             queue,
         }
     }
@@ -356,10 +440,8 @@ impl Handle {
     /// # Errors
     /// The queue is full, or the log is closed or has failed. `done` receives the same error.
     pub fn truncate_after(&self, after: Option<Index>, done: Callback) -> Result<(), WalError> {
-        self.submit(
-            &Operation::TruncateFrom(after.map_or(Index::default(), Index::next)),
-            done,
-        )
+        let from = after.map_or(Index::default(), Index::next);
+        self.submit(&Operation::TruncateFrom(from), done)
     }
 
     /// Saves bytes in a slot, in order with the other requests.
@@ -384,7 +466,7 @@ impl Handle {
         };
         let ignore = Completion::new(Box::new(drop));
         self.try_submit(&mut inner, &Operation::Save(Slot::Vote, vote), ignore)
-            .map_err(|it| it.1)
+            .map_err(|refusal| refusal.error)
     }
 
     /// Whether [`super::open`] has skipped damaged entries. Then purge the log up to
@@ -392,9 +474,9 @@ impl Handle {
     pub fn has_unreadable_entries(&self) -> bool {
         let inner = lock(&self.view.inner);
         inner
-            .map
+            .positions
             .first_missing(inner.content.range)
-            .is_some_and(|it| it < inner.cache_start())
+            .is_some_and(|missing| missing < inner.cache_start())
     }
 
     /// Removes the entries up to `upto`. If `upto` is after the last entry, the log becomes empty
@@ -426,11 +508,10 @@ impl Handle {
     /// Where the log begins and ends.
     pub fn bounds(&self) -> Bounds {
         let inner = lock(&self.view.inner);
-        let range = inner.content.range;
         Bounds {
             purged: inner.content.purged_upto(),
-            first: range.map(|(first, _)| first),
-            last: range.map(|(_, last)| last),
+            first: inner.content.first(),
+            last: inner.content.last(),
         }
     }
 
@@ -438,7 +519,7 @@ impl Handle {
     /// `None` if there is none, or if `index` is not on disk.
     pub fn entry_before(&self, index: Index, distance_bytes: u64) -> Option<Index> {
         lock(&self.view.inner)
-            .map
+            .positions
             .entry_before(index, distance_bytes)
     }
 
@@ -448,9 +529,12 @@ impl Handle {
     }
 
     /// The last entry, and the last durable index, at the same moment.
-    pub fn last_and_synced(&self) -> (Option<Index>, Option<Index>) {
+    pub fn last_and_synced(&self) -> LogEnd {
         let inner = lock(&self.view.inner);
-        (inner.content.range.map(|(_, last)| last), inner.synced)
+        LogEnd {
+            last: inner.content.last(),
+            synced: inner.synced,
+        }
     }
 
     /// Bytes that the log can write without allocating more disk space.
@@ -458,13 +542,13 @@ impl Handle {
         self.spares.preallocated_bytes()
     }
 
-    /// Sets whether the disk has space for many spare segments, which the log keeps for speed only.
-    /// If not, surplus spares are removed. Returns whether any were removed. Blocks.
+    /// Limits the spare segments, which the log keeps for speed only, and removes the surplus.
+    /// Returns whether any were removed. Blocks.
     ///
     /// # Errors
     /// A file cannot be removed.
-    pub fn allow_many_spares(&self, allowed: bool) -> Result<bool, WalError> {
-        self.spares.allow_many_spares(allowed)
+    pub fn limit_spares(&self, limit: SpareLimit) -> Result<bool, WalError> {
+        self.spares.set_limit(limit)
     }
 
     /// Whether entries from this index on can be read without the disk.
@@ -481,16 +565,17 @@ impl Handle {
     /// log.
     pub fn read(&self, from: Index, to: Index, max_bytes: u64) -> Result<Vec<Bytes>, WalError> {
         let mut found: Vec<Bytes> = Vec::new();
-        let mut sum = 0_u64;
+        let mut total_bytes = 0_u64;
         let mut first_generation = None;
         let mut at = from;
-        while found.is_empty() || (sum < max_bytes && at < to) {
-            let left = max_bytes.saturating_sub(sum);
-            let planned = self.view.plan_read(at, to, left);
-            if planned.is_err() && !found.is_empty() {
-                break;
-            }
-            let (plan, generation) = planned?;
+        while found.is_empty() || (total_bytes < max_bytes && at < to) {
+            let remaining_bytes = max_bytes.saturating_sub(total_bytes);
+            let (plan, generation) = match self.view.plan_read(at, to, remaining_bytes) {
+                Ok(planned) => planned,
+                // The caller gets this error when it asks for the next entry.
+                Err(_) if !found.is_empty() => break,
+                Err(error) => return Err(error),
+            };
             // The log was truncated between the two reads: entries read before and after do not
             // belong together.
             if *first_generation.get_or_insert(generation) != generation {
@@ -501,8 +586,8 @@ impl Handle {
                 break;
             }
             for payload in payloads {
-                sum = sum.saturating_add(payload.len() as u64);
-                if !found.is_empty() && sum > max_bytes {
+                total_bytes = total_bytes.saturating_add(payload.len() as u64);
+                if !found.is_empty() && total_bytes > max_bytes {
                     return Ok(found);
                 }
                 found.push(payload);
@@ -516,16 +601,11 @@ impl Handle {
         match plan {
             ReadPlan::Empty => Ok(Vec::new()),
             ReadPlan::Cached(payloads) => Ok(payloads),
-            ReadPlan::OnDisk {
-                segment,
-                file,
-                first,
-                offsets,
-            } => {
-                let read = read_stored(&*file, segment, first, &offsets);
+            ReadPlan::OnDisk(stored) => {
+                let read = stored.read();
                 // A purge may have reused the file during the read. Then a failed read does not
                 // mean corruption.
-                let purged = self.bounds().purged.filter(|upto| first <= *upto);
+                let purged = self.bounds().purged.filter(|upto| stored.first <= *upto);
                 match (read, purged) {
                     (Err(_), Some(upto)) => Err(WalError::Purged { upto }),
                     (read, _) => read,
@@ -534,61 +614,59 @@ impl Handle {
         }
     }
 
-    fn submit(&self, work: &Operation, done: Callback) -> Result<(), WalError> {
-        let submitted = self.try_submit(&mut lock(&self.view.inner), work, Completion::new(done));
+    fn submit(&self, operation: &Operation, done: Callback) -> Result<(), WalError> {
+        let submitted = self.try_submit(
+            &mut lock(&self.view.inner),
+            operation,
+            Completion::new(done),
+        );
         // Callbacks run without the lock, because they may use the log.
         match submitted {
             Ok(()) => Ok(()),
-            Err((completion, error)) => {
+            Err(Refusal { completion, error }) => {
                 completion.finish(Err(error.clone()));
                 Err(error)
             }
         }
     }
 
+    /// Queues a request and, if the queue takes it, makes its change visible (W8).
     fn try_submit(
         &self,
         inner: &mut Inner,
-        work: &Operation,
+        operation: &Operation,
         completion: Completion,
-    ) -> Result<(), (Completion, WalError)> {
-        if let Err(error) = Self::validate(inner, work) {
-            return Err((completion, error));
+    ) -> Result<(), Refusal> {
+        if let Err(error) = Self::validate(inner, operation) {
+            return Err(Refusal { completion, error });
         }
-        let mut after = inner.content.clone();
-        after.apply(work);
-        let advances_generation = match work {
-            Operation::TruncateFrom(_) => true,
-            Operation::Purge { .. } => after.last_or_purged() != inner.content.last_or_purged(),
-            Operation::Append { .. } | Operation::Save(..) => false,
-        };
-        let generation = inner
-            .generation
-            .saturating_add(u64::from(advances_generation));
-        let stamp = ViewStamp {
-            generation,
-            last: after.last_or_purged(),
-        };
+        let stamp = inner.stamp_after(operation);
         let request = Request {
-            operation: work.clone(),
+            operation: operation.clone(),
             stamp,
             completion,
         };
         match self.queue.submit(request) {
             Ok(()) => {
-                inner.apply(work);
+                inner.apply(operation);
                 Ok(())
             }
-            Err(SubmitError::Full(request)) => Err((request.completion, WalError::QueueFull)),
-            Err(SubmitError::Closed(request)) => Err((request.completion, WalError::Closed)),
+            Err(SubmitError::Full(request)) => Err(Refusal {
+                completion: request.completion,
+                error: WalError::QueueFull,
+            }),
+            Err(SubmitError::Closed(request)) => Err(Refusal {
+                completion: request.completion,
+                error: WalError::Closed,
+            }),
         }
     }
 
-    fn validate(inner: &Inner, work: &Operation) -> Result<(), WalError> {
+    fn validate(inner: &Inner, operation: &Operation) -> Result<(), WalError> {
         if let Some(first) = &inner.failed {
             return Err(WalError::poisoned(first));
         }
-        let too_large = |bytes: usize, limit: u64| {
+        let check_size = |bytes: usize, limit: u64| {
             let bytes = bytes as u64;
             if bytes > limit {
                 Err(WalError::TooLarge { bytes, limit })
@@ -596,19 +674,21 @@ impl Handle {
                 Ok(())
             }
         };
-        match work {
+        match operation {
             Operation::Append { first, payloads } => {
-                if let Some(expected) = inner.content.next_index().filter(|at| at != first) {
+                if let Some(expected) = inner.content.next_index()
+                    && expected != *first
+                {
                     return Err(WalError::Gap {
                         expected,
                         found: *first,
                     });
                 }
                 let longest = payloads.iter().map(Bytes::len).max().unwrap_or_default();
-                too_large(longest, ENTRY_MAX_BYTES)
+                check_size(longest, ENTRY_MAX_BYTES)
             }
             Operation::Save(_, bytes) | Operation::Purge { note: bytes, .. } => {
-                too_large(bytes.len(), SLOT_MAX_BYTES as u64)
+                check_size(bytes.len(), SLOT_MAX_BYTES as u64)
             }
             Operation::TruncateFrom(_) => Ok(()),
         }

@@ -88,9 +88,14 @@ impl ActiveSegment {
         self.end == HEADER_BYTES
     }
 
-    fn has_space(&self, bytes: usize, tail: u64) -> bool {
+    fn has_durable_batch(&self) -> bool {
+        self.synced_to != HEADER_BYTES
+    }
+
+    /// Whether a batch of `bytes` fits, and leaves room for a marker and the seal.
+    fn has_space(&self, bytes: usize) -> bool {
         let bytes = bytes.next_multiple_of(8) as u64;
-        self.end.saturating_add(bytes).saturating_add(tail) <= self.size
+        self.end.saturating_add(bytes).saturating_add(TAIL_BYTES) <= self.size
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
@@ -104,9 +109,12 @@ impl ActiveSegment {
 #[derive(Default)]
 pub(crate) struct PendingBatch {
     builder: BatchBuilder,
+    /// What the view learns about the positions of entries when they are durable.
     changes: Vec<OffsetChange>,
     completions: Vec<Completion>,
+    /// The stamp of the last request that is not a hint.
     stamp: Option<ViewStamp>,
+    /// Number of entries since the last sync that was reported to the observer.
     entries: usize,
     /// Bytes that were written but not yet reported to the observer, because hints are written
     /// without a sync.
@@ -127,6 +135,7 @@ pub struct Writer {
     /// The last durable index.
     pub(super) synced: Option<Index>,
     pub(super) pending: PendingBatch,
+    /// The first disk failure. After it, nothing is written (W3).
     pub(super) failed: Option<WalError>,
 }
 
@@ -208,6 +217,7 @@ impl Writer {
         self.observer.clone()
     }
 
+    /// Adds the records of a request to the current batch, and applies it to `content`.
     fn stage(&mut self, request: &Request) -> Result<(), WalError> {
         match &request.operation {
             Operation::Append { first, payloads } => {
@@ -236,11 +246,7 @@ impl Writer {
                 self.content.save_slot(*slot, bytes.clone());
             }
             Operation::Purge { upto, note } => {
-                if self
-                    .content
-                    .purged_upto()
-                    .is_some_and(|known| known >= *upto)
-                {
+                if self.content.is_purged(*upto) {
                     return Ok(());
                 }
                 self.push_record(RecordKind::Purge, *upto, note)?;
@@ -268,7 +274,7 @@ impl Writer {
         if !self.fits(payload.len()) {
             self.roll(payload.len())?;
         }
-        if self.pending.builder.is_empty() && self.active.is_empty() {
+        if self.is_at_segment_start() {
             self.repeat_state();
         }
         // A hint becomes durable with the next sync. Every other record requires a sync.
@@ -277,12 +283,21 @@ impl Writer {
         Ok(u32::try_from(self.active.end.saturating_add(begin)).unwrap_or(u32::MAX))
     }
 
+    /// Whether the current batch still fits in the segment with a record for this payload.
     fn fits(&self, payload: usize) -> bool {
-        let is_first = self.pending.builder.is_empty() && self.active.is_empty();
-        let state = if is_first { STATE_BYTES } else { 0 };
-        let bytes = self.pending.builder.len().saturating_add(state);
+        let state_bytes = if self.is_at_segment_start() {
+            STATE_BYTES
+        } else {
+            0
+        };
+        let bytes = self.pending.builder.len().saturating_add(state_bytes);
         self.active
-            .has_space(bytes.saturating_add(record_bytes(payload)), TAIL_BYTES)
+            .has_space(bytes.saturating_add(record_bytes(payload)))
+    }
+
+    /// Whether the next record is the first one of its segment.
+    fn is_at_segment_start(&self) -> bool {
+        self.pending.builder.is_empty() && self.active.is_empty()
     }
 
     /// The first batch of each segment repeats everything that is not an entry, so that older
@@ -300,7 +315,7 @@ impl Writer {
         }
     }
 
-    fn io(&self, operation: &'static str, error: std::io::Error) -> WalError {
+    fn io_error(&self, operation: &'static str, error: std::io::Error) -> WalError {
         WalError::io(
             operation,
             &self.spares.segment_path(self.active.segment_ref.segment),
@@ -329,12 +344,19 @@ impl Writer {
         }
         let written = active.file.write_all_at(bytes, active.end);
         self.pending.builder.clear();
-        written.map_err(|error| self.io("write", error))?;
+        written.map_err(|error| self.io_error("write", error))?;
         self.active.end = self.active.end.saturating_add(length);
         self.active.chain = checksum;
         self.active.ends_with_marker = false;
         self.spares.set_active_free_bytes(self.active.free_bytes());
         Ok(length)
+    }
+
+    /// Ends the current batch with a marker or a seal, and writes it without a sync.
+    fn write_control_record(&mut self, kind: RecordKind) -> Result<(), WalError> {
+        self.pending.builder.push(kind, Index::default(), b"");
+        self.write_batch()?;
+        Ok(())
     }
 
     /// Makes all written bytes durable. Returns whether a sync was necessary.
@@ -345,7 +367,7 @@ impl Writer {
         self.active
             .file
             .sync_data()
-            .map_err(|error| self.io("sync", error))?;
+            .map_err(|error| self.io_error("sync", error))?;
         self.active.synced_to = self.active.end;
         self.synced = self.content.last_or_purged();
         Ok(true)
@@ -359,30 +381,24 @@ impl Writer {
             self.pending.bytes = self.pending.bytes.saturating_add(bytes);
         }
         let written = self.clock.monotonic();
-        if std::mem::take(&mut self.pending.needs_sync) && self.sync_all()? {
-            let sync = self.clock.monotonic().saturating_sub(written);
-            let write = written.saturating_sub(started);
-            let requests = self.pending.completions.len();
-            let entries = self.pending.entries;
-            let bytes = std::mem::take(&mut self.pending.bytes);
-            let upto = self.synced;
+        let needs_sync = std::mem::take(&mut self.pending.needs_sync);
+        if needs_sync && self.sync_all()? {
             self.observer.synced(SyncEvent {
                 started,
-                write,
-                sync,
-                upto,
-                bytes,
-                requests,
-                entries,
+                write: written.saturating_sub(started),
+                sync: self.clock.monotonic().saturating_sub(written),
+                upto: self.synced,
+                bytes: std::mem::take(&mut self.pending.bytes),
+                requests: self.pending.completions.len(),
+                entries: std::mem::take(&mut self.pending.entries),
             });
-            self.pending.entries = 0;
         }
+
         self.view
             .publish_durable(&mut self.pending.changes, self.pending.stamp.take());
-        self.pending
-            .completions
-            .drain(..)
-            .for_each(|completion| completion.finish(Ok(())));
+        for completion in self.pending.completions.drain(..) {
+            completion.finish(Ok(()));
+        }
         Ok(())
     }
 
@@ -394,20 +410,18 @@ impl Writer {
             // This segment is too small for its first entry and stays without entries. It may
             // become the oldest file later, so it must repeat the state.
             self.repeat_state();
-            self.pending
-                .builder
-                .push(RecordKind::Marker, Index::default(), b"");
-            self.write_batch()?;
+            self.write_control_record(RecordKind::Marker)?;
         }
         self.sync_all()?;
         // The files of purged segments may be the only space that is left.
         self.retire_purged_segments()?;
+
         let id = self.active.segment_ref.segment.saturating_add(1);
         let header = SegmentHeader {
             cluster: self.options.cluster,
             node: self.options.node,
             segment: id,
-            first_index: self.content.range.map(|(first, _)| first),
+            first_index: self.content.first(),
             next_index: self.content.next_index(),
             salt: self.options.salt(id),
             size: self.options.segment_size_bytes.max(file_bytes(payload)),
@@ -415,11 +429,9 @@ impl Writer {
         };
         let spare = self.spares.take(header.size, &*self.observer)?;
         let (file, crc) = self.spares.install(&spare, &header)?;
-        self.pending
-            .builder
-            .push(RecordKind::Seal, Index::default(), b"");
-        self.write_batch()?;
+        self.write_control_record(RecordKind::Seal)?;
         self.sync_all()?;
+
         self.active = ActiveSegment::new(file.clone(), &header, crc);
         self.spares.set_active_free_bytes(self.active.free_bytes());
         self.view.push_segment(Segment::new(id, file, header.size));
@@ -429,31 +441,27 @@ impl Writer {
     }
 
     fn write_marker(&mut self) -> Result<(), WalError> {
-        let has_space = self.active.has_space(0, TAIL_BYTES);
-        let blank = self.active.is_empty() || self.active.synced_to == HEADER_BYTES;
-        if blank || self.active.ends_with_marker || !has_space {
+        let has_space = self.active.has_space(0);
+        let is_blank = self.active.is_empty() || !self.active.has_durable_batch();
+        if is_blank || self.active.ends_with_marker || !has_space {
             return Ok(());
         }
-        self.pending
-            .builder
-            .push(RecordKind::Marker, Index::default(), b"");
-        self.write_batch()?;
+        self.write_control_record(RecordKind::Marker)?;
         self.active.ends_with_marker = true;
         Ok(())
     }
 
     /// Removes the segments whose entries are all before the durable purge frontier (W9).
     fn retire_purged_segments(&mut self) -> Result<(), WalError> {
-        let Some(upto) = self
-            .content
-            .purged_upto()
-            .filter(|_| self.active.retire_due)
-        else {
+        if !self.active.retire_due {
+            return Ok(());
+        }
+        let Some(upto) = self.content.purged_upto() else {
             return Ok(());
         };
         // Until the first batch of the current segment is durable, the state is only in the older
         // segments.
-        if self.active.synced_to == HEADER_BYTES {
+        if !self.active.has_durable_batch() {
             return Ok(());
         }
         while let Some(segment) = self.view.pop_purged(upto) {
@@ -472,9 +480,8 @@ impl Writer {
         self.failed = Some(error.clone());
         self.view.poison(error);
         self.observer.failed(error);
-        self.pending
-            .completions
-            .drain(..)
-            .for_each(|completion| completion.finish(Err(error.clone())));
+        for completion in self.pending.completions.drain(..) {
+            completion.finish(Err(error.clone()));
+        }
     }
 }

@@ -335,7 +335,10 @@ fn a_long_entry_that_meets_a_blank_file_leaves_a_log_that_opens_after_any_crash(
             .purge(next, Bytes::from_static(b"note"), ignore())
             .ok()?;
         rig.process();
-        rig.handle.purge_frontier().filter(|_| !disk.has_crashed())
+        if disk.has_crashed() {
+            return None;
+        }
+        rig.handle.purge_frontier()
     };
     let mut crashes = 0;
     for call in 0..1000 {

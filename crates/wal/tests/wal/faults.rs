@@ -9,7 +9,9 @@ use bitacora_os::disk::SystemDisk;
 use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_types::Index;
 use bitacora_wal::thread::{Limits, spawn};
-use bitacora_wal::{Driver as _, NoopObserver, Queue, Request, Slot, SubmitError, WalError};
+use bitacora_wal::{
+    Driver as _, NoopObserver, Queue, Request, Slot, SpareLimit, SubmitError, WalError,
+};
 use bytes::Bytes;
 
 use crate::support;
@@ -141,10 +143,10 @@ fn what_a_failed_sync_has_lost_is_written_again_before_a_restart_counts_it() {
 }
 
 /// Fills and purges a log. Returns how many files the log keeps for reuse.
-fn spares_after_a_purge(has_space: bool) -> (MemDisk, TestLog, usize) {
+fn spares_after_a_purge(limit: SpareLimit) -> (MemDisk, TestLog, usize) {
     let disk = MemDisk::new();
     let mut rig = TestLog::open(&disk, &options(8192)).unwrap();
-    rig.handle.allow_many_spares(has_space).unwrap();
+    rig.handle.limit_spares(limit).unwrap();
     for index in 0..100 {
         let entry = vec![Bytes::from(vec![3; 500])];
         rig.handle
@@ -169,15 +171,16 @@ fn spares(disk: &MemDisk) -> usize {
 
 #[test]
 fn purged_files_are_kept_as_spares_unless_the_disk_is_low_on_space() {
-    let (disk, rig, kept) = spares_after_a_purge(true);
+    let (disk, rig, kept) = spares_after_a_purge(SpareLimit::Many);
     assert_eq!(kept, 8, "more are not");
-    assert!(rig.handle.allow_many_spares(false).unwrap());
+    assert!(rig.handle.limit_spares(SpareLimit::Few).unwrap());
     assert_eq!(spares(&disk), 2);
     assert!(
-        !rig.handle.allow_many_spares(false).unwrap(),
+        !rig.handle.limit_spares(SpareLimit::Few).unwrap(),
         "there is nothing more to give"
     );
-    assert_eq!(spares_after_a_purge(false).2, 2);
+    let (.., kept) = spares_after_a_purge(SpareLimit::Few);
+    assert_eq!(kept, 2);
 }
 
 #[test]
