@@ -90,9 +90,10 @@ impl Simulation {
         let (Ok(state), Some(snapshot)) = (storage.load(), storage.snapshot()) else {
             return;
         };
-        if let Some((path, ..)) = snapshot
+        if let Some(path) = snapshot
             .verify_tables()
-            .find(|it| os.disk.metadata(it.0).is_err())
+            .map(|table| table.path)
+            .find(|path| os.disk.metadata(path).is_err())
         {
             self.report_violation(format!(
                 "the manifest of {at} names a removed file: {path:?}"

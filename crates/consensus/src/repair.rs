@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_peer::{Message, PeerError, Refusal, RefusalReason, Rpc, envelope};
-use bitacora_storage::{RecordsRequest, RecordsResponse, Repair};
+use bitacora_storage::{RecordsRequest, RecordsResponse, Repair, ScrubbedFile};
 use bitacora_tasks::OnError;
 use bitacora_types::Index;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ async fn scrub(raft: &Raft) {
                 .context()
                 .tasks
                 .spawn_blocking("storage-scrub", move || storage.scrub(next));
-            let Ok(Some((number, bytes))) = scrubbed.await else {
+            let Ok(Some(ScrubbedFile { number, bytes })) = scrubbed.await else {
                 break;
             };
             next = number + 1;

@@ -24,6 +24,7 @@ use bitacora_os::lock;
 
 use bitacora_telemetry::Metrics;
 use bitacora_types::NodeName;
+use bitacora_wal::SpareLimit;
 
 use crate::followers::{DiskSpace, SpaceLevel};
 
@@ -193,9 +194,9 @@ impl SpaceTracker {
         let free = volume.free;
         let beyond = free.saturating_sub(enough);
         let released = if beyond < self.segment_size_bytes {
-            wal.allow_many_spares(false)
+            wal.limit_spares(SpareLimit::Few)
         } else if beyond >= self.segment_size_bytes.saturating_mul(SEGMENTS_FOR_SPARES) {
-            wal.allow_many_spares(true)
+            wal.limit_spares(SpareLimit::Many)
         } else {
             // Left as it is, so that files are not created and deleted in turn.
             return Ok(free);

@@ -18,6 +18,7 @@ use bitacora_state::{StateHash, StateView};
 use bitacora_storage::Storage;
 use bitacora_telemetry::TraceContext;
 use bitacora_types::{Index, Position, RaftId, Term};
+use bitacora_wal::LogEnd;
 use bytes::Bytes;
 use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
@@ -241,7 +242,7 @@ impl Raft {
     /// followers can commit them. A leader with slow followers would do the same, because a
     /// follower with a slow disk still responds to heartbeats.
     pub fn disk_backlog(&self) -> DiskBacklog {
-        let (last, synced) = self.wal().last_and_synced();
+        let LogEnd { last, synced } = self.wal().last_and_synced();
         let synced = synced.min(self.committed().map(|at| at.index));
         let count = |index: Option<Index>| index.map_or(0, |index| index.next().get());
         match count(last).saturating_sub(count(synced)) {
@@ -472,7 +473,7 @@ impl Raft {
             .appended
             .backlog_after(self.wal().synced_index())
             .since?;
-        let (last, synced) = self.wal().last_and_synced();
+        let LogEnd { last, synced } = self.wal().last_and_synced();
         (last > synced).then(|| self.now().saturating_sub(since))
     }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bitacora_os::Os;
+use bitacora_storage::TableReport;
 use bitacora_types::Index;
 
 use super::files;
@@ -61,7 +62,12 @@ pub fn verify_newest_snapshot(
     let mut tables = 0;
     let mut table_bytes = 0;
     let mut damaged = Vec::new();
-    for (path, bytes, is_intact) in snapshot.verify_tables() {
+    for TableReport {
+        path,
+        bytes,
+        is_intact,
+    } in snapshot.verify_tables()
+    {
         tables = tables + 1;
         table_bytes = table_bytes + bytes;
         damaged.extend((!is_intact).then(|| name(path)));

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bitacora_os::{LockGuard, lock};
 use bitacora_peer::Refusal;
-use bitacora_storage::{IncomingSnapshot, Storage};
+use bitacora_storage::{IncomingSnapshot, OwnTables, Storage};
 use bitacora_types::Index;
 use tokio::sync::watch;
 
@@ -97,7 +97,7 @@ impl SnapshotReceiver {
     /// not fit, the result has the offset that does. Blocks.
     /// After an error the received chunks are removed: an incomplete snapshot must not use the
     /// space of a full disk, and after a failed sync it is not known which bytes are on the disk.
-    /// See [`IncomingSnapshot::new`] for `keeps_tables`.
+    /// See [`OwnTables`] for `keeps_tables`.
     pub(crate) fn receive_chunk(
         &self,
         chunk: &SnapshotChunk,
@@ -146,10 +146,15 @@ impl ReceiverState {
             other if is_first => {
                 // First, because the next snapshot needs the space.
                 abandon(other);
+                let own_tables = if keeps_tables {
+                    OwnTables::Keep
+                } else {
+                    OwnTables::Replace
+                };
                 Box::new(IncomingSnapshot::new(
                     self.storage.clone(),
                     id.total,
-                    keeps_tables,
+                    own_tables,
                 ))
             }
             other => {
