@@ -61,11 +61,12 @@ impl Block {
     }
 
     fn at(&self, offset: usize) -> (&[u8], &[u8]) {
-        // `decode` has checked each record.
-        self.bytes
+        let record = self
+            .bytes
             .get(offset..)
-            .and_then(|mut rest| take_record(&mut rest))
-            .unwrap_or_default()
+            .and_then(|mut rest| take_record(&mut rest));
+        debug_assert!(record.is_some(), "`decode` has found a record at {offset}");
+        record.unwrap_or_default()
     }
 
     /// The key and the value of the record at this position.

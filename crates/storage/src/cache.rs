@@ -128,10 +128,14 @@ impl Cache {
     }
 
     pub(crate) fn value(&self, id: u64) -> Option<LargeValue> {
-        if let Item::Value(value) = self.items.get(&Key::Value { id })? {
-            Some(value)
-        } else {
-            None
+        let item = self.items.get(&Key::Value { id })?;
+        debug_assert!(
+            matches!(item, Item::Value(_)),
+            "the key of a value has a value"
+        );
+        match item {
+            Item::Value(value) => Some(value),
+            Item::Index(_) => None,
         }
     }
 

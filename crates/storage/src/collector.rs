@@ -199,6 +199,7 @@ impl Rewrite {
 impl Storage {
     /// Does the next rewrite that [`Collector::search_if_due`] has found.
     pub(crate) fn collect(&self, writer: &mut Collector, durable: &Snapshot) -> io::Result<()> {
+        debug_assert!(writer.has_rewrite(), "a search has found a rewrite");
         let Some(rewrite) = writer.rewrites.pop() else {
             return Ok(());
         };
@@ -223,6 +224,13 @@ impl Storage {
         durable: &Snapshot,
         rewrite: &Rewrite,
     ) -> io::Result<()> {
+        debug_assert!(!rewrite.tables.is_empty(), "a rewrite has a table");
+        debug_assert!(
+            rewrite
+                .tables
+                .is_sorted_by(|table, next| table.meta.end <= next.meta.start),
+            "the tables of a rewrite are in order"
+        );
         let (Some(first), Some(last)) = (rewrite.tables.first(), rewrite.tables.last()) else {
             return Ok(());
         };

@@ -365,6 +365,7 @@ impl Directory {
         handle.start_writeback(0..expected.bytes);
         for offset in (0..expected.bytes).step_by(BUFFER_BYTES) {
             let length = handle.read_at(&mut buffer, offset)?;
+            debug_assert!(length <= buffer.len(), "a read stays within its buffer");
             crc = crc32c::crc32c_append(crc, buffer.get(..length).unwrap_or_default());
         }
         if crc == expected.crc {

@@ -162,7 +162,8 @@ impl Storage {
                 .unflushed(id)
                 .filter(|value| value.is_intact())
                 .ok_or_else(|| io::Error::other(Corruption { key: None }))?;
-            writer.store(value.entry.value())?;
+            let stored_id = writer.store(value.entry.value())?;
+            debug_assert_eq!(stored_id, id, "a value keeps its id in a table");
         }
         writer.into_tables()
     }

@@ -131,6 +131,14 @@ impl Storage {
         old: &[Arc<Table>],
         first: Index,
     ) -> io::Result<()> {
+        debug_assert!(
+            first <= self.cutoff(),
+            "history is removed only before the cutoff"
+        );
+        debug_assert!(
+            old.is_sorted_by(|table, next| table.meta.end == next.meta.start),
+            "the durable history has no gaps"
+        );
         let (Some(oldest), Some(newest)) = (old.first(), old.last()) else {
             return Ok(());
         };

@@ -81,7 +81,10 @@ impl ValueSink for Import<'_> {
 
 impl HistorySink for Import<'_> {
     fn start_history(&mut self, start: HistoryStart) {
-        debug_assert!(self.history.is_empty() && self.items.is_empty());
+        debug_assert!(
+            self.history.is_empty() && self.items.is_empty(),
+            "the start of the history comes before its items"
+        );
         self.start = start;
     }
 

@@ -33,7 +33,9 @@ const fn index_prefix(index: KeyIndex) -> u8 {
 }
 
 fn content_type_len(value: &Value) -> [u8; 1] {
-    [u8::try_from(value.content_type().len()).unwrap_or(u8::MAX)]
+    let length = u8::try_from(value.content_type().len());
+    debug_assert!(length.is_ok(), "a content type has at most 255 bytes");
+    [length.unwrap_or(u8::MAX)]
 }
 
 pub(crate) fn add_value(table: &mut TableWriter, id: u64, value: &Value) -> io::Result<()> {
@@ -257,6 +259,7 @@ impl Table {
         &self,
         from: Sequence,
     ) -> impl Iterator<Item = Result<HistoryItem, ReadError>> {
+        debug_assert_eq!(self.file.kind, FileKind::History, "only history has items");
         let mut records = self.numbered(from);
         (from..self.meta.end).map(move |sequence| {
             let item = match records.next().transpose()? {
@@ -274,6 +277,7 @@ impl Table {
         from: Sequence,
         first_key: &[u8],
     ) -> impl Iterator<Item = Result<(Key, Vec<Sequence>), ReadError>> + use<'_> {
+        debug_assert_eq!(self.file.kind, FileKind::History, "only history has keys");
         let prefix = [index_prefix(index)];
         self.scan([&prefix, first_key].concat().into())
             .take_while(move |record| match record {
@@ -291,6 +295,11 @@ impl Table {
 
     /// The ids of the large values that its changes have replaced.
     pub(crate) fn replaced(&self) -> Result<RoaringTreemap, ReadError> {
+        debug_assert_eq!(
+            self.file.kind,
+            FileKind::History,
+            "only history replaces values"
+        );
         let record = self.scan(Bytes::from_static(REPLACED)).next().transpose()?;
         let ids = record.and_then(|(_, ids)| RoaringTreemap::deserialize_from(&*ids).ok());
         ids.ok_or_else(|| self.invalid_record())

@@ -169,6 +169,10 @@ impl Repair {
     fn insert(&mut self, number: u64, record: Bytes) -> bool {
         let is_new = self.is_valid(&record) && self.missing.remove(number);
         if is_new {
+            debug_assert!(
+                !self.readable.contains(number),
+                "a record is either readable or fetched"
+            );
             self.fetched.insert(number, record);
         }
         is_new
@@ -251,6 +255,10 @@ impl Storage {
             .clone();
         let wrong_ids = lock(&table.damage).clone()?;
         let needed = self.needed_records(&table);
+        debug_assert!(
+            needed.required.is_subset(&needed.wanted),
+            "a repair asks for each required record"
+        );
         let mut repair = Repair {
             table: table.clone(),
             readable: RoaringTreemap::new(),
@@ -371,6 +379,10 @@ impl Storage {
 
     /// `None` if the new table would leave a gap in the history.
     fn write_repaired_history(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
+        debug_assert!(
+            repair.start.sequence == repair.table.meta.start || repair.start.index <= repair.cutoff,
+            "a repair gives up only history before the cutoff"
+        );
         let tables = &self.version().tables;
         let is_oldest = tables
             .history

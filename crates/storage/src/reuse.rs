@@ -37,8 +37,9 @@ impl Storage {
         };
         target.dir.write_manifest(&manifest.to_bytes())?;
         for table in snapshot.tables.iter() {
-            let name = table.file.path.file_name().unwrap_or_default();
-            let new_path = target.dir.path.join(name);
+            let name = table.file.path.file_name();
+            debug_assert!(name.is_some(), "the path of a table ends with its name");
+            let new_path = target.dir.path.join(name.unwrap_or_default());
             match os.disk.rename(&table.file.path, &new_path) {
                 // `open_reusable` notices a missing table.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -29,6 +29,8 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     pub(crate) fn new(file: Arc<File>, meta: CheckpointMeta) -> Arc<Self> {
+        debug_assert_eq!(file.kind, FileKind::Checkpoint, "the file is a checkpoint");
+        debug_assert_eq!(file.number, meta.file.number, "`meta` describes this file");
         Arc::new(Self {
             file,
             meta,
@@ -104,6 +106,11 @@ pub(crate) enum Skipped {
 
 impl Snapshot {
     pub(crate) fn new(dir: &Arc<Directory>, checkpoint: Arc<Checkpoint>, tables: TableSet) -> Self {
+        debug_assert_eq!(
+            tables.end,
+            checkpoint.meta.frontier(),
+            "the tables of a snapshot end at its checkpoint"
+        );
         let meta = |table: &Arc<Table>| TableMeta {
             is_damaged: table.is_damaged(),
             ..table.meta

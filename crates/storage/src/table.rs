@@ -81,6 +81,12 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(dir: &Arc<Directory>, file: Arc<File>, meta: &TableMeta) -> Arc<Self> {
+        debug_assert_ne!(file.kind, FileKind::Checkpoint, "the file is a table");
+        debug_assert_eq!(file.number, meta.file.number, "`meta` describes this file");
+        debug_assert!(
+            meta.index_offset < meta.file.bytes,
+            "the index is inside of the file"
+        );
         let damage = Mutex::new(meta.is_damaged.then(RoaringTreemap::new));
         Arc::new(Self {
             dir: dir.clone(),
@@ -185,6 +191,11 @@ impl Table {
     /// Estimates the disk space of the values that are not in `needed`. Reads only the index, and
     /// assumes that the values of a block have equal lengths.
     pub(crate) fn garbage_bytes(&self, needed: &RoaringTreemap) -> io::Result<u64> {
+        debug_assert_eq!(
+            self.file.kind,
+            FileKind::Values,
+            "only values become garbage"
+        );
         let index = self.index()?;
         let mut start = self.meta.start;
         let mut garbage = 0;
@@ -202,7 +213,8 @@ impl Table {
     }
 }
 
-/// Writes a table from records in ascending order.
+/// Writes a table from records in ascending order. The order is not asserted, because a rewrite
+/// copies the records of a file that may be wrong.
 pub(crate) struct TableWriter {
     dir: Arc<Directory>,
     out: FileWriter,

@@ -37,9 +37,9 @@ impl Snapshot {
     /// The checksum of the manifest. It tells the streams of one checkpoint apart, because each
     /// node has other tables.
     pub fn fingerprint(&self) -> u32 {
-        self.manifest
-            .last_chunk()
-            .map_or(0, |crc| u32::from_le_bytes(*crc))
+        let crc = self.manifest.last_chunk();
+        debug_assert!(crc.is_some(), "a manifest ends with its checksum");
+        crc.map_or(0, |crc| u32::from_le_bytes(*crc))
     }
 
     /// At most `max_bytes` of the stream; empty only at its end. Unreadable parts of a table are
@@ -337,13 +337,18 @@ impl IncomingSnapshot {
 
     /// Writes the bytes that belong to the current file. Returns the snapshot after the last file.
     fn append_to_file(&mut self, bytes: &[u8]) -> io::Result<Option<Snapshot>> {
-        let Some(&Part { kind, meta, .. }) = self.parts.front() else {
+        let Some(&Part { offset, kind, meta }) = self.parts.front() else {
             return Err(invalid("the snapshot is complete"));
         };
         let mut out = match self.open.take() {
             Some(out) => out,
             None => self.storage.dir.create(kind, meta.file.bytes)?,
         };
+        debug_assert_eq!(
+            self.position,
+            offset + out.meta.bytes,
+            "the file has the bytes of the stream up to the position"
+        );
         let remaining = usize::try_from(meta.file.bytes - out.meta.bytes).unwrap_or(usize::MAX);
         out.append(bytes.get(..remaining).unwrap_or(bytes))?;
         if bytes.len() < remaining {
@@ -382,6 +387,8 @@ impl IncomingSnapshot {
 
     /// Builds the snapshot when the file of its checkpoint has arrived.
     fn finish(&mut self, file: Arc<File>, file_meta: FileMeta) -> Snapshot {
+        debug_assert!(self.checkpoint.is_some(), "the manifest arrives first");
+        debug_assert!(self.parts.is_empty(), "the checkpoint arrives last");
         let meta = CheckpointMeta {
             file: file_meta,
             ..self.checkpoint.clone().unwrap_or_default()

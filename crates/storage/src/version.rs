@@ -95,6 +95,11 @@ impl TableSet {
 
     /// Replaces the tables of one kind that are within `span`.
     pub(crate) fn replace(&mut self, kind: FileKind, span: &Range<u64>, new: Option<&Arc<Table>>) {
+        debug_assert_ne!(kind, FileKind::Checkpoint, "only tables are replaced");
+        debug_assert!(
+            new.is_none_or(|table| table.file.kind == kind),
+            "a table is replaced by one of its kind"
+        );
         let tables = if kind == FileKind::History {
             &mut self.history
         } else {

@@ -264,8 +264,9 @@ impl BatchBuilder {
     pub(crate) fn push(&mut self, kind: RecordKind, index: Index, payload: &[u8]) -> usize {
         let start = self.bytes.len();
         let fields = start.saturating_add(4);
-        // Callers have limited the payload to the segment size, which fits in 32 bits.
-        let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+        let length = u32::try_from(payload.len());
+        debug_assert!(length.is_ok(), "callers limit the size of a payload");
+        let length = length.unwrap_or(u32::MAX);
         self.bytes.extend_from_slice(&[0; 4]);
         self.bytes.extend_from_slice(&length.to_le_bytes());
         self.bytes.extend_from_slice(&index.get().to_le_bytes());
@@ -286,6 +287,7 @@ impl BatchBuilder {
         offset: u64,
         link: BatchLink,
     ) -> (&mut Vec<u8>, u32) {
+        debug_assert!(offset.is_multiple_of(ALIGNMENT), "a batch is aligned");
         let body_bytes = self.bytes.len().saturating_sub(BATCH_HEADER_BYTES);
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
         let body_crc = crc32c::crc32c(self.bytes.get(BATCH_HEADER_BYTES..).unwrap_or_default());

@@ -69,14 +69,26 @@ impl LogState {
         self.purged_upto().is_some_and(|upto| index <= upto)
     }
 
+    /// Whether W1 holds. Recovery takes the range from the header of a segment, so a forged file
+    /// can break W1 from the start. Changes are therefore only asserted to preserve it.
+    fn is_ordered(&self) -> bool {
+        self.range
+            .is_none_or(|range| range.first <= range.last && !self.is_purged(range.first))
+    }
+
     /// Adds the entry at `index`. The caller has checked [`LogState::next_index`].
     pub(crate) fn append(&mut self, index: Index) {
+        debug_assert!(
+            self.next_index().is_none_or(|next| next == index),
+            "W2: entry {index} follows the last one"
+        );
         let first = self.first().unwrap_or(index);
         self.range = Some(EntryRange { first, last: index });
     }
 
     /// Removes the entries from `from` on.
     pub(crate) fn truncate_from(&mut self, from: Index) {
+        let was_ordered = self.is_ordered();
         self.range = match (self.range, from.previous()) {
             (Some(EntryRange { first, last }), Some(before)) if before >= first => {
                 Some(EntryRange {
@@ -86,6 +98,10 @@ impl LogState {
             }
             _ => None,
         };
+        debug_assert!(
+            self.is_ordered() || !was_ordered,
+            "W1: a truncation keeps purged < first <= last"
+        );
     }
 
     /// Removes the entries up to `upto`. The frontier never goes back.
@@ -93,6 +109,7 @@ impl LogState {
         if self.is_purged(upto) {
             return;
         }
+        let was_ordered = self.is_ordered();
         self.purged = Some(PurgeFrontier { upto, note });
         self.range = match self.range {
             Some(EntryRange { first, last }) if last > upto => Some(EntryRange {
@@ -101,6 +118,10 @@ impl LogState {
             }),
             _ => None,
         };
+        debug_assert!(
+            self.is_ordered() || !was_ordered,
+            "W1: a purge keeps purged < first <= last"
+        );
     }
 
     /// Saves bytes in a slot.

@@ -309,6 +309,7 @@ fn tail(loaded: &LoadedSegment, scan: &SegmentScan, torn_offsets: &[u64]) -> Vec
         None => to_usize(scan.written),
     };
     let end = end.min(loaded.bytes.len());
+    debug_assert!(start <= end, "the tail follows the durable part");
     let mut tail = loaded.bytes.get(start..end).unwrap_or_default().to_vec();
     for offset in cleared_headers {
         let from_header = tail.iter_mut().skip(offset.saturating_sub(start));

@@ -161,6 +161,8 @@ impl CommitHintBuffer {
 
     /// Takes a hint back that the queue refused.
     pub(crate) fn put_back(&mut self, hint: Request) {
+        debug_assert!(hint.is_commit_hint(), "only hints are delayed");
+        debug_assert!(self.waiting.is_none(), "no newer hint is overwritten");
         self.is_queued.store(false, Ordering::Relaxed);
         self.waiting = Some(hint);
     }

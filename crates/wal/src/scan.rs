@@ -391,6 +391,17 @@ impl LogScanner {
                 scan.batches = scan.batches.saturating_add(1);
             }
         }
+        debug_assert!(
+            [
+                HEADER_BYTES,
+                scan.durable_offset,
+                scan.end,
+                scan.written,
+                loaded.header.size
+            ]
+            .is_sorted(),
+            "the valid part is inside of the file: {scan:?}"
+        );
         Ok(scan)
     }
 
@@ -503,6 +514,7 @@ impl LogScanner {
     /// Checks that the files have the vote, and each entry that the snapshot does not cover.
     fn check_complete(&mut self) -> Result<(), WalError> {
         if let Some(index) = self.positions.first_missing(self.content.range) {
+            debug_assert!(self.oldest.is_some(), "a log with entries has a segment");
             // Without other damage, the files have no gaps: the entry was before the oldest one.
             self.damage.get_or_insert(WalError::Corrupt {
                 segment: self.oldest.unwrap_or_default().saturating_sub(1),

@@ -448,6 +448,10 @@ impl Segment {
             self.offsets.clear();
             self.first = index;
         }
+        debug_assert!(
+            self.offsets.last().is_none_or(|last| *last <= offset),
+            "W6: later entries are later in the file"
+        );
         self.offsets.push(offset);
     }
 }
@@ -471,12 +475,19 @@ pub(crate) struct OffsetIndex {
 
 impl OffsetIndex {
     pub(crate) fn push_segment(&mut self, segment: Segment) {
+        debug_assert!(
+            self.segments
+                .back()
+                .is_none_or(|newest| newest.id <= segment.id),
+            "segments are added from the oldest to the newest"
+        );
         self.segments.push_back(segment);
     }
 
     pub(crate) fn apply(&mut self, change: OffsetChange) {
         match change {
             OffsetChange::Entry(index, offset) => {
+                debug_assert!(!self.segments.is_empty(), "an entry is in a segment");
                 if let Some(newest) = self.segments.back_mut() {
                     newest.push(index, offset);
                 }

@@ -172,7 +172,11 @@ impl ThreadQueue {
 
     /// The writer took this many requests from the queue.
     fn release(&self, requests: usize) {
-        self.waiting.fetch_sub(requests, Ordering::Relaxed);
+        let waiting = self.waiting.fetch_sub(requests, Ordering::Relaxed);
+        debug_assert!(
+            waiting >= requests,
+            "a request is counted before it is sent"
+        );
     }
 
     fn close(&self) {

@@ -141,6 +141,10 @@ impl Inner {
             }
             Operation::Save(..) => {}
         }
+        debug_assert!(
+            !self.cache.is_empty() || self.cached_bytes == 0,
+            "an empty cache has no bytes"
+        );
     }
 
     /// Plans a read from `from` on and before `to`, within the cache or within one segment.
@@ -194,6 +198,7 @@ impl Inner {
             return Err(corrupt(0, 0, from, Corruption::MissingEntry));
         };
         let offsets = segment.offsets_from(from);
+        debug_assert!(!offsets.is_empty(), "the segment has the entry {from}");
         let start = u64::from(offsets.first().copied().unwrap_or_default());
         let offsets = offsets
             .iter()
@@ -287,6 +292,10 @@ impl View {
         {
             inner.synced = stamp.last;
         }
+        debug_assert!(
+            inner.synced <= inner.content.last_or_purged(),
+            "W7: an entry that was removed does not count as durable"
+        );
         inner.evict(self.cache_bytes);
     }
 
@@ -345,6 +354,7 @@ fn corrupt(segment: u64, offset: u64, index: Index, corruption: Corruption) -> W
 impl StoredEntries {
     /// Reads the entries and verifies each. Blocks.
     fn read(&self) -> Result<Vec<Bytes>, WalError> {
+        debug_assert!(!self.offsets.is_empty(), "a planned read has an entry");
         let (Some(&start), Some(&last)) = (self.offsets.first(), self.offsets.last()) else {
             return Ok(Vec::new());
         };
@@ -649,6 +659,10 @@ impl Handle {
         match self.queue.submit(request) {
             Ok(()) => {
                 inner.apply(operation);
+                debug_assert_eq!(
+                    stamp.generation, inner.generation,
+                    "the stamp has the generation after its request"
+                );
                 Ok(())
             }
             Err(SubmitError::Full(request)) => Err(Refusal {

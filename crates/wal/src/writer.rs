@@ -20,7 +20,7 @@ use super::log_state::LogState;
 use super::request::{Completion, Operation, Request, Slot, ViewStamp};
 use super::scan::SegmentScan;
 use super::segment::{OffsetChange, Segment, SparePool};
-use super::view::{SLOT_MAX_BYTES, View};
+use super::view::{ENTRY_MAX_BYTES, SLOT_MAX_BYTES, View};
 use super::{Observer, Options, SyncEvent};
 
 /// A batch is written when it has this many bytes, even if more requests are waiting.
@@ -153,6 +153,11 @@ impl Writer {
                     // Also for a request that changes nothing, because `Ok` covers all requests
                     // before it.
                     if !request.is_commit_hint() {
+                        debug_assert_eq!(
+                            request.stamp.last,
+                            self.content.last_or_purged(),
+                            "W8: the writer gets the requests in the order of the view"
+                        );
                         self.pending.stamp = Some(request.stamp);
                         self.pending.needs_sync = true;
                     }
@@ -268,11 +273,19 @@ impl Writer {
         index: Index,
         payload: &[u8],
     ) -> Result<u32, WalError> {
+        debug_assert!(
+            payload.len() as u64 <= ENTRY_MAX_BYTES,
+            "the view refuses larger payloads"
+        );
         if self.pending.builder.len() >= BATCH_MAX_BYTES || !self.fits(payload.len()) {
             self.flush()?;
         }
         if !self.fits(payload.len()) {
             self.roll(payload.len())?;
+            debug_assert!(
+                self.fits(payload.len()),
+                "W5: a new segment has room for its first record"
+            );
         }
         if self.is_at_segment_start() {
             self.repeat_state();
@@ -325,6 +338,8 @@ impl Writer {
 
     /// Writes the current batch after the previous one. Returns its length.
     fn write_batch(&mut self) -> Result<u64, WalError> {
+        debug_assert!(self.failed.is_none(), "W3: no write after a failure");
+        debug_assert!(!self.pending.builder.is_empty(), "a batch has a record");
         let active = &mut self.active;
         let synced_offset = u32::try_from(active.synced_to).unwrap_or(u32::MAX);
         let link = BatchLink {
@@ -361,6 +376,7 @@ impl Writer {
 
     /// Makes all written bytes durable. Returns whether a sync was necessary.
     fn sync_all(&mut self) -> Result<bool, WalError> {
+        debug_assert!(self.failed.is_none(), "W3: no sync after a failure");
         if self.active.synced_to == self.active.end {
             return Ok(false);
         }
@@ -394,6 +410,11 @@ impl Writer {
             });
         }
 
+        let has_only_hints = self.pending.stamp.is_none() && self.pending.changes.is_empty();
+        debug_assert!(
+            has_only_hints || self.active.synced_to == self.active.end,
+            "W4, W7: only hints are completed without a sync"
+        );
         self.view
             .publish_durable(&mut self.pending.changes, self.pending.stamp.take());
         for completion in self.pending.completions.drain(..) {
@@ -406,6 +427,10 @@ impl Writer {
     /// segment are durable, then the header of the next one, then its name, then the seal of this
     /// segment. Only then is a batch written to the next segment.
     fn roll(&mut self, payload: usize) -> Result<(), WalError> {
+        debug_assert!(
+            self.pending.builder.is_empty() && self.pending.changes.is_empty(),
+            "a batch is written and published in the segment for which it was built"
+        );
         if self.active.is_empty() {
             // This segment is too small for its first entry and stays without entries. It may
             // become the oldest file later, so it must repeat the state.
@@ -441,6 +466,10 @@ impl Writer {
     }
 
     fn write_marker(&mut self) -> Result<(), WalError> {
+        debug_assert!(
+            self.pending.builder.is_empty(),
+            "a marker is a batch of its own"
+        );
         let has_space = self.active.has_space(0);
         let is_blank = self.active.is_empty() || !self.active.has_durable_batch();
         if is_blank || self.active.ends_with_marker || !has_space {
@@ -465,6 +494,10 @@ impl Writer {
             return Ok(());
         }
         while let Some(segment) = self.view.pop_purged(upto) {
+            debug_assert!(
+                !self.pending.needs_sync,
+                "W9: the purge frontier is durable before a segment is removed"
+            );
             self.spares.recycle_or_remove(&segment)?;
             self.observer.retired(segment.id);
         }
