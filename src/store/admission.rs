@@ -20,13 +20,14 @@ use super::{Store, StoreError, WriteOptions};
 /// refused. Half of what the log's queue holds.
 const DISK_BACKLOG_MAX: u64 = 8192;
 const DISKS_BEHIND: &str = "its disk, or those of a majority, cannot keep up";
-/// The reserve of a disk has room for smaller writes.
+/// Writes of at least this size are slowed down when a disk is almost full. The reserve of a disk
+/// has room for smaller ones.
 const PACED_MIN_BYTES: u64 = 4 << 10;
 /// Maximum time for which an abandoned write counts.
 const ABANDONED_MAX: Duration = Duration::from_mins(1);
 
-/// The permit of writes that are being proposed. If it is dropped, it lasts until the log is
-/// applied.
+/// The permit of a write that is being proposed. If this is dropped without [`Self::finish`], the
+/// entry may still be in the log, so a task keeps the permit until the log is applied.
 pub(super) struct InFlight<'a> {
     store: &'a Store,
     permit: Option<WorkPermit>,
@@ -35,7 +36,7 @@ pub(super) struct InFlight<'a> {
 }
 
 impl InFlight<'_> {
-    /// The writes were applied, or never reached the log.
+    /// Releases the permit, because the write was applied or never reached the log.
     pub(super) fn finish(mut self) {
         self.permit = None;
     }
@@ -65,7 +66,7 @@ impl Drop for InFlight<'_> {
 }
 
 impl Store {
-    /// An estimate of the values that a write returns, from this node's state.
+    /// An estimate of the size of the values that a write returns, from this node's state.
     pub fn expected_result_bytes(&self, principal: Option<&Principal>, command: &Command) -> usize {
         if !may_return_values(command) {
             return 0;
@@ -79,40 +80,38 @@ impl Store {
     pub(super) async fn admit(
         &self,
         command: &Command,
-        WriteOptions {
-            budget,
-            principal,
-            deadline,
-            ..
-        }: &WriteOptions,
+        options: &WriteOptions,
     ) -> Result<InFlight<'_>, StoreError> {
+        let budget = &options.budget;
+        let principal = options.principal.as_ref();
         let now = Instant::now();
-        let deadline = now + deadline.saturating_duration_since(now) / 2;
-        let estimate = |state: &StateView| write_cost(state, principal.as_ref(), command);
-        let mut cost = self.inner.consensus.raft.with_state(estimate);
-        let (permit, bytes) = loop {
+        let deadline = now + options.deadline.saturating_duration_since(now) / 2;
+
+        let estimate_cost = |state: &StateView| write_cost(state, principal, command);
+        let mut cost = self.with_state(estimate_cost);
+        let (permit, written_bytes) = loop {
             let permit = budget.acquire_work(cost, deadline).await?;
-            // The writes before it may have filled its ranges.
-            let (current, bytes) =
-                self.with_state(|state| (estimate(state), state.written_bytes(command)));
-            if current <= cost.saturating_mul(2) {
-                break (permit, bytes);
+            // While this write has waited, others may have added keys to its ranges. If that has
+            // more than doubled its cost, it queues again.
+            let (current_cost, written_bytes) =
+                self.with_state(|state| (estimate_cost(state), state.written_bytes(command)));
+            if current_cost <= cost.saturating_mul(2) {
+                break (permit, written_bytes);
             }
-            cost = current;
+            cost = current_cost;
         };
-        let check_capacity = || self.check_capacity(principal.as_ref(), command);
-        if bytes >= PACED_MIN_BYTES {
-            let paced = self
-                .inner
-                .consensus
-                .disks
-                .pace_write(bytes, || check_capacity().is_err());
+
+        let check_capacity = || self.check_capacity(principal, command);
+        if written_bytes >= PACED_MIN_BYTES {
+            let disks = &self.inner.consensus.disks;
+            let paced = disks.pace_write(written_bytes, || check_capacity().is_err());
             let paced = Box::pin(timeout_at(deadline, paced)).await;
             paced.map_err(|_| StoreError::Overloaded {
                 what: "its disk, or those of a majority, are almost full",
             })?;
         }
-        // The results of the writes before it may have taken the tenant's memory.
+
+        // The results of earlier writes may have taken the tenant's memory, so check it again.
         if may_return_values(command) {
             drop(budget.acquire(1)?);
         }
@@ -126,7 +125,7 @@ impl Store {
         Ok(InFlight {
             store: self,
             permit: Some(permit),
-            written_bytes: bytes,
+            written_bytes,
         })
     }
 
@@ -144,6 +143,7 @@ impl Store {
     /// Waits until all that was proposed so far is applied.
     async fn wait_until_log_applied(&self, deadline: Instant) {
         // A barrier passes through the same queue as proposals, so these are in the log after it.
+        // Errors are ignored, because the caller releases its permit in any case.
         let _ = self.inner.consensus.raft.confirm_leadership().await;
         let _ = self
             .wait_until_applied(self.status().last.unwrap_or_default(), deadline)

@@ -14,8 +14,9 @@ use super::{ErrorCode, Store, StoreError};
 
 /// The deadline of each read for a stream.
 pub const STREAM_READ_TIMEOUT: Duration = Duration::from_mins(1);
-/// A batch ends after this many bytes of keys and values, and this many for each key.
+/// A batch ends after this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
+/// What an item counts in a batch, besides its key and its value.
 const ITEM_BYTES: usize = 64;
 
 impl Store {
@@ -40,21 +41,25 @@ impl Store {
 
     /// Runs a read outside of the runtime's thread. `read` should take its view itself: while it
     /// waits, a view would keep old versions of keys in memory.
+    ///
+    /// # Errors
+    /// [`StoreError::Exhausted`] if the tenant's earlier reads have not ended by the deadline, and
+    /// those of [`Self::run_with_permit`].
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         budget: &Budget,
         deadline: Instant,
         read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.run_with_permit(
-            &Arc::new(budget.acquire_scan(deadline).await?),
-            deadline,
-            read,
-        )
-        .await
+        let permit = Arc::new(budget.acquire_scan(deadline).await?);
+        self.run_with_permit(&permit, deadline, read).await
     }
 
     /// Like [`Self::run_blocking`], with a permit from [`Budget::acquire_scan`].
+    ///
+    /// # Errors
+    /// [`StoreError::ReadTimeout`] at the deadline, although `read` continues.
+    /// [`StoreError::Internal`] if its task fails, for example by a panic.
     pub async fn run_with_permit<T: Send + 'static>(
         &self,
         permit: &Arc<WorkPermit>,
@@ -73,16 +78,21 @@ impl Store {
             .tasks
             .with_panics_isolated()
             .spawn_blocking("long-read", task);
-        let reason = || "there is much to scan, or the disk is slow".to_owned();
-        let result = timeout_at(deadline, running)
-            .await
-            .map_err(|_| StoreError::ReadTimeout { reason: reason() })?;
-        result.map_err(|failure| StoreError::Internal {
-            reason: failure.to_string(),
-        })
+        match timeout_at(deadline, running).await {
+            Ok(Ok(output)) => Ok(output),
+            Ok(Err(failure)) => Err(StoreError::Internal {
+                reason: failure.to_string(),
+            }),
+            Err(_elapsed) => Err(StoreError::ReadTimeout {
+                reason: "there is much to scan, or the disk is slow".to_owned(),
+            }),
+        }
     }
 
     /// Runs a short read here, and again on another thread if it needs the disk.
+    ///
+    /// # Errors
+    /// Those of `read`, and those of [`Self::run_blocking`].
     pub async fn run_cached_first<T: Send + 'static>(
         &self,
         budget: &Budget,
@@ -98,20 +108,26 @@ impl Store {
         }
     }
 
-    /// The values of entries from the index or the history. Fails if one is on disk, unless this
-    /// store may block.
+    /// Loads the values of entries from the index or the history.
+    ///
+    /// # Errors
+    /// [`ReadError::NotCached`] if a value is on disk and this store may not block.
+    /// [`ReadError::Damaged`] or [`ReadError::Removed`] if its table is damaged or gone.
     pub fn try_load<T: Load>(&self, item: &T) -> Result<T::Loaded, ReadError> {
         if !self.may_block {
             return self.with_state(|state| item.load(state.values()));
         }
-        item.load(
-            &self
-                .with_state(|state| state.values().clone())
-                .with_blocking(true),
-        )
+        // The state must not stay locked while the disk is read.
+        let values = self.with_state(|state| state.values().clone());
+        item.load(&values.with_blocking(true))
     }
 
     /// Loads values, and charges them while they come from disk.
+    ///
+    /// # Errors
+    /// [`StoreError::Exhausted`] if the tenant has no memory for the values,
+    /// [`StoreError::Damaged`] if one is damaged, [`StoreError::Overloaded`] if one was pruned
+    /// meanwhile, and those of [`Self::run_blocking`].
     pub async fn load<T>(
         &self,
         budget: &Budget,
@@ -126,10 +142,8 @@ impl Store {
             loaded => return Ok(loaded?),
         }
         let _permit = budget.acquire(item.content_bytes())?;
-        Ok(
-            Box::pin(self.run_blocking(budget, deadline, move |store| store.try_load(&item)))
-                .await??,
-        )
+        let read = move |store: &Self| store.try_load(&item);
+        Ok(Box::pin(self.run_blocking(budget, deadline, read)).await??)
     }
 
     /// Whether a value is in a table that is known to be damaged, and cannot be read.
@@ -164,7 +178,7 @@ impl Store {
             let deadline = Instant::now() + STREAM_READ_TIMEOUT;
             async move {
                 store
-                    .run_cached_first(&budget, deadline, move |it| it.try_load(&batch))
+                    .run_cached_first(&budget, deadline, move |store| store.try_load(&batch))
                     .await
             }
         })
@@ -179,6 +193,7 @@ pub fn into_batches<T: Load>(items: Vec<T>) -> impl Iterator<Item = Vec<T>> {
             bytes += ITEM_BYTES + item.content_bytes();
             bytes < BATCH_BYTES
         });
-        Some(batch.collect_vec()).filter(|batch| !batch.is_empty())
+        let batch = batch.collect_vec();
+        (!batch.is_empty()).then_some(batch)
     })
 }

@@ -44,96 +44,128 @@ pub enum TokenLookup {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Credentials {
     tokens: BTreeMap<TokenId, NewToken>,
-    /// The names whose token file cannot be used, and why. A missing Secret of one application must
-    /// not stop the node.
-    unusable: BTreeMap<PrincipalName, (Rights, String)>,
+    /// The names whose token file cannot be used. A missing Secret of one application must not stop
+    /// the node.
+    unusable: BTreeMap<PrincipalName, Unusable>,
     /// Why the file cannot be reloaded. The other fields are then out of date.
     reload_error: Option<String>,
 }
 
+/// A declaration whose token file cannot be used.
+#[derive(Debug, Clone, PartialEq)]
+struct Unusable {
+    rights: Rights,
+    reason: String,
+}
+
 impl Credentials {
+    /// Reads a credentials file and the token files that it names.
+    ///
     /// # Errors
     /// The credentials file itself cannot be read, or is not valid.
     pub fn load(disk: &dyn Disk, path: &Path) -> Result<Self, String> {
         let failed = |why: String| format!("cannot use credentials_file {}: {why}", path.display());
         let text = read_text(disk, path).map_err(|error| failed(error.to_string()))?;
-        let mut words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+        let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         if words.any(|word| TokenText::parse(word).is_ok()) {
             return Err(failed(
                 "it contains a token; name its file in token_file instead".into(),
             ));
         }
+
         let mut loaded = Self::default();
         let dir = path.parent().unwrap_or(path);
         let mut by_id = BTreeMap::<TokenId, Vec<NewToken>>::new();
         for declaration in credentials::parse(&text).map_err(failed)? {
             match resolve(disk, dir, declaration.clone()) {
                 Ok(token) => by_id.entry(token.id).or_default().push(token),
-                Err(why) => {
-                    _ = loaded
-                        .unusable
-                        .insert(declaration.name, (declaration.rights, why))
-                }
+                Err(reason) => loaded.add_unusable(declaration.name, declaration.rights, reason),
             }
         }
+
         for (id, tokens) in by_id {
-            let why = "another name has the same token; generate one for each name";
-            let refuse = |it: NewToken| (it.name, (it.rights, why.to_owned()));
-            match <[NewToken; 1]>::try_from(tokens) {
-                Ok([token]) => _ = loaded.tokens.insert(id, token),
-                Err(shared) => loaded.unusable.extend(shared.into_iter().map(refuse)),
+            let is_shared = tokens.len() > 1;
+            for token in tokens {
+                if is_shared {
+                    let reason = "another name has the same token; generate one for each name";
+                    loaded.add_unusable(token.name, token.rights, reason.to_owned());
+                } else {
+                    loaded.tokens.insert(id, token);
+                }
             }
         }
         Ok(loaded)
     }
 
-    /// The declarations that would change the state. A name whose token file is unusable keeps its
-    /// declared token, which can only lose rights.
+    fn add_unusable(&mut self, name: PrincipalName, rights: Rights, reason: String) {
+        self.unusable.insert(name, Unusable { rights, reason });
+    }
+
+    /// The declarations that would change the state.
     fn pending(&self, state: &StateView) -> Vec<NewToken> {
-        use DeclarationStatus::{Applied, Pending};
-        let is_refused =
-            |it: &&NewToken| !matches!(state.declaration_status(it), Applied | Pending);
-        let refused = self
+        let mut pending: Vec<_> = self
             .tokens
             .values()
-            .filter(is_refused)
-            .map(|it| (&it.name, &it.rights));
-        let unusable = self
-            .unusable
-            .iter()
-            .map(|(name, (rights, _))| (name, rights));
-        let limits: BTreeMap<_, _> = refused.chain(unusable).collect();
-        let reduced = state.tokens().filter_map(|(id, token)| {
-            let limit = limits.get(&token.name)?;
-            let name = token.name.clone();
-            let rights = token.rights.limited_to(limit);
-            let reduced = NewToken {
-                id,
-                name,
-                hash: token.hash,
-                rights,
-                expiry: token.expiry,
-            };
-            token.expires_unix_ms().is_none().then_some(reduced)
-        });
-        let all = self.tokens.values().cloned().chain(reduced);
-        let mut pending: Vec<_> = all
-            .filter(|it| state.declaration_status(it) == Pending)
+            .cloned()
+            .chain(self.reduced_tokens(state))
+            .filter(|token| state.declaration_status(token) == DeclarationStatus::Pending)
             .collect();
-        // `*` comes last. Otherwise a new name would have the new rights of `*` until its own entry.
-        pending.sort_by_key(|it| it.name.as_str() == "cert:*");
+        // `*` comes last. Otherwise a new name would have the new rights of `*` until its own entry
+        // is applied.
+        pending.sort_by_key(|token| token.name.as_str() == "cert:*");
         pending
     }
 
+    /// The tokens of the names whose declaration is unusable or refused. Such a name keeps the
+    /// token that was declared before, but loses the rights that the file no longer gives it.
+    fn reduced_tokens(&self, state: &StateView) -> Vec<NewToken> {
+        let mut limits = BTreeMap::new();
+        for token in self.tokens.values() {
+            let status = state.declaration_status(token);
+            if !matches!(
+                status,
+                DeclarationStatus::Applied | DeclarationStatus::Pending
+            ) {
+                limits.insert(&token.name, &token.rights);
+            }
+        }
+        for (name, unusable) in &self.unusable {
+            limits.insert(name, &unusable.rights);
+        }
+
+        let mut reduced = Vec::new();
+        for (id, token) in state.tokens() {
+            if let Some(limit) = limits.get(&token.name)
+                && token.expires_unix_ms().is_none()
+            {
+                reduced.push(NewToken {
+                    id,
+                    name: token.name.clone(),
+                    hash: token.hash,
+                    rights: token.rights.limited_to(limit),
+                    expiry: token.expiry,
+                });
+            }
+        }
+        reduced
+    }
+
+    /// Whether the file has a declaration for this name, usable or not.
+    fn has_name(&self, name: &PrincipalName) -> bool {
+        self.unusable.contains_key(name) || self.tokens.values().any(|token| token.name == *name)
+    }
+
+    /// What is wrong with the files themselves.
     fn file_errors(&self) -> impl Iterator<Item = String> {
         let describe = |error| format!("{error}. The node cannot restart until this is corrected");
         let unusable = self
             .unusable
             .iter()
-            .map(|(name, (_, why))| format!("{name}: {why}"));
+            .map(|(name, unusable)| format!("{name}: {}", unusable.reason));
         self.reload_error.iter().map(describe).chain(unusable)
     }
 
+    /// Where the file and the state disagree, with advice for each name.
     fn differences(&self, state: &StateView) -> Vec<String> {
         let declared = self.tokens.values().filter_map(|token| {
             let why = match state.declaration_status(token) {
@@ -150,11 +182,9 @@ impl Credentials {
             Some(format!("{}: {why}", token.name))
         });
         let undeclared = state.tokens().filter(|(id, token)| {
-            token.expires_unix_ms().is_none()
-                && !token.name.is_certificate()
-                && !self.tokens.contains_key(id)
-                && !self.unusable.contains_key(&token.name)
-                && !self.tokens.values().any(|it| it.name == token.name)
+            let is_declared_token =
+                token.expires_unix_ms().is_none() && !token.name.is_certificate();
+            is_declared_token && !self.tokens.contains_key(id) && !self.has_name(&token.name)
         });
         let undeclared = undeclared.map(|(_, token)| &token.name).map(|name| {
             format!("{name}: not in the file, but valid until `bitacora token revoke {name}`")
@@ -165,12 +195,14 @@ impl Credentials {
 
 fn read_text(disk: &dyn Disk, path: &Path) -> io::Result<String> {
     let file = disk.open(path, OpenMode::Read)?;
-    match io::read_to_string(FileReader::new(&*file).take(FILE_MAX_BYTES as u64 + 1))? {
-        text if text.len() > FILE_MAX_BYTES => Err(io::Error::other("it is larger than 1 MiB")),
-        text => Ok(text),
+    let text = io::read_to_string(FileReader::new(&*file).take(FILE_MAX_BYTES as u64 + 1))?;
+    if text.len() > FILE_MAX_BYTES {
+        return Err(io::Error::other("it is larger than 1 MiB"));
     }
+    Ok(text)
 }
 
+/// Turns a declaration into a token. Reads its token file, whose path is relative to `dir`.
 fn resolve(disk: &dyn Disk, dir: &Path, declaration: Declaration) -> Result<NewToken, String> {
     let Declaration {
         name,
@@ -182,19 +214,20 @@ fn resolve(disk: &dyn Disk, dir: &Path, declaration: Declaration) -> Result<NewT
     };
     let file = path.display();
     let text = read_text(disk, &path).map_err(|error| format!("cannot read {file}: {error}"))?;
-    // An issued token leaves no tombstone, so a declaration could revive it.
-    let text = TokenText::parse(text.trim())
-        .ok()
-        .filter(|it| TokenId::new(it.id()).is_declared());
-    let text = text.ok_or(format!(
-        "expected the output of `bitacora token generate` in {file}"
-    ))?;
-    let id = TokenId::new(text.id());
-    let hash = text.hash();
+    // Only a generated token is accepted. An issued one leaves no tombstone when it is revoked, so
+    // a declaration could revive it.
+    let token = match TokenText::parse(text.trim()) {
+        Ok(token) if TokenId::new(token.id()).is_declared() => token,
+        _ => {
+            return Err(format!(
+                "expected the output of `bitacora token generate` in {file}"
+            ));
+        }
+    };
     Ok(NewToken {
-        id,
+        id: TokenId::new(token.id()),
         name,
-        hash,
+        hash: token.hash(),
         rights,
         expiry: TokenExpiry::NEVER,
     })
@@ -207,13 +240,18 @@ impl Store {
 
     /// Like [`Self::token`], and also tells whether the token is about to exist.
     pub fn find_token(&self, id: TokenId) -> TokenLookup {
-        self.with_state(|state| match state.token(id) {
-            Some(token) => TokenLookup::Found(token.clone()),
-            None => (self.credentials().tokens.get(&id))
-                .filter(|it| state.declaration_status(it) == DeclarationStatus::Pending)
-                .map_or(TokenLookup::Absent, |it| {
-                    TokenLookup::Pending(it.rights.clone())
-                }),
+        self.with_state(|state| {
+            if let Some(token) = state.token(id) {
+                return TokenLookup::Found(token.clone());
+            }
+            match self.credentials().tokens.get(&id) {
+                Some(declared)
+                    if state.declaration_status(declared) == DeclarationStatus::Pending =>
+                {
+                    TokenLookup::Pending(declared.rights.clone())
+                }
+                _ => TokenLookup::Absent,
+            }
         })
     }
 
@@ -225,12 +263,15 @@ impl Store {
             let mut missing = ids.take_while(|id| state.token(*id).is_none());
             let pending = missing
                 .find_map(|id| credentials.tokens.get(&id))
-                .map(|it| &it.rights);
+                .map(|declared| &declared.rights);
             match (pending, state.certificate_token(name)) {
                 // The file grants nothing: until it is applied, the rights of `*` are the limit.
-                (Some(next), Some(now)) => TokenLookup::Pending(now.rights.limited_to(next)),
-                (Some(next), None) => TokenLookup::Pending(next.clone()),
-                (None, now) => now.map_or(TokenLookup::Absent, TokenLookup::Found),
+                (Some(rights), Some(applied)) => {
+                    TokenLookup::Pending(applied.rights.limited_to(rights))
+                }
+                (Some(rights), None) => TokenLookup::Pending(rights.clone()),
+                (None, Some(applied)) => TokenLookup::Found(applied),
+                (None, None) => TokenLookup::Absent,
             }
         })
     }
@@ -254,12 +295,12 @@ impl Store {
         let reconcile = async move {
             let mut logged = Vec::new();
             while stop.sleep(RELOAD_INTERVAL).await {
-                // A file that is still being written may be valid, too.
+                // A half-written file may be valid, so act only when two reads agree.
                 if !store.reload_credentials(path.clone()).await {
                     continue;
                 }
                 let errors = store.reconcile_credentials().await;
-                for error in errors.iter().filter(|it| !logged.contains(*it)) {
+                for error in errors.iter().filter(|error| !logged.contains(*error)) {
                     tracing::error!(event = "bad_credentials", "{error}");
                 }
                 logged = errors;
@@ -269,34 +310,36 @@ impl Store {
         tasks.spawn("credentials", OnError::StopNode, reconcile);
     }
 
-    /// Returns whether the files are the same as at the last call.
+    /// Reads the files again. Returns whether they are the same as at the last call.
     async fn reload_credentials(&self, path: Arc<Path>) -> bool {
         let disk = self.inner.os.disk.clone();
         let before = self.credentials();
-        let store = |loaded: Result<Credentials, String>| {
-            let failed = |error| Credentials {
+        let publish = |loaded: Result<Credentials, String>| {
+            let keep_previous = |error| Credentials {
                 reload_error: Some(error),
                 ..(*before).clone()
             };
-            *lock(&self.inner.credentials) = Arc::new(loaded.unwrap_or_else(failed));
+            *lock(&self.inner.credentials) = Arc::new(loaded.unwrap_or_else(keep_previous));
         };
+
         let load = move || Credentials::load(&*disk, &path);
         let mut reading = pin!(self.inner.tasks.spawn_blocking("credentials-read", load));
         let mut read = timeout(READ_TIMEOUT, reading.as_mut()).await;
         if read.is_err() {
-            // Each further attempt would block another thread.
+            // Keep waiting for this read, because each new attempt would block another thread.
             let error = "reading credentials_file or a token_file hangs";
             tracing::error!(event = "bad_credentials", "{error}");
-            store(Err(error.to_owned()));
+            publish(Err(error.to_owned()));
             read = Ok(reading.await);
         }
         if let Ok(Ok(loaded)) = read {
-            store(loaded);
+            publish(loaded);
         }
         self.credentials() == before
     }
 
-    /// Returns the errors to log. A follower logs no differences, because its state may be behind.
+    /// On the leader, proposes the pending declarations. Returns the errors to log. A follower logs
+    /// no differences, because its state may be behind.
     async fn reconcile_credentials(&self) -> Vec<String> {
         let credentials = self.credentials();
         if self.status().role != Role::Leader || credentials.reload_error.is_some() {
@@ -326,12 +369,10 @@ impl Store {
                 old_expiry,
                 new: Box::new(new),
             };
-            if self
+            let (_, outcome) = self
                 .change_token(change, None, Annotation::default(), deadline())
-                .await?
-                .1
-                == TokenOutcome::Applied
-            {
+                .await?;
+            if outcome == TokenOutcome::Applied {
                 tracing::info!(
                     event = "declared",
                     token = name.as_str(),

@@ -25,6 +25,13 @@ pub const fn is_definitive_status(status: u16) -> bool {
     matches!(status, 200..300 | 404 | 409 | 412 | 422)
 }
 
+/// What the API says about an error code.
+struct ErrorCodeRow {
+    status: u16,
+    word: &'static str,
+    title: &'static str,
+}
+
 /// Defines the error codes of the API: HTTP status, word and title. `docs/reference/api.md` lists
 /// them. A refusal before the log needs a status that is not definitive ([`is_definitive_status`]),
 /// such as 503.
@@ -38,18 +45,20 @@ macro_rules! error_codes {
             /// All codes.
             pub const ALL: &[Self] = &[$(Self::$code,)+];
 
-            const fn row(self) -> (u16, &'static str, &'static str) {
-                match self { $(Self::$code => ($status, $word, $title),)+ }
+            const fn row(self) -> ErrorCodeRow {
+                match self {
+                    $(Self::$code => ErrorCodeRow { status: $status, word: $word, title: $title },)+
+                }
             }
 
             /// The HTTP status.
             pub const fn status(self) -> u16 {
-                self.row().0
+                self.row().status
             }
 
             /// The word in the API.
             pub const fn as_str(self) -> &'static str {
-                self.row().1
+                self.row().word
             }
 
             /// The code with this word.
@@ -59,7 +68,7 @@ macro_rules! error_codes {
 
             /// The title. It is the same for all errors with this code.
             pub const fn title(self) -> &'static str {
-                self.row().2
+                self.row().title
             }
         }
     };
@@ -320,7 +329,9 @@ impl fmt::Display for DiskShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, (node, disk)) in self.0.iter().enumerate() {
             let comma = if position == 0 { "" } else { ", " };
-            let [free, reserve, missing] = [disk.free, disk.reserve, disk.bytes_to_free()].map(mib);
+            let free = mib(disk.free);
+            let reserve = mib(disk.reserve);
+            let missing = mib(disk.bytes_to_free());
             write!(
                 f,
                 "{comma}{node} has {free} MiB free and needs {missing} MiB more ({reserve} MiB are \
@@ -347,10 +358,10 @@ fn list(before: &str, names: &[NodeName], after: &str) -> String {
 }
 
 fn describe_last_change(index: Option<&Index>) -> String {
-    index.map_or_else(
-        || "the key does not exist".to_owned(),
-        |i| format!("the key was last changed at index {i}"),
-    )
+    match index {
+        Some(index) => format!("the key was last changed at index {index}"),
+        None => "the key does not exist".to_owned(),
+    }
 }
 
 impl From<ProposeError> for StoreError {
@@ -394,73 +405,106 @@ impl From<ReadError> for StoreError {
     }
 }
 
+/// What an error means for the client.
+struct Classification {
+    code: ErrorCode,
+    outcome: WriteOutcome,
+    retry_after: Option<Duration>,
+}
+
+impl Classification {
+    /// An error without a suggested time for a retry.
+    const fn new(code: ErrorCode, outcome: WriteOutcome) -> Self {
+        Self {
+            code,
+            outcome,
+            retry_after: None,
+        }
+    }
+}
+
+/// Nothing was written, and no time for a retry is suggested.
+const fn not_applied(code: ErrorCode) -> Classification {
+    Classification::new(code, WriteOutcome::NotApplied)
+}
+
+/// Nothing was written, and the client should try again after this time.
+const fn retry_after_ms(code: ErrorCode, delay_ms: u64) -> Classification {
+    Classification {
+        retry_after: Some(Duration::from_millis(delay_ms)),
+        ..not_applied(code)
+    }
+}
+
 impl StoreError {
-    /// The code, the outcome of the write, and after how many milliseconds to try again.
-    const fn classify(&self) -> (ErrorCode, WriteOutcome, Option<u64>) {
-        use WriteOutcome::{Applied, NotApplied, Unknown};
+    const fn classify(&self) -> Classification {
         match self {
-            Self::NoLeader => (ErrorCode::NoLeader, NotApplied, Some(1000)),
-            Self::NoQuorum => (ErrorCode::NoQuorum, NotApplied, Some(1000)),
-            Self::NotLeader => (ErrorCode::NotLeader, NotApplied, Some(1000)),
-            Self::ShuttingDown => (ErrorCode::ShuttingDown, NotApplied, Some(1000)),
+            Self::NoLeader => retry_after_ms(ErrorCode::NoLeader, 1000),
+            Self::NoQuorum => retry_after_ms(ErrorCode::NoQuorum, 1000),
+            Self::NotLeader => retry_after_ms(ErrorCode::NotLeader, 1000),
+            Self::ShuttingDown => retry_after_ms(ErrorCode::ShuttingDown, 1000),
             Self::Overloaded { .. } | Self::Exhausted(_) => {
-                (ErrorCode::Overloaded, NotApplied, Some(100))
+                retry_after_ms(ErrorCode::Overloaded, 100)
             }
-            Self::StateFull { .. } => (ErrorCode::StateFull, NotApplied, Some(5000)),
-            Self::DiskFull { .. } => (ErrorCode::DiskFull, NotApplied, Some(5000)),
-            Self::NotUpgraded { .. } => (ErrorCode::NotUpgraded, NotApplied, Some(5000)),
+            Self::StateFull { .. } => retry_after_ms(ErrorCode::StateFull, 5000),
+            Self::DiskFull { .. } => retry_after_ms(ErrorCode::DiskFull, 5000),
+            Self::NotUpgraded { .. } => retry_after_ms(ErrorCode::NotUpgraded, 5000),
             Self::TxnFailed(TxnError::NoSuchLease(_)) | Self::NoSuchLease(_) => {
-                (ErrorCode::LeaseNotFound, NotApplied, None)
+                not_applied(ErrorCode::LeaseNotFound)
             }
             Self::TxnFailed(TxnError::NoSuchKey(_)) | Self::KeyNotFound => {
-                (ErrorCode::KeyNotFound, NotApplied, None)
+                not_applied(ErrorCode::KeyNotFound)
             }
-            Self::TxnFailed(_) => (ErrorCode::TxnFailed, NotApplied, None),
+            Self::TxnFailed(_) => not_applied(ErrorCode::TxnFailed),
             Self::PermissionDenied(Denied::ExpiredOrRevoked) => {
-                (ErrorCode::Unauthenticated, NotApplied, None)
+                not_applied(ErrorCode::Unauthenticated)
             }
             Self::PermissionDenied(_) | Self::RecordPartlyHidden(_) => {
-                (ErrorCode::PermissionDenied, NotApplied, None)
+                not_applied(ErrorCode::PermissionDenied)
             }
-            Self::NoSuchToken(_) => (ErrorCode::TokenNotFound, NotApplied, None),
-            Self::DeclaredToken(_) => (ErrorCode::ChangeRefused, NotApplied, None),
-            Self::WriteIdConflict => (ErrorCode::IdempotencyKeyReused, NotApplied, None),
-            Self::WriteCancelled => (ErrorCode::WriteCancelled, NotApplied, None),
-            Self::Damaged(_) => (ErrorCode::DataDamaged, NotApplied, Some(1000)),
-            Self::Stale { .. } => (ErrorCode::NotReady, NotApplied, None),
+            Self::NoSuchToken(_) => not_applied(ErrorCode::TokenNotFound),
+            Self::DeclaredToken(_) => not_applied(ErrorCode::ChangeRefused),
+            Self::WriteIdConflict => not_applied(ErrorCode::IdempotencyKeyReused),
+            Self::WriteCancelled => not_applied(ErrorCode::WriteCancelled),
+            Self::Damaged(_) => retry_after_ms(ErrorCode::DataDamaged, 1000),
+            Self::Stale { .. } => not_applied(ErrorCode::NotReady),
             Self::Lagging { .. } | Self::Diverged | Self::Disputed => {
-                (ErrorCode::NotReady, NotApplied, Some(1000))
+                retry_after_ms(ErrorCode::NotReady, 1000)
             }
-            Self::BadAcks { .. } => (ErrorCode::BadAcks, NotApplied, None),
-            Self::PreconditionFailed { .. } => (ErrorCode::PreconditionFailed, NotApplied, None),
-            Self::LockHeld { .. } => (ErrorCode::LockHeld, NotApplied, None),
-            Self::RecordNotFound(_) => (ErrorCode::RecordNotFound, NotApplied, None),
-            Self::Undo(..) => (ErrorCode::UndoRefused, NotApplied, None),
+            Self::BadAcks { .. } => not_applied(ErrorCode::BadAcks),
+            Self::PreconditionFailed { .. } => not_applied(ErrorCode::PreconditionFailed),
+            Self::LockHeld { .. } => not_applied(ErrorCode::LockHeld),
+            Self::RecordNotFound(_) => not_applied(ErrorCode::RecordNotFound),
+            Self::Undo(..) => not_applied(ErrorCode::UndoRefused),
             Self::AmbiguousTime { .. } | Self::AmbiguousAge(_) => {
-                (ErrorCode::AmbiguousTime, NotApplied, None)
+                not_applied(ErrorCode::AmbiguousTime)
             }
-            Self::Compacted { .. } | Self::Lost { .. } => (ErrorCode::Compacted, NotApplied, None),
-            Self::ReadTimeout { .. } | Self::Behind { .. } => {
-                (ErrorCode::Timeout, NotApplied, None)
+            Self::Compacted { .. } | Self::Lost { .. } => not_applied(ErrorCode::Compacted),
+            Self::ReadTimeout { .. } | Self::Behind { .. } => not_applied(ErrorCode::Timeout),
+            Self::OutcomeUnknown { .. } => {
+                Classification::new(ErrorCode::Timeout, WriteOutcome::Unknown)
             }
-            Self::OutcomeUnknown { .. } => (ErrorCode::Timeout, Unknown, None),
-            Self::AcksMissing { .. } => (ErrorCode::Timeout, Applied, None),
-            Self::Internal { .. } => (ErrorCode::Internal, Unknown, None),
+            Self::AcksMissing { .. } => {
+                Classification::new(ErrorCode::Timeout, WriteOutcome::Applied)
+            }
+            Self::Internal { .. } => {
+                Classification::new(ErrorCode::Internal, WriteOutcome::Unknown)
+            }
         }
     }
 
     /// The machine-readable reason.
     pub const fn code(&self) -> ErrorCode {
-        self.classify().0
+        self.classify().code
     }
 
     /// The outcome of the write, if the request was one.
     pub const fn outcome(&self) -> WriteOutcome {
-        self.classify().1
+        self.classify().outcome
     }
 
     /// How long the client should wait before it tries again.
     pub fn retry_after(&self) -> Option<Duration> {
-        self.classify().2.map(Duration::from_millis)
+        self.classify().retry_after
     }
 }

@@ -52,7 +52,7 @@ pub(super) struct LeaseDeadlines {
     quorum_contact: Duration,
     /// The clock of the deadlines: how long this node has led a majority.
     leader_time: Duration,
-    /// The newest lease that has got a deadline.
+    /// The newest lease that has got a deadline: the index of its grant, and its id.
     newest: Option<(Index, LeaseId)>,
     by_id: BTreeMap<LeaseId, Deadline>,
     by_deadline: BTreeSet<(Duration, LeaseId)>,
@@ -64,14 +64,38 @@ pub(super) struct LeaseDeadlines {
 struct Deadline {
     at: Duration,
     granted: Index,
+    source: DeadlineSource,
+}
+
+/// What has last set a deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DeadlineSource {
+    /// This leader has seen the lease for the first time, and has given it its full TTL.
+    Grant,
+    /// The previous leader has reported what was left.
+    Handover,
     /// This leader has accepted a keep-alive.
-    is_renewed: bool,
+    KeepAlive,
+}
+
+/// A lease to revoke.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ExpiredLease {
+    id: LeaseId,
+    /// The index of its grant, which tells it from a later lease with the same id.
+    granted: Index,
+}
+
+/// The lease `id`, if it is still the one that the entry `granted` has created.
+fn find_lease(view: &StateView, id: LeaseId, granted: Index) -> Option<Lease> {
+    view.lease(id).filter(|lease| lease.granted == granted)
 }
 
 impl LeaseDeadlines {
-    /// Gives each new lease its TTL: all of them in a new term. The last contact with a majority
-    /// must be later than the requests for the leases in `view`. Otherwise these leases would
-    /// expire early.
+    /// Advances the clock, and gives each new lease its TTL. In a new term, all leases are new.
+    ///
+    /// The last contact with a majority must be later than the requests for the leases in `view`.
+    /// Otherwise these leases would expire early.
     fn advance(
         &mut self,
         view: &StateView,
@@ -84,48 +108,51 @@ impl LeaseDeadlines {
             // What was proposed in an earlier term is decided before a leader serves reads.
             self.expiring.clear();
         }
+        self.term = term;
+
         let step = quorum_contact
             .saturating_sub(self.quorum_contact)
             .min(heartbeat.saturating_add(CLOCK_STEP_MAX));
-        (self.term, self.leader_time) = (term, self.leader_time.saturating_add(step));
+        self.leader_time = self.leader_time.saturating_add(step);
         // After a change of the voters, the response of a majority may be an older one.
         self.quorum_contact = self.quorum_contact.max(quorum_contact);
-        for (id, lease) in view
-            .leases_granted_after(self.newest)
-            .take(NEW_LEASES_PER_POLL_MAX)
-        {
+
+        self.add_new_leases(view);
+        self.forget_revoked_leases(view);
+    }
+
+    fn add_new_leases(&mut self, view: &StateView) {
+        let new_leases = view.leases_granted_after(self.newest);
+        for (id, lease) in new_leases.take(NEW_LEASES_PER_POLL_MAX) {
             self.newest = Some((lease.granted, id));
             let is_known = self
                 .by_id
                 .get(&id)
-                .is_some_and(|it| it.granted == lease.granted);
+                .is_some_and(|deadline| deadline.granted == lease.granted);
             if !is_known && !self.is_expiring(id, lease) {
-                self.set(
-                    id,
-                    lease.granted,
-                    Duration::from_millis(lease.ttl_ms),
-                    false,
-                );
+                let ttl = Duration::from_millis(lease.ttl_ms);
+                self.set(id, lease.granted, ttl, DeadlineSource::Grant);
             }
         }
-        // Leases that clients have revoked are dropped before their deadline.
-        if self.by_id.len()
-            > view
-                .leases_len()
-                .saturating_mul(2)
-                .saturating_add(NEW_LEASES_PER_POLL_MAX)
-        {
-            let exists = |id: &LeaseId, deadline: &Deadline| {
-                view.lease(*id)
-                    .is_some_and(|lease| lease.granted == deadline.granted)
-            };
-            self.by_id.retain(|id, deadline| exists(id, deadline));
-            self.by_deadline = self
-                .by_id
-                .iter()
-                .map(|(id, deadline)| (deadline.at, *id))
-                .collect();
+    }
+
+    /// Drops the deadlines of leases that clients have revoked. This scans all deadlines, so it
+    /// waits until most of them are obsolete.
+    fn forget_revoked_leases(&mut self, view: &StateView) {
+        let deadlines_max = view
+            .leases_len()
+            .saturating_mul(2)
+            .saturating_add(NEW_LEASES_PER_POLL_MAX);
+        if self.by_id.len() <= deadlines_max {
+            return;
         }
+        self.by_id
+            .retain(|id, deadline| find_lease(view, *id, deadline.granted).is_some());
+        self.by_deadline = self
+            .by_id
+            .iter()
+            .map(|(id, deadline)| (deadline.at, *id))
+            .collect();
     }
 
     fn clear(&mut self) {
@@ -135,12 +162,12 @@ impl LeaseDeadlines {
     }
 
     /// Sets the remaining time of a lease.
-    fn set(&mut self, id: LeaseId, granted: Index, remaining: Duration, is_renewed: bool) {
+    fn set(&mut self, id: LeaseId, granted: Index, remaining: Duration, source: DeadlineSource) {
         let at = self.leader_time.saturating_add(remaining);
         let deadline = Deadline {
             at,
             granted,
-            is_renewed,
+            source,
         };
         if let Some(before) = self.by_id.insert(id, deadline) {
             self.by_deadline.remove(&(before.at, id));
@@ -158,6 +185,7 @@ impl LeaseDeadlines {
             .range(from..)
             .map(move |(id, Deadline { at, granted, .. })| {
                 let remaining = at.saturating_sub(self.leader_time).saturating_sub(elapsed);
+                // Rounded up, so that only an expired lease has 0.
                 let remaining_ms = whole_ms(remaining) + u64::from(!remaining.is_zero());
                 RemainingLease {
                     id: *id,
@@ -178,65 +206,62 @@ impl LeaseDeadlines {
     fn inherit(&mut self, view: &StateView, leases: &[RemainingLease], now: Duration) {
         // The clock of the deadlines will still count this time, which the report has counted too.
         let lag = now.saturating_sub(self.quorum_contact);
-        for &RemainingLease {
-            id,
-            granted,
-            remaining_ms,
-        } in leases
-        {
-            let Some(lease) = view.lease(id).filter(|it| it.granted == granted) else {
+        for reported in leases {
+            let id = reported.id;
+            let Some(lease) = find_lease(view, id, reported.granted) else {
                 continue;
             };
             let is_renewed = self
                 .by_id
                 .get(&id)
-                .is_some_and(|deadline| deadline.is_renewed);
-            // A lease that has expired already must not get the lag from each leader.
-            let remaining = Duration::from_millis(remaining_ms);
-            let remaining = if remaining_ms == 0 {
-                remaining
-            } else {
-                remaining.saturating_add(lag)
+                .is_some_and(|deadline| deadline.source == DeadlineSource::KeepAlive);
+            let remaining = match reported.remaining_ms {
+                // A lease that has expired already must not get the lag from each leader.
+                0 => Duration::ZERO,
+                remaining_ms => Duration::from_millis(remaining_ms).saturating_add(lag),
             };
             if !is_renewed && remaining < self.remaining(id, lease) {
-                self.set(id, granted, remaining, false);
+                self.set(id, reported.granted, remaining, DeadlineSource::Handover);
             }
         }
     }
 
-    /// Returns some expired leases, each with the index of the entry that granted it.
-    fn expired(&mut self, view: &StateView) -> Vec<(LeaseId, Index)> {
+    /// Returns the next batch of expired leases. It includes those whose revocation is not
+    /// confirmed yet.
+    fn expired(&mut self, view: &StateView) -> Vec<ExpiredLease> {
         let mut keys = 0_u32;
-        while self.expiring.len() < EXPIRY_BATCH_MAX
-            && keys < EXPIRY_BATCH_KEYS_MAX
-            && let Some((_, id)) = self
-                .by_deadline
-                .first()
-                .filter(|(at, _)| *at <= self.leader_time)
-        {
-            let id = *id;
-            self.by_deadline.pop_first();
+        while self.expiring.len() < EXPIRY_BATCH_MAX && keys < EXPIRY_BATCH_KEYS_MAX {
+            let Some(id) = self.pop_due() else { break };
             let Some(deadline) = self.by_id.remove(&id) else {
                 continue;
             };
             // A client may have revoked it, or its key is gone.
-            let lease = view
-                .lease(id)
-                .filter(|lease| lease.granted == deadline.granted);
-            keys = keys.saturating_add(lease.map_or(0, |lease| lease.key_count));
-            self.expiring.extend(lease.map(|lease| (id, lease.granted)));
+            if let Some(lease) = find_lease(view, id, deadline.granted) {
+                keys = keys.saturating_add(lease.key_count);
+                self.expiring.insert(id, lease.granted);
+            }
         }
         self.expiring
             .iter()
-            .map(|(id, granted)| (*id, *granted))
+            .map(|(&id, &granted)| ExpiredLease { id, granted })
             .collect()
+    }
+
+    /// Removes the earliest deadline from `by_deadline` if it has passed, and returns its lease.
+    fn pop_due(&mut self) -> Option<LeaseId> {
+        let &(at, id) = self.by_deadline.first()?;
+        if at > self.leader_time {
+            return None;
+        }
+        self.by_deadline.pop_first();
+        Some(id)
     }
 
     /// Call this when the revocation of these leases is committed. Until then, they are reported as
     /// expired each time.
-    fn confirm_revoked(&mut self, leases: &[(LeaseId, Index)]) {
+    fn confirm_revoked(&mut self, leases: &[ExpiredLease]) {
         self.expiring
-            .retain(|id, granted| !leases.contains(&(*id, *granted)));
+            .retain(|&id, &mut granted| !leases.contains(&ExpiredLease { id, granted }));
     }
 
     fn is_expiring(&self, id: LeaseId, lease: Lease) -> bool {
@@ -248,10 +273,10 @@ impl LeaseDeadlines {
         if self.is_expiring(id, lease) {
             return Duration::ZERO;
         }
-        let full = Duration::from_millis(lease.ttl_ms);
-        self.by_id.get(&id).map_or(full, |deadline| {
-            deadline.at.saturating_sub(self.leader_time)
-        })
+        match self.by_id.get(&id) {
+            Some(deadline) => deadline.at.saturating_sub(self.leader_time),
+            None => Duration::from_millis(lease.ttl_ms),
+        }
     }
 }
 
@@ -303,12 +328,17 @@ impl Store {
     /// Reports this node's deadlines to its successors, and asks its predecessors for theirs.
     fn spawn_lease_handover_task(&self, tasks: &Tasks) {
         let raft = self.inner.consensus.raft.clone();
-        let own = self.inner.leases.clone();
+        let leases = self.inner.leases.clone();
         let clock = self.inner.os.clock.clone();
         raft.set_lease_source(move |term, from, limit| {
-            let own = Some(lock(&own)).filter(|own| own.term == term);
-            own.map(|own| own.report(from, clock.monotonic()).take(limit).collect())
-                .unwrap_or_default()
+            let deadlines = lock(&leases);
+            if deadlines.term != term {
+                return Vec::new();
+            }
+            deadlines
+                .report(from, clock.monotonic())
+                .take(limit)
+                .collect()
         });
         let store = self.clone();
         let stop = tasks.stop_token();
@@ -321,8 +351,9 @@ impl Store {
                 };
                 queried = Some(term);
                 let inherit = |leases: &[RemainingLease]| {
-                    let current = store.deadlines().filter(|(it, _)| it.term == term);
-                    if let Some((mut deadlines, view)) = current {
+                    if let Some((mut deadlines, view)) = store.deadlines()
+                        && deadlines.term == term
+                    {
                         deadlines.inherit(&view, leases, store.monotonic_now());
                     }
                 };
@@ -338,12 +369,13 @@ impl Store {
 
     async fn revoke_expired_leases(&self, stop: StopToken) {
         loop {
-            let expired = self
-                .deadlines()
-                .map(|(mut deadlines, view)| deadlines.expired(&view));
-            let Some(expired) = expired.filter(|expired| !expired.is_empty()) else {
-                return;
+            let expired = match self.deadlines() {
+                Some((mut deadlines, view)) => deadlines.expired(&view),
+                None => return,
             };
+            if expired.is_empty() {
+                return;
+            }
             // After a stop, an error or too long a time, the proposal may still be in the log. The
             // next poll proposes the same again.
             let done = tokio::select! {
@@ -365,21 +397,15 @@ impl Store {
         }
     }
 
-    async fn revoke(&self, leases: &[(LeaseId, Index)]) -> Result<(), ProposeError> {
-        let revoke = |(lease, granted): &(LeaseId, Index)| {
-            let granted = Some(*granted);
-            TxnOp::Revoke {
-                lease: *lease,
-                granted,
-            }
+    async fn revoke(&self, leases: &[ExpiredLease]) -> Result<(), ProposeError> {
+        let revoke = |lease: &ExpiredLease| TxnOp::Revoke {
+            lease: lease.id,
+            granted: Some(lease.granted),
         };
         let ops: Vec<TxnOp> = leases.iter().map(revoke).collect();
         let proposal = self.build_proposal(None, Annotation::default(), Command::Txn(ops.into()));
-        self.inner
-            .consensus
-            .propose(&proposal, None)
-            .await
-            .map(drop)
+        self.inner.consensus.propose(&proposal, None).await?;
+        Ok(())
     }
 
     /// The deadlines, brought up to date, and the state. `None` if this node leads no majority.
@@ -388,24 +414,26 @@ impl Store {
         let mut deadlines = lock(&self.inner.leases);
         let status = raft.status();
         if status.role != Role::Leader {
-            // Only the leader of the next term asks for them.
+            // Only the leader of the next term asks for the deadlines. Later they are useless.
             if status.term.get() > deadlines.term.get().saturating_add(1) {
                 deadlines.clear();
             }
             return None;
         }
-        // In this order: a majority has responded since the leases in the view were granted.
+
+        // The view is taken before the time of the last contact is read. So a majority has
+        // responded since the leases in the view were granted.
         let view = raft.view();
         let now = self.monotonic_now();
-        let quorum_age = raft.followers().time_since_quorum_contact(status.term, now);
-        let quorum_age = quorum_age.filter(|quorum_age| *quorum_age < self.leader_lease())?;
+        let quorum_age = raft
+            .followers()
+            .time_since_quorum_contact(status.term, now)?;
+        if quorum_age >= self.leader_lease() {
+            return None;
+        }
+        let quorum_contact = now.saturating_sub(quorum_age);
         let heartbeat = self.timing().heartbeat_interval;
-        deadlines.advance(
-            &view,
-            status.term,
-            now.saturating_sub(quorum_age),
-            heartbeat,
-        );
+        deadlines.advance(&view, status.term, quorum_contact, heartbeat);
         Some((deadlines, view))
     }
 
@@ -414,7 +442,8 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::NoSuchLease`] if it has expired or was revoked,
-    /// [`StoreError::PermissionDenied`], [`StoreError::NotLeader`].
+    /// [`StoreError::PermissionDenied`] if the principal may not use it, and
+    /// [`StoreError::NotLeader`] if this node leads no majority.
     pub fn keep_alive(
         &self,
         principal: Option<&Principal>,
@@ -437,25 +466,26 @@ impl Store {
             .filter(|lease| !deadlines.is_expiring(id, *lease));
         let lease = lease.ok_or(StoreError::NoSuchLease(id))?;
         let remaining = ttl_max.min(Duration::from_millis(lease.ttl_ms));
-        deadlines.set(id, lease.granted, remaining, true);
+        deadlines.set(id, lease.granted, remaining, DeadlineSource::KeepAlive);
         Ok(LeaseReport::new(id, lease, remaining))
     }
 
-    /// Some leases from this id on, each with up to `keys` of its keys. Call this on the leader.
+    /// Up to `limit` leases from the id `from` on, each with up to `keys_max` of its keys. Call
+    /// this on the leader.
     ///
     /// # Errors
-    /// [`StoreError::NotLeader`].
+    /// [`StoreError::NotLeader`] if this node leads no majority.
     pub fn leases(
         &self,
         from: Option<LeaseId>,
         limit: usize,
-        keys: usize,
+        keys_max: usize,
     ) -> Result<Vec<LeaseReport>, StoreError> {
         let (deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
         let report = |(id, lease): (LeaseId, Lease)| {
             let report = LeaseReport::new(id, lease, deadlines.remaining(id, lease));
             LeaseReport {
-                keys: view.lease_keys(id).take(keys).cloned().collect(),
+                keys: view.lease_keys(id).take(keys_max).cloned().collect(),
                 ..report
             }
         };
@@ -475,7 +505,7 @@ mod tests {
     const HEARTBEAT: Duration = Duration::from_millis(100);
 
     /// A state with one lease, which lasts 500 ms.
-    fn one_lease() -> (StateView, (LeaseId, Index)) {
+    fn one_lease() -> (StateView, ExpiredLease) {
         let id = LeaseId::new(7).unwrap();
         let term = TERM;
         let index = Index::new(1);
@@ -496,7 +526,7 @@ mod tests {
         state
             .apply(Position { term, index }, Some(proposal))
             .unwrap();
-        (state.view(), (id, index))
+        (state.view(), ExpiredLease { id, granted: index })
     }
 
     /// Polls after a majority has acknowledged messages of these times, in milliseconds. Returns
@@ -505,7 +535,7 @@ mod tests {
         deadlines: &mut LeaseDeadlines,
         view: &StateView,
         times_ms: impl IntoIterator<Item = u64>,
-    ) -> Vec<(LeaseId, Index)> {
+    ) -> Vec<ExpiredLease> {
         for ms in times_ms {
             deadlines.advance(view, TERM, Duration::from_millis(ms), HEARTBEAT);
         }
@@ -520,7 +550,7 @@ mod tests {
         assert_eq!(advance_to(&mut deadlines, &view, [500]), [lease]);
         assert_eq!(advance_to(&mut deadlines, &view, [600]), [lease]);
         assert_eq!(
-            deadlines.remaining(lease.0, view.lease(lease.0).unwrap()),
+            deadlines.remaining(lease.id, view.lease(lease.id).unwrap()),
             Duration::ZERO
         );
         deadlines.confirm_revoked(&[lease]);
@@ -532,11 +562,14 @@ mod tests {
         let (view, lease) = one_lease();
         let mut old = LeaseDeadlines::default();
         advance_to(&mut old, &view, [0, 200, 400]);
-        let rest: Vec<_> = old.report(lease.0, Duration::from_millis(450)).collect();
-        for (is_renewed, expired) in [(false, vec![lease]), (true, Vec::new())] {
+        let rest: Vec<_> = old.report(lease.id, Duration::from_millis(450)).collect();
+        for (source, expired) in [
+            (DeadlineSource::Grant, vec![lease]),
+            (DeadlineSource::KeepAlive, Vec::new()),
+        ] {
             let mut new = LeaseDeadlines::default();
             advance_to(&mut new, &view, [0]);
-            new.set(lease.0, lease.1, Duration::from_millis(500), is_renewed);
+            new.set(lease.id, lease.granted, Duration::from_millis(500), source);
             new.inherit(&view, &rest, Duration::from_millis(50));
             assert_eq!(advance_to(&mut new, &view, [100]), []);
             assert_eq!(advance_to(&mut new, &view, [200]), expired);

@@ -10,11 +10,11 @@
 
 use std::time::Duration;
 
-use bitacora_state::ChangePage;
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp,
 };
 use bitacora_state::command::{Command, Principal};
+use bitacora_state::{ChangePage, KeyChange};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Value};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -50,6 +50,7 @@ pub struct LockRequest {
 }
 
 impl LockRequest {
+    /// The key of the client in the queue: `NAME/LEASE`.
     fn key(&self) -> Result<Key, StoreError> {
         let key = [
             self.name.as_bytes(),
@@ -66,11 +67,12 @@ impl LockRequest {
 impl Store {
     /// An id for a new lease.
     pub fn new_lease_id(&self) -> LeaseId {
-        let random = || LeaseId::new(self.inner.os.random.next_u64() >> 1);
-        std::iter::repeat_with(random)
-            .flatten()
-            .next()
-            .unwrap_or_else(|| unreachable!())
+        loop {
+            // etcd's clients treat the id as a signed number, so the highest bit stays clear.
+            if let Some(id) = LeaseId::new(self.inner.os.random.next_u64() >> 1) {
+                return id;
+            }
+        }
     }
 
     /// The clients that have a lock or wait for it, the oldest first. Other keys below the name do
@@ -79,20 +81,20 @@ impl Store {
     /// # Errors
     /// [`StoreError::TxnFailed`] if there are too many keys.
     pub fn lock_queue(&self, name: &[u8]) -> Result<Vec<(Key, IndexEntry)>, StoreError> {
-        let lock_key_range = lock_key_range(name);
+        let keys = lock_key_range(name);
         let view = self.inner.consensus.raft.view();
         let mut lock_queue = Vec::new();
-        for (queue_position, (key, entry)) in view.range(&lock_key_range).enumerate() {
-            if queue_position >= KEYS_MAX {
+        for (scanned, (key, entry)) in view.range(&keys).enumerate() {
+            if scanned >= KEYS_MAX {
                 return Err(StoreError::TxnFailed(TxnError::TooManyKeys(KEYS_MAX)));
             }
             // A key that was taken out of its lease by mistake counts until the lease ends.
-            let lease = parse_lease_id(&lock_key_range, key).and_then(|lease| view.lease(lease));
+            let lease = parse_lease_id(&keys, key).and_then(|lease| view.lease(lease));
             if lease.is_some_and(|lease| lease.granted <= entry.metadata().create_index) {
                 lock_queue.push((key.clone(), entry.clone()));
             }
         }
-        lock_queue.sort_by_key(|(_, entry)| entry.metadata().create_index);
+        lock_queue.sort_by_key(create_index);
         Ok(lock_queue)
     }
 
@@ -114,6 +116,7 @@ impl Store {
                 return Ok(());
             }
         }
+
         let is_new = Condition {
             keys: KeyRange::from(&key),
             relation: Relation::Equal,
@@ -132,11 +135,14 @@ impl Store {
             ..Txn::default()
         };
         self.write(&Command::Txn(txn), &options).await?;
-        // If the client's node has died meanwhile, nobody calls `wait_for_lock`. Otherwise that
-        // reports the errors of these steps, which must not hide the write.
+
+        // A client that must wait gets the short TTL at once: if its node has died meanwhile,
+        // nobody calls `wait_for_lock`. Errors are ignored here, because they must not hide that
+        // the write has succeeded. `wait_for_lock` repeats these steps and reports them.
         if request.ttl_ms.is_some()
             && let Ok(lock_queue) = self.lock_queue(request.name.as_bytes())
-            && queue_position(&lock_queue, &key) >= Some(request.slots)
+            && let Some(position) = queue_position(&lock_queue, &key)
+            && position >= request.slots
         {
             let _ = self.keep_alive_at_most(request.principal.as_ref(), request.lease, WAITER_TTL);
         }
@@ -147,56 +153,44 @@ impl Store {
     /// alive meanwhile. Call this on the leader.
     ///
     /// # Errors
-    /// [`StoreError::LockHeld`] if others had the lock when the queue was last read.
+    /// [`StoreError::LockHeld`] if others had the lock when the queue was last read, and
+    /// [`StoreError::NoSuchLease`] if the client is no longer in the queue. Also those of
+    /// [`Store::confirm_leadership`], [`Store::lock_queue`] and [`Store::keep_alive`].
     pub async fn wait_for_lock(
         &self,
         request: &LockRequest,
         deadline: Instant,
     ) -> Result<(Key, IndexEntry), StoreError> {
-        let own = request.key()?;
+        let own_key = request.key()?;
+        let name = request.name.as_bytes();
         let lease = request.lease;
         let principal = request.principal.as_ref();
         loop {
             let leadership = self.leadership();
             if let Err(error) = self.confirm_leadership(deadline).await {
-                // A busy leader still knows what the client waits for.
-                let is_busy = matches!(error, StoreError::ReadTimeout { .. })
-                    && self.is_fresh(Some(self.leader_lease()));
-                let mut lock_queue = if is_busy {
-                    self.lock_queue(request.name.as_bytes())?
-                } else {
-                    Vec::new()
-                };
-                return Err(match queue_position(&lock_queue, &own) {
-                    Some(queue_position) if queue_position >= request.slots => {
-                        StoreError::LockHeld {
-                            holder: lock_queue.swap_remove(0).0,
-                        }
-                    }
-                    _ => error,
-                });
+                return Err(self.explain_failed_barrier(request, &own_key, error));
             }
+
             let next = self.next_index();
-            let mut lock_queue = self.lock_queue(request.name.as_bytes())?;
-            let queue_position =
-                queue_position(&lock_queue, &own).ok_or(StoreError::NoSuchLease(lease))?;
-            if queue_position < request.slots {
+            let mut queue = self.lock_queue(name)?;
+            let position =
+                queue_position(&queue, &own_key).ok_or(StoreError::NoSuchLease(lease))?;
+            if position < request.slots {
                 self.keep_alive(principal, lease)?;
-                return Ok(lock_queue.swap_remove(queue_position));
+                return Ok(queue.swap_remove(position));
             }
-            let ttl_max = request.ttl_ms.map_or(Duration::MAX, |_| WAITER_TTL);
+
+            let ttl_max = match request.ttl_ms {
+                Some(_) => WAITER_TTL,
+                None => Duration::MAX,
+            };
             let remaining = self
                 .keep_alive_at_most(principal, lease, ttl_max)?
                 .remaining;
-            let to_leave = queue_position
-                .saturating_sub(request.slots)
-                .saturating_add(1);
-            let own = lock_queue
-                .swap_remove(queue_position)
-                .1
-                .metadata()
-                .create_index;
-            let holder = lock_queue.swap_remove(0).0;
+            let to_leave = position.saturating_sub(request.slots).saturating_add(1);
+            let own_index = create_index(&queue.swap_remove(position));
+            let (holder, _) = queue.swap_remove(0);
+
             let now = Instant::now();
             if now + RESPONSE_MARGIN >= deadline {
                 return Err(StoreError::LockHeld { holder });
@@ -204,11 +198,35 @@ impl Store {
             let next_poll = (deadline - RESPONSE_MARGIN).min(now + POLL_INTERVAL);
             // All branches are cancel-safe. A new leader must learn that this client still waits.
             tokio::select! {
-                () = self.wait_for_predecessors(request.name.as_bytes(), own, to_leave, next) => {}
+                () = self.wait_for_predecessors(name, own_index, to_leave, next) => {}
                 () = self.keep_waiter_alive(request, ttl_max, remaining) => {}
                 _ = self.wait_for_leader_change(&leadership, next_poll) => {}
             }
         }
+    }
+
+    /// The error for a waiting client whose read barrier has failed with `error`. A leader that is
+    /// only busy still knows who has the lock, and reports that instead of a timeout.
+    fn explain_failed_barrier(
+        &self,
+        request: &LockRequest,
+        own_key: &Key,
+        error: StoreError,
+    ) -> StoreError {
+        let is_busy = matches!(error, StoreError::ReadTimeout { .. })
+            && self.is_fresh(Some(self.leader_lease()));
+        if !is_busy {
+            return error;
+        }
+        let mut queue = match self.lock_queue(request.name.as_bytes()) {
+            Ok(queue) => queue,
+            Err(queue_error) => return queue_error,
+        };
+        if queue_position(&queue, own_key).is_some_and(|position| position >= request.slots) {
+            let (holder, _) = queue.swap_remove(0);
+            return StoreError::LockHeld { holder };
+        }
+        error
     }
 
     /// Waits until the key that was created at `own` is the first in the queue. False if the key is
@@ -223,19 +241,17 @@ impl Store {
     ) -> Result<bool, StoreError> {
         loop {
             let next = self.next_index();
-            match self
+            let position = self
                 .lock_queue(name)?
                 .iter()
-                .position(|(_, it)| it.metadata().create_index == own)
-            {
-                Some(0) => return Ok(true),
+                .position(|client| create_index(client) == own);
+            match position {
                 None => return Ok(false),
-                Some(queue_position) => {
-                    let _ = timeout(
-                        POLL_INTERVAL,
-                        self.wait_for_predecessors(name, own, queue_position, next),
-                    )
-                    .await;
+                Some(0) => return Ok(true),
+                Some(predecessors) => {
+                    let left = self.wait_for_predecessors(name, own, predecessors, next);
+                    // After a timeout, the queue is read again too.
+                    let _ = timeout(POLL_INTERVAL, left).await;
                 }
             }
         }
@@ -270,7 +286,6 @@ impl Store {
     ) {
         let keys = lock_key_range(name);
         let mut subscriber = self.subscribe(keys.clone(), next);
-        let created = |entry: &Option<IndexEntry>| Some(entry.as_ref()?.metadata().create_index);
         while to_leave > 0 {
             subscriber.wait_until_ready().await;
             let Some((id, from)) = subscriber.take_ready() else {
@@ -283,11 +298,12 @@ impl Store {
                 next,
             }) = self.changes(from, &keys)
             else {
-                return sleep(COMPACTED_RETRY_DELAY).await;
+                // The changes are not at hand, so the caller must read the queue again.
+                sleep(COMPACTED_RETRY_DELAY).await;
+                return;
             };
             for change in changes {
-                let left = created(&change.before).filter(|at| created(&change.after) != Some(*at));
-                match left {
+                match departed_client(&change) {
                     Some(at) if at == own => return,
                     Some(at) if at < own => to_leave = to_leave.saturating_sub(1),
                     _ => {}
@@ -295,6 +311,21 @@ impl Store {
             }
             subscriber.resume(id, next);
         }
+    }
+}
+
+/// The index at which a client has joined the queue.
+fn create_index((_, entry): &(Key, IndexEntry)) -> Index {
+    entry.metadata().create_index
+}
+
+/// If the change has deleted a key, or has replaced it with a new one, the index at which the old
+/// key was created.
+fn departed_client(change: &KeyChange) -> Option<Index> {
+    let created = change.before.as_ref()?.metadata().create_index;
+    match &change.after {
+        Some(after) if after.metadata().create_index == created => None,
+        _ => Some(created),
     }
 }
 

@@ -22,7 +22,7 @@ impl Store {
     /// Describes what a leadership transfer would do. Only the leader can do this.
     ///
     /// # Errors
-    /// [`TransferError::NotLeader`].
+    /// [`TransferError::NotLeader`] on any other node. Other obstacles are objections in the plan.
     pub fn plan_leadership_transfer(
         &self,
         to: Option<RaftId>,
@@ -34,17 +34,18 @@ impl Store {
                 .member(node)
                 .map_or("an unknown node", |member| member.name.as_str())
         };
+
         let mut objections = Vec::new();
         let next = if to == Some(me) {
             Ok(me)
         } else {
             self.inner.consensus.leadership.successor(to)
         };
-        let change = match (next, to) {
-            (Err(TransferError::NotLeader), _) => return Err(TransferError::NotLeader),
-            (Ok(next), _) if next == me => format!("{} still leads", name(me)),
-            (Ok(next), _) => format!("{} transfers leadership to {}", name(me), name(next)),
-            (Err(why), to) => {
+        let change = match next {
+            Err(TransferError::NotLeader) => return Err(TransferError::NotLeader),
+            Ok(next) if next == me => format!("{} still leads", name(me)),
+            Ok(next) => format!("{} transfers leadership to {}", name(me), name(next)),
+            Err(why) => {
                 let to = to.map_or("another voter", name);
                 objections.push(Objection {
                     reason: why.to_string(),
@@ -53,6 +54,7 @@ impl Store {
                 format!("{} transfers leadership to {to}", name(me))
             }
         };
+
         let member_statuses = self
             .inner
             .consensus
@@ -60,15 +62,13 @@ impl Store {
             .member_statuses(&status, self.leader_lease());
         let others = member_statuses
             .iter()
-            .filter(|one| one.is_voter && !one.is_leader);
+            .filter(|member| member.is_voter && !member.is_leader);
         let notes = others.map(describe_progress).collect();
         let health = ClusterHealth::from_members(&member_statuses);
-        let before = health.clone();
-        let after = health;
         Ok(ChangePlan {
             change,
-            before,
-            after,
+            before: health.clone(),
+            after: health,
             objections,
             notes,
             ..ChangePlan::default()
@@ -101,15 +101,10 @@ impl Store {
 }
 
 /// Describes when a voter last responded to the leader, and how many entries it lacks.
-fn describe_progress(
-    MemberStatus {
-        name,
-        since_last_contact: silence,
-        lag_entries,
-        ..
-    }: &MemberStatus,
-) -> String {
-    match silence {
+fn describe_progress(member: &MemberStatus) -> String {
+    let name = &member.name;
+    let lag_entries = member.lag_entries;
+    match member.since_last_contact {
         None => format!("{name} has not responded since this leader was elected"),
         Some(silence) => {
             let ms = silence.as_millis();

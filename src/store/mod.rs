@@ -51,7 +51,7 @@ pub use self::locks::{LockRequest, lock_key_range};
 pub use self::members::{
     ChangeError, ChangePlan, ClusterHealth, Liveness, MemberStatus, MembershipChange, TransferError,
 };
-pub use self::read::{Consistency, ListPage, ListQuery, ReadOutput};
+pub use self::read::{Consistency, ListPage, ListQuery, ReadOutput, StateHead};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::tokens::GRACE_DEFAULT;

@@ -118,18 +118,38 @@ pub struct History {
     pub complete_from: Index,
 }
 
-fn read_index(round: Result<Result<Index, BarrierError>, Elapsed>) -> Result<Index, StoreError> {
-    let reason = || "no majority confirmed the leader within the timeout".to_owned();
-    round
-        .map_err(|_| StoreError::ReadTimeout { reason: reason() })?
-        .map_err(|error| match error {
-            BarrierError::NotLeader => StoreError::NotLeader,
-            BarrierError::NoQuorum => StoreError::NoQuorum,
-            BarrierError::Stopped(reason) => StoreError::Internal { reason },
-        })
+/// The revision and the end of the applied log, read from the same state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StateHead {
+    /// The index of the last entry that has changed a key.
+    pub revision: Index,
+    /// The index after the last applied entry.
+    pub next_index: Index,
 }
 
-fn page<'a>(
+/// Which piece of a large record a stream reads next.
+enum NextPiece {
+    First,
+    From(Sequence),
+    /// The last piece was read.
+    End,
+}
+
+/// Converts the result of a request for a read index that had a deadline.
+fn read_index(result: Result<Result<Index, BarrierError>, Elapsed>) -> Result<Index, StoreError> {
+    match result {
+        Ok(Ok(index)) => Ok(index),
+        Ok(Err(BarrierError::NotLeader)) => Err(StoreError::NotLeader),
+        Ok(Err(BarrierError::NoQuorum)) => Err(StoreError::NoQuorum),
+        Ok(Err(BarrierError::Stopped(reason))) => Err(StoreError::Internal { reason }),
+        Err(_elapsed) => Err(StoreError::ReadTimeout {
+            reason: "no majority confirmed the leader within the timeout".to_owned(),
+        }),
+    }
+}
+
+/// Takes keys until the page is full, and groups them into folders if the query asks for that.
+fn build_page<'a>(
     view: &StateView,
     keys: impl Iterator<Item = Result<RangeItem<'a>, ReadError>>,
     query: &ListQuery,
@@ -143,10 +163,17 @@ fn page<'a>(
             && folder == Some(prefix.as_slice())
         {
             *count += 1;
-        } else if page.items.len() + page.folders.len() >= query.limit || bytes >= PAGE_MAX_BYTES {
+            continue;
+        }
+
+        let is_full =
+            page.items.len() + page.folders.len() >= query.limit || bytes >= PAGE_MAX_BYTES;
+        if is_full {
             page.next = Some(key.into_owned());
             break;
-        } else if let Some(prefix) = folder {
+        }
+
+        if let Some(prefix) = folder {
             page.folders.push((prefix.to_vec(), 1));
         } else {
             bytes += entry.value_len();
@@ -182,13 +209,13 @@ impl Store {
                 // Boxed: keeps the future of a request small.
                 None => Box::pin(self.route(deadline)).await?,
             };
-            let passed = match route {
+            let result = match route {
                 Route::Local => self.confirm_leadership(deadline).await,
                 Route::Forward(leader) => Box::pin(self.apply_read_index(&leader, deadline)).await,
             };
-            let may_change = matches!(passed, Err(StoreError::NotLeader | StoreError::NoQuorum));
-            if !may_change || Instant::now() + 2 * pause >= deadline {
-                return passed;
+            let is_retryable = matches!(result, Err(StoreError::NotLeader | StoreError::NoQuorum));
+            if !is_retryable || Instant::now() + 2 * pause >= deadline {
+                return result;
             }
             tokio::time::sleep(pause).await;
             pause = RETRY_DELAY_MAX.min(2 * pause);
@@ -256,8 +283,8 @@ impl Store {
         deadline: Instant,
     ) -> Result<(), StoreError> {
         let mut applied = self.watch_applied();
-        let grown = applied.wait_for(|applied| *applied >= Some(index));
-        if matches!(timeout_at(deadline, grown).await, Ok(Ok(_))) {
+        let reached = applied.wait_for(|applied| *applied >= Some(index));
+        if matches!(timeout_at(deadline, reached).await, Ok(Ok(_))) {
             return Ok(());
         }
         Err(StoreError::Behind {
@@ -269,7 +296,7 @@ impl Store {
     /// Reads a key. Call [`Store::read_barrier`] first.
     pub fn get(&self, key: &Key, consistency: Consistency) -> ReadOutput<Option<IndexEntry>> {
         let staleness = self.observe_staleness(consistency);
-        let found = |state: &StateView| {
+        let read = |state: &StateView| {
             let index = state.applied().map(|at| at.index);
             ReadOutput {
                 value: state.get(key).cloned(),
@@ -277,10 +304,15 @@ impl Store {
                 staleness,
             }
         };
-        self.inner.consensus.raft.with_state(found)
+        self.inner.consensus.raft.with_state(read)
     }
 
     /// Lists keys in order. Call [`Store::read_barrier`] first.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] or [`ReadError::Lost`] if the history does not have the state at
+    /// `query.at`. A past state needs old changes: [`ReadError::NotCached`] if they are on disk and
+    /// this store may not block, and another [`ReadError`] if they cannot be read.
     pub fn list(
         &self,
         query: &ListQuery,
@@ -288,18 +320,15 @@ impl Store {
     ) -> Result<ReadOutput<ListPage>, ReadError> {
         let Some(at) = query.at else {
             let read = self.state_view(consistency);
-            let page = page(
-                &read.value,
-                read.value.range(&query.keys).map(borrowed).map(Ok),
-                query,
-            )?;
+            let keys = read.value.range(&query.keys).map(borrowed).map(Ok);
+            let page = build_page(&read.value, keys, query)?;
             return Ok(read.map(|view| ListPage {
                 revision: Some(view.revision()),
                 ..page
             }));
         };
         let view = self.view();
-        let value = page(&view, view.range_at(at, &query.keys)?, query)?;
+        let value = build_page(&view, view.range_at(at, &query.keys)?, query)?;
         Ok(ReadOutput {
             value,
             index: Some(at),
@@ -310,27 +339,42 @@ impl Store {
     /// The time that was this long ago, in milliseconds since 1970.
     ///
     /// # Errors
-    /// [`StoreError::AmbiguousAge`] if this node's clock or the leader's is wrong.
+    /// [`StoreError::AmbiguousAge`] if this node's clock or the leader's is wrong, and
+    /// [`StoreError::ReadTimeout`] if the clocks have not been compared by the deadline.
     pub async fn unix_ms_ago(&self, age: Duration, deadline: Instant) -> Result<u64, StoreError> {
         let skew = timeout_at(deadline, self.inner.consensus.disks.clock_skew()).await;
-        let reason = || "this node has not compared its clock with the leader's yet".to_owned();
-        match skew.map_err(|_| StoreError::ReadTimeout { reason: reason() })? {
-            Some(skew) => Err(StoreError::AmbiguousAge(skew)),
-            None => Ok(self.wall_unix_ms().saturating_sub(whole_ms(age))),
+        match skew {
+            Ok(None) => Ok(self.wall_unix_ms().saturating_sub(whole_ms(age))),
+            Ok(Some(skew)) => Err(StoreError::AmbiguousAge(skew)),
+            Err(_elapsed) => Err(StoreError::ReadTimeout {
+                reason: "this node has not compared its clock with the leader's yet".to_owned(),
+            }),
         }
     }
 
     /// An index at which the keys were as at this time. Call [`Store::read_barrier`] first.
+    ///
+    /// # Errors
+    /// Those of [`Self::index_after`].
     pub fn index_at(&self, unix_ms: u64) -> Result<Index, ReadError> {
         self.view().index_at(unix_ms, self.wall_unix_ms())
     }
 
     /// The first entry that is not before this time, or else the next one.
+    ///
+    /// # Errors
+    /// Those of [`Self::index_after`].
     pub fn index_from(&self, unix_ms: u64) -> Result<Index, ReadError> {
         self.view().index_from(unix_ms, self.wall_unix_ms())
     }
 
     /// The first entry after this time, or else the next one.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] if the time may be before the history, and
+    /// [`ReadError::AmbiguousTime`] if a wrong clock has left more than one answer. The search
+    /// reads records: [`ReadError::NotCached`] if they are on disk and this store may not block,
+    /// and another [`ReadError`] if they cannot be read.
     pub fn index_after(&self, unix_ms: u64) -> Result<Index, ReadError> {
         self.view().index_after(unix_ms, self.wall_unix_ms())
     }
@@ -358,15 +402,20 @@ impl Store {
             .consensus
             .raft
             .with_state(StateView::compacted_index);
-        Some(compacted).filter(|compacted| *compacted != Index::default())
+        (compacted != Index::default()).then_some(compacted)
     }
 
-    /// The revision, and the index after the last applied entry.
-    pub fn revision(&self) -> (Index, Index) {
-        self.inner
-            .consensus
-            .raft
-            .with_state(|state| (state.revision(), state.next_index()))
+    /// The index of the last entry that has changed a key.
+    pub fn revision(&self) -> Index {
+        self.with_state(StateView::revision)
+    }
+
+    /// The revision and the next index, without a write between them.
+    pub fn state_head(&self) -> StateHead {
+        self.with_state(|state| StateHead {
+            revision: state.revision(),
+            next_index: state.next_index(),
+        })
     }
 
     /// The revision after the entry `at`, which must be applied. If that is no longer known, `at`.
@@ -384,8 +433,8 @@ impl Store {
             .map(|known| (known.position, known.outcome()))
     }
 
-    /// Whether `member` has the applied entry at `index` on disk, as far as the leader of `term`
-    /// knows, which is this node.
+    /// Whether `member` is known to have the applied entry at `index` on disk. This node must be
+    /// the leader of `term`.
     pub fn is_durable_on(&self, member: &Member, index: Index, term: Term) -> bool {
         // With an acknowledgement to this leader, a member has all earlier entries too, also those
         // of earlier leaders.
@@ -413,15 +462,25 @@ impl Store {
         self.inner.consensus.raft.with_state(StateView::next_index)
     }
 
-    /// The changes of a range of keys from the entry `from` on. An empty page does not mean that there
-    /// are no more.
+    /// The changes of a range of keys from the entry `from` on. An empty page does not mean that
+    /// there are no more.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] or [`ReadError::Lost`] if the history does not have the changes
+    /// from `from` on. [`ReadError::NotCached`] if they are on disk and this store may not block,
+    /// and another [`ReadError`] if they cannot be read.
     pub fn changes(&self, from: Index, keys: &KeyRange) -> Result<ChangePage, ReadError> {
         self.view()
             .change_page(from, keys, CHANGES_SCAN_MAX, PAGE_MAX_BYTES)
     }
 
-    /// Like [`Self::changes`] for a stream, which may be so far behind that they are on disk.
-    /// The permit is for those that come from disk.
+    /// Like [`Self::changes`], for a stream that may be so far behind that its changes are on disk.
+    /// A page from disk comes with the permit for its memory. While the tenant has no memory, such
+    /// a page is empty and continues at `from`.
+    ///
+    /// # Errors
+    /// Those of [`Self::changes`], except that the disk is read, and those of
+    /// [`Self::run_blocking`].
     pub async fn read_changes(
         &self,
         budget: &Budget,
@@ -436,13 +495,11 @@ impl Store {
         let charged = budget.clone();
         let read = move |store: &Self| {
             if !charged.has_memory() {
-                return Ok((
-                    ChangePage {
-                        next: from,
-                        ..ChangePage::default()
-                    },
-                    None,
-                ));
+                let empty = ChangePage {
+                    next: from,
+                    ..ChangePage::default()
+                };
+                return Ok((empty, None));
             }
             let _reading = charged.overdraw(PAGE_MEMORY_BYTES);
             let page = store.changes(from, &keys)?;
@@ -453,8 +510,8 @@ impl Store {
     }
 
     /// The items of a large record that `is_wanted` accepts. Reads each piece when the stream is
-    /// polled for it, so a slow client keeps no view. Each piece waits for memory, so the caller must
-    /// charge it before it awaits anything, and hold nothing when it polls for the next one.
+    /// polled for it, so a slow client keeps no view. Each piece waits for memory, so the caller
+    /// must charge it before it awaits anything, and hold nothing when it polls for the next one.
     pub fn record_pieces<F>(
         &self,
         budget: &Budget,
@@ -466,15 +523,19 @@ impl Store {
     {
         let store = self.clone();
         let budget = budget.clone();
-        // `None` after the last piece.
-        stream::try_unfold(Some(None), move |from| {
+        stream::try_unfold(NextPiece::First, move |next| {
             let store = store.clone();
             let budget = budget.clone();
             let is_wanted = is_wanted.clone();
             async move {
-                let Some(from) = from else { return Ok(None) };
+                let from = match next {
+                    NextPiece::First => None,
+                    NextPiece::From(sequence) => Some(sequence),
+                    NextPiece::End => return Ok(None),
+                };
                 let piece = store.read_piece(&budget, index, from, is_wanted).await?;
-                Ok(Some((piece.items, piece.next.map(Some))))
+                let next = piece.next.map_or(NextPiece::End, NextPiece::From);
+                Ok(Some((piece.items, next)))
             }
         })
     }
@@ -487,7 +548,7 @@ impl Store {
         is_wanted: impl Fn(&HistoryItem) -> bool + Clone + Send + 'static,
     ) -> Result<RecordPiece, StoreError> {
         loop {
-            // Pieces from memory would not let other requests run.
+            // A piece that is in memory is read without waiting, so let other requests run.
             tokio::task::yield_now().await;
             budget.wait_for_memory().await?;
             let is_wanted = is_wanted.clone();
@@ -502,6 +563,10 @@ impl Store {
     }
 
     /// The newest changes of a key, or the newest ones before the entry `before`.
+    ///
+    /// # Errors
+    /// Older changes are in tables: [`ReadError::NotCached`] if they are on disk and this store may
+    /// not block, and another [`ReadError`] if they cannot be read.
     pub fn history(
         &self,
         key: &Key,
@@ -529,7 +594,8 @@ impl Store {
         Ok(history)
     }
 
-    /// To be called before the state is read, which is then at least as new.
+    /// The staleness to report for a read, which is also recorded as a metric. Call this before the
+    /// state is read, so that the state is at least as new as reported.
     fn observe_staleness(&self, consistency: Consistency) -> Option<Duration> {
         let staleness = match consistency {
             Consistency::Linearizable => None,
@@ -541,7 +607,13 @@ impl Store {
         staleness
     }
 
-    /// See [`StateView::records`]. The caller must charge the page before it awaits anything.
+    /// Reads a page of records, as [`StateView::select_records`] does. The caller must charge the
+    /// page before it awaits anything.
+    ///
+    /// # Errors
+    /// [`StoreError::Exhausted`] if the tenant gets no memory, [`StoreError::Compacted`] if the
+    /// scan begins before the history, [`StoreError::Damaged`] if a table is damaged, and those of
+    /// [`Self::run_blocking`].
     pub async fn read_records(
         &self,
         budget: &Budget,
@@ -553,10 +625,13 @@ impl Store {
             .next_index()
             .get()
             .saturating_sub(scan.indexes.start.get());
-        match (behind <= INLINE_ENTRIES_MAX).then(|| self.view().select_records(&scan, &judge)) {
-            None | Some(Err(ReadError::NotCached)) => {}
-            Some(page) => return Ok(page?),
+        if behind <= INLINE_ENTRIES_MAX {
+            match self.view().select_records(&scan, &judge) {
+                Err(ReadError::NotCached) => {}
+                page => return Ok(page?),
+            }
         }
+
         let charged = budget.clone();
         let read = move |store: &Self| {
             // Other pages may have taken the memory while this one has waited for its turn.
@@ -567,13 +642,15 @@ impl Store {
             Ok::<_, StoreError>((page, permit))
         };
         let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-        Ok(Box::pin(self.run_blocking(budget, deadline, read))
-            .await??
-            .0)
+        let (page, _permit) = Box::pin(self.run_blocking(budget, deadline, read)).await??;
+        Ok(page)
     }
 
-    /// Where the history begins without the record `last`, and those before it. It must be
-    /// applied here.
+    /// The cutoff that discards the record `last` and all records before it.
+    ///
+    /// # Errors
+    /// [`StoreError::RecordNotFound`] if `last` is not applied here, and those of
+    /// [`Self::run_blocking`].
     pub async fn cutoff_after(
         &self,
         budget: &Budget,

@@ -9,7 +9,7 @@ use super::Store;
 /// The memory of a key in the map, besides its bytes and its value.
 const KEY_OVERHEAD_BYTES: usize = 128;
 
-/// Follows the changes after a view.
+/// Counts the memory that only a view still holds, by reading the changes that follow the view.
 pub struct RetainedValues {
     store: Store,
     /// The last entry in the view.
@@ -40,6 +40,7 @@ impl RetainedValues {
         let end = self.store.next_index();
         while self.next < end && self.bytes < self.max_bytes {
             if self.count_page().is_err() {
+                // Without the changes, assume the worst: all keys were replaced.
                 self.bytes = self.max_bytes;
             }
         }
@@ -48,22 +49,27 @@ impl RetainedValues {
 
     fn count_page(&mut self) -> Result<(), ReadError> {
         let page = self.store.changes(self.next, &KeyRange::all())?;
-        page.changes.iter().for_each(|change| self.count(change));
+        for change in &page.changes {
+            self.count(change);
+        }
         self.next = page.next;
         let Some(large) = page.large else {
             return Ok(());
         };
         let view = self.store.view();
-        view.record_changes(large)
-            .try_for_each(|change| change.map(|change| self.count(&change)))
+        for change in view.record_changes(large) {
+            self.count(&change?);
+        }
+        Ok(())
     }
 
+    /// Counts the version that `change` has replaced, if that is the version in the view.
     fn count(&mut self, change: &KeyChange) {
-        let old = change
-            .before
-            .as_ref()
-            .filter(|old| old.metadata().modify_index <= self.at);
-        let Some(old) = old else { return };
-        self.bytes += (KEY_OVERHEAD_BYTES + change.key.as_bytes().len() + old.memory_len()) as u64;
+        if let Some(old) = &change.before
+            && old.metadata().modify_index <= self.at
+        {
+            let bytes = KEY_OVERHEAD_BYTES + change.key.as_bytes().len() + old.memory_len();
+            self.bytes += bytes as u64;
+        }
     }
 }

@@ -38,7 +38,7 @@ pub type SubscriptionId = i64;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Topic(Interval<Point>);
 
-/// A bound of a [`Topic`].
+/// A bound of a [`Topic`]. The log lies before all keys, so that one tree holds both kinds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Point {
     Log,
@@ -54,7 +54,8 @@ impl Topic {
 }
 
 impl From<KeyRange> for Topic {
-    /// The tree refuses empty intervals. The empty key, which never changes, stands for them.
+    /// The tree refuses empty intervals, so an empty range becomes the empty key, which never
+    /// changes.
     fn from(KeyRange { start, end }: KeyRange) -> Self {
         let low = Point::Key(start);
         let high = end.map_or(Point::End, Point::Key);
@@ -73,19 +74,45 @@ pub(super) struct Registry {
     next: Index,
     /// The entries from `next` to this index are being matched.
     end: Index,
-    /// How many of their items are done.
+    /// How many items of these entries have been matched.
     matched: usize,
     /// Whether more entries are applied than matched.
     is_behind: bool,
-    idle: IntervalMap<Point, BTreeMap<(u64, SubscriptionId), Waiter>>,
-    /// Each subscription has a clone of its topic.
+    /// The idle subscriptions, by topic.
+    idle: IntervalMap<Point, BTreeMap<WaiterKey, Waiter>>,
+    /// The topics in use. Subscriptions with the same topic share one `Arc`, so its reference
+    /// count says how many there are.
     topics: BTreeSet<Arc<Topic>>,
     last_subscriber: u64,
 }
 
+/// Identifies a subscription among all those of a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct WaiterKey {
+    subscriber: u64,
+    id: SubscriptionId,
+}
+
+/// An idle subscription.
 struct Waiter {
+    /// The first entry that its reader wants.
     from: Index,
     inbox: Arc<Inbox>,
+}
+
+/// Limits the work that is done while the registry is locked.
+struct Steps {
+    remaining: usize,
+}
+
+/// The work is not finished, and must continue in a later call.
+struct OutOfSteps;
+
+impl Steps {
+    fn take_one(&mut self) -> Result<(), OutOfSteps> {
+        self.remaining = self.remaining.checked_sub(1).ok_or(OutOfSteps)?;
+        Ok(())
+    }
 }
 
 /// The ready subscriptions of a subscriber, each with the index of its first unread change.
@@ -103,15 +130,17 @@ impl Inbox {
 }
 
 impl Registry {
-    /// Matches the entries that were applied since the last call, for at most [`STEPS_MAX`].
+    /// Matches the entries that were applied since the last call, in at most [`STEPS_MAX`].
     fn advance(&mut self, state: &StateView) {
-        let mut steps = STEPS_MAX;
+        let mut steps = Steps {
+            remaining: STEPS_MAX,
+        };
         while self.next < state.next_index() {
             if self.next == self.end {
                 self.end = state.next_index();
                 self.matched = 0;
             }
-            if !self.idle.is_empty() && self.match_entries(state, &mut steps).is_none() {
+            if !self.idle.is_empty() && self.match_entries(state, &mut steps).is_err() {
                 break;
             }
             self.next = self.end;
@@ -119,63 +148,78 @@ impl Registry {
         self.is_behind = self.next < state.next_index();
     }
 
-    /// Continues with the entries up to `end`. `None` if the steps are used up.
-    fn match_entries(&mut self, state: &StateView, steps: &mut usize) -> Option<()> {
+    /// Continues to match the entries from `next` to `end` against the idle subscriptions.
+    fn match_entries(&mut self, state: &StateView, steps: &mut Steps) -> Result<(), OutOfSteps> {
         let from = self.next;
         let end = self.end;
         self.wake(&Topic::log(), from, steps)?;
         let Some(items) = state.recent_items(from, self.matched) else {
-            // Their readers find the changes on disk.
+            // The changes are no longer in memory. Wake all readers, which find them on disk.
             return self.wake(&KeyRange::all().into(), from, steps);
         };
         for item in items.take_while(|item| item.index() < end) {
             if self.idle.is_empty() {
                 break;
             }
-            *steps = steps.checked_sub(1)?;
+            steps.take_one()?;
             if let Some(change) = item.as_change() {
                 self.wake(&KeyRange::from(&change.key).into(), change.index, steps)?;
             }
             self.matched += 1;
         }
-        Some(())
+        Ok(())
     }
 
-    /// Makes the idle subscriptions ready that overlap `changed`. `None` if the steps are used up.
-    fn wake(&mut self, changed: &Topic, at: Index, steps: &mut usize) -> Option<()> {
-        let found = self.idle.filter_iter(&changed.0).take(*steps + 1);
-        for interval in found
+    /// Wakes the idle subscriptions that overlap `changed`, for a change in the entry `at`.
+    fn wake(&mut self, changed: &Topic, at: Index, steps: &mut Steps) -> Result<(), OutOfSteps> {
+        // Each interval takes at least one step. With one more than there are steps, the loop
+        // notices that work is left.
+        let intervals: Vec<_> = self
+            .idle
+            .filter_iter(&changed.0)
+            .take(steps.remaining + 1)
             .map(|(interval, _)| interval.clone())
-            .collect::<Vec<_>>()
-        {
-            let waiters = self.idle.get_mut(&interval)?;
+            .collect();
+        for interval in intervals {
+            let Some(waiters) = self.idle.get_mut(&interval) else {
+                continue;
+            };
             while let Some(first) = waiters.first_entry() {
-                *steps = steps.checked_sub(1)?;
-                let ((_, id), Waiter { from, inbox }) = first.remove_entry();
-                inbox.push(id, from.max(at));
+                steps.take_one()?;
+                let (key, waiter) = first.remove_entry();
+                waiter.inbox.push(key.id, waiter.from.max(at));
             }
             self.idle.remove(&interval);
         }
-        Some(())
+        Ok(())
     }
 
-    fn insert(&mut self, key: (u64, SubscriptionId), topic: &Topic, waiter: Waiter) {
-        match self.idle.get_mut(&topic.0) {
-            Some(waiters) => drop(waiters.insert(key, waiter)),
-            None => drop(self.idle.insert(topic.0.clone(), [(key, waiter)].into())),
+    fn insert(&mut self, key: WaiterKey, topic: &Topic, waiter: Waiter) {
+        if let Some(waiters) = self.idle.get_mut(&topic.0) {
+            waiters.insert(key, waiter);
+        } else {
+            self.idle.insert(topic.0.clone(), [(key, waiter)].into());
         }
     }
 
-    fn remove(&mut self, key: (u64, SubscriptionId), topic: &Arc<Topic>) {
-        let waiters = self.idle.get_mut(&topic.0);
-        if waiters.is_some_and(|waiters| waiters.remove(&key).is_some() && waiters.is_empty()) {
+    fn remove(&mut self, key: WaiterKey, topic: &Arc<Topic>) {
+        if let Some(waiters) = self.idle.get_mut(&topic.0)
+            && waiters.remove(&key).is_some()
+            && waiters.is_empty()
+        {
             self.idle.remove(&topic.0);
         }
-        // The set and the caller have the last clones.
+        // If only the set and the caller have the topic, no other subscription uses it.
         if Arc::strong_count(topic) == 2 {
             self.topics.remove(topic);
         }
     }
+}
+
+struct Subscription {
+    topic: Arc<Topic>,
+    /// The index at which it was last resumed.
+    resumed_at: Index,
 }
 
 /// The subscriptions of one reader. Dropping it ends them.
@@ -183,8 +227,7 @@ pub struct Subscriber {
     store: Store,
     number: u64,
     inbox: Arc<Inbox>,
-    /// Each with the index at which it was last resumed.
-    subscriptions: BTreeMap<SubscriptionId, (Arc<Topic>, Index)>,
+    subscriptions: BTreeMap<SubscriptionId, Subscription>,
     /// The subscription that was taken last.
     cursor: SubscriptionId,
 }
@@ -201,17 +244,27 @@ impl Subscriber {
             .unwrap_or_else(|| Arc::new(topic));
         registry.topics.insert(topic.clone());
         drop(registry);
-        self.subscriptions.insert(id, (topic, from));
+        self.subscriptions.insert(
+            id,
+            Subscription {
+                topic,
+                resumed_at: from,
+            },
+        );
         self.resume(id, from);
     }
 
     /// Ends a subscription, if it exists.
     pub fn unsubscribe(&mut self, id: SubscriptionId) {
         let mut registry = lock(&self.store.inner.subscriptions);
-        let Some((topic, _)) = self.subscriptions.remove(&id) else {
+        let Some(subscription) = self.subscriptions.remove(&id) else {
             return;
         };
-        registry.remove((self.number, id), &topic);
+        let key = WaiterKey {
+            subscriber: self.number,
+            id,
+        };
+        registry.remove(key, &subscription.topic);
         lock(&self.inbox.ready).remove(&id);
     }
 
@@ -222,28 +275,32 @@ impl Subscriber {
         let after = ready
             .range(self.cursor..)
             .find(|(id, _)| **id != self.cursor);
-        self.cursor = *after.or(ready.first_key_value())?.0;
+        let (id, _) = after.or(ready.first_key_value())?;
+        self.cursor = *id;
         ready.remove_entry(&self.cursor)
     }
 
     /// Continues a subscription whose reader has all changes before `from`.
     pub fn resume(&mut self, id: SubscriptionId, from: Index) {
-        let Some((topic, resumed_at)) = self.subscriptions.get_mut(&id) else {
+        let Some(subscription) = self.subscriptions.get_mut(&id) else {
             return;
         };
-        *resumed_at = from;
+        subscription.resumed_at = from;
         let mut registry = self.store.registry();
         if from < registry.end {
-            return self.inbox.push(id, from);
+            // The registry is past some entries that the reader has not seen.
+            self.inbox.push(id, from);
+            return;
         }
-        registry.insert(
-            (self.number, id),
-            topic,
-            Waiter {
-                from,
-                inbox: self.inbox.clone(),
-            },
-        );
+        let key = WaiterKey {
+            subscriber: self.number,
+            id,
+        };
+        let waiter = Waiter {
+            from,
+            inbox: self.inbox.clone(),
+        };
+        registry.insert(key, &subscription.topic, waiter);
     }
 
     /// The index after the last applied entry, if no subscription has unread changes.
@@ -255,13 +312,9 @@ impl Subscriber {
     /// The index before which a subscription has no unread changes. It may be in the future.
     pub fn position(&self, id: SubscriptionId) -> Option<Index> {
         let registry = self.store.registry();
-        let (_, from) = self.subscriptions.get(&id)?;
-        Some(
-            lock(&self.inbox.ready)
-                .get(&id)
-                .copied()
-                .unwrap_or(registry.next.max(*from)),
-        )
+        let subscription = self.subscriptions.get(&id)?;
+        let first_unread = lock(&self.inbox.ready).get(&id).copied();
+        Some(first_unread.unwrap_or(registry.next.max(subscription.resumed_at)))
     }
 
     /// Waits until a subscription is ready. Cancel-safe.
@@ -277,7 +330,7 @@ impl Subscriber {
         let readers = self
             .subscriptions
             .get(&id)
-            .map_or(0, |(topic, _)| Arc::strong_count(topic));
+            .map_or(0, |subscription| Arc::strong_count(&subscription.topic));
         Duration::from_millis((readers / READS_PER_MS) as u64)
     }
 }
@@ -285,12 +338,13 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         let store = self.store.clone();
-        let number = self.number;
+        let subscriber = self.number;
         let mut rest = std::mem::take(&mut self.subscriptions).into_iter();
+        // Returns whether subscriptions are left.
         let mut remove_some = move || {
             let mut registry = lock(&store.inner.subscriptions);
-            for (id, (topic, _)) in rest.by_ref().take(STEPS_MAX) {
-                registry.remove((number, id), &topic);
+            for (id, subscription) in rest.by_ref().take(STEPS_MAX) {
+                registry.remove(WaiterKey { subscriber, id }, &subscription.topic);
             }
             rest.len() > 0
         };
@@ -372,24 +426,27 @@ mod tests {
         fn a_change_wakes_exactly_the_idle_subscriptions_of_its_key(
             steps in vec(("[a-d]{0,3}", proptest::option::of("[a-d]{0,3}"), 0..8_u8), 1..400),
         ) {
-            let (mut registry, inbox) = (Registry::default(), Arc::new(Inbox::default()));
+            let mut registry = Registry::default();
+            let inbox = Arc::new(Inbox::default());
+            let waiter_key = |id| WaiterKey { subscriber: 0, id };
             let mut idle: BTreeMap<SubscriptionId, KeyRange> = BTreeMap::new();
             for (id, (start, end, action)) in (0..).zip(steps) {
-                if let (0, Ok(key)) = (action, Key::new(&start)) {
+                if action == 0 && let Ok(key) = Key::new(&start) {
                     let changed = KeyRange::from(&key).into();
-                    while registry.wake(&changed, Index::default(), &mut 2).is_none() {}
+                    let at = Index::default();
+                    while registry.wake(&changed, at, &mut Steps { remaining: 2 }).is_err() {}
                     let woken = std::mem::take(&mut *lock(&inbox.ready));
                     let expected = idle.extract_if(.., |_, keys| keys.contains(&key));
                     prop_assert!(woken.into_keys().eq(expected.map(|(id, _)| id)));
                 } else if action == 1 && let Some((id, keys)) = idle.pop_first() {
-                    registry.remove((0, id), &Arc::new(keys.into()));
+                    registry.remove(waiter_key(id), &Arc::new(keys.into()));
                 } else {
                     // Most ranges are narrow, so that the tree grows.
                     let narrow = KeyRange::prefix(start.clone().into()).end;
                     let end = if action == 2 { end.map(Vec::from) } else { narrow };
                     let keys = KeyRange { start: start.into(), end };
                     let waiter = Waiter { from: Index::default(), inbox: inbox.clone() };
-                    registry.insert((0, id), &keys.clone().into(), waiter);
+                    registry.insert(waiter_key(id), &keys.clone().into(), waiter);
                     idle.insert(id, keys);
                 }
             }

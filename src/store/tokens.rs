@@ -49,10 +49,10 @@ impl Store {
         let Some(principal) = principal else {
             return Ok(());
         };
-        match state
+        let token = state
             .limiting_token(principal)
-            .map_err(StoreError::PermissionDenied)?
-        {
+            .map_err(StoreError::PermissionDenied)?;
+        match token {
             Some(token) if !state.may_use_lease(&token, lease) => {
                 Err(StoreError::PermissionDenied(Denied::Lease(lease)))
             }
@@ -69,9 +69,13 @@ impl Store {
     /// The newest token with this name.
     ///
     /// # Errors
-    /// [`StoreError::NoSuchToken`].
+    /// [`StoreError::NoSuchToken`] if no token has this name.
     pub fn newest_token(&self, name: &TokenName) -> Result<(TokenId, Arc<Token>), StoreError> {
-        let find = |state: &StateView| state.newest_token(name).map(|(id, it)| (id, it.clone()));
+        let find = |state: &StateView| {
+            state
+                .newest_token(name)
+                .map(|(id, token)| (id, token.clone()))
+        };
         self.with_state(find)
             .ok_or_else(|| StoreError::NoSuchToken(name.clone().into()))
     }
@@ -79,7 +83,8 @@ impl Store {
     /// Like [`Self::newest_token`], for a renewal or a rotation.
     ///
     /// # Errors
-    /// Also [`StoreError::DeclaredToken`].
+    /// [`StoreError::NoSuchToken`] if no token has this name, and [`StoreError::DeclaredToken`] if
+    /// the newest one comes from the credentials file.
     pub fn issued_token(&self, name: &TokenName) -> Result<(TokenId, Arc<Token>), StoreError> {
         match self.newest_token(name)? {
             (id, _) if id.is_declared() => Err(StoreError::DeclaredToken(name.clone())),
@@ -98,20 +103,25 @@ impl Store {
 
     /// The expiry of a token that lasts `ttl_ms` from now. Call this on the leader.
     pub fn token_expiry(&self, ttl_ms: u64) -> TokenExpiry {
-        // A moment after an election, the leader does not know the other clocks yet.
-        let agreed_ms = Some(self.quorum_wall_unix_ms()).filter(|agreed_ms| *agreed_ms > 0);
-        let now_ms = agreed_ms.unwrap_or_else(|| self.wall_unix_ms());
+        let now_ms = match self.quorum_wall_unix_ms() {
+            // A moment after an election, the leader does not know the other clocks yet.
+            0 => self.wall_unix_ms(),
+            agreed_ms => agreed_ms,
+        };
         TokenExpiry {
             ttl_ms,
             unix_ms: now_ms.saturating_add(ttl_ms),
         }
     }
 
-    /// Changes or declares a token. Call this on the leader. Needs no admission permit: requests with
-    /// this token may hold all of them.
+    /// Changes or declares a token. Call this on the leader. Needs no admission permit: requests
+    /// with this token may hold all of them.
     ///
     /// # Errors
-    /// Those of a write.
+    /// [`StoreError::PermissionDenied`] if the principal may not make the change.
+    /// [`StoreError::NotLeader`], [`StoreError::NotUpgraded`] or [`StoreError::DiskFull`] if
+    /// nothing was proposed, and [`StoreError::OutcomeUnknown`] if the result is not known by the
+    /// deadline.
     pub async fn change_token(
         &self,
         change: TokenChange,
@@ -149,6 +159,7 @@ impl Store {
         tasks.spawn("tokens", OnError::StopNode, watch);
     }
 
+    /// Sets the metric for the first expiry of a long-lived token, or 0 if there is none.
     fn record_next_expiry(&self) {
         let next = |state: &StateView| {
             let tokens = state.tokens().filter(|(_, token)| is_long_lived(token));
@@ -180,13 +191,9 @@ impl Store {
                 id,
                 expires_unix_ms: token.expiry.unix_ms,
             };
+            let deadline = Instant::now() + PROPOSE_TIMEOUT;
             let removed = self
-                .change_token(
-                    change,
-                    None,
-                    Annotation::default(),
-                    Instant::now() + PROPOSE_TIMEOUT,
-                )
+                .change_token(change, None, Annotation::default(), deadline)
                 .await;
             // After an error, the next poll proposes the same again.
             if matches!(removed, Ok((_, TokenOutcome::Applied))) {
@@ -206,10 +213,10 @@ impl Store {
         if status.role != Role::Leader {
             return self.wall_unix_ms();
         }
-        // A clock that is not known has reached nothing.
-        let mut reached = self.inner.consensus.disks.voter_clocks(&status);
-        reached.sort_unstable_by(|one, other| other.cmp(one));
-        reached
+        // A clock that is not known counts as 0.
+        let mut clocks = self.inner.consensus.disks.voter_clocks(&status);
+        clocks.sort_unstable_by(|one, other| other.cmp(one));
+        clocks
             .get(status.quorum.saturating_sub(1))
             .copied()
             .unwrap_or_default()

@@ -15,9 +15,9 @@ use super::{Store, StoreError};
 
 /// Each key takes a condition and an operation, of which a transaction has 4096.
 const KEYS_MAX: usize = 2048;
-/// The bytes of these two, besides the key and the value.
+/// The size of that condition and that operation, without the key and the value.
 const KEY_OVERHEAD_BYTES: usize = 48;
-/// A `rollback` command names more keys than this by their prefix.
+/// A suggested `rollback` command lists at most this many keys. It selects more by their prefix.
 const NAMED_KEYS_MAX: usize = 20;
 
 /// Why a record cannot be undone.
@@ -67,7 +67,7 @@ fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// The longest beginning of these bytes that is one word, which a terminal shows as it is.
+/// The longest prefix of these bytes that has only printable characters and no space.
 fn printable_start(bytes: &[u8]) -> &str {
     let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     text.split(|c: char| !c.is_alphanumeric() && !c.is_ascii_graphic())
@@ -123,6 +123,7 @@ impl Revert {
         }
     }
 
+    /// The condition that nobody has changed the key since the undo was planned.
     fn is_unchanged(&self) -> Condition {
         // The index of a missing key is 0.
         let index = self
@@ -138,7 +139,8 @@ impl Revert {
 }
 
 impl Undo {
-    /// One that the log rejects, unless it repeats an earlier attempt.
+    /// An undo without operations. The log rejects it, unless it repeats an earlier attempt with
+    /// the same write id.
     pub const fn refused(index: Index) -> Self {
         Self {
             index,
@@ -147,6 +149,7 @@ impl Undo {
         }
     }
 
+    /// The transaction to propose.
     pub fn command(&self) -> Command {
         Command::Txn(Txn {
             kind: TxnKind::Undo(self.index),
@@ -160,9 +163,10 @@ impl Undo {
         })
     }
 
-    /// About the length of its command.
+    /// The approximate size of [`Self::command`].
     pub fn content_bytes(&self) -> usize {
-        let value_len = |revert: &Revert| revert.value().map_or(0, |it| it.stored_bytes().len());
+        let value_len =
+            |revert: &Revert| revert.value().map_or(0, |value| value.stored_bytes().len());
         self.reverts
             .iter()
             .map(|revert| key_bytes(&revert.key) + value_len(revert))
@@ -170,10 +174,12 @@ impl Undo {
     }
 }
 
+/// The size of the condition and the operation for a key, without the value.
 fn key_bytes(key: &Key) -> usize {
     KEY_OVERHEAD_BYTES + 2 * key.as_bytes().len()
 }
 
+/// How much the revert of a change adds to the size of the command.
 fn command_bytes(change: &KeyChange) -> usize {
     key_bytes(&change.key) + change.before.as_ref().map_or(0, IndexEntry::stored_len)
 }
@@ -181,13 +187,18 @@ fn command_bytes(change: &KeyChange) -> usize {
 /// What is known about a record that may be too large to keep.
 #[derive(Default)]
 struct Summary {
+    /// Whether the client may read any item.
     has_visible: bool,
+    /// Whether there is an item that the client may not read.
     has_hidden: bool,
     /// The first key that the client may only read.
     read_only: Option<Key>,
+    /// The number of changed keys.
     keys: usize,
+    /// The approximate size of the command that reverts them.
     bytes: u64,
     common_prefix: Option<Vec<u8>>,
+    /// At most [`NAMED_KEYS_MAX`] of the keys.
     first_keys: Vec<Key>,
     has_created_keys: bool,
 }
@@ -210,20 +221,19 @@ impl Summary {
         }
         let key = change.key.as_bytes();
         let prefix = self.common_prefix.get_or_insert_with(|| key.to_vec());
-        prefix.truncate(
-            prefix
-                .iter()
-                .zip(key)
-                .take_while(|(one, other)| one == other)
-                .count(),
-        );
+        let common = prefix
+            .iter()
+            .zip(key)
+            .take_while(|(one, other)| one == other);
+        prefix.truncate(common.count());
     }
 
     const fn fits(&self, max_bytes: u64) -> bool {
         self.keys <= KEYS_MAX && self.bytes <= max_bytes
     }
 
-    /// The errors reveal only keys that the client may read.
+    /// Checks that the client may undo the record, and that one transaction can. The errors reveal
+    /// only keys that the client may read.
     fn check(&self, index: Index, max_bytes: u64) -> Result<(), StoreError> {
         if !self.has_visible {
             return Err(StoreError::RecordNotFound(index));
@@ -262,23 +272,9 @@ impl Summary {
         );
         let is_printable = |key: &Key| printable_start(key.as_bytes()).as_bytes() == key.as_bytes();
         if self.keys <= NAMED_KEYS_MAX && self.first_keys.iter().all(is_printable) {
-            let prune = if self.has_created_keys {
-                " --prune"
-            } else {
-                ""
-            };
-            let has_hyphen = self
-                .first_keys
-                .iter()
-                .any(|key| key.as_bytes().starts_with(b"-"));
-            let separator = if has_hyphen { " --" } else { "" };
-            let keys = self
-                .first_keys
-                .iter()
-                .map(|key| shell_quote(&key.to_string_lossy()));
-            let keys = keys.collect::<Vec<_>>().join(" ");
+            let arguments = self.rollback_key_arguments();
             return format!(
-                "A rollback also reverts later writes of its keys: {command}{prune}{separator} {keys}"
+                "A rollback also reverts later writes of its keys: {command} {arguments}"
             );
         }
         match printable_start(self.common_prefix.as_deref().unwrap_or_default()) {
@@ -293,46 +289,56 @@ impl Summary {
             ),
         }
     }
+
+    /// The arguments of a `rollback` command that names each key.
+    fn rollback_key_arguments(&self) -> String {
+        let mut arguments = Vec::new();
+        if self.has_created_keys {
+            arguments.push("--prune".to_owned());
+        }
+        let looks_like_option = |key: &Key| key.as_bytes().starts_with(b"-");
+        if self.first_keys.iter().any(looks_like_option) {
+            arguments.push("--".to_owned());
+        }
+        for key in &self.first_keys {
+            arguments.push(shell_quote(&key.to_string_lossy()));
+        }
+        arguments.join(" ")
+    }
 }
 
 impl Store {
     /// Checks that the record `index` can be reverted now, by a command of at most `max_bytes`.
     /// `right` is the client's right for an item: none, reading, or also writing. Call
     /// [`Store::read_barrier`] first.
+    ///
+    /// # Errors
+    /// - [`StoreError::RecordNotFound`], [`StoreError::RecordPartlyHidden`] or
+    ///   [`StoreError::PermissionDenied`] unless the record exists and the client may write all of
+    ///   its keys.
+    /// - [`StoreError::Undo`] with the reason why the record cannot be undone.
+    /// - [`StoreError::Compacted`] or [`StoreError::Damaged`] if the history cannot be read.
+    /// - [`StoreError::Exhausted`] without memory for the plan, and those of
+    ///   [`Store::run_blocking`].
     pub async fn plan_undo(
         &self,
         budget: &Budget,
         deadline: Instant,
-        (index, max_bytes): (Index, u64),
+        index: Index,
+        max_bytes: u64,
         right: impl Fn(&HistoryItem) -> Option<Right> + Send + 'static,
     ) -> Result<Undo, StoreError> {
         let charged = budget.clone();
         let plan = move |store: &Self| {
             let view = store.view();
-            let mut summary = Summary::default();
-            let scan = RecordScan {
-                indexes: index..index.next(),
-                is_reverse: false,
-                keys: None,
-                limit: 1,
-                detail: Detail::Whole,
-            };
-            let page = view.records(&scan, |item| {
-                summary.add(item, right(item));
-                item.as_change().is_some() && summary.fits(max_bytes)
-            })?;
-            summary.check(index, max_bytes)?;
-            let changes: Vec<_> = page
-                .items
-                .into_iter()
-                .filter_map(HistoryItem::into_change)
-                .collect();
-            let permit = charged.acquire(
-                changes
-                    .iter()
-                    .map(|it| it.memory_len() + command_bytes(it))
-                    .sum(),
-            )?;
+            let (changes, summary) = read_record(&view, index, max_bytes, right)?;
+
+            let memory_bytes = changes
+                .iter()
+                .map(|change| change.memory_len() + command_bytes(change))
+                .sum();
+            let permit = charged.acquire(memory_bytes)?;
+
             let planner = Planner {
                 view,
                 rollback: summary.rollback_advice(index),
@@ -340,7 +346,7 @@ impl Store {
             };
             let reverts = changes
                 .iter()
-                .map(|it| planner.revert(it))
+                .map(|change| planner.revert(change))
                 .collect::<Result<_, _>>()?;
             Ok(Undo {
                 index,
@@ -352,9 +358,36 @@ impl Store {
     }
 }
 
+/// Reads the changes of the record `index`, and fails unless [`Summary::check`] accepts them.
+/// Changes beyond the limits are only counted, so a large record takes little memory.
+fn read_record(
+    view: &StateView,
+    index: Index,
+    max_bytes: u64,
+    right: impl Fn(&HistoryItem) -> Option<Right>,
+) -> Result<(Vec<KeyChange>, Summary), StoreError> {
+    let scan = RecordScan {
+        indexes: index..index.next(),
+        is_reverse: false,
+        keys: None,
+        limit: 1,
+        detail: Detail::Whole,
+    };
+    let mut summary = Summary::default();
+    let page = view.records(&scan, |item| {
+        summary.add(item, right(item));
+        item.as_change().is_some() && summary.fits(max_bytes)
+    })?;
+    summary.check(index, max_bytes)?;
+
+    let changes = page.items.into_iter().filter_map(HistoryItem::into_change);
+    Ok((changes.collect(), summary))
+}
+
+/// Finds the operation that reverts each change of a record.
 struct Planner {
     view: StateView,
-    /// The advice of a refusal.
+    /// The rollback that an error suggests instead of the undo.
     rollback: String,
     deadline: Instant,
 }
@@ -365,14 +398,16 @@ impl Planner {
         let old_lease = self.client_lease(&key, change.before.as_ref())?;
         let new_lease = self.client_lease(&key, change.after.as_ref())?;
         self.check_later_changes(change, old_lease)?;
+
         let is_lock = old_lease
             .into_iter()
             .chain(new_lease)
-            .any(|it| is_lock_key(&key, it));
+            .any(|lease| is_lock_key(&key, lease));
         if is_lock && old_lease != new_lease {
             return Err(self.refuse_lease(change, LeaseConflict::Lock));
         }
         self.check_not_moved(change, new_lease, old_lease)?;
+
         let operation = match &change.before {
             None => TxnOp::Delete {
                 keys: (&key).into(),
@@ -386,6 +421,7 @@ impl Planner {
         })
     }
 
+    /// The operation that restores the version `old` of a key, with its lease or its TTL.
     fn put_back(
         &self,
         change: &KeyChange,
@@ -394,15 +430,16 @@ impl Planner {
     ) -> Result<TxnOp, StoreError> {
         let key = change.key.clone();
         let metadata = old.metadata();
-        // Another lease may have got its id.
+        // A lease that was granted after this version is another one with the same id.
         let is_alive = |id| {
             self.view
                 .lease(id)
-                .is_some_and(|it| it.granted <= metadata.modify_index)
+                .is_some_and(|lease| lease.granted <= metadata.modify_index)
         };
         if let Some(lease) = client_lease.filter(|id| !is_alive(*id)) {
             return Err(self.refuse_lease(change, LeaseConflict::Ended(lease)));
         }
+
         let value = self.view.values().load(&key, old)?.value().clone();
         if metadata.lease == client_lease {
             return Ok(TxnOp::Put {
@@ -411,12 +448,14 @@ impl Planner {
                 expiry: client_lease.into(),
             });
         }
-        // The write has not restarted the TTL, so neither does its undo.
-        if change
+
+        // The lease is one that `ttl=` has created. If the write has not restarted the TTL, its
+        // undo does not either.
+        let has_kept_lease = change
             .after
             .as_ref()
-            .is_some_and(|new| new.metadata().lease == metadata.lease)
-        {
+            .is_some_and(|new| new.metadata().lease == metadata.lease);
+        if has_kept_lease {
             return Ok(TxnOp::Update {
                 key,
                 value: Some(value),
@@ -439,14 +478,12 @@ impl Planner {
         old_lease: Option<LeaseId>,
     ) -> Result<(), StoreError> {
         let KeyChange { key, index, .. } = change;
-        if self
-            .view
-            .get(key)
-            .is_some_and(|now| now.metadata().modify_index == *index)
-        {
+        let current = self.view.get(key);
+        if current.is_some_and(|current| current.metadata().modify_index == *index) {
             return Ok(());
         }
-        // The key is now as it was before this entry.
+
+        // All changes from this entry on cancel each other, so the key is as it was before it.
         let mut undone_from = self.view.next_index();
         for later in self.view.key_history(key, undone_from) {
             let later = later?;
@@ -466,7 +503,8 @@ impl Planner {
         Ok(())
     }
 
-    /// The write after `change` that the entry `by` has undone.
+    /// The index of the write that the entry `by` has undone. Fails unless `by` is the undo of a
+    /// write after `change`.
     fn index_undone_by(
         &self,
         change: &KeyChange,
@@ -484,7 +522,8 @@ impl Planner {
         Err(StoreError::Undo(change.index, why))
     }
 
-    /// A key like that of an elected leader must never return to its former holder.
+    /// Refuses to move a key from one lease to another. Such a key may name an elected leader, and
+    /// must never return to its former holder.
     fn check_not_moved(
         &self,
         change: &KeyChange,

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::error::{DiskShortage, StoreError};
 use super::{Ack, OutcomeCapture, ReadError, SpaceLevel, Store};
 
-/// When the state is full, keys with a lease may take this part of its limit in addition. Clients
-/// need locks and leases to free space.
+/// When the state is full, keys with a lease may exceed its limit by the limit divided by this.
+/// Clients need locks and leases to free space.
 const LEASED_RESERVE_DIVISOR: u64 = 64;
 
 /// How many voters must have a write on disk before it is acknowledged, if a majority is not
@@ -43,7 +43,7 @@ pub struct WriteOptions {
     pub budget: Budget,
     /// The token of the request.
     pub principal: Option<Principal>,
-    /// For its record.
+    /// The author and the message that the record of the write shows.
     pub annotation: Annotation,
     /// How many voters must have the write on disk; `None`: a majority.
     pub acks: Option<Acks>,
@@ -87,17 +87,11 @@ pub struct VoterAck {
 }
 
 impl From<Ack> for VoterAck {
-    fn from(
-        Ack {
-            member,
-            is_leader,
-            latency,
-        }: Ack,
-    ) -> Self {
+    fn from(ack: Ack) -> Self {
         Self {
-            name: member.name.clone(),
-            is_leader,
-            latency,
+            name: ack.member.name.clone(),
+            is_leader: ack.is_leader,
+            latency: ack.latency,
         }
     }
 }
@@ -114,6 +108,30 @@ pub fn rejection_error(outcome: &Outcome) -> Option<StoreError> {
         Outcome::Denied(reason) => Some(StoreError::PermissionDenied(reason.clone())),
         _ => None,
     }
+}
+
+/// Like [`rejection_error`], but knows the command. The outcome of a cancellation says what became
+/// of the cancelled write, so it is an error only if the cancellation itself was denied.
+fn command_rejection(command: &Command, outcome: &Outcome) -> Option<StoreError> {
+    if matches!(command, Command::Cancel { .. }) && !matches!(outcome, Outcome::Denied(_)) {
+        return None;
+    }
+    rejection_error(outcome)
+}
+
+/// If the entry repeats an earlier write, replaces `outcome` with the outcome of that write, and
+/// returns its position.
+fn resolve_duplicate(outcome: &mut Outcome) -> Option<Position> {
+    let Outcome::Duplicate {
+        position,
+        outcome: original,
+    } = outcome
+    else {
+        return None;
+    };
+    let position = *position;
+    *outcome = std::mem::replace(&mut **original, Outcome::Noop);
+    Some(position)
 }
 
 impl Store {
@@ -141,7 +159,7 @@ impl Store {
         command: &Command,
         options: &WriteOptions,
     ) -> Result<Receipt, StoreError> {
-        let wanted = self.required_acks(options.acks)?;
+        let required_acks = self.required_acks(options.acks)?;
         let deadline = options.deadline;
         self.check_rights(options.principal.as_ref(), command)?;
         self.require_format(command.format().max(options.annotation.format()), deadline)
@@ -151,7 +169,7 @@ impl Store {
         }
         let admitted = self.admit(command, options).await?;
         let written_bytes = admitted.written_bytes;
-        let cancels = matches!(command, Command::Cancel { .. });
+
         let proposal = self.build_proposal(
             options.principal.clone(),
             options.annotation.clone(),
@@ -160,8 +178,8 @@ impl Store {
         // The write is in flight until enough voters have it, so a leadership transfer waits for
         // them.
         let raft = &self.inner.consensus.raft;
-        let needs_more = wanted > 0 || options.durable_on.is_some();
-        let _in_flight = needs_more.then(|| raft.delay_leadership_transfer());
+        let waits_for_acks = required_acks > 0 || options.durable_on.is_some();
+        let _in_flight = waits_for_acks.then(|| raft.delay_leadership_transfer());
         let span = Span::current().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
@@ -174,38 +192,39 @@ impl Store {
             options.budget.tenant(),
             committed.bytes.max(written_bytes),
         );
-        // Nodes that have this entry also have the earlier entry, which did the write.
-        let original_position = match std::mem::replace(&mut committed.outcome, Outcome::Noop) {
-            Outcome::Duplicate { position, outcome } => {
-                committed.outcome = *outcome;
-                Some(position)
-            }
-            outcome => {
-                committed.outcome = outcome;
-                None
-            }
-        };
+
+        // For a duplicate, the acknowledgements of this entry count: nodes that have it also have
+        // the earlier entry, which did the write.
+        let original_position = resolve_duplicate(&mut committed.outcome);
         let applied_at = committed.phases.applied_at;
-        // The response to a cancellation says what became of the write.
-        let is_cancel_result = cancels && !matches!(committed.outcome, Outcome::Denied(_));
-        if !is_cancel_result && let Some(rejected) = rejection_error(&committed.outcome) {
+        if let Some(rejected) = command_rejection(command, &committed.outcome) {
             self.annotate_span(&committed);
             self.observe_respond(applied_at);
             return Err(rejected);
         }
-        let _results = match &committed.outcome {
+
+        let _results_permit = match &committed.outcome {
             Outcome::Txn(result) => Some(options.budget.overdraw(result.estimated_bytes())),
             _ => None,
         };
-        let enough = !needs_more
-            || Box::pin(raft.wait_for_acks(&committed, wanted, options.durable_on, deadline)).await;
+        let has_acks = !waits_for_acks
+            || Box::pin(raft.wait_for_acks(
+                &committed,
+                required_acks,
+                options.durable_on,
+                deadline,
+            ))
+            .await;
         self.annotate_span(&committed);
-        raft.log_ack_count(committed.position, wanted);
+        raft.log_ack_count(committed.position, required_acks);
+
         let mut receipt = self.receipt(committed, options.trace.map(|trace| trace.trace));
-        receipt.is_duplicate = original_position.is_some();
-        receipt.position = original_position.unwrap_or(receipt.position);
+        if let Some(position) = original_position {
+            receipt.is_duplicate = true;
+            receipt.position = position;
+        }
         self.observe_respond(applied_at);
-        if enough {
+        if has_acks {
             return Ok(receipt);
         }
         Err(StoreError::AcksMissing {
@@ -217,7 +236,9 @@ impl Store {
     /// read, and no acknowledgements. Call [`Store::read_barrier`] first.
     ///
     /// # Errors
-    /// [`StoreError::TxnFailed`] if it exceeds a limit, and those of any read.
+    /// [`StoreError::TxnFailed`] if it exceeds a limit, [`StoreError::Damaged`] if it needs a
+    /// damaged value, [`StoreError::NoLeader`] if this node has applied nothing yet, and those of
+    /// [`Store::run_blocking`].
     pub async fn read_txn(&self, txn: Txn, options: &WriteOptions) -> Result<Receipt, StoreError> {
         let trace = options.trace.map(|trace| trace.trace);
         let read = move |store: &Self| {
@@ -240,7 +261,7 @@ impl Store {
         Box::pin(self.run_blocking(&options.budget, options.deadline, read)).await?
     }
 
-    /// Refuses a transaction that may need a damaged value.
+    /// Reads the values that a transaction may need, and refuses it if one of them is damaged.
     async fn preload(&self, command: &Command, options: &WriteOptions) -> Result<(), StoreError> {
         match self.with_state(|state| state.preload(command)) {
             Err(ReadError::NotCached) => {}
@@ -255,7 +276,7 @@ impl Store {
         Ok(Box::pin(self.run_blocking(&options.budget, options.deadline, preload)).await??)
     }
 
-    /// A command of this node, with the token of the client that has requested it.
+    /// Wraps a command in a proposal of this node, with the token of the requesting client.
     pub fn build_proposal(
         &self,
         principal: Option<Principal>,
@@ -274,7 +295,8 @@ impl Store {
     /// Refuses what the token of the client does not allow. The state checks this again.
     ///
     /// # Errors
-    /// [`StoreError::PermissionDenied`].
+    /// [`StoreError::PermissionDenied`] if the token is no longer valid, or lacks a right that the
+    /// command needs.
     pub fn check_rights(
         &self,
         principal: Option<&Principal>,
@@ -289,7 +311,10 @@ impl Store {
             .consensus
             .raft
             .with_state(|state| state.denial_reason(principal, command));
-        denied.map_or(Ok(()), |denied| Err(StoreError::PermissionDenied(denied)))
+        match denied {
+            Some(reason) => Err(StoreError::PermissionDenied(reason)),
+            None => Ok(()),
+        }
     }
 
     /// See [`OutcomeCapture`].
@@ -316,11 +341,12 @@ impl Store {
         principal: Option<&Principal>,
         command: &Command,
     ) -> Result<(), StoreError> {
-        let intake = self.inner.consensus.disks.write_capacity();
-        if (intake.level == SpaceLevel::Enough && !self.is_state_full()) || command.raises_cutoff()
-        {
+        let capacity = self.inner.consensus.disks.write_capacity();
+        let has_space = capacity.level == SpaceLevel::Enough && !self.is_state_full();
+        if has_space || command.raises_cutoff() {
             return Ok(());
         }
+
         // A repeated write changes nothing. It gets the outcome of the first one.
         let is_known = |id| {
             self.inner
@@ -332,16 +358,18 @@ impl Store {
             Command::Idempotent { id, .. } if is_known(id) => StateGrowth::None,
             command => command.growth(),
         };
+
         let max = self.inner.state_max_bytes;
         let with_reserve = max.saturating_add(max / LEASED_RESERVE_DIVISOR);
         let has_reserve = || self.inner.consensus.raft.state_bytes() < with_reserve;
-        match intake.level {
+        // With enough disk space, it is the state that is full.
+        match capacity.level {
             SpaceLevel::Enough | SpaceLevel::Deletes if growth == StateGrowth::None => Ok(()),
             SpaceLevel::Enough if growth == StateGrowth::Leased && has_reserve() => Ok(()),
             SpaceLevel::Enough if self.with_state(|state| state.only_overwrites(command)) => Ok(()),
             SpaceLevel::Enough => Err(StoreError::StateFull { max }),
             SpaceLevel::Deletes | SpaceLevel::Reserve => Err(StoreError::DiskFull {
-                shortage: DiskShortage(intake.low_space_voters),
+                shortage: DiskShortage(capacity.low_space_voters),
             }),
         }
     }
@@ -354,18 +382,18 @@ impl Store {
         }
         span.set_attribute("bitacora.raft.index", committed.position.index.get());
         span.set_attribute("bitacora.raft.term", committed.position.term.get());
-        self.inner
-            .consensus
-            .raft
-            .batch_span(committed)
-            .into_iter()
-            .for_each(|batch| span.add_link(batch));
+        let raft = &self.inner.consensus.raft;
+        if let Some(batch) = raft.batch_span(committed) {
+            span.add_link(batch);
+        }
+
         let phases = &committed.phases;
         let now = self.inner.os.clock.monotonic();
         let ago = |at: Duration| now.saturating_sub(at);
         span.add_event("proposed", ago(phases.proposed_at));
         span.add_event("in the leader's log", ago(phases.appended_at));
-        for ack in self.inner.consensus.raft.voter_acks(committed).0 {
+        let (acks, _quorum) = raft.voter_acks(committed);
+        for ack in acks {
             if let Some(after) = ack.latency {
                 let durable = format!("durable on {}", ack.member.name);
                 span.add_event(durable, ago(phases.proposed_at.saturating_add(after)));
@@ -384,6 +412,7 @@ impl Store {
             .observe(WritePhase::Respond, elapsed);
     }
 
+    /// How many voters a write must wait for after it is committed; 0 if a majority is enough.
     fn required_acks(&self, acks: Option<Acks>) -> Result<usize, StoreError> {
         // A committed entry is on the disks of a majority, so there is nothing more to wait for.
         let Some(acks) = acks else { return Ok(0) };
@@ -419,15 +448,16 @@ impl Store {
         } else {
             self.revision_at(index)
         };
-        let before = index
-            .previous()
-            .filter(|_| matches!(outcome, Outcome::Txn(_)));
-        let previous_revision = before.map_or(revision, |at| self.revision_at(at).min(revision));
-        let is_duplicate = false;
+        let previous_revision = match index.previous() {
+            Some(before) if matches!(outcome, Outcome::Txn(_)) => {
+                self.revision_at(before).min(revision)
+            }
+            _ => revision,
+        };
         Receipt {
             position,
             outcome,
-            is_duplicate,
+            is_duplicate: false,
             acks,
             quorum,
             trace,

@@ -180,7 +180,7 @@ impl Call {
 
     /// The header with this node's current revision.
     pub(super) fn header(&self) -> ResponseHeader {
-        self.header_at(self.app.store.revision().0)
+        self.header_at(self.app.store.revision())
     }
 
     /// Waits until this node has all that was acknowledged before the call.

@@ -44,7 +44,7 @@ pub(super) async fn campaign(
         lease,
         ..
     } = acquire(call, request).await?;
-    let header = Some(header(&app, app.store.revision().0));
+    let header = Some(header(&app, app.store.revision()));
     Ok(Reply::new(CampaignResponse {
         header,
         leader: Some(LeaderKey {
@@ -181,7 +181,7 @@ impl Observer {
     }
 
     fn announce(&self, leaders: Vec<(Key, IndexEntry)>) -> Chunks {
-        let header = header(&self.app, self.app.store.revision().0);
+        let header = header(&self.app, self.app.store.revision());
         let encoding = self.encoding;
         let permit = self.budget.overdraw(leaders.content_bytes());
         let encode = move |leader| {

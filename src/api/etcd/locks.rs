@@ -60,7 +60,7 @@ pub(super) async fn lock(
     )
     .await?;
     Ok(Reply::new(LockResponse {
-        header: Some(header(&app, app.store.revision().0)),
+        header: Some(header(&app, app.store.revision())),
         key,
     }))
 }

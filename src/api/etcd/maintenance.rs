@@ -244,7 +244,7 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
         Err(error) if error.code() == ErrorCode::Unauthenticated => return Err(BAD_PASSWORD.into()),
         Err(error) => return Err(error.into()),
     }
-    let header = Some(header(&app, app.store.revision().0));
+    let header = Some(header(&app, app.store.revision()));
     Reply::new(AuthenticateResponse {
         header,
         token: password,

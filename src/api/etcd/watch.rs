@@ -35,7 +35,7 @@ use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
-use crate::store::{ErrorCode, StateView, StoreError, Subscriber, SubscriptionId};
+use crate::store::{ErrorCode, StateHead, StateView, StoreError, Subscriber, SubscriptionId};
 
 /// Memory of a watch and its subscription, besides the bounds of its range.
 const WATCH_BYTES: usize = 1 << 10;
@@ -149,7 +149,7 @@ impl WatchStream {
     }
 
     fn canceled(&self, watch_id: i64, reason: String) -> WatchResponse {
-        let response = self.response(watch_id, self.app.store.revision().0);
+        let response = self.response(watch_id, self.app.store.revision());
         WatchResponse {
             canceled: true,
             cancel_reason: reason,
@@ -208,7 +208,10 @@ impl WatchStream {
                 let audit = &self.app.caches.audit;
                 audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
             })?;
-        let (revision, now) = self.app.store.revision();
+        let StateHead {
+            revision,
+            next_index: now,
+        } = self.app.store.state_head();
         let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
         if request.start_revision < 0 {
             return refuse(COMPACTED);
@@ -279,7 +282,10 @@ impl WatchStream {
             });
         }
         let (page, _permit) = store.read_changes(&self.budget, from, &watch.keys).await?;
-        let (revision, now) = store.revision();
+        let StateHead {
+            revision,
+            next_index: now,
+        } = store.state_head();
         let batch_revision = watch.is_behind.then_some(revision);
         watch.is_behind &= page.next < now;
         let events = Events {

@@ -14,6 +14,9 @@ use super::line;
 /// A power loss can corrupt only this many bytes at the end, because the rest was synced.
 const UNSYNCED_MAX_BYTES: u64 = 2 * SYNC_INTERVAL_BYTES;
 
+/// How many bytes of an owner file are read.
+const OWNER_MAX_BYTES: usize = 1024;
+
 /// The content of the hidden file `.NAME.owner` beside the journal. The journal itself names no
 /// node, so that the files of all nodes are equal.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
@@ -51,12 +54,12 @@ impl JournalFile {
         };
         let lock = claim(disk, &path, me)?;
         let file = disk.open(&path, OpenMode::Write)?;
-        let (length, next) = repair(&*file)?;
+        let JournalEnd { length, next_index } = repair(&*file)?;
         Ok(Self {
             path,
             file,
             length,
-            next_index: next,
+            next_index,
             _lock: lock,
         })
     }
@@ -80,29 +83,33 @@ impl JournalFile {
     }
 }
 
-/// Locks the file and makes it this node's. A file with other content gets another name first.
+/// Locks the file and records this node as its owner. A file with foreign content is renamed first.
 fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + Sync>> {
     let in_use = || io::Error::other("another node is using the file");
     let lock = || match disk.lock(path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
         locked => locked,
     };
+    // The file may not exist yet.
     let found = disk.metadata(path).ok();
     if found.is_some_and(|metadata| !metadata.is_file) {
         return Err(io::Error::other(
             "it must be a regular file, not a directory, device or link",
         ));
     }
+    let is_empty = found.is_some_and(|metadata| metadata.length == 0);
+
     let mut locked = lock()?;
     match read_owner(disk, path)? {
-        Some(owner) if owner == *me && found.is_none_or(|it| it.length > 0) => return Ok(locked),
+        Some(owner) if owner == *me && !is_empty => return Ok(locked),
         Some(owner) if owner.node != me.node => return Err(in_use()),
         _ => {}
     }
+
     let dir = path.parent().unwrap_or(path);
-    if let Some(metadata) = found {
-        if metadata.length == 0 {
-            // Its mode may let others read it.
+    if found.is_some() {
+        if is_empty {
+            // A tool that rotates logs may have created it with a mode that lets others read it.
             disk.remove(path)?;
         } else {
             rotate(disk, path)?;
@@ -141,7 +148,7 @@ fn read_owner(disk: &dyn Disk, path: &Path) -> io::Result<Option<Owner>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         file => file?,
     };
-    let mut text = vec![0; 1024];
+    let mut text = vec![0; OWNER_MAX_BYTES];
     let length = file.read_at(&mut text, 0)?;
     text.truncate(length);
     Ok(serde_json::from_slice(&text).ok())
@@ -155,12 +162,20 @@ fn with_node_name(path: &Path, node: &str) -> PathBuf {
         .with_added_extension(path.extension().unwrap_or_default())
 }
 
-/// Cuts the file at the first corrupt line of its unsynced end. Returns the new length, and the
-/// index after the last line. Keeps text that a person has inserted between whole lines.
-fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
+/// Where a journal continues.
+struct JournalEnd {
+    length: u64,
+    /// The index after the entries of the last line.
+    next_index: Index,
+}
+
+/// Cuts the file at the first corrupt line of its unsynced end. Keeps text that a person has
+/// inserted between whole lines.
+fn repair(file: &dyn DiskFile) -> io::Result<JournalEnd> {
     let length = file.len()?;
     let synced = length.saturating_sub(UNSYNCED_MAX_BYTES);
     let (start, tail) = read_tail(file, synced, length)?;
+
     let mut end = start;
     let mut next = Index::default();
     let mut line_end = start;
@@ -175,37 +190,41 @@ fn repair(file: &dyn DiskFile) -> io::Result<(u64, Index)> {
         end = line_end;
     }
     file.truncate(end)?;
+
     // After a failed sync, the kernel shows bytes that it will not write unless they are written
     // again.
-    let kept = tail
-        .get(..usize::try_from(end - start).unwrap_or(usize::MAX))
-        .unwrap_or(&tail);
+    let kept_len = usize::try_from(end - start).unwrap_or(usize::MAX);
+    let kept = tail.get(..kept_len).unwrap_or(&tail);
     file.write_all_at(kept, start)?;
     file.sync_data()?;
-    Ok((end, next))
+    Ok(JournalEnd {
+        length: end,
+        next_index: next,
+    })
 }
 
-/// Whether a power loss may have left this invalid line. A sector then has zeros or random bytes,
-/// and a few random bytes can be text.
+/// Whether a power loss may have left this invalid line. A torn sector has zeros or random bytes.
+/// Random bytes can look like text, so a line that begins or ends like a record counts as torn too.
 fn is_torn(line: &[u8]) -> bool {
     let is_part_of_record = line.starts_with(b"{") || line.ends_with(b"}\n");
     is_part_of_record || line.contains(&0) || str::from_utf8(line).is_err()
 }
 
 /// Reads the end of the file, far enough back to have a valid line before the offset `synced`.
-/// Returns the offset of the first byte too.
+/// Returns the offset at which the bytes begin, and the bytes.
 fn read_tail(file: &dyn DiskFile, synced: u64, length: u64) -> io::Result<(u64, Vec<u8>)> {
     let size = |bytes: u64| usize::try_from(bytes).map_err(io::Error::other);
-    let mut before = UNSYNCED_MAX_BYTES / 16;
+    let mut lookback_bytes = UNSYNCED_MAX_BYTES / 16;
     loop {
-        let start = synced.saturating_sub(before);
+        let start = synced.saturating_sub(lookback_bytes);
         let tail = disk::read_exact_at(file, start, size(length - start)?)?;
-        let safe = tail.get(..size(synced - start)?).unwrap_or_default();
-        let mut lines = safe.split_inclusive(|byte| *byte == b'\n').skip(1);
+        let synced_part = tail.get(..size(synced - start)?).unwrap_or_default();
+        // The first line may have begun before `start`.
+        let mut lines = synced_part.split_inclusive(|byte| *byte == b'\n').skip(1);
         if start == 0 || lines.any(|line| line::index_after_line(line).is_some()) {
             return Ok((start, tail));
         }
-        before = before.saturating_mul(2);
+        lookback_bytes = lookback_bytes.saturating_mul(2);
     }
 }
 
@@ -244,6 +263,7 @@ mod tests {
             let disk = MemDisk::new();
             let mut file = open(&disk, "a", "c").unwrap();
             disk.crash_at_call(disk.mutating_call_count() + calls);
+            // Fails at the crash.
             let _ = lines
                 .iter()
                 .try_for_each(|line| file.append(line, Index::default()));

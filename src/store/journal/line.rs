@@ -29,7 +29,7 @@ pub(super) struct WriteLine {
 }
 
 impl WriteLine {
-    /// Adds further changes of its entry.
+    /// Adds changes to the line. All of them must belong to the same entry.
     pub(super) fn extend(&mut self, changes: &[KeyChange<KeyEntry>]) {
         let Some(first) = changes.first() else { return };
         if self.time.is_empty() {
@@ -38,16 +38,24 @@ impl WriteLine {
         }
         for KeyChange { key, after, .. } in changes {
             let value = after.as_ref().map(KeyEntry::value);
-            match (str::from_utf8(key.as_bytes()), value.map(to_json)) {
-                (Ok(key), None) => self.deleted.push(key.to_owned()),
-                (Ok(key), Some(Some(json))) => self.data.push((key.to_owned(), json)),
-                _ => {
-                    let value = value.map(|it| BASE64.encode(it.as_bytes()));
-                    self.data_base64
-                        .insert(BASE64.encode(key.as_bytes()), value);
-                }
+            self.add(key.as_bytes(), value);
+        }
+    }
+
+    /// Adds the new value of a key, or its deletion if there is no value.
+    fn add(&mut self, key: &[u8], value: Option<&Value>) {
+        if let Ok(key) = str::from_utf8(key) {
+            let Some(value) = value else {
+                self.deleted.push(key.to_owned());
+                return;
+            };
+            if let Some(json) = to_json(value) {
+                self.data.push((key.to_owned(), json));
+                return;
             }
         }
+        let value = value.map(|value| BASE64.encode(value.as_bytes()));
+        self.data_base64.insert(BASE64.encode(key), value);
     }
 
     pub(super) fn append_to(self, text: &mut Vec<u8>) -> io::Result<()> {
@@ -63,7 +71,7 @@ struct GapLine {
     note: &'static str,
 }
 
-/// Both indexes are included.
+/// The entries that a gap stands for. Both indexes are included.
 #[derive(Serialize, Deserialize)]
 struct Skipped {
     from: u64,
@@ -118,6 +126,12 @@ pub(super) fn index_after_line(line: &[u8]) -> Option<Index> {
         index: Option<u64>,
         skipped: Option<Skipped>,
     }
-    let line: Line = serde_json::from_str(str::from_utf8(line).ok()?.strip_suffix('\n')?).ok()?;
-    Some(Index::new(line.index.or(line.skipped.map(|skipped| skipped.to))?).next())
+
+    let text = str::from_utf8(line).ok()?.strip_suffix('\n')?;
+    let line: Line = serde_json::from_str(text).ok()?;
+    let last = match line.index {
+        Some(index) => index,
+        None => line.skipped?.to,
+    };
+    Some(Index::new(last).next())
 }

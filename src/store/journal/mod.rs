@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{ChangePage, KeyChange, Load, ReadError, StateView};
+use bitacora_state::{KeyChange, Load, ReadError, StateView};
 use bitacora_tasks::{OnError, TaskFailure, Tasks};
 use bitacora_types::{Index, KeyEntry};
 
@@ -123,58 +123,54 @@ impl Journal {
 
     /// After an error the file is closed, so that the next call repairs its end.
     fn catch_up(&mut self, view: &StateView) -> io::Result<()> {
-        let mut file = match self
+        let unchanged = self
             .file
             .take()
-            .filter(|file| file.is_unchanged(&*self.disk))
-        {
+            .filter(|file| file.is_unchanged(&*self.disk));
+        let mut file = match unchanged {
             Some(file) => file,
             None => JournalFile::open(&*self.disk, &self.path, &self.owner)?,
         };
         while file.next_index() < view.next_index() {
-            let from = file.next_index();
-            match view.change_page(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
-                Ok(ChangePage {
-                    large: Some(index),
-                    next,
-                    ..
-                }) => {
-                    file.append(&encode_large_record(view, index)?, next)?;
-                }
-                Ok(ChangePage { changes, next, .. }) => {
-                    file.append(
-                        &line::encode_writes(&load_new_values(view, changes)?)?,
-                        next,
-                    )?;
-                }
-                Err(ReadError::Compacted {
-                    complete_from: next,
-                    ..
-                }) => {
-                    file.append(&line::encode_gap(from..next)?, next)?;
-                }
-                Err(error) => return Err(io::Error::other(error)),
-            }
+            append_batch(&mut file, view)?;
         }
         self.file = Some(file);
         Ok(())
     }
 }
 
-/// Keeps only the line in memory, which is far smaller than the record of a large delete.
+/// Appends the lines of the next entries, or one line for the entries that the history has lost.
+fn append_batch(file: &mut JournalFile, view: &StateView) -> io::Result<()> {
+    let from = file.next_index();
+    match view.change_page(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
+        Ok(page) => {
+            let lines = match page.large {
+                Some(index) => encode_large_record(view, index)?,
+                None => line::encode_writes(&load_new_values(view, page.changes)?)?,
+            };
+            file.append(&lines, page.next)
+        }
+        Err(ReadError::Compacted { complete_from, .. }) => {
+            file.append(&line::encode_gap(from..complete_from)?, complete_from)
+        }
+        Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+/// Encodes a record change by change. Only the line stays in memory, and that is far smaller than
+/// the record of a large delete.
 fn encode_large_record(view: &StateView, index: Index) -> io::Result<Vec<u8>> {
     let mut line = line::WriteLine::default();
     for change in view.record_changes(index) {
-        line.extend(&load_new_values(
-            view,
-            vec![change.map_err(io::Error::other)?],
-        )?);
+        let change = change.map_err(io::Error::other)?;
+        line.extend(&load_new_values(view, vec![change])?);
     }
     let mut text = Vec::new();
     line.append_to(&mut text)?;
     Ok(text)
 }
 
+/// Loads the values after the changes. The journal does not need those before them.
 fn load_new_values(
     view: &StateView,
     mut changes: Vec<KeyChange>,

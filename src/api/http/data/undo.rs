@@ -98,7 +98,8 @@ async fn plan(context: &Context, index: Index) -> Result<Undo, ApiError> {
         .plan_undo(
             budget,
             *deadline,
-            (index, app.config.limits.body_max_bytes),
+            index,
+            app.config.limits.body_max_bytes,
             right,
         )
         .await?)
