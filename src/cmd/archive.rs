@@ -35,7 +35,8 @@ pub(super) async fn run_blocking(
     exit
 }
 
-/// Opens a file, or what a folder has for `target`. Reading it shows the progress.
+/// Opens a file, or the backup in a folder that can restore `target`. Reading from the source shows
+/// a progress bar.
 pub(super) fn open(
     location: &Location,
     target: Target,
@@ -50,8 +51,14 @@ pub(super) fn open(
     Ok(source)
 }
 
+/// The same facts for both output formats.
+pub(super) struct Description {
+    pub(super) text: String,
+    pub(super) json: Json,
+}
+
 /// What a snapshot of etcd has, and what an import leaves out.
-pub(super) fn describe_import(import: &Import) -> (String, Json) {
+pub(super) fn describe_import(import: &Import) -> Description {
     let Import {
         state,
         revision,
@@ -72,21 +79,24 @@ pub(super) fn describe_import(import: &Import) -> (String, Json) {
          roles{advice}"
     );
     let left_out = json!({"old_revisions": old_revisions, "users": users, "roles": roles});
-    (
-        text,
-        json!({"revision": revision.get(), "keys": keys, "leases": leases, "left_out": left_out}),
-    )
+    let json = json!({
+        "revision": revision.get(), "keys": keys, "leases": leases, "left_out": left_out,
+    });
+    Description { text, json }
 }
 
 /// What a full backup says about its history.
-pub(super) fn describe_history(history: Option<HistorySummary>) -> (String, Json) {
+pub(super) fn describe_history(history: Option<HistorySummary>) -> Description {
     let Some(HistorySummary {
         records,
         first_index,
         is_damaged,
     }) = history
     else {
-        return ("none".to_owned(), Json::Null);
+        return Description {
+            text: "none".to_owned(),
+            json: Json::Null,
+        };
     };
     let first_index = first_index.map(Index::get);
     let from = first_index
@@ -97,12 +107,14 @@ pub(super) fn describe_history(history: Option<HistorySummary>) -> (String, Json
     } else {
         ""
     };
-    let document = json!({"records": records, "first_index": first_index, "damaged": is_damaged});
-    (format!("{records} records{from}{damage}"), document)
+    Description {
+        text: format!("{records} records{from}{damage}"),
+        json: json!({"records": records, "first_index": first_index, "damaged": is_damaged}),
+    }
 }
 
-/// What follows a full backup.
-pub(super) fn describe_segments(replayed: &Replayed) -> (String, Json) {
+/// What the segments after a full backup contain.
+pub(super) fn describe_segments(replayed: &Replayed) -> Description {
     let Replayed {
         generation,
         segments,
@@ -115,11 +127,11 @@ pub(super) fn describe_segments(replayed: &Replayed) -> (String, Json) {
         "{entries} more records from {segments} segments, up to index {last}{}",
         time.unwrap_or_default()
     );
-    let document = json!({
+    let json = json!({
         "generation": generation, "segments": segments, "entries": entries,
         "last_index": last.get(), "last_unix_ms": last_unix_ms,
     });
-    (text, document)
+    Description { text, json }
 }
 
 pub(super) fn cli_error(error: Error) -> CliError {

@@ -88,6 +88,10 @@ fn parse_file(text: &str) -> Result<Location, String> {
 }
 
 /// Saves, verifies or lists backups.
+///
+/// # Errors
+/// Fails if the node, its data directory or the backup cannot be read or is corrupt, if the output
+/// file exists without `--force` or cannot be written, and if a signal interrupts the command.
 pub fn backup(args: &BackupArgs, stop: &StopToken) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
         (Some(BackupCommand::Verify { file, output }), _) => verify(file, *output, stop),
@@ -116,18 +120,23 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
     if let Some(exit) = args.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let target = (!file.is_stdio())
-        .then(|| open_target(args, file, stop))
-        .transpose()?;
-    // The values are read while the backup is written.
+
+    let target = if file.is_stdio() {
+        None
+    } else {
+        Some(open_target(args, file, stop)?)
+    };
+    // Held to the end, because the values are read while the backup is written.
     let _lock = args.data_dir.as_deref().map(lock_data_dir).transpose()?;
     let mut source = match &args.data_dir {
-        Some(dir) => Origin::Files(Box::new(read_data_dir(dir, args.skip_damaged)?)),
+        Some(dir) => Origin::Files(Box::new(read_data_dir(args, dir)?)),
         None => Origin::Node(Box::new(wait(start_download(args, &request), stop)?)),
     };
+
     let mut progress = Progress::bytes("saving", source.length());
-    let mut chunks = (source.chunks(stop))
-        .inspect(move |it| progress.advance(it.as_ref().map_or(0, Bytes::len)))
+    let mut chunks = source
+        .chunks(stop)
+        .inspect(move |chunk| progress.advance(chunk.as_ref().map_or(0, Bytes::len)))
         .peekable();
     if let Some(Ok(first)) = chunks.peek()
         && read_header(first.as_ref()).is_ok_and(|header| !header.has_history())
@@ -137,16 +146,29 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
              admin",
         );
     }
+
     let Some((folder, name)) = target else {
-        let (mut stdout, failed) = (io::stdout().lock(), |it| {
-            CliError::io("cannot write stdout", it)
-        });
-        chunks.try_for_each(|chunk| stdout.write_all(&chunk?).map_err(failed))?;
-        return stdout.flush().map(|()| Exit::Ok).map_err(failed);
+        write_to_stdout(chunks)?;
+        return Ok(Exit::Ok);
     };
     let saved = itertools::process_results(chunks, |chunks| folder.upload(name, chunks.map(Ok)));
     let contents = saved?.and_then(Uploaded::read_back).map_err(cli_error)?;
     print_summary(&file.to_string(), &contents, None, args.client.output);
+    warn_if_incomplete(&contents);
+    Ok(Exit::Ok)
+}
+
+fn write_to_stdout(chunks: impl Iterator<Item = Result<Bytes, CliError>>) -> Result<(), CliError> {
+    let write_error = |error| CliError::io("cannot write stdout", error);
+    let mut stdout = io::stdout().lock();
+    for chunk in chunks {
+        stdout.write_all(&chunk?).map_err(write_error)?;
+    }
+    stdout.flush().map_err(write_error)
+}
+
+/// Warns if a backup may lack old records or new writes.
+fn warn_if_incomplete(contents: &BackupSummary) {
     if contents.history.is_some_and(|history| history.is_damaged) {
         output::print_stderr(
             "bitacora: warning: a part of the history is damaged on this node, so the backup lacks the \
@@ -159,7 +181,6 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
              newer writes that other nodes have",
         );
     }
-    Ok(Exit::Ok)
 }
 
 /// The folder of the output file and its name there, if it may be written.
@@ -174,11 +195,12 @@ fn open_target<'a>(
             "{file} is not a regular file: name one, or - for stdout"
         ))
     };
-    let (parent, name) = file
-        .split()
-        .filter(|_| !is_special)
-        .ok_or_else(not_a_file)?;
-    if let (Location::Local(path), Some(dir)) = (file, &args.data_dir)
+    if is_special {
+        return Err(not_a_file());
+    }
+    let (parent, name) = file.split().ok_or_else(not_a_file)?;
+    if let Location::Local(path) = file
+        && let Some(dir) = &args.data_dir
         && is_inside(path, dir)
     {
         let dir = dir.display();
@@ -186,12 +208,15 @@ fn open_target<'a>(
             "{file} belongs to the node: write outside {dir}"
         )));
     }
-    // A bucket allows an object with the name of a folder, but a restore would not find it.
+
+    // A bucket allows an object with the name of a folder, but a restore would not find it. If the
+    // name cannot be listed, it is no folder.
     let os = Os::system();
-    let listing = Folder::open(file, &os, stop).and_then(|it| it.list());
-    if listing.is_ok_and(|it| !it.is_empty()) {
+    let listing = Folder::open(file, &os, stop).and_then(|folder| folder.list());
+    if listing.is_ok_and(|listing| !listing.is_empty()) {
         return Err(not_a_file());
     }
+
     let folder = Folder::open(&parent, &os, stop).map_err(cli_error)?;
     if !args.force && folder.find(name).map_err(cli_error)?.is_some() {
         return Err(CliError::Other(format!(
@@ -201,7 +226,7 @@ fn open_target<'a>(
     Ok((folder, name))
 }
 
-/// Waits for the node.
+/// Blocks until a request to the node ends, or a signal stops the command.
 fn wait<T>(
     request: impl Future<Output = Result<T, Error>>,
     stop: &StopToken,
@@ -240,19 +265,14 @@ fn is_inside(file: &Path, dir: &Path) -> bool {
     file.starts_with(dir)
 }
 
-fn print_salvage(
-    Salvage {
-        lost_keys,
-        first_uncertain,
-    }: &Salvage,
-) {
-    for key in lost_keys {
+fn print_salvage(salvage: &Salvage) {
+    for key in &salvage.lost_keys {
         output::print_stderr(&format!(
             "skipped the damaged key {:?}",
             key.to_string_lossy()
         ));
     }
-    if let Some(index) = first_uncertain {
+    if let Some(index) = salvage.first_uncertain {
         output::print_stderr(&format!(
             "bitacora: warning: from index {index} on, transactions have read damaged values as \
              empty. One that compares such a value may have taken the other branch: check its keys"
@@ -260,9 +280,10 @@ fn print_salvage(
     }
 }
 
-fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
+/// Makes a backup from the files of a stopped node.
+fn read_data_dir(args: &BackupArgs, dir: &Path) -> Result<Backup, CliError> {
     let os = Os::system();
-    let mut salvage = skip_damaged.then(Salvage::default);
+    let mut salvage = args.skip_damaged.then(Salvage::default);
     let name = dir.display();
     let failed = |error: &dyn std::fmt::Display| {
         CliError::Other(format!(
@@ -270,13 +291,17 @@ fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
         ))
     };
     let empty = || CliError::Other(format!("{name} has no data: its node never had an entry"));
+
     let identity = identity::load(&*os.disk, dir).map_err(|error| failed(&error))?;
     let identity = identity
         .filter(|identity| identity.has_log)
         .ok_or_else(empty)?;
+
     output::print_stderr(&format!("reading the snapshot and the log in {name}"));
     let copy = StateCopy::of_files(&os, &identity, dir, &dir.join(LOG_DIR), salvage.as_mut());
-    salvage.iter().for_each(print_salvage);
+    if let Some(salvage) = &salvage {
+        print_salvage(salvage);
+    }
     let copy = match copy {
         Err(error) if error.is_corruption() => {
             return Err(CliError::CorruptBackup {
@@ -284,9 +309,12 @@ fn read_data_dir(dir: &Path, skip_damaged: bool) -> Result<Backup, CliError> {
                 reason: error.to_string(),
             });
         }
-        copy => copy.map_err(|error| failed(&error))?.ok_or_else(empty)?,
+        Err(error) => return Err(failed(&error)),
+        Ok(None) => return Err(empty()),
+        Ok(Some(copy)) => copy,
     };
-    Backup::new(copy, Content::KeysAndHistory, os.clock.wall_unix_ms()).map_err(|it| failed(&it))
+    Backup::new(copy, Content::KeysAndHistory, os.clock.wall_unix_ms())
+        .map_err(|error| failed(&error))
 }
 
 /// Where the bytes of a backup come from.
@@ -317,23 +345,23 @@ impl Origin {
         };
         match self {
             Self::Node(download) => Box::new(std::iter::from_fn(move || {
-                wait(
-                    async { download.next_chunk().await.inspect_err(advise) },
-                    stop,
-                )
-                .transpose()
+                let next_chunk = async { download.next_chunk().await.inspect_err(advise) };
+                wait(next_chunk, stop).transpose()
             })),
-            Self::Files(backup) => Box::new(backup.chunks().map(move |it| it.map_err(damaged))),
+            Self::Files(backup) => {
+                Box::new(backup.chunks().map(move |chunk| chunk.map_err(damaged)))
+            }
         }
     }
 }
 
 fn print_import(name: &str, import: &Import, format: OutputFormat) {
-    let (text, etcd) = describe_import(import);
-    output::print_line(&match format {
-        OutputFormat::Json => serde_json::json!({"file": name, "etcd": etcd}).to_string(),
-        OutputFormat::Table => format!("{name}: good\n{text}"),
-    });
+    let etcd = describe_import(import);
+    let line = match format {
+        OutputFormat::Json => serde_json::json!({"file": name, "etcd": etcd.json}).to_string(),
+        OutputFormat::Table => format!("{name}: good\n{}", etcd.text),
+    };
+    output::print_line(&line);
 }
 
 fn print_summary(
@@ -342,48 +370,61 @@ fn print_summary(
     segments: Option<Replayed>,
     format: OutputFormat,
 ) {
-    let head = &contents.header;
-    let (history_text, history) = describe_history(contents.history);
-    let (segments_text, segments) = segments.as_ref().map(describe_segments).unzip();
-    if format == OutputFormat::Json {
-        let mut document = serde_json::json!(head);
-        if let Some(fields) = document.as_object_mut() {
-            fields.insert("file".to_owned(), name.into());
-            fields.insert("bytes".to_owned(), contents.bytes.into());
-            fields.insert(
-                "state_hash".to_owned(),
-                contents.state_hash.to_string().into(),
-            );
-            fields.insert("history".to_owned(), history);
-            fields.extend(segments.map(|segments| ("replay".to_owned(), segments)));
+    let summary = match format {
+        OutputFormat::Json => summary_json(name, contents, segments.as_ref()).to_string(),
+        OutputFormat::Table => format_summary(name, contents, segments.as_ref()),
+    };
+    output::print_line(&summary);
+}
+
+fn summary_json(
+    name: &str,
+    contents: &BackupSummary,
+    segments: Option<&Replayed>,
+) -> serde_json::Value {
+    let mut document = serde_json::json!(contents.header);
+    if let Some(fields) = document.as_object_mut() {
+        let state_hash = contents.state_hash.to_string();
+        let history = describe_history(contents.history);
+        fields.insert("file".to_owned(), name.into());
+        fields.insert("bytes".to_owned(), contents.bytes.into());
+        fields.insert("state_hash".to_owned(), state_hash.into());
+        fields.insert("history".to_owned(), history.json);
+        if let Some(segments) = segments {
+            fields.insert("replay".to_owned(), describe_segments(segments).json);
         }
-        output::print_line(&document.to_string());
-        return;
     }
-    let age = match (head.current, head.staleness_ms) {
+    document
+}
+
+fn format_summary(name: &str, contents: &BackupSummary, segments: Option<&Replayed>) -> String {
+    let header = &contents.header;
+    let history = describe_history(contents.history).text;
+    let replay = match segments {
+        Some(segments) => format!("\nthen       {}", describe_segments(segments).text),
+        None => String::new(),
+    };
+    let age = match (header.current, header.staleness_ms) {
         (true, Some(ms)) => format!("in contact with a majority, at most {ms} ms old"),
         (true, None) => "in contact with a majority".to_owned(),
         (false, Some(ms)) => format!("no contact with a majority, at least {ms} ms old"),
         (false, None) => "no contact with a majority, age unknown".to_owned(),
     };
-    output::print_line(&format!(
+    format!(
         "{name}: good, {} bytes\n\
          taken      {} from {} ({age})\n\
          cluster    {}, members {}\n\
          state      {} keys, {} bytes, as of index {} in term {}, hash {}\n\
-         history    {history_text}{}",
+         history    {history}{replay}",
         contents.bytes,
-        output::format_utc(head.created_unix_ms),
-        head.node,
-        head.cluster_id,
-        head.members.join(", "),
-        head.keys,
+        output::format_utc(header.created_unix_ms),
+        header.node,
+        header.cluster_id,
+        header.members.join(", "),
+        header.keys,
         contents.key_value_bytes,
-        head.index,
-        head.term,
+        header.index,
+        header.term,
         contents.state_hash,
-        segments_text
-            .map(|text| format!("\nthen       {text}"))
-            .unwrap_or_default(),
-    ));
+    )
 }

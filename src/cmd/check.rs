@@ -66,6 +66,55 @@ impl CheckResult {
     }
 }
 
+/// The results for all parts of the directory.
+struct DirectoryReport {
+    identity: CheckResult,
+    snapshot: CheckResult,
+    log: CheckResult,
+}
+
+impl DirectoryReport {
+    fn is_intact(&self) -> bool {
+        self.identity.is_intact && self.snapshot.is_intact && self.log.is_intact
+    }
+
+    fn print_text(&self) {
+        for part in [&self.identity, &self.snapshot, &self.log] {
+            output::print_line(&part.text);
+        }
+        if self.is_intact() {
+            output::print_message("\nok");
+        } else {
+            output::print_message(&format!("\nCORRUPT. {CORRUPTION_ADVICE}"));
+        }
+    }
+
+    fn print_json(&self, dir: &Path) {
+        let mut report = json!({
+            "dir": dir.display().to_string(),
+            "code": if self.is_intact() { "ok" } else { "corrupt" },
+            "identity": self.identity.json, "snapshot": self.snapshot.json, "log": self.log.json,
+        });
+        if !self.is_intact() {
+            add_field(&mut report, "detail", CORRUPTION_ADVICE.into());
+        }
+        output::print_line(&report.to_string());
+    }
+}
+
+/// Whether a directory must have a log. It must if the identity says that the node has had one.
+#[derive(Clone, Copy)]
+enum LogPresence {
+    Required,
+    Optional,
+}
+
+fn add_field(object: &mut Json, name: &str, value: Json) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.insert(name.to_owned(), value);
+    }
+}
+
 /// Locks the data directory of a stopped node, so that no node starts while it is read.
 pub(super) fn lock_data_dir(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, CliError> {
     let read_error = |error| CliError::io(format!("cannot read {}", dir.display()), error);
@@ -94,50 +143,42 @@ pub(super) fn lock_data_dir(dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, 
 }
 
 /// Verifies a data directory.
+///
+/// # Errors
+/// Fails if the directory cannot be read or locked, is not that of a node, is used by a running
+/// node, or has an identity in a format that this release does not read. Corruption is not an
+/// error: it is printed, and returned as [`Exit::Corrupt`].
 pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     let disk = SystemDisk;
     let _lock = lock_data_dir(&args.dir)?;
     let identity = identity::load(&disk, &args.dir);
-    let had_log = matches!(&identity, Ok(Some(identity)) if identity.has_log);
+    let presence = match &identity {
+        Ok(Some(identity)) if identity.has_log => LogPresence::Required,
+        _ => LogPresence::Optional,
+    };
     let identity = check_identity(identity)?;
+
     let snapshot = verify_snapshot(&args.dir);
-    let covered = snapshot
-        .as_ref()
-        .ok()
-        .and_then(|found| Some(found.as_ref()?.last));
-    let snapshot = check_snapshot(snapshot);
-    let parts = [
+    let covered = match &snapshot {
+        Ok(Some(report)) => Some(report.last),
+        // `check_snapshot` reports an error.
+        Ok(None) | Err(_) => None,
+    };
+    let report = DirectoryReport {
         identity,
-        snapshot,
-        check_log(&disk, &args.dir.join(LOG_DIR), had_log, covered),
-    ];
-    let is_intact = parts.iter().all(|part| part.is_intact);
+        snapshot: check_snapshot(snapshot),
+        log: check_log(&disk, &args.dir.join(LOG_DIR), presence, covered),
+    };
+
     match args.output {
-        OutputFormat::Table => {
-            for part in &parts {
-                output::print_line(&part.text);
-            }
-            let end = if is_intact {
-                "ok".to_owned()
-            } else {
-                format!("CORRUPT. {CORRUPTION_ADVICE}")
-            };
-            output::print_message(&format!("\n{end}"));
-        }
-        OutputFormat::Json => {
-            let [identity, snapshot, log] = parts.map(|part| part.json);
-            let mut report = json!({
-                "dir": args.dir.display().to_string(),
-                "code": if is_intact { "ok" } else { "corrupt" },
-                "identity": identity, "snapshot": snapshot, "log": log,
-            });
-            if let (false, Some(fields)) = (is_intact, report.as_object_mut()) {
-                fields.insert("detail".to_owned(), CORRUPTION_ADVICE.into());
-            }
-            output::print_line(&report.to_string());
-        }
+        OutputFormat::Table => report.print_text(),
+        OutputFormat::Json => report.print_json(&args.dir),
     }
-    Ok(if is_intact { Exit::Ok } else { Exit::Corrupt })
+    Ok(if report.is_intact() {
+        Exit::Ok
+    } else {
+        Exit::Corrupt
+    })
 }
 
 fn check_identity(
@@ -236,38 +277,38 @@ fn check_snapshot(verified: Result<Option<SnapshotReport>, StartError>) -> Check
     }
 }
 
+/// Verifies the log. `covered` is the last entry that the snapshot has.
 fn check_log(
     disk: &SystemDisk,
     dir: &Path,
-    must_exist: bool,
+    presence: LogPresence,
     covered: Option<Index>,
 ) -> CheckResult {
-    let missing = || {
-        if must_exist {
+    let missing = || match presence {
+        LogPresence::Required => {
             CheckResult::corrupt("log", &bitacora_wal::WalError::Missing(dir.to_owned()))
-        } else {
-            CheckResult::intact("log        none", Json::Null)
         }
+        LogPresence::Optional => CheckResult::intact("log        none", Json::Null),
     };
     if matches!(disk.list(dir), Err(error) if error.kind() == io::ErrorKind::NotFound) {
         return missing();
     }
-    let report = match bitacora_wal::inspect(disk, dir, covered) {
+    match bitacora_wal::inspect(disk, dir, covered) {
         Ok(report) if report.segments.is_empty() && matches!(report.verdict, Verdict::Clean) => {
-            return missing();
+            missing()
         }
-        Ok(report) => report,
-        Err(error) => return CheckResult::corrupt("log", &error),
-    };
-    let mut lines = vec![format_log_summary(&report)];
+        Ok(report) => describe_log(&report),
+        Err(error) => CheckResult::corrupt("log", &error),
+    }
+}
+
+fn describe_log(report: &Report) -> CheckResult {
+    let mut lines = vec![format_log_summary(report)];
     lines.extend(report.segments.iter().map(format_segment));
-    let mut json = log_json(&report);
-    let mut add = |name: &str, value: Json| {
-        json.as_object_mut()
-            .and_then(|fields| fields.insert(name.to_owned(), value))
-    };
+    let mut json = log_json(report);
+
     if let Some(damage) = &report.damage {
-        add("covered_damage", damage.to_string().into());
+        add_field(&mut json, "covered_damage", damage.to_string().into());
         lines.push(format!(
             "log        {damage}. The snapshot covers that part, so no data is lost, and the node \
              starts. Check the disk"
@@ -280,7 +321,8 @@ fn check_log(
             offset,
             bytes,
         }) => {
-            add(
+            add_field(
+                &mut json,
                 "torn",
                 json!({ "segment": segment, "offset": offset, "bytes": bytes }),
             );
@@ -294,7 +336,7 @@ fn check_log(
             true
         }
         Verdict::Refused(error) => {
-            add("error", error.to_string().into());
+            add_field(&mut json, "error", error.to_string().into());
             lines.push(format!("log        {error}"));
             false
         }
@@ -329,14 +371,14 @@ fn format_log_summary(report: &Report) -> String {
         "log        {} segments, {} spare; entries {} to {}; purged up to {}; vote {}",
         report.segments.len(),
         report.spares,
-        index(report.first),
-        index(report.last),
-        index(report.purged),
+        format_index(report.first),
+        format_index(report.last),
+        format_index(report.purged),
         if report.has_vote { "saved" } else { "none" }
     )
 }
 
-fn index(index: Option<Index>) -> String {
+fn format_index(index: Option<Index>) -> String {
     index.map_or_else(|| "none".to_owned(), |index| index.to_string())
 }
 
@@ -344,8 +386,8 @@ fn format_segment(segment: &SegmentReport) -> String {
     format!(
         "           segment {}: entries {} to {}, {} batches, {} of {} bytes{}",
         segment.id,
-        index(segment.first),
-        index(segment.last),
+        format_index(segment.first),
+        format_index(segment.last),
         segment.batches,
         segment.used_bytes,
         segment.size_bytes,
@@ -363,7 +405,7 @@ mod tests {
 
     #[test]
     fn joined_node_is_not_reported_as_initial_member() {
-        let node: _ = RaftId::new(7);
+        let node = RaftId::new(7);
         let name: bitacora_types::NodeName = "node4".parse().unwrap();
         let url = "http://host4:5000".parse().unwrap();
         let mut identity = Identity {

@@ -31,11 +31,14 @@ pub fn completions(args: &CompletionsArgs, command: Command) -> Exit {
 }
 
 /// Writes the man pages.
+///
+/// # Errors
+/// [`CliError::Io`] if the directory or a page cannot be written.
 pub fn man(args: &ManArgs, command: Command) -> Result<Exit, CliError> {
-    fs::create_dir_all(&args.dir)
-        .and_then(|()| clap_mangen::generate_to(command, &args.dir))
-        .map(|()| Exit::Ok)
-        .map_err(|error| CliError::io(format!("cannot write {}", args.dir.display()), error))
+    let write_error = |error| CliError::io(format!("cannot write {}", args.dir.display()), error);
+    fs::create_dir_all(&args.dir).map_err(write_error)?;
+    clap_mangen::generate_to(command, &args.dir).map_err(write_error)?;
+    Ok(Exit::Ok)
 }
 
 fn script(shell: Shell, mut command: Command) -> Vec<u8> {

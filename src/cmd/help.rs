@@ -54,12 +54,12 @@ pub(super) fn with_groups(command: Command) -> Command {
     // Writing to a String cannot fail.
     for (heading, names) in GROUPS {
         let _ = writeln!(page, "\n{header}{heading}:{header:#}");
-        for found in names
-            .iter()
-            .filter_map(|name| command.find_subcommand(name))
-        {
-            let name = found.get_name();
-            let about = found.get_about().unwrap_or_default();
+        for name in names {
+            let Some(subcommand) = command.find_subcommand(name) else {
+                continue;
+            };
+            let name = subcommand.get_name();
+            let about = subcommand.get_about().unwrap_or_default();
             let _ = writeln!(page, "  {literal}{name:12}{literal:#} {about}");
         }
     }

@@ -106,10 +106,7 @@ fn is_subcommand(word: &str) -> bool {
 /// Parses the command line, runs the command and prints its error, if there is one.
 pub fn run() -> ExitCode {
     output::set_subcommand_matcher(is_subcommand);
-    let parsed = command().try_get_matches();
-    let parsed =
-        parsed.and_then(|matches| Ok((format(&matches), Cli::from_arg_matches(&matches)?)));
-    let exit = match parsed {
+    let exit = match parse_arguments() {
         Ok((format, cli)) => execute(cli.subcommand, format),
         Err(error) => {
             // clap knows which stream to use: stdout for help, stderr for errors.
@@ -121,6 +118,7 @@ pub fn run() -> ExitCode {
             }
         }
     };
+
     let Some(error) = output::stdout_error() else {
         return exit.into();
     };
@@ -136,10 +134,15 @@ pub fn run() -> ExitCode {
     }
 }
 
+fn parse_arguments() -> Result<(OutputFormat, Cli), clap::Error> {
+    let matches = command().try_get_matches()?;
+    Ok((output_format(&matches), Cli::from_arg_matches(&matches)?))
+}
+
 /// The output format of the command. Its errors use the same format.
-fn format(matches: &ArgMatches) -> OutputFormat {
+fn output_format(matches: &ArgMatches) -> OutputFormat {
     if let Some((_, matches)) = matches.subcommand() {
-        return format(matches);
+        return output_format(matches);
     }
     // Some commands do not have this option.
     let format = matches.try_get_one::<OutputFormat>("output").ok().flatten();
@@ -191,8 +194,8 @@ fn print_error(failure: &CliError, format: OutputFormat) {
         output::print_line(&failure.to_json());
     }
     // With JSON, an error of the server is complete on stdout. All other errors also go to stderr.
-    if format == OutputFormat::Table || !matches!(failure, CliError::Request(Error::Refused { .. }))
-    {
+    let is_refusal = matches!(failure, CliError::Request(Error::Refused { .. }));
+    if format == OutputFormat::Table || !is_refusal {
         output::print_stderr(&format!("bitacora: {failure}"));
     }
 }
@@ -215,13 +218,15 @@ mod tests {
     #[test]
     fn every_command_with_a_result_prints_json() {
         fn without_json(command: &clap::Command, found: &mut Vec<String>) {
-            let has_json = command.get_arguments().any(|it| it.get_id() == "output");
+            let has_json = command
+                .get_arguments()
+                .any(|argument| argument.get_id() == "output");
             if !has_json && !command.has_subcommands() {
                 found.push(command.get_name().to_owned());
             }
-            command
-                .get_subcommands()
-                .for_each(|it| without_json(it, found));
+            for subcommand in command.get_subcommands() {
+                without_json(subcommand, found);
+            }
         }
         let mut cli = Cli::command().disable_help_subcommand(true);
         let mut found = Vec::new();
@@ -305,7 +310,7 @@ mod tests {
             .get_subcommands()
             .map(clap::Command::get_name)
             .collect();
-        let mut grouped = groups.map(|it| it.1).concat();
+        let mut grouped = groups.map(|(_, names)| names).concat();
         all.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(all, grouped);

@@ -88,6 +88,11 @@ fn parse_target(text: &str) -> Result<Target, String> {
 }
 
 /// Restores a backup into an empty data directory.
+///
+/// # Errors
+/// Fails if the directory is not empty or cannot be used, or if the backup cannot be read, is
+/// corrupt or does not reach the target. A failure to write the new node's files is printed, and
+/// returned as an exit code.
 pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
     let dir = args.data_dir.display();
     let dir_error = |error| CliError::io(format!("cannot use {dir}"), error);
@@ -96,23 +101,30 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
             "{dir} is not empty (it contains {found}): choose an empty or a new directory"
         )));
     }
+
     let source = archive::open(&args.file, args.to.unwrap_or(Target::Latest), stop)?;
     let os = Os::system();
-    let is_new = !args.data_dir.exists();
+    let is_new_dir = !args.data_dir.exists();
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
     let _lock = os
         .disk
         .lock(&args.data_dir.join(LOCK_FILE))
         .map_err(dir_error)?;
-    let (mut loaded, index) =
-        load_source(args, source, &os).inspect_err(|_| remove_files(&args.data_dir, is_new))?;
+    let (mut loaded, index) = load_source(args, source, &os).inspect_err(|_| {
+        remove_files(&args.data_dir);
+        if is_new_dir {
+            // If this fails, an empty directory stays, which does no harm.
+            let _ = fs::remove_dir(&args.data_dir);
+        }
+    })?;
+
     let log_dir = args.data_dir.join(LOG_DIR);
     let target = RestoreTarget {
         log_dir: &log_dir,
         name: args.node_id.clone(),
         url: args.advertise.clone(),
     };
-    let found = loaded.state.view();
+    let view_with_tokens = loaded.state.view();
     if args.drop_tokens {
         loaded.state.drop_tokens();
     }
@@ -122,26 +134,31 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
             identity::save(&*os.disk, &args.data_dir, &identity)?;
             Ok(identity)
         });
-    let identity = match written {
-        Ok(identity) => identity,
-        Err(error) => {
-            let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
-            output::print_stderr(&format!("bitacora: {why}"));
-            if args.output == OutputFormat::Json {
-                output::print_line(&json!({"code": "failed", "detail": why}).to_string());
-            }
-            return Ok(if is_caused_by_disk(&error) {
-                Exit::Disk
-            } else {
-                Exit::Error
-            });
+    match written {
+        Ok(identity) => {
+            print_result(args, &loaded, &view_with_tokens, &identity, index);
+            Ok(Exit::Ok)
         }
-    };
-    print_result(args, &loaded, &found, &identity, index);
-    Ok(Exit::Ok)
+        Err(error) => Ok(report_write_failure(args, &error)),
+    }
 }
 
-/// Also returns the index at which the new cluster continues.
+/// Prints why the files of the new node could not be written, and returns the exit code.
+fn report_write_failure(args: &RestoreArgs, error: &StartError) -> Exit {
+    let dir = args.data_dir.display();
+    let why = format!("cannot restore into {dir}: {error}. Empty it before you try again");
+    output::print_stderr(&format!("bitacora: {why}"));
+    if args.output == OutputFormat::Json {
+        output::print_line(&json!({"code": "failed", "detail": why}).to_string());
+    }
+    if is_caused_by_disk(error) {
+        Exit::Disk
+    } else {
+        Exit::Error
+    }
+}
+
+/// Loads the state, and finds the index at which the new cluster continues.
 fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, Index), CliError> {
     let mut bar = None;
     let mut entries = 0;
@@ -155,7 +172,7 @@ fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, I
             HashCheck::Required
         },
         progress: &mut |step| match step {
-            // This process may not survive the loading.
+            // Warn early, because the loading itself may exceed the memory limit.
             Progress::Loading(header) => {
                 if let Some(limit) = process::cgroup_memory_limit_bytes() {
                     warn_if_oversized(snapshot::decoded_bytes_min(header.keys), limit / 2);
@@ -174,14 +191,11 @@ fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, I
     Ok((loaded, index.map_err(|error| cli_error(error.into()))?))
 }
 
-/// Values are written before the archive is known to be good. If removing them fails, the next
-/// attempt reports that the directory is not empty.
-fn remove_files(data_dir: &Path, is_new: bool) {
+/// Removes what a failed load has left: values are written before the archive is known to be good.
+/// Errors are ignored, because the next attempt reports that the directory is not empty.
+fn remove_files(data_dir: &Path) {
     let _ = fs::remove_dir_all(data_dir.join(STATE_DIR));
     let _ = fs::remove_file(data_dir.join(LOCK_FILE));
-    if is_new {
-        let _ = fs::remove_dir(data_dir);
-    }
 }
 
 /// The limit on the index that a node would have in this environment.
@@ -193,7 +207,8 @@ fn state_max_bytes() -> u64 {
 fn memory_bytes() -> u64 {
     let option = load::environment()
         .into_iter()
-        .find(|it| it.0 == "BITACORA_MEMORY_MAX_BYTES");
+        .find(|(name, _)| name == "BITACORA_MEMORY_MAX_BYTES");
+    // The limit only sizes tables and warnings, so an invalid value counts as not set.
     let option = option
         .and_then(|(_, value)| parse_size(&value).ok())
         .unwrap_or_default();
@@ -215,23 +230,24 @@ fn describe_origin(loaded: &Loaded) -> (String, Map<String, Json>) {
     let backup = match &loaded.archive {
         Archive::Backup(backup) => backup,
         Archive::Etcd(import) => {
-            let (text, details) = describe_import(import);
-            fields.insert("etcd".to_owned(), details);
-            return (text, fields);
+            let etcd = describe_import(import);
+            fields.insert("etcd".to_owned(), etcd.json);
+            return (etcd.text, fields);
         }
     };
     let old = &backup.header.cluster_id;
-    let (history_text, history) = describe_history(backup.history);
+    let history = describe_history(backup.history);
     let mut text = format!(
         "backup     of cluster {old} at index {}; nodes of the two clusters refuse each other\n\
-         history    {history_text}",
-        backup.header.index
+         history    {}",
+        backup.header.index, history.text
     );
     fields.insert("from_cluster_id".to_owned(), json!(old));
-    fields.insert("history".to_owned(), history);
-    if let Some((segments_text, segments)) = loaded.replayed.as_ref().map(describe_segments) {
-        text = format!("{text}\nthen       {segments_text}");
-        fields.insert("replay".to_owned(), segments);
+    fields.insert("history".to_owned(), history.json);
+    if let Some(replayed) = &loaded.replayed {
+        let segments = describe_segments(replayed);
+        text = format!("{text}\nthen       {}", segments.text);
+        fields.insert("replay".to_owned(), segments.json);
     }
     (text, fields)
 }
@@ -251,8 +267,11 @@ fn print_result(
     let last = loaded.last().index.get();
     let (origin, fields) = describe_origin(loaded);
     if args.output == OutputFormat::Json {
-        let tokens = tokens(view).filter(|_| !args.drop_tokens);
-        let tokens: Vec<_> = tokens.map(|token| token.name.as_str()).collect();
+        let tokens: Vec<_> = if args.drop_tokens {
+            Vec::new()
+        } else {
+            tokens(view).map(|token| token.name.as_str()).collect()
+        };
         let mut document = json!({
             "node": name.as_str(), "data_dir": dir.to_string(), "url": url.as_str(),
             "cluster_id": identity.cluster.to_string(),
@@ -264,40 +283,41 @@ fn print_result(
         output::print_line(&document.to_string());
         return;
     }
+
+    let memory_mib = (view.estimated_bytes() * MEMORY_PER_STATE_BYTE)
+        .max(MEMORY_MIN_BYTES)
+        .div_ceil(1 << 20);
     output::print_message(&format!(
         "restored {keys} keys as of index {last} into {dir}: node {name} of the new cluster {}\n\
          {origin}\n\
          New entries follow index {index}, above all that the old cluster can have used.\n\
-         With this data, each node needs a memory limit of at least {} MiB.\n\
+         With this data, each node needs a memory limit of at least {memory_mib} MiB.\n\
          Set backup_dir on the new nodes again, or they write no backups.\n\
          {}\n{}",
         identity.cluster,
-        (view.estimated_bytes() * MEMORY_PER_STATE_BYTE)
-            .max(MEMORY_MIN_BYTES)
-            .div_ceil(1 << 20),
-        describe_tokens(view, args.drop_tokens),
-        next_steps(args, view.tokens_len() > 0),
+        describe_tokens(args, view),
+        next_steps(args, view),
     ));
 }
 
-/// Without the rights of certificates, which are always restored.
+/// The tokens of a state, without the rights of certificates, which are always restored.
 fn tokens(view: &StateView) -> impl Iterator<Item = &Token> {
     view.tokens()
         .map(|(_, token)| &**token)
         .filter(|token| !token.name.is_certificate())
 }
 
-fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
+fn describe_tokens(args: &RestoreArgs, view: &StateView) -> String {
     let count = tokens(view).count();
     if count == 0 {
         return String::new();
     }
-    if are_dropped {
+    if args.drop_tokens {
         return format!("\nThe {count} tokens of the backup are left out: create new ones.\n");
     }
     let expiry = |token: &Token| output::or_dash(token.expires_unix_ms().map(output::format_utc));
     let rows: Vec<_> = tokens(view)
-        .map(|it| vec![it.name.to_string(), expiry(it)])
+        .map(|token| vec![token.name.to_string(), expiry(token)])
         .collect();
     format!(
         "\nThese tokens are restored:\n{}\n\
@@ -307,9 +327,9 @@ fn describe_tokens(view: &StateView, are_dropped: bool) -> String {
     )
 }
 
-/// Commands that work as they are printed. A cluster that had tokens must not start without a
-/// secret.
-fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
+/// How to start the new cluster, with commands that work as they are printed. A cluster that had
+/// tokens must not start without a secret.
+fn next_steps(args: &RestoreArgs, view: &StateView) -> String {
     let RestoreArgs {
         data_dir,
         node_id: name,
@@ -331,6 +351,7 @@ fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
              empty data directory and the option join = \"{url}\""
         );
     }
+    let had_tokens = view.tokens_len() > 0;
     if had_tokens || !url.is_loopback() {
         return format!(
             "Copy the old cluster secret to cluster.secret. With a new one, from `bitacora secret \
@@ -339,19 +360,25 @@ fn next_steps(args: &RestoreArgs, had_tokens: bool) -> String {
         );
     }
     let steps = format!("Start this node:\n  {serve}\n{others}");
-    let port = url.authority().strip_prefix("127.0.0.1:");
-    let is_node1 = name.as_str() == "node1" && data_dir.ends_with("node1");
-    let parent = data_dir
-        .parent()
-        .filter(|parent| is_node1 && *parent != Path::new(""));
-    let Some((parent, port)) = parent.zip(port) else {
-        return steps;
-    };
-    format!(
-        "{steps}\nOr start three nodes on this machine:\n  bitacora up --data-dir {} --base-port \
-         {port}",
-        shell_quote(&parent.to_string_lossy())
-    )
+    match up_command(args) {
+        Some(up) => format!("{steps}\nOr start three nodes on this machine:\n  {up}"),
+        None => steps,
+    }
+}
+
+/// The `up` command that starts the restored node, if its name, directory and URL are those of the
+/// first node of `up`.
+fn up_command(args: &RestoreArgs) -> Option<String> {
+    if args.node_id.as_str() != "node1" || !args.data_dir.ends_with("node1") {
+        return None;
+    }
+    let port = args.advertise.authority().strip_prefix("127.0.0.1:")?;
+    let parent = args.data_dir.parent()?;
+    if parent == Path::new("") {
+        return None;
+    }
+    let dir = shell_quote(&parent.to_string_lossy());
+    Some(format!("bitacora up --data-dir {dir} --base-port {port}"))
 }
 
 /// The listen address for a URL: all interfaces, unless the URL is local.

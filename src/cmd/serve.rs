@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_config::legacy_env;
 use bitacora_config::load::{self, ServeArgs};
+use bitacora_config::{Config, legacy_env};
 use bitacora_os::{Os, disk, process, signal};
 use bitacora_telemetry::traces::{Exporter, Settings};
 use bitacora_telemetry::{Metrics, Telemetry, Traces, logging};
@@ -48,6 +48,11 @@ fn variables_help() -> String {
 }
 
 /// Runs a node in the foreground.
+///
+/// # Errors
+/// [`CliError::Usage`] if the options are not valid or the log output cannot be set up, and
+/// [`CliError::Io`] if the parent process cannot be watched. A failure of the node itself is
+/// logged, and returned as an exit code.
 pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     if let Some(parent) = command.exit_with_parent {
         let watched = process::exit_with_parent(parent);
@@ -56,14 +61,19 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     let environment: BTreeMap<_, _> = load::environment().into_iter().collect();
     let config = load::load(&command.options, environment.clone());
     let mut config = config.map_err(|error| CliError::Usage(error.to_string()))?;
+
     // The default limit of 1024 open files is too low for many connections.
     let files = process::raise_open_files_limit();
     process::disable_huge_pages();
     disk::make_new_files_private();
+
     let metrics = Arc::new(Metrics::new());
     let os = Os::system();
-    let ((traces, exporter), warnings) =
-        start_tracing(&environment, &config.node.name, &os, &metrics);
+    let Tracing {
+        traces,
+        exporter,
+        warnings,
+    } = start_tracing(&environment, &config.node.name, &os, &metrics);
     let name = Some(&config.node.name);
     let layer = exporter.as_ref().map(Exporter::layer);
     let guard = logging::start(&config.telemetry, name, &metrics, layer);
@@ -78,44 +88,12 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
              Raise the limit (`ulimit -n`, `LimitNOFILE=`)"
         );
     }
-    let cgroup = process::cgroup_memory_limit_bytes();
-    let machine = process::machine_memory_bytes();
-    config.divide_memory(memory_max_bytes(
-        config.limits.memory_max_bytes,
-        cgroup,
-        machine,
-    ));
-    if let Some(available) = cgroup
-        .or(machine)
-        .filter(|it| *it < config.limits.memory_max_bytes)
-    {
-        tracing::warn!(
-            event = "little_memory",
-            "memory_max_bytes is {} MiB, but this process can get only {} MiB. Under load it may \
-             be killed. Lower the option, or give the node more memory",
-            config.limits.memory_max_bytes >> 20,
-            available >> 20,
-        );
-    }
-    let stop = async {
-        match signal::wait_for_stop_signal().await {
-            Ok(received) => {
-                tracing::info!(
-                    event = "signal",
-                    signal = received.as_str(),
-                    "shutdown requested"
-                );
-            }
-            Err(error) => {
-                // Without signals the node cannot be stopped cleanly, but it can serve.
-                tracing::error!(event = "signal", %error, "cannot wait for signals");
-                std::future::pending::<()>().await;
-            }
-        }
-    };
+    divide_memory(&mut config);
+
     let system = Arc::new(SystemEnvironment::new(
         environment.contains_key("NOTIFY_SOCKET"),
     ));
+    let stop = wait_for_stop_signal();
     let result = node::run(config, os, system, Telemetry { metrics, traces }, stop).await;
     // The node has ended, so this delays no request.
     if let Some(exporter) = exporter {
@@ -127,19 +105,64 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     }
 }
 
-/// The option, or else the limit of the cgroup, or else what leaves room for three nodes.
-pub(super) fn memory_max_bytes(option: u64, cgroup: Option<u64>, machine: Option<u64>) -> u64 {
-    let part = machine.unwrap_or(MACHINE_DEFAULT_BYTES) / 10 * 3;
-    let rounded = Some(part - part % MEMORY_STEP_BYTES)
-        .filter(|bytes| *bytes > 0)
-        .unwrap_or(part);
-    if option == 0 {
-        cgroup
-            .unwrap_or(rounded)
-            .max(bitacora_config::MEMORY_MIN_BYTES)
-    } else {
-        option
+async fn wait_for_stop_signal() {
+    match signal::wait_for_stop_signal().await {
+        Ok(received) => {
+            tracing::info!(
+                event = "signal",
+                signal = received.as_str(),
+                "shutdown requested"
+            );
+        }
+        Err(error) => {
+            // Without signals the node cannot be stopped cleanly, but it can serve.
+            tracing::error!(event = "signal", %error, "cannot wait for signals");
+            std::future::pending::<()>().await;
+        }
     }
+}
+
+/// Sets the memory limits of the node, and warns if the process cannot get that much memory.
+fn divide_memory(config: &mut Config) {
+    let cgroup = process::cgroup_memory_limit_bytes();
+    let machine = process::machine_memory_bytes();
+    let max_bytes = memory_max_bytes(config.limits.memory_max_bytes, cgroup, machine);
+    config.divide_memory(max_bytes);
+
+    if let Some(available) = cgroup.or(machine)
+        && available < config.limits.memory_max_bytes
+    {
+        tracing::warn!(
+            event = "little_memory",
+            "memory_max_bytes is {} MiB, but this process can get only {} MiB. Under load it may \
+             be killed. Lower the option, or give the node more memory",
+            config.limits.memory_max_bytes >> 20,
+            available >> 20,
+        );
+    }
+}
+
+/// The memory limit of a node: the option unless it is 0, or else the limit of the cgroup, or else
+/// 30 % of the machine, which leaves room for three nodes.
+pub(super) fn memory_max_bytes(option: u64, cgroup: Option<u64>, machine: Option<u64>) -> u64 {
+    if option != 0 {
+        return option;
+    }
+    let mut share = machine.unwrap_or(MACHINE_DEFAULT_BYTES) / 10 * 3;
+    if share >= MEMORY_STEP_BYTES {
+        share -= share % MEMORY_STEP_BYTES;
+    }
+    cgroup
+        .unwrap_or(share)
+        .max(bitacora_config::MEMORY_MIN_BYTES)
+}
+
+/// The result of [`start_tracing`].
+struct Tracing {
+    traces: Traces,
+    exporter: Option<Exporter>,
+    /// What is wrong with the variables. It is logged when the log output has started.
+    warnings: Vec<String>,
 }
 
 /// Starts tracing as configured by the standard `OTEL_*` variables; without them it is off. Invalid
@@ -149,14 +172,18 @@ fn start_tracing(
     node: &NodeName,
     os: &Os,
     metrics: &Metrics,
-) -> ((Traces, Option<Exporter>), Vec<String>) {
+) -> Tracing {
     let mut settings = Settings::from_env(|name| environment.get(name).cloned());
     let mut warnings = std::mem::take(&mut settings.warnings);
-    let started = Traces::start(&settings, node, os, metrics).unwrap_or_else(|error| {
+    let (traces, exporter) = Traces::start(&settings, node, os, metrics).unwrap_or_else(|error| {
         warnings.push(format!("traces are off: {error}"));
         (Traces::disabled(), None)
     });
-    (started, warnings)
+    Tracing {
+        traces,
+        exporter,
+        warnings,
+    }
 }
 
 fn report_node_error(error: &NodeError) -> Exit {
@@ -168,12 +195,10 @@ fn report_node_error(error: &NodeError) -> Exit {
         );
     }
     if error.is_corruption() {
-        return Exit::Corrupt;
-    }
-    if matches!(error, NodeError::Removed { .. }) {
-        return Exit::Removed;
-    }
-    if error.is_disk_failure() {
+        Exit::Corrupt
+    } else if matches!(error, NodeError::Removed { .. }) {
+        Exit::Removed
+    } else if error.is_disk_failure() {
         Exit::Disk
     } else {
         Exit::Error
@@ -187,7 +212,11 @@ mod tests {
     #[test]
     fn memory_comes_from_the_option_or_the_cgroup_and_equal_machines_have_the_same() {
         let mib = |option: u64, cgroup: Option<u64>, machine: u64| {
-            memory_max_bytes(option << 20, cgroup.map(|it| it << 20), Some(machine << 20)) >> 20
+            memory_max_bytes(
+                option << 20,
+                cgroup.map(|mib| mib << 20),
+                Some(machine << 20),
+            ) >> 20
         };
         assert_eq!(mib(100, Some(1000), 8000), 100);
         assert_eq!(mib(0, Some(1000), 8000), 1000);

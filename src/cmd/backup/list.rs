@@ -37,7 +37,8 @@ struct Row {
 }
 
 impl Row {
-    fn of_generation(Generation { name, full }: &Generation, summary: &GenerationSummary) -> Self {
+    fn of_generation(generation: &Generation, summary: &GenerationSummary) -> Self {
+        let Generation { name, full } = generation;
         Self {
             generation: Some(name.number),
             file: full.as_ref().map(|full| full.path.clone()),
@@ -71,27 +72,24 @@ impl Row {
     }
 
     fn note(&self) -> String {
-        match (self.generation, &self.file) {
-            (None, file) => output::escape(file.as_deref().unwrap_or_default()),
-            _ if self.last_index < self.end_index => {
-                format!("a segment is missing; later ones end at {}", self.end_index)
-            }
-            (_, None) => "no full backup".to_owned(),
-            _ if !self.verified => "not verified".to_owned(),
-            _ => String::new(),
+        if self.generation.is_none() {
+            output::escape(self.file.as_deref().unwrap_or_default())
+        } else if self.last_index < self.end_index {
+            format!("a segment is missing; later ones end at {}", self.end_index)
+        } else if self.file.is_none() {
+            "no full backup".to_owned()
+        } else if !self.verified {
+            "not verified".to_owned()
+        } else {
+            String::new()
         }
     }
 
     fn cells(&self) -> Vec<String> {
+        let cluster: String = self.cluster_id.chars().take(CLUSTER_DIGITS).collect();
         vec![
             output::or_dash(self.generation),
-            output::escape(
-                &self
-                    .cluster_id
-                    .chars()
-                    .take(CLUSTER_DIGITS)
-                    .collect::<String>(),
-            ),
+            output::escape(&cluster),
             self.first_index.to_string(),
             format_utc(self.first_unix_ms),
             self.last_index.to_string(),
@@ -142,12 +140,10 @@ fn read_rows(location: &Location, stop: &StopToken) -> Result<Vec<Row>, Error> {
     let folder = Folder::open(location, &Os::system(), stop)?;
     let catalog = folder.catalog()?;
     let mut rows = Vec::new();
-    for object in catalog
-        .others
-        .objects
-        .iter()
-        .filter(|object| !object.is_incomplete())
-    {
+    for object in &catalog.others.objects {
+        if object.is_incomplete() {
+            continue;
+        }
         match Row::of_file(&folder, object) {
             Ok(row) => rows.push(row),
             Err(error) => output::print_stderr(&format!("skipping {error}")),
@@ -155,10 +151,8 @@ fn read_rows(location: &Location, stop: &StopToken) -> Result<Vec<Row>, Error> {
     }
     rows.sort_by_key(|row| row.first_unix_ms);
     for generation in &catalog.generations {
-        rows.push(Row::of_generation(
-            generation,
-            &folder.summarize(generation)?,
-        ));
+        let summary = folder.summarize(generation)?;
+        rows.push(Row::of_generation(generation, &summary));
     }
     if rows.is_empty() {
         return Err(Error::Empty {

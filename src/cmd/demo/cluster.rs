@@ -26,8 +26,15 @@ pub(super) struct DemoCluster {
     pub(super) supervisor: Supervisor,
     /// When the nodes were started.
     pub(super) started: Instant,
+    /// The pause before each step.
     pace: Duration,
-    timings: Vec<(String, Duration)>,
+    timings: Vec<Timing>,
+}
+
+/// A measurement for the final summary.
+struct Timing {
+    label: String,
+    elapsed: Duration,
 }
 
 /// The name of each node with its heartbeat, if it responded.
@@ -37,7 +44,7 @@ impl DemoCluster {
     /// Starts the nodes.
     pub(super) fn start(plan: ClusterPlan, pace: Duration) -> Result<Self, CliError> {
         let started = Instant::now();
-        let supervisor = Supervisor::start(&plan, true)?;
+        let supervisor = Supervisor::start(&plan)?;
         Ok(Self {
             plan,
             supervisor,
@@ -60,12 +67,15 @@ impl DemoCluster {
 
     /// Records a duration for the final summary.
     pub(super) fn record_timing(&mut self, label: &str, elapsed: Duration) {
-        self.timings.push((label.to_owned(), elapsed));
+        self.timings.push(Timing {
+            label: label.to_owned(),
+            elapsed,
+        });
     }
 
     /// All recorded durations, one per line.
     pub(super) fn format_timings(&self) -> String {
-        let line = |(label, elapsed): &(String, Duration)| {
+        let line = |Timing { label, elapsed }: &Timing| {
             format!("  {:>6}  {label}", format_duration(*elapsed))
         };
         self.timings.iter().map(line).collect::<Vec<_>>().join("\n")
@@ -192,20 +202,24 @@ pub(super) fn expectation_failed(expected: &str, found: &str) -> CliError {
 }
 
 fn describe_nodes(heartbeats: &Heartbeats<'_>) -> String {
-    let one = |(name, beat): &(&str, Option<Heartbeat>)| match beat {
+    let describe = |(name, heartbeat): &(&str, Option<Heartbeat>)| match heartbeat {
         None => format!("{name} no response"),
-        Some(beat) => {
-            let applied = output::or_dash(beat.applied_index);
+        Some(heartbeat) => {
+            let applied = output::or_dash(heartbeat.applied_index);
             format!(
                 "{name} {} in term {}, applied {applied}",
-                beat.role, beat.term
+                heartbeat.role, heartbeat.term
             )
         }
     };
-    heartbeats.iter().map(one).collect::<Vec<_>>().join("; ")
+    heartbeats
+        .iter()
+        .map(describe)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
-/// Formats a duration.
+/// Formats a duration in milliseconds, or in seconds from 10 s on.
 pub(super) fn format_duration(elapsed: Duration) -> String {
     let millis = elapsed.as_millis();
     if millis < 10_000 {

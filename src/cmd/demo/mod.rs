@@ -21,8 +21,9 @@ use cluster::DemoCluster;
 
 /// The number of nodes.
 const NODES: u16 = 3;
-/// The port that is tried first, and the distance to the next one.
+/// The base port that is tried first.
 const FIRST_PORT: u16 = 5000;
+/// The distance between the base ports that are tried.
 const PORT_STRIDE: usize = 10;
 
 const EXAMPLES: &str = "\
@@ -50,6 +51,10 @@ pub struct DemoArgs {
 }
 
 /// Runs the demo. The exit code is 0 if every step was as expected.
+///
+/// # Errors
+/// Fails if the directory is not empty, the ports are not free, the nodes cannot be started, a step
+/// does not go as expected, a signal stops the demo, or the temporary directory cannot be removed.
 pub async fn demo(args: DemoArgs) -> Result<Exit, CliError> {
     let stop = stop_signal().await;
     let work_dir = WorkDir::choose(args.data_dir.clone())?;
@@ -131,9 +136,13 @@ fn find_free_ports(requested: Option<u16>) -> Result<u16, CliError> {
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let are_free = |base: &u16| (*base..base.saturating_add(NODES)).all(is_free);
     if let Some(base) = requested {
+        if are_free(&base) {
+            return Ok(base);
+        }
         let last = base.saturating_add(NODES - 1);
-        let taken = || CliError::Other(format!("not all ports from {base} to {last} are free"));
-        return Some(base).filter(are_free).ok_or_else(taken);
+        return Err(CliError::Other(format!(
+            "not all ports from {base} to {last} are free"
+        )));
     }
     let no_free_ports = || CliError::Other(format!("no {NODES} ports in a row are free"));
     (FIRST_PORT..u16::MAX - NODES)

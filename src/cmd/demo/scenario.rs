@@ -23,9 +23,9 @@ const PARTITION_DURATION: &str = "2m";
 
 /// Runs all steps.
 pub(super) async fn run(cluster: &mut DemoCluster) -> Result<(), CliError> {
-    let first = start(cluster).await?;
-    write_via_follower(cluster, &first).await?;
-    let (old, new) = partition_leader(cluster).await?;
+    let leader = start(cluster).await?;
+    write_via_follower(cluster, &leader).await?;
+    let LeaderChange { old, new } = partition_leader(cluster).await?;
     show_old_leader_refuses(cluster, &old).await?;
     let index = write_to_majority(cluster, &old, &new).await?;
     heal_partition(cluster, &old, index).await?;
@@ -46,11 +46,11 @@ async fn start(cluster: &mut DemoCluster) -> Result<Heartbeat, CliError> {
     print_command(&format!(
         "bitacora up --data-dir {dir} --base-port {port} -- --enable-faults"
     ));
-    let (lead, elapsed) = cluster
+    let (leader, elapsed) = cluster
         .wait_until("a leader of all three", cluster.started, agreed_leader)
         .await?;
-    let name = &lead.node;
-    let term = lead.term;
+    let name = &leader.node;
+    let term = leader.term;
     let after = format_duration(elapsed);
     cluster.print_timestamped(&format!(
         "{name} leads in term {term}, {after} after the start: {urls}"
@@ -59,12 +59,12 @@ async fn start(cluster: &mut DemoCluster) -> Result<Heartbeat, CliError> {
         "from the start until all three nodes follow a leader",
         elapsed,
     );
-    Ok(lead)
+    Ok(leader)
 }
 
-async fn write_via_follower(cluster: &mut DemoCluster, lead: &Heartbeat) -> Result<(), CliError> {
+async fn write_via_follower(cluster: &mut DemoCluster, leader: &Heartbeat) -> Result<(), CliError> {
     cluster.start_step("A write and its receipt").await;
-    let (follower, other) = followers(cluster, &lead.node)?;
+    let (follower, other) = followers(cluster, &leader.node)?;
     cluster.print_timestamped(&format!(
         "{follower} is not the leader, but every node accepts every request:"
     ));
@@ -81,8 +81,13 @@ async fn write_via_follower(cluster: &mut DemoCluster, lead: &Heartbeat) -> Resu
     read(cluster, &other, "Ahab").await
 }
 
-/// Returns the old leader and the new one.
-async fn partition_leader(cluster: &mut DemoCluster) -> Result<(Heartbeat, Heartbeat), CliError> {
+/// The leaders before and after an election.
+struct LeaderChange {
+    old: Heartbeat,
+    new: Heartbeat,
+}
+
+async fn partition_leader(cluster: &mut DemoCluster) -> Result<LeaderChange, CliError> {
     cluster.start_step("The leader is cut off").await;
     let old = wait_for_leader(cluster).await?;
     let name = &old.node;
@@ -95,6 +100,7 @@ async fn partition_leader(cluster: &mut DemoCluster) -> Result<(Heartbeat, Heart
     ));
     let cut = fault::inject_request(json!({"kind": "disconnect", "for": PARTITION_DURATION}));
     cluster.send_and_print(name, &cut).await?;
+
     let (new, elapsed) = wait_for_new_leader(cluster, &old, Instant::now()).await?;
     let name = &new.node;
     let term = new.term;
@@ -106,7 +112,7 @@ async fn partition_leader(cluster: &mut DemoCluster) -> Result<(Heartbeat, Heart
         format_duration(elapsed)
     ));
     cluster.record_timing("from the cut until another node leads", elapsed);
-    Ok((old, new))
+    Ok(LeaderChange { old, new })
 }
 
 async fn show_old_leader_refuses(
@@ -129,6 +135,7 @@ async fn show_old_leader_refuses(
         ));
     }
     cluster.print_timestamped("refused: `not_applied` promises that this write never happens");
+
     cluster.print_timestamped("a linearizable read from this node:");
     let request = Request::new(Method::GET, KEY).timeout(ISOLATED_REQUEST_TIMEOUT);
     let problem = cluster.expect_refusal(name, &request).await?;
@@ -136,6 +143,7 @@ async fn show_old_leader_refuses(
         "refused ({}): its data may be stale",
         problem.code
     ));
+
     cluster.print_timestamped("a read that accepts stale data:");
     let request = Request::new(Method::GET, KEY).query("consistency", Some("stale"));
     let (response, _) = cluster.send_and_print(name, &request).await?;
@@ -182,18 +190,19 @@ async fn heal_partition(
         cluster.node(name)?.url
     ));
     cluster.send_and_print(name, &fault::heal_request()).await?;
+
     let expected = "three nodes with the same data, one of them the leader";
     let condition = |heartbeats: &Heartbeats<'_>| leader_if_converged(heartbeats, index);
-    let (lead, elapsed) = cluster
+    let (leader, elapsed) = cluster
         .wait_until(expected, Instant::now(), condition)
         .await?;
-    if lead.term <= old.term {
-        return Err(expectation_failed("a newer term", &lead.term.to_string()));
+    if leader.term <= old.term {
+        return Err(expectation_failed("a newer term", &leader.term.to_string()));
     }
     cluster.print_timestamped(&format!(
         "{name} has caught up after {}; {} leads",
         format_duration(elapsed),
-        lead.node
+        leader.node
     ));
     cluster.record_timing(
         "from the reconnection until all nodes have the same data",
@@ -227,19 +236,23 @@ async fn kill_leader(cluster: &mut DemoCluster) -> Result<(), CliError> {
         "from the request until another node leads; the leader died 100 ms after it",
         elapsed,
     );
+
     let (receipt, elapsed) = put(cluster, new, "Queequeg").await?;
     cluster.print_timestamped(&format!(
         "written in {}: {} have it on disk",
         format_duration(elapsed),
         durable_nodes(&receipt)?
     ));
-    let back = |heartbeats: &Heartbeats<'_>| {
-        let (_, beat) = heartbeats.iter().find(|(other, _)| other == name)?;
-        let is_new = beat.as_ref()?.pid != pid;
-        leader_if_converged(heartbeats, receipt.index).filter(|_| is_new)
+
+    let is_back = |heartbeats: &Heartbeats<'_>| {
+        let (_, heartbeat) = heartbeats.iter().find(|(other, _)| other == name)?;
+        if heartbeat.as_ref()?.pid == pid {
+            return None;
+        }
+        leader_if_converged(heartbeats, receipt.index)
     };
     let expected = format!("{name} in a new process with the same data");
-    let (_, elapsed) = cluster.wait_until(&expected, since, back).await?;
+    let (_, elapsed) = cluster.wait_until(&expected, since, is_back).await?;
     cluster.print_timestamped(&format!(
         "{name} is back with every entry, {} after the request",
         format_duration(elapsed)
@@ -304,13 +317,13 @@ fn expect_equal(what: &str, expected: &str, found: &str) -> Result<(), CliError>
 }
 
 /// The names of two nodes that are not the leader.
-fn followers(cluster: &DemoCluster, lead: &str) -> Result<(String, String), CliError> {
+fn followers(cluster: &DemoCluster, leader: &str) -> Result<(String, String), CliError> {
     let mut names = cluster
         .plan
         .nodes
         .iter()
         .map(|node| &node.name)
-        .filter(|name| *name != lead);
+        .filter(|name| *name != leader);
     match (names.next(), names.next()) {
         (Some(one), Some(other)) => Ok((one.clone(), other.clone())),
         _ => Err(CliError::Other("the demo needs three nodes".to_owned())),
@@ -331,10 +344,10 @@ fn durable_nodes(receipt: &Receipt) -> Result<String, CliError> {
 /// Waits until all three nodes follow one leader, and returns it.
 async fn wait_for_leader(cluster: &mut DemoCluster) -> Result<Heartbeat, CliError> {
     let expected = "three nodes that follow one leader";
-    Ok(cluster
+    let (leader, _) = cluster
         .wait_until(expected, Instant::now(), agreed_leader)
-        .await?
-        .0)
+        .await?;
+    Ok(leader)
 }
 
 /// Waits until another node leads. Returns it, and the time since `since`.
@@ -343,50 +356,58 @@ async fn wait_for_new_leader(
     old: &Heartbeat,
     since: Instant,
 ) -> Result<(Heartbeat, Duration), CliError> {
-    let condition = |heartbeats: &Heartbeats<'_>| leader(heartbeats, old.term);
+    let condition = |heartbeats: &Heartbeats<'_>| leader_after_term(heartbeats, old.term);
     cluster
         .wait_until("another leader in a newer term", since, condition)
         .await
 }
 
+/// The leader, if all nodes follow it.
 fn agreed_leader(heartbeats: &Heartbeats<'_>) -> Option<Heartbeat> {
-    let lead = leader(heartbeats, 0)?;
-    let follows = |beat: &Heartbeat| beat.leader.as_ref() == Some(&lead.node);
-    let all = heartbeats
+    let leader = leader_after_term(heartbeats, 0)?;
+    let follows = |heartbeat: &Heartbeat| heartbeat.leader.as_ref() == Some(&leader.node);
+    let all_follow = heartbeats
         .iter()
-        .all(|(_, beat)| beat.as_ref().is_some_and(follows));
-    all.then_some(lead)
+        .all(|(_, heartbeat)| heartbeat.as_ref().is_some_and(follows));
+    all_follow.then_some(leader)
 }
 
-/// The node that reports to lead, in a term after `after`.
-fn leader(heartbeats: &Heartbeats<'_>, after: u64) -> Option<Heartbeat> {
-    let leads = |beat: &&Heartbeat| beat.role == "leader" && beat.term > after;
+/// A node that says that it leads, in a term after `term`.
+fn leader_after_term(heartbeats: &Heartbeats<'_>, term: u64) -> Option<Heartbeat> {
+    let leads = |heartbeat: &&Heartbeat| heartbeat.role == "leader" && heartbeat.term > term;
     heartbeats
         .iter()
-        .filter_map(|(_, beat)| beat.as_ref())
+        .filter_map(|(_, heartbeat)| heartbeat.as_ref())
         .find(leads)
         .cloned()
 }
 
 /// The leader, once all nodes have applied the same entries, including `index`.
 fn leader_if_converged(heartbeats: &Heartbeats<'_>, index: u64) -> Option<Heartbeat> {
-    let received: Option<Vec<&Heartbeat>> =
-        heartbeats.iter().map(|(_, beat)| beat.as_ref()).collect();
+    let received: Option<Vec<&Heartbeat>> = heartbeats
+        .iter()
+        .map(|(_, heartbeat)| heartbeat.as_ref())
+        .collect();
     let received = received?;
     let first = received.first()?;
-    let same = |beat: &&Heartbeat| {
-        let state = (beat.applied_index, &beat.state_hash);
-        state == (first.applied_index, &first.state_hash) && beat.term == first.term
+    let is_like_first = |other: &&Heartbeat| {
+        other.applied_index == first.applied_index
+            && other.state_hash == first.state_hash
+            && other.term == first.term
     };
-    let all = received.iter().all(same) && first.applied_index.is_some_and(|at| at >= index);
-    leader(heartbeats, 0).filter(|_| all && first.state_hash.is_some())
+    let has_applied = first.applied_index.is_some_and(|applied| applied >= index);
+    if has_applied && first.state_hash.is_some() && received.iter().all(is_like_first) {
+        leader_after_term(heartbeats, 0)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn beat(name: &str, role: &str, term: u64, applied: u64) -> Heartbeat {
+    fn heartbeat(name: &str, role: &str, term: u64, applied: u64) -> Heartbeat {
         Heartbeat {
             node: name.into(),
             role: role.into(),
@@ -399,29 +420,29 @@ mod tests {
 
     #[test]
     fn leader_of_old_term_is_ignored() {
-        let heartbeats = [("a", Some(beat("a", "leader", 3, 9))), ("b", None)];
-        assert_eq!(leader(&heartbeats, 2).unwrap().node, "a");
-        assert_eq!(leader(&heartbeats, 3), None);
+        let heartbeats = [("a", Some(heartbeat("a", "leader", 3, 9))), ("b", None)];
+        assert_eq!(leader_after_term(&heartbeats, 2).unwrap().node, "a");
+        assert_eq!(leader_after_term(&heartbeats, 3), None);
     }
 
     #[test]
     fn convergence_requires_all_three_nodes() {
         let all = |third: Option<Heartbeat>| {
-            let lead = Some(beat("a", "leader", 3, 9));
+            let leader = Some(heartbeat("a", "leader", 3, 9));
             leader_if_converged(
                 &[
-                    ("a", lead),
-                    ("b", Some(beat("b", "follower", 3, 9))),
+                    ("a", leader),
+                    ("b", Some(heartbeat("b", "follower", 3, 9))),
                     ("c", third),
                 ],
                 9,
             )
         };
-        assert!(all(Some(beat("c", "follower", 3, 9))).is_some());
-        assert_eq!(all(Some(beat("c", "follower", 3, 8))), None);
-        assert_eq!(all(Some(beat("c", "candidate", 4, 9))), None);
+        assert!(all(Some(heartbeat("c", "follower", 3, 9))).is_some());
+        assert_eq!(all(Some(heartbeat("c", "follower", 3, 8))), None);
+        assert_eq!(all(Some(heartbeat("c", "candidate", 4, 9))), None);
         assert_eq!(all(None), None);
-        let older = [("a", Some(beat("a", "leader", 3, 8)))];
+        let older = [("a", Some(heartbeat("a", "leader", 3, 8)))];
         assert_eq!(leader_if_converged(&older, 9), None);
     }
 }

@@ -40,7 +40,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub struct UpArgs {
     #[command(flatten)]
-    shape: TopologyOptions,
+    topology: TopologyOptions,
     /// Directory for the data and the logs of all nodes
     #[arg(long, value_name = "DIR", default_value = "./bitacora-data")]
     data_dir: PathBuf,
@@ -50,17 +50,21 @@ pub struct UpArgs {
 }
 
 /// Runs a cluster until Ctrl-C or SIGTERM.
+///
+/// # Errors
+/// Fails if the cluster cannot be planned ([`ClusterPlan::load_or_create`]), if a port is in use,
+/// if the nodes cannot be started, if no node is left running, or if signals cannot be received.
 pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let mut stop = stop_signal().await;
     let restart_args = std::env::args_os()
         .skip(1)
         .map(|word| shell_quote(&word.to_string_lossy()));
     let restart_args = restart_args.collect::<Vec<_>>().join(" ");
-    let plan = ClusterPlan::load_or_create(&args.data_dir, args.shape, args.serve)?
+    let plan = ClusterPlan::load_or_create(&args.data_dir, args.topology, args.serve)?
         .with_first_node_as_leader();
     warn_ignored_variables();
     check_ports_free(&plan).await?;
-    let supervisor = Supervisor::start(&plan, true)?;
+    let supervisor = Supervisor::start(&plan)?;
     let mut cluster = LocalCluster {
         clock: SystemClock::new(),
         view: ClusterView::new(plan.nodes.iter().map(|node| node.name.as_str())),
@@ -174,6 +178,7 @@ async fn check_ports_free(plan: &ClusterPlan) -> Result<(), CliError> {
                     heartbeat.node
                 )
             }
+            // Some other program has the port.
             Err(_) => port_owner_hint(port),
         };
         lines.push(format!("port {port} for {} is in use: {owner}", node.name));
@@ -198,8 +203,8 @@ fn port_owner_hint(port: u16) -> String {
 /// What is running, and commands that can be pasted: to try, to look, and to kill the leader.
 fn hints(plan: &ClusterPlan, leader: Option<&Heartbeat>) -> String {
     let urls: Vec<&str> = plan.nodes.iter().map(|node| node.url.as_str()).collect();
-    let one = urls.first().copied().unwrap_or_default();
-    let other = urls.last().copied().unwrap_or_default();
+    let first = urls.first().copied().unwrap_or_default();
+    let last = urls.last().copied().unwrap_or_default();
     let running = urls.join("  ");
     let all = plan.addresses();
     let dir = plan.dir.display();
@@ -208,17 +213,17 @@ fn hints(plan: &ClusterPlan, leader: Option<&Heartbeat>) -> String {
             let then = " (`up` restarts it after 3 s)";
             format!("\n  kill -9 {pid}\n      {node} leads: kill it and watch this terminal{then}")
         }
-        _ => String::new(),
+        None => String::new(),
     };
     format!(
         "
 Running: {running}
-Open {one} in a browser to watch the cluster and to try it.
+Open {first} in a browser to watch the cluster and to try it.
 Or try these commands in another terminal, in the same directory:
 
-  curl -X POST {one}/write -d '{{\"greeting\":\"hello\"}}'; echo
+  curl -X POST {first}/write -d '{{\"greeting\":\"hello\"}}'; echo
       write a key; the receipt shows which nodes have it on disk
-  curl {other}/v1/kv/greeting; echo
+  curl {last}/v1/kv/greeting; echo
       read it; every node accepts every request
   bitacora status --url {all}
       see which node leads, and which nodes are missing

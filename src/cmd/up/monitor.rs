@@ -4,7 +4,7 @@
 //! compares two views. Neither does any I/O. `up` polls every node five times a second.
 
 use bitacora_api::{Fault, Heartbeat};
-use bitacora_cli::fault;
+use bitacora_cli::fault::describe_fault;
 
 /// After this many rounds without a response, a node that still listens counts as missing. One slow
 /// response on a busy machine is not worth a line.
@@ -33,6 +33,23 @@ pub enum ProbeResult {
     Exited,
 }
 
+impl ProbeResult {
+    fn heartbeat(&self) -> Option<&Heartbeat> {
+        match self {
+            Self::Responded(heartbeat) => Some(heartbeat),
+            Self::TimedOut | Self::ConnectionRefused | Self::Exited => None,
+        }
+    }
+}
+
+/// What a node waits for before it is a member.
+#[derive(Debug, Clone, PartialEq)]
+struct Waiting {
+    reason: String,
+    /// For how many rounds in a row it has given this reason.
+    rounds: u32,
+}
+
 /// Whether a node is up.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Liveness {
@@ -49,23 +66,18 @@ struct NodeView {
     /// Whether its process has exited, which `up` has already reported.
     has_exited: bool,
     unresponsive_rounds: u32,
-    /// What it waits for before it is a member, and for how many rounds.
-    waiting: Option<(String, u32)>,
+    waiting: Option<Waiting>,
     /// The last index that was committed when the node came up. `None` once it has applied that
     /// index.
     catching_up_to: Option<u64>,
+    /// Its last heartbeat as a member.
     last: Heartbeat,
 }
 
 impl NodeView {
     fn observe(&self, reading: &ProbeResult, newest_commit: u64) -> Self {
         let mut next = self.clone();
-        next.waiting = match reading {
-            ProbeResult::Responded(heartbeat) => {
-                self.next_waiting_state(heartbeat.waiting_for.as_ref())
-            }
-            ProbeResult::TimedOut | ProbeResult::ConnectionRefused | ProbeResult::Exited => None,
-        };
+        next.waiting = self.next_waiting(reading);
         match reading {
             // It responds, but its disk is empty and it is not a member yet.
             ProbeResult::Responded(heartbeat) if heartbeat.waiting_for.is_some() => {
@@ -97,13 +109,16 @@ impl NodeView {
         next
     }
 
-    fn next_waiting_state(&self, what: Option<&String>) -> Option<(String, u32)> {
-        let before = self
-            .waiting
-            .as_ref()
-            .filter(|(before, _)| Some(before) == what);
-        let rounds = before.map_or(0, |(_, rounds)| *rounds);
-        what.map(|what| (what.clone(), rounds.saturating_add(1)))
+    fn next_waiting(&self, reading: &ProbeResult) -> Option<Waiting> {
+        let reason = reading.heartbeat()?.waiting_for.as_ref()?;
+        let rounds = match &self.waiting {
+            Some(before) if before.reason == *reason => before.rounds.saturating_add(1),
+            _ => 1,
+        };
+        Some(Waiting {
+            reason: reason.clone(),
+            rounds,
+        })
     }
 
     fn mark_down(&mut self) {
@@ -153,14 +168,7 @@ impl ClusterView {
     /// The view after one more round. `readings` are in the order of the nodes.
     #[must_use]
     pub fn observe(&self, readings: &[ProbeResult]) -> Self {
-        let heartbeats = || {
-            readings.iter().filter_map(|reading| match reading {
-                ProbeResult::Responded(heartbeat) => Some(&**heartbeat),
-                ProbeResult::TimedOut | ProbeResult::ConnectionRefused | ProbeResult::Exited => {
-                    None
-                }
-            })
-        };
+        let heartbeats = || readings.iter().filter_map(ProbeResult::heartbeat);
         let newest_commit = heartbeats()
             .filter_map(|heartbeat| heartbeat.commit_index)
             .max();
@@ -171,6 +179,7 @@ impl ClusterView {
             .zip(readings)
             .map(|(node, reading)| node.observe(reading, newest_commit.unwrap_or(0)))
             .collect();
+
         let leaders = heartbeats().filter(|heartbeat| heartbeat.role == "leader");
         next.observe_leader(leaders.max_by_key(|heartbeat| heartbeat.term));
         next.minority_rounds = match (self.has_majority(), next.has_majority()) {
@@ -178,9 +187,10 @@ impl ClusterView {
             (true, false) => NO_QUORUM_ROUNDS,
             (false, false) => self.minority_rounds.saturating_add(1),
         };
-        let waited = next.has_majority() && next.rounds_with_leader >= READY_ROUNDS;
+
+        let has_waited_enough = next.has_majority() && next.rounds_with_leader >= READY_ROUNDS;
         let is_complete = next.up_count() == next.nodes.len() && next.is_first_node_leader();
-        next.ready |= next.rounds_with_leader > 0 && (is_complete || waited);
+        next.ready |= next.rounds_with_leader > 0 && (is_complete || has_waited_enough);
         next
     }
 
@@ -203,11 +213,11 @@ impl ClusterView {
         self.leaderless_rounds = 0;
         self.rounds_with_leader = self.rounds_with_leader.saturating_add(1);
         // Ignores an old leader that does not know yet that it was replaced.
-        if self
+        let is_newer = self
             .leader
             .as_ref()
-            .is_none_or(|known| leader.term > known.term)
-        {
+            .is_none_or(|known| leader.term > known.term);
+        if is_newer {
             self.leader = Some(leader.clone());
         }
     }
@@ -240,11 +250,14 @@ pub fn describe_changes(
     for (before, after) in previous.nodes.iter().zip(&current.nodes) {
         let name = &after.name;
         events.extend(node_event(before, after).map(|event| format!("{name} {event}")));
-        if let Some((what, WAITING_ROUNDS)) = &after.waiting {
-            events.push(format!("{name} is not ready yet: {what}"));
+        if let Some(waiting) = &after.waiting
+            && waiting.rounds == WAITING_ROUNDS
+        {
+            events.push(format!("{name} is not ready yet: {}", waiting.reason));
         }
         events.extend(fault_events(before, after));
     }
+
     let up = format!(
         "{} of {} nodes are up",
         current.up_count(),
@@ -256,16 +269,17 @@ pub fn describe_changes(
     if previous.has_lost_quorum() && !current.has_lost_quorum() {
         events.push(format!("{up}: a majority"));
     }
+
     let reported_no_leader = previous.leaderless_rounds >= LEADERLESS_ROUNDS;
-    let returns = reported_no_leader && current.leaderless_rounds == 0;
+    let is_leader_back = reported_no_leader && current.leaderless_rounds == 0;
     if let Some(leader) = &current.leader
-        && (current.leader != previous.leader || returns)
+        && (current.leader != previous.leader || is_leader_back)
     {
         events.push(format!(
             "{} leads in term {}{}",
             leader.node,
             leader.term,
-            pid(leader)
+            pid_suffix(leader)
         ));
     }
     // The first election begins only when the nodes have found each other.
@@ -283,7 +297,7 @@ pub fn describe_changes(
 /// Describes the state change of a node, if any.
 fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
     let applied = after.last.applied_index.unwrap_or(0);
-    let pid = pid(&after.last);
+    let pid = pid_suffix(&after.last);
     match (before.liveness, after.liveness) {
         (Liveness::Starting, Liveness::Up) => Some(format!("is up{pid}")),
         (Liveness::Down, Liveness::Up) => {
@@ -318,7 +332,8 @@ fn node_event(before: &NodeView, after: &NodeView) -> Option<String> {
     }
 }
 
-fn pid(heartbeat: &Heartbeat) -> String {
+/// The process id in parentheses, if the heartbeat has one.
+fn pid_suffix(heartbeat: &Heartbeat) -> String {
     match heartbeat.pid {
         0 => String::new(),
         pid => format!(" (pid {pid})"),
@@ -331,13 +346,21 @@ fn fault_events(before: &NodeView, after: &NodeView) -> Vec<String> {
     let faults = |view: &NodeView| view.last.faults.clone().unwrap_or_default();
     let previous = faults(before);
     let current = faults(after);
-    let has = |list: &[Fault], kind: &str| list.iter().any(|one| one.kind == kind);
+    let has_kind = |faults: &[Fault], kind: &str| faults.iter().any(|fault| fault.kind == kind);
     let name = &after.name;
-    let cleared = previous.iter().filter(|one| !has(&current, &one.kind));
-    let cleared = cleared.map(|one| format!("fault on {name} has ended: {}", one.kind));
-    let started = current.iter().filter(|one| !has(&previous, &one.kind));
-    let started = started.map(|one| format!("fault on {name}: {}", fault::describe_fault(one)));
-    cleared.chain(started).collect()
+
+    let mut events = Vec::new();
+    for fault in &previous {
+        if !has_kind(&current, &fault.kind) {
+            events.push(format!("fault on {name} has ended: {}", fault.kind));
+        }
+    }
+    for fault in &current {
+        if !has_kind(&previous, &fault.kind) {
+            events.push(format!("fault on {name}: {}", describe_fault(fault)));
+        }
+    }
+    events
 }
 
 #[cfg(test)]
@@ -547,11 +570,8 @@ mod tests {
     #[test]
     fn a_killed_leader_has_a_successor_and_returns_and_catches_up() {
         let mut harness = Harness::running();
-        let others = [
-            responding(1, "follower", 1, 10),
-            responding(2, "follower", 1, 10),
-        ];
-        let [second, third] = others;
+        let second = responding(1, "follower", 1, 10);
+        let third = responding(2, "follower", 1, 10);
         // The end of its process is reported elsewhere, and the election is too short to be
         // reported.
         assert_eq!(

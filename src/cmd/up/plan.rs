@@ -67,22 +67,18 @@ impl Topology {
                 nodes: requested.nodes.unwrap_or(DEFAULT_NODES),
                 base_port: requested.base_port.unwrap_or(DEFAULT_BASE_PORT),
             };
-            return match topology
-                .base_port
-                .checked_add(topology.nodes.saturating_sub(1))
-            {
-                Some(_) => Ok(topology),
-                None => Err(format!(
-                    "{} ports from {} on go beyond 65535",
-                    topology.nodes, topology.base_port
-                )),
-            };
+            let Self { nodes, base_port } = topology;
+            if base_port.checked_add(nodes.saturating_sub(1)).is_none() {
+                return Err(format!("{nodes} ports from {base_port} on go beyond 65535"));
+            }
+            return Ok(topology);
         };
-        let same = requested.nodes.is_none_or(|nodes| nodes == saved.nodes)
-            && requested
-                .base_port
-                .is_none_or(|port| port == saved.base_port);
-        if same {
+
+        let has_same_nodes = requested.nodes.is_none_or(|nodes| nodes == saved.nodes);
+        let has_same_port = requested
+            .base_port
+            .is_none_or(|port| port == saved.base_port);
+        if has_same_nodes && has_same_port {
             return Ok(saved);
         }
         Err(format!(
@@ -118,6 +114,11 @@ pub struct ClusterPlan {
 
 impl ClusterPlan {
     /// Decides what to run in `dir`, and saves the decision there.
+    ///
+    /// # Errors
+    /// [`CliError::Usage`] if `extra_args` name a cluster secret, if `dir` is the data directory of
+    /// a single node, or if the requested topology needs ports above 65535 or differs from the
+    /// saved one. Also fails if `dir` cannot be used, or `up.json` is corrupt.
     pub fn load_or_create(
         dir: &Path,
         requested: TopologyOptions,
@@ -140,14 +141,15 @@ impl ClusterPlan {
                 dir.display()
             )));
         }
-        let io = |error| CliError::io(format!("cannot use {}", dir.display()), error);
-        SystemDisk.create_dir_all(dir).map_err(io)?;
+
+        let dir_error = |error| CliError::io(format!("cannot use {}", dir.display()), error);
+        SystemDisk.create_dir_all(dir).map_err(dir_error)?;
         let saved = load_topology(dir)?;
         let topology = Topology::resolve(requested, saved)
             .map_err(|why| CliError::Usage(format!("{}: {why}", dir.display())))?;
         if saved.is_none() {
             let text = format!("{}\n", serde_json::json!(topology));
-            replace_file(&SystemDisk, dir, TOPOLOGY_FILE, text.as_bytes()).map_err(io)?;
+            replace_file(&SystemDisk, dir, TOPOLOGY_FILE, text.as_bytes()).map_err(dir_error)?;
         }
         let nodes = plan_nodes(topology)?;
         Ok(Self {
@@ -222,24 +224,23 @@ impl ClusterPlan {
 }
 
 fn plan_nodes(topology: Topology) -> Result<Vec<PlannedNode>, CliError> {
-    let ports = topology.base_port
-        ..=topology
-            .base_port
-            .saturating_add(topology.nodes.saturating_sub(1));
-    let node = |(number, port): (usize, u16)| {
+    let last_port = topology
+        .base_port
+        .saturating_add(topology.nodes.saturating_sub(1));
+    let mut nodes = Vec::new();
+    for (number, port) in (1_usize..).zip(topology.base_port..=last_port) {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let url = format!("http://{listen}").parse();
-        let url = url
-            .map_err(|error: bitacora_types::ValidationError| CliError::Usage(error.to_string()))?;
-        let name = format!("node{}", number.saturating_add(1));
-        Ok(PlannedNode {
-            name,
+        let url = format!("http://{listen}")
+            .parse::<NodeUrl>()
+            .map_err(|error| CliError::Usage(error.to_string()))?;
+        nodes.push(PlannedNode {
+            name: format!("node{number}"),
             listen,
             url,
             is_preferred_leader: false,
-        })
-    };
-    ports.enumerate().map(node).collect()
+        });
+    }
+    Ok(nodes)
 }
 
 fn load_topology(dir: &Path) -> Result<Option<Topology>, CliError> {
@@ -264,12 +265,15 @@ pub fn is_excluded_env_var(variable: &OsStr) -> bool {
     let Some(name) = variable.to_str() else {
         return false;
     };
-    let is_for_all =
-        |row: &OptionSpec| row.env_var() == name && !MANAGED_OPTIONS.contains(&row.name);
-    legacy_env::VARIABLES
+    if legacy_env::VARIABLES
         .iter()
-        .any(|variable| variable.name == name)
-        || (name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_for_all))
+        .any(|legacy| legacy.name == name)
+    {
+        return true;
+    }
+    let is_inherited =
+        |option: &OptionSpec| option.env_var() == name && !MANAGED_OPTIONS.contains(&option.name);
+    name.starts_with("BITACORA_") && !OPTIONS.iter().any(is_inherited)
 }
 
 #[cfg(test)]

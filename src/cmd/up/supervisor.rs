@@ -56,17 +56,18 @@ impl RestartPolicy {
         };
         // A restart does not repair a wrong command line, and a removed node stays removed.
         let permanent = [Exit::Usage, Exit::Removed].map(|exit| i32::from(exit.code()));
-        if self.early_exits >= EARLY_EXITS_MAX || code.is_some_and(|c| permanent.contains(&c)) {
+        let is_permanent = code.is_some_and(|code| permanent.contains(&code));
+        if self.early_exits >= EARLY_EXITS_MAX || is_permanent {
             return None;
         }
-        let doubled = self.early_exits.saturating_sub(1);
-        Some(RESTART_DELAY.saturating_mul(2_u32.saturating_pow(doubled)))
+        let doublings = self.early_exits.saturating_sub(1);
+        Some(RESTART_DELAY.saturating_mul(2_u32.saturating_pow(doublings)))
     }
 }
 
 /// The state of the process of one node.
 enum ProcessState {
-    RunningProcess(RunningProcess),
+    Running(RunningProcess),
     AwaitingRestart { deadline: Instant },
     Stopped,
 }
@@ -98,12 +99,16 @@ pub struct Supervisor {
     binary: PathBuf,
     client: Client,
     nodes: Vec<SupervisedNode>,
-    restarts: bool,
 }
 
 impl Supervisor {
     /// Starts every node of the plan.
-    pub fn start(plan: &ClusterPlan, restarts: bool) -> Result<Self, CliError> {
+    ///
+    /// # Errors
+    /// Fails if this program's executable is not found, the HTTP client cannot be created, a log
+    /// file cannot be opened, or a process cannot be started. The nodes that were started are then
+    /// killed.
+    pub fn start(plan: &ClusterPlan) -> Result<Self, CliError> {
         let binary = std::env::current_exe()
             .map_err(|error| CliError::io("cannot locate the current executable", error))?;
         let parent = std::process::id();
@@ -112,27 +117,22 @@ impl Supervisor {
             binary,
             client,
             nodes: Vec::new(),
-            restarts,
         };
         for planned in &plan.nodes {
             let arguments = plan.node_arguments(planned, parent);
             let log = plan.log_file(planned);
             let data_dir = plan.dir.join(&planned.name);
             let quarantine_count = quarantine::dir_names(&SystemDisk, &data_dir).len();
-            let process =
-                ProcessState::RunningProcess(spawn(&supervisor.binary, &arguments, &log)?);
-            let name = planned.name.clone();
-            let url = planned.url.clone();
-            let restart_policy = RestartPolicy::default();
+            let process = spawn(&supervisor.binary, &arguments, &log)?;
             let node = SupervisedNode {
-                name,
-                url,
+                name: planned.name.clone(),
+                url: planned.url.clone(),
                 arguments,
                 log,
                 data_dir,
                 quarantine_count,
-                process,
-                restart_policy,
+                process: ProcessState::Running(process),
+                restart_policy: RestartPolicy::default(),
             };
             supervisor.nodes.push(node);
         }
@@ -142,7 +142,7 @@ impl Supervisor {
     /// Fetches the heartbeats of all nodes, in the order of the plan.
     pub async fn fetch_heartbeats(&self) -> Vec<ProbeResult> {
         let probes = self.nodes.iter().map(|node| async move {
-            if !matches!(node.process, ProcessState::RunningProcess(_)) {
+            if !matches!(node.process, ProcessState::Running(_)) {
                 return ProbeResult::Exited;
             }
             match self.client.heartbeat(&node.url, RESPONSE_TIMEOUT).await {
@@ -167,7 +167,7 @@ impl Supervisor {
         let mut messages = Vec::new();
         for node in &mut self.nodes {
             messages.extend(node.check_quarantine());
-            messages.extend(node.check_exit(self.restarts));
+            messages.extend(node.check_exit());
             messages.extend(node.restart_if_due(&self.binary));
         }
         messages
@@ -184,14 +184,17 @@ impl Supervisor {
         };
         let mut running: Vec<(&str, &mut Child)> = Vec::new();
         for node in &mut self.nodes {
-            if let ProcessState::RunningProcess(RunningProcess { child, .. }) = &mut node.process {
+            if let ProcessState::Running(RunningProcess { child, .. }) = &mut node.process {
                 running.push((&node.name, child));
             }
         }
         for (_, child) in &running {
-            // Fails if the process has already ended, which is fine.
-            let _ = child.id().map(|pid| kill(pid, Termination::Terminate));
+            if let Some(pid) = child.id() {
+                // Fails if the process has already ended, which is fine.
+                let _ = kill(pid, Termination::Terminate);
+            }
         }
+
         let all_exited = join_all(running.iter_mut().map(|(_, child)| child.wait()));
         // All branches are cancel-safe: `wait` may be called again.
         tokio::select! {
@@ -199,9 +202,13 @@ impl Supervisor {
             () = tokio::time::sleep(SHUTDOWN_TIMEOUT) => {}
             () = second_signal => {}
         }
+
         let mut messages = Vec::new();
         for (name, child) in &mut running {
-            if let (Some(pid), Ok(None)) = (child.id(), child.try_wait()) {
+            if let Some(pid) = child.id()
+                && matches!(child.try_wait(), Ok(None))
+            {
+                // These fail only if the process has ended meanwhile.
                 let _ = kill(pid, Termination::Kill);
                 let _ = child.wait().await;
                 messages.push(format!("{name} did not exit in time and was killed"));
@@ -215,63 +222,65 @@ impl Supervisor {
 /// nodes.
 pub async fn stop_signal() -> impl Future<Output = io::Result<StopSignal>> + Unpin {
     let mut stop = Box::pin(wait_for_stop_signal());
-    // The first poll installs the signal handlers.
+    // The first poll installs the signal handlers. It is expected to be pending.
     let _ = futures_util::poll!(&mut stop);
     stop
 }
 
 impl SupervisedNode {
+    /// Returns a message if the node has quarantined its data since the last call.
     fn check_quarantine(&mut self) -> Option<String> {
-        let quarantine_count = quarantine::dir_names(&SystemDisk, &self.data_dir).len();
-        let is_new =
-            quarantine_count > std::mem::replace(&mut self.quarantine_count, quarantine_count);
-        is_new.then(|| {
-            format!(
-                "{} has lost or corrupt data, and rejoins with an empty disk. The old data is \
-                 in {}. Check the disk",
-                self.name,
-                self.data_dir.join(quarantine::DIRECTORY).display()
-            )
-        })
+        let previous_count = self.quarantine_count;
+        self.quarantine_count = quarantine::dir_names(&SystemDisk, &self.data_dir).len();
+        if self.quarantine_count <= previous_count {
+            return None;
+        }
+        Some(format!(
+            "{} has lost or corrupt data, and rejoins with an empty disk. The old data is in {}. \
+             Check the disk",
+            self.name,
+            self.data_dir.join(quarantine::DIRECTORY).display()
+        ))
     }
 
-    fn check_exit(&mut self, restarts: bool) -> Option<String> {
-        let ProcessState::RunningProcess(RunningProcess {
-            child,
-            since,
-            log_offset,
-        }) = &mut self.process
-        else {
+    /// If the process has exited, schedules its restart and returns a message.
+    fn check_exit(&mut self) -> Option<String> {
+        let ProcessState::Running(process) = &mut self.process else {
             return None;
         };
-        let pid = child.id();
-        let status = child.try_wait().ok().flatten()?;
-        let pause = self
+        let pid = process.child.id().unwrap_or(0);
+        // If the status cannot be read, the next round tries again.
+        let Ok(Some(status)) = process.child.try_wait() else {
+            return None;
+        };
+        let uptime = process.since.elapsed();
+        let restart_delay = self
             .restart_policy
-            .next_restart_delay(since.elapsed(), status.code());
-        let is_failure = pause.is_none() || status.code().is_some_and(|code| code != 0);
-        let pause = pause.filter(|_| restarts);
-        let then = pause.map_or_else(
-            || "it stays down until you start the cluster again".to_owned(),
-            |pause| format!("it is restarted in {} s", pause.as_secs()),
-        );
-        let label = format!("{} (pid {})", self.name, pid.unwrap_or(0));
-        let mut message = format!("{label} {}; {then}", describe_exit(status));
+            .next_restart_delay(uptime, status.code());
+
+        let outlook = match restart_delay {
+            Some(delay) => format!("it is restarted in {} s", delay.as_secs()),
+            None => "it stays down until you start the cluster again".to_owned(),
+        };
+        let exit = describe_exit(status);
+        let mut message = format!("{} (pid {pid}) {exit}; {outlook}", self.name);
+        let is_failure = restart_delay.is_none() || status.code().is_some_and(|code| code != 0);
         if is_failure {
-            let lines = tail(&self.log, *log_offset);
-            message = format!(
-                "{message}; the last lines of {}:\n{lines}",
-                self.log.display()
-            );
+            let log = self.log.display();
+            let lines = tail(&self.log, process.log_offset);
+            message = format!("{message}; the last lines of {log}:\n{lines}");
         }
-        self.process = pause.map_or(ProcessState::Stopped, |pause| {
-            ProcessState::AwaitingRestart {
-                deadline: Instant::now() + pause,
-            }
-        });
+
+        self.process = match restart_delay {
+            Some(delay) => ProcessState::AwaitingRestart {
+                deadline: Instant::now() + delay,
+            },
+            None => ProcessState::Stopped,
+        };
         Some(message)
     }
 
+    /// Restarts the process if its delay has passed. Returns a message if that fails.
     fn restart_if_due(&mut self, binary: &Path) -> Option<String> {
         let ProcessState::AwaitingRestart { deadline } = self.process else {
             return None;
@@ -281,7 +290,7 @@ impl SupervisedNode {
         }
         match spawn(binary, &self.arguments, &self.log) {
             Ok(running) => {
-                self.process = ProcessState::RunningProcess(running);
+                self.process = ProcessState::Running(running);
                 None
             }
             Err(failure) => {
@@ -309,6 +318,7 @@ fn spawn(binary: &Path, arguments: &[OsString], log: &Path) -> Result<RunningPro
             command.env_remove(variable);
         }
     }
+    // Without the length, a report may also show lines of earlier processes.
     let log_offset = std::fs::metadata(log).map_or(0, |log| log.len());
     let child = command
         .spawn()
@@ -330,13 +340,13 @@ fn describe_exit(status: ExitStatus) -> String {
                 (Exit::Corrupt, "its data is corrupt"),
                 (Exit::Removed, "it was removed from its cluster"),
             ];
-            let reason = known
+            match known
                 .iter()
-                .find(|(exit, _)| i32::from(exit.code()) == code);
-            let reason = reason
-                .map(|(_, reason)| format!(": {reason}"))
-                .unwrap_or_default();
-            format!("failed with exit code {code}{reason}")
+                .find(|(exit, _)| i32::from(exit.code()) == code)
+            {
+                Some((_, reason)) => format!("failed with exit code {code}: {reason}"),
+                None => format!("failed with exit code {code}"),
+            }
         }
         (None, Some(signal)) => format!("was killed by signal {signal}"),
     }
