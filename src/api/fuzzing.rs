@@ -88,8 +88,10 @@ fn frame(bytes: &[u8]) {
 }
 
 fn transaction(bytes: &[u8]) {
-    let Ok(read) = txn::parse(bytes) else { return };
-    let (Ok(origin), command) = ("fuzz".parse(), Command::Txn(read)) else {
+    let Ok(parsed) = txn::parse(bytes) else {
+        return;
+    };
+    let Ok(origin) = "fuzz".parse() else {
         return;
     };
     let proposal = Proposal {
@@ -97,7 +99,7 @@ fn transaction(bytes: &[u8]) {
         origin,
         principal: None,
         annotation: Annotation::default(),
-        command,
+        command: Command::Txn(parsed),
     };
     assert_eq!(
         decode_proposal(&encode_proposal(&proposal)),
@@ -110,8 +112,9 @@ fn query(bytes: &[u8]) {
     let Ok(uri) = Uri::try_from([b"/v1/kv?", bytes].concat()) else {
         return;
     };
-    let parse = || Params::parse(&uri);
-    let Ok(mut params) = parse() else { return };
+    let Ok(mut params) = Params::parse(&uri) else {
+        return;
+    };
     let timeout = params.timeout(Duration::from_secs(5));
     let within =
         |timeout: &Duration| (Duration::from_millis(1)..=params::TIMEOUT_MAX).contains(timeout);
@@ -125,6 +128,7 @@ fn query(bytes: &[u8]) {
         limit.as_ref().is_ok_and(within) || limit.is_err(),
         "{limit:?}"
     );
+    // These may fail, but must not panic.
     let _ = (
         params.acks(),
         params.consistency(),
@@ -149,6 +153,7 @@ fn query(bytes: &[u8]) {
 
 fn path(bytes: &[u8]) {
     if let Ok(uri) = Uri::try_from([KV_PREFIX.as_bytes(), bytes].concat()) {
+        // This may fail, but must not panic.
         let _ = params::path_key(&uri);
     }
     // The percent-encoded path of any key must give the same key, on the leader and forwarded.
@@ -161,11 +166,8 @@ fn path(bytes: &[u8]) {
     let read = params::path_key(&uri)
         .ok()
         .map(super::common::auth::access::RequestedKeys::unchecked_for_command);
-    assert_eq!(
-        read,
-        Some(key).filter(|_| !is_dot_segment),
-        "a key in a path"
-    );
+    let expected = if is_dot_segment { None } else { Some(key) };
+    assert_eq!(read, expected, "a key in a path");
 }
 
 fn headers(bytes: &[u8]) {
@@ -192,15 +194,16 @@ fn headers(bytes: &[u8]) {
             headers.append(name, value);
         }
     }
+    // These may fail, but must not panic.
     let _ = params::precondition(&headers);
     let _ = (
         params::prefers_minimal(&headers),
         params::accepts(&headers, "text/event-stream"),
     );
-    let one = headers
+    let traceparent = headers
         .get("traceparent")
         .and_then(|value| value.to_str().ok());
-    if let Some(context) = one.and_then(TraceContext::parse) {
+    if let Some(context) = traceparent.and_then(TraceContext::parse) {
         assert_eq!(
             TraceContext::parse(&context.header()),
             Some(context),

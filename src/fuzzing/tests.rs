@@ -12,9 +12,9 @@ const CORPUS_MAX_BYTES: usize = 300 << 10;
 
 fn sorted_paths(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap_or_else(|e| panic!("{}: {e}", dir.display()));
-    let mut sorted_paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    sorted_paths.sort();
-    sorted_paths
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
 }
 
 #[test]
@@ -180,8 +180,7 @@ fn write_command_seeds() {
 }
 
 fn write_snapshot_seeds() {
-    let sorted_paths = ["snapshot-empty.bin", "snapshot.bin"];
-    for name in sorted_paths {
+    for name in ["snapshot-empty.bin", "snapshot.bin"] {
         let bytes = golden(name);
         write_seed("snapshots", name, &[&[0], &bytes[..]].concat());
         let body = &bytes[..bytes.len() - 4];
