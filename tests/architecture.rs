@@ -27,6 +27,40 @@ const CONSENSUS_LAYERS: &[&str] = &[
     "archive",
 ];
 
+/// The modules of `state`, in order. Each may import only those before it.
+const STATE_LAYERS: &[&str] = &[
+    "format",
+    "key_range",
+    "retention",
+    "record",
+    "tables",
+    "values",
+    "entry_codec",
+    "key_snapshot",
+    "command",
+    "owner",
+    "changes",
+    "dedup",
+    "leases",
+    "tokens",
+    "kv",
+    "view",
+    "record_codec",
+    "entry",
+    "lost",
+    "cutoff",
+    "record_scan",
+    "stored_history",
+    "history",
+    "times",
+    "integrity",
+    "txn",
+    "cost",
+    "preload",
+    "machine",
+    "snapshot",
+];
+
 /// External names, each with the path prefixes of the files that may use the name. They keep Raft
 /// behind its adapter, and disk, time and tasks where the simulator can replace them.
 const RESTRICTED: &[(&str, &[&str])] = &[
@@ -308,11 +342,18 @@ fn modules_import_only_lower_layers() {
         for (root, layers) in [
             ("src/", NODE_LAYERS),
             ("crates/consensus/src/", CONSENSUS_LAYERS),
+            ("crates/state/src/", STATE_LAYERS),
         ] {
             let level = |name: &str| layers.iter().position(|layer| *layer == name);
-            let module = leading_word(source.path.strip_prefix(root).unwrap_or_default());
+            let file = source.path.strip_prefix(root).unwrap_or_default();
+            let module = leading_word(file);
             let Some(own) = level(&module) else { continue };
-            for (line, name) in imports(&source.code, "crate::") {
+            let mut imported = imports(&source.code, "crate::");
+            // In a file next to `lib.rs`, `super` is the crate too.
+            if !file.contains('/') {
+                imported.extend(imports(&source.code, "super::"));
+            }
+            for (line, name) in imported {
                 if level(&name).is_none_or(|other| other > own) {
                     problems.push(format!(
                         "{}:{line}: {module} must not import {name}",

@@ -20,9 +20,9 @@ use std::sync::Arc;
 use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key, Message};
 use imbl::{OrdSet, Vector};
 
-use crate::command::txn::KeyRange;
+use crate::key_range::KeyRange;
 use crate::owner::Owner;
-use crate::record::{HistoryItem, RecordHeader};
+use crate::record::{HistoryItem, KeyChange, RecordHeader, Sequence};
 use crate::tables::Frontier;
 
 /// Memory of an item, besides its key and its values: 72 bytes in the list, about as many in the
@@ -38,35 +38,6 @@ const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 16 };
 /// Each entry evicts at most this many more changes than it adds. Other requests wait meanwhile.
 const EVICTION_BATCH_MAX: usize = 32;
 
-/// What an entry of the log did to a key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyChange<E = IndexEntry> {
-    /// The index of the entry.
-    pub index: Index,
-    pub header: Arc<RecordHeader>,
-    pub key: Key,
-    /// The key before the entry; `None` if it did not exist.
-    pub before: Option<E>,
-    /// The TTL of the lease of `before` in milliseconds, or 0. The lease itself may be gone.
-    pub before_ttl_ms: u64,
-    /// The key after the entry; `None` if the entry removed it.
-    pub after: Option<E>,
-}
-
-impl KeyChange {
-    /// Its memory if it shares nothing with the index, without large values.
-    pub fn memory_len(&self) -> usize {
-        size_of::<Self>()
-            + self.key.as_bytes().len()
-            + self.entries().map(IndexEntry::memory_len).sum::<usize>()
-    }
-
-    /// Those of `before` and `after` that exist.
-    pub fn entries(&self) -> impl Iterator<Item = &IndexEntry> {
-        self.before.iter().chain(&self.after)
-    }
-}
-
 /// Estimated memory usage, without large values.
 fn estimated_bytes(item: &HistoryItem) -> u64 {
     let entries = item.as_change().into_iter().flat_map(KeyChange::entries);
@@ -74,9 +45,6 @@ fn estimated_bytes(item: &HistoryItem) -> u64 {
     let key = item.key().map_or(0, |key| key.as_bytes().len());
     ITEM_OVERHEAD_BYTES + (item.header().optional_bytes() + key + values) as u64
 }
-
-/// The number of an item: how many the cluster had before it.
-pub type Sequence = u64;
 
 /// The recent items. A clone shares its memory, as the map of keys does.
 #[derive(Debug, Clone, Default)]

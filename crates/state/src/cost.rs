@@ -2,10 +2,10 @@
 
 use bitacora_types::{IndexEntry, Key, Value};
 
-use super::kv::{StateView, inline_len};
-use crate::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
+use crate::command::txn::{Condition, KeyRange, Operand, Txn, TxnOp};
 use crate::command::{Command, Expiry};
 use crate::entry_codec::REFERENCE_BYTES;
+use crate::kv::{StateView, inline_len};
 use crate::txn::READ_MAX_BYTES;
 use crate::values::INLINE_VALUE_MAX_BYTES;
 
@@ -15,28 +15,6 @@ pub const BYTES_PER_COST_UNIT: u64 = 4 << 10;
 const RANGE_COST_MIN: u64 = 16;
 /// Space of a condition or an operation on disk, besides its keys and its value.
 const ELEMENT_BYTES: usize = 64;
-
-/// Comparing a large value costs this much, and one more for each KiB, because it may be on disk.
-const LARGE_COMPARISON_COST: u64 = 64;
-
-impl Condition {
-    /// Whether it depends on the bytes of this value. Values of different lengths are not equal.
-    pub(crate) fn needs_value(&self, entry: &IndexEntry) -> bool {
-        let Operand::Value(wanted) = &self.operand else {
-            return false;
-        };
-        matches!(self.relation, Relation::Less | Relation::Greater)
-            || wanted.as_bytes().len() == entry.value_len()
-    }
-
-    /// The cost of checking one key.
-    pub(crate) fn cost(&self, entry: &IndexEntry) -> u64 {
-        let large = entry.reference().filter(|_| self.needs_value(entry));
-        large.map_or(1, |value| {
-            LARGE_COMPARISON_COST + u64::from(value.value_len >> 10)
-        })
-    }
-}
 
 impl StateView {
     /// The keys that a command reads or changes in this state, plus its bytes in units of

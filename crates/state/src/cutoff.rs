@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use bitacora_types::{Index, PrincipalName, TokenId, WriteId};
 
 use crate::command::{Command, Cutoff, HistoryLimit, Proposal, Retention};
+use crate::entry::token_action;
 use crate::kv::StateView;
 use crate::owner::Owner;
-use crate::record::{Action, token_action};
+use crate::record::Action;
 use crate::tables::ReadError;
 
 impl StateView {

@@ -14,9 +14,9 @@ use bitacora_types::{Index, Position, WriteId};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::Owner;
 use crate::command::txn::{TxnError, TxnOpResult, TxnResult};
 use crate::command::{Outcome, decode_outcome, encode_outcome};
+use crate::owner::Owner;
 
 /// Maximum number of recorded writes of all owners together.
 pub const DEDUP_WRITES_MAX: usize = 100_000;

@@ -7,11 +7,11 @@ use std::cmp::Ordering;
 use bitacora_types::{Index, IndexEntry, Key};
 use itertools::{Either, EitherOrBoth, Itertools};
 
-use crate::changes::{ChangeHistory, KeyChange, Sequence};
+use crate::changes::ChangeHistory;
 use crate::command::Cutoff;
-use crate::command::txn::KeyRange;
+use crate::key_range::KeyRange;
 use crate::kv::StateView;
-use crate::record::HistoryItem;
+use crate::record::{HistoryItem, KeyChange, Sequence};
 use crate::record_scan::LARGE_RECORD_BYTES;
 use crate::stored_history::StoredHistory;
 use crate::tables::{HistorySpan, ReadError, Tables};
@@ -437,12 +437,6 @@ impl StateView {
         }
         let end = self.changes_end_before(index.next());
         end.map_or(index, |end| end.previous().unwrap_or_default())
-    }
-
-    /// The index after the last applied entry.
-    pub fn next_index(&self) -> Index {
-        self.applied()
-            .map_or(Index::default(), |applied| applied.index.next())
     }
 
     pub(crate) fn spans(&self) -> &[HistorySpan] {

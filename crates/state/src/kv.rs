@@ -1,9 +1,10 @@
 //! The ordered map of keys, its views and its hash.
 //!
-//! Only [`super::State`] changes it. The map is persistent: a view shares its tree nodes with the
+//! Only [`crate::State`] changes it. The map is persistent: a view shares its tree nodes with the
 //! map, and a change copies only the few tree nodes on the path to the key. Keeps invariants S3 to
 //! S7, listed in `lib.rs`.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -14,20 +15,23 @@ use imbl::OrdMap;
 use itertools::Either;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
-use super::changes::{ChangeHistory, ChangeSource, KeyChange};
-use super::dedup::DedupTable;
-use super::leases::Leases;
-use super::tokens::Tokens;
+use crate::changes::{ChangeHistory, ChangeSource};
 use crate::command::txn::{KeyRange, KeySnapshot};
 use crate::command::{Cutoff, Format, Retention};
+use crate::dedup::DedupTable;
 use crate::entry_codec::REFERENCE_BYTES;
+use crate::leases::Leases;
+use crate::record::KeyChange;
 use crate::tables::Frontier;
+use crate::tokens::Tokens;
 use crate::values::Values;
 
 /// Memory of a key, besides its bytes and its value: 32 bytes in tree nodes that are about 60 %
 /// full, 64 before the value in its buffer, and what the allocator adds to buffers of usual
 /// size.
 pub(super) const KEY_OVERHEAD_BYTES: u64 = 192;
+/// Number of entries in a full node of the map.
+const NODE_ENTRIES: usize = 16;
 /// Entries up to this size are hashed in one call.
 const SHORT_BYTES: usize = 512;
 
@@ -230,7 +234,7 @@ impl StateView {
 
     /// The memory that the index, the leases and the tokens take, roughly.
     pub fn estimated_bytes(&self) -> u64 {
-        let count = self.map.len().saturating_add(self.leases_len()) as u64;
+        let count = self.map.len().saturating_add(self.leases.by_id.len()) as u64;
         let fixed = count
             .saturating_mul(KEY_OVERHEAD_BYTES)
             .saturating_add(self.tokens.total_bytes());
@@ -242,6 +246,12 @@ impl StateView {
     /// The position of the last applied entry; `None` before the first one.
     pub fn applied(&self) -> Option<Position> {
         self.applied
+    }
+
+    /// The index after the last applied entry.
+    pub fn next_index(&self) -> Index {
+        self.applied()
+            .map_or(Index::default(), |applied| applied.index.next())
     }
 
     /// The newest format that entries may have.
@@ -381,7 +391,7 @@ impl StateView {
         let header = self.changes.entry_header.clone();
         let lease = before
             .as_ref()
-            .and_then(|entry| self.lease(entry.metadata().lease?));
+            .and_then(|entry| self.leases.by_id.get(&entry.metadata().lease?));
         let key = key.clone();
         let before_ttl_ms = lease.map_or(0, |lease| lease.ttl_ms);
         self.changes.push(KeyChange {
@@ -412,6 +422,31 @@ impl StateView {
         self.record_change(source, key, Some(entry), None);
         self.leases.move_key(key, old.lease, None);
         Some(old.modify_index)
+    }
+}
+
+/// Keys in ascending order would leave each node of the map half full. So every second key waits
+/// until its node gets no others, and fills it.
+pub(crate) fn insert_ascending(
+    view: &mut StateView,
+    entries: impl Iterator<Item = (Key, IndexEntry)>,
+) {
+    let mut later = VecDeque::new();
+    for (number, (key, entry)) in entries.enumerate() {
+        let entry = with_digest(&key, entry);
+        if number.is_multiple_of(2) {
+            view.insert_new(key, entry);
+        } else {
+            later.push_back((key, entry));
+        }
+        if later.len() > NODE_ENTRIES
+            && let Some((key, entry)) = later.pop_front()
+        {
+            view.insert_new(key, entry);
+        }
+    }
+    for (key, entry) in later {
+        view.insert_new(key, entry);
     }
 }
 

@@ -12,10 +12,10 @@ use bitacora_types::{Index, Key, LeaseId, Rights};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::changes::ChangeSource;
-use crate::Owner;
+use crate::changes::ChangeSource;
 use crate::command::Expiry;
 use crate::command::txn::{KeyRange, TxnError};
+use crate::owner::Owner;
 
 /// Maximum keys of a lease. They are removed in one entry, and other writes wait meanwhile.
 const KEYS_MAX: u32 = 250_000;

@@ -8,10 +8,9 @@ use std::ops::Range;
 use bitacora_types::{Index, Message};
 use itertools::{Either, Itertools};
 
-use crate::changes::{KeyChange, Sequence};
-use crate::command::txn::KeyRange;
+use crate::key_range::KeyRange;
 use crate::kv::StateView;
-use crate::record::HistoryItem;
+use crate::record::{HistoryItem, KeyChange, Sequence};
 use crate::tables::{HistorySpan, ReadError};
 
 /// A page ends after this much work, in items that are scanned in memory: some 10 ms.

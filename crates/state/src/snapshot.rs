@@ -21,17 +21,18 @@ use bytes::{Bytes, BytesMut};
 
 #[cfg(any(test, feature = "test-util"))]
 pub use self::decode::in_turn;
-pub(crate) use self::decode::insert_ascending;
 pub use self::decode::{JoinFn, Summary, decode, import, verify};
 pub use self::history::{History, HistoryDecoder, HistorySink, HistorySummary};
 
-use super::dedup::WriteRecord;
-use super::kv::{KEY_OVERHEAD_BYTES, StateView};
-use super::leases::Lease;
-use super::tokens::Token;
 use crate::command::{Format, Retention, UnsupportedFormat};
+use crate::dedup::WriteRecord;
 use crate::entry_codec::{self, HEADER_BYTES};
-use crate::{Frontier, Owner, ReadError, Values};
+use crate::kv::{KEY_OVERHEAD_BYTES, StateView};
+use crate::leases::Lease;
+use crate::owner::Owner;
+use crate::tables::{Frontier, ReadError};
+use crate::tokens::Token;
+use crate::values::Values;
 
 /// Size of the chunks that [`encode`] returns. The last one may be smaller.
 pub const CHUNK_BYTES: usize = 1 << 20;

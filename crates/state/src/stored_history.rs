@@ -6,9 +6,8 @@ use std::ops::Range;
 use bitacora_types::{Index, Key};
 use itertools::Itertools;
 
-use crate::changes::Sequence;
-use crate::command::txn::KeyRange;
-use crate::record::HistoryItem;
+use crate::key_range::KeyRange;
+use crate::record::{HistoryItem, Sequence};
 use crate::record_scan::{RecordScan, directed};
 use crate::tables::{HistorySpan, KeyIndex, ReadError, Records, Tables};
 

@@ -6,8 +6,7 @@ use std::ops::{Range, RangeInclusive};
 
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
 
-use crate::changes::Sequence;
-use crate::record::HistoryItem;
+use crate::record::{HistoryItem, Sequence};
 
 /// Why a value or a change cannot be read. It depends on the node, so it is never an outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

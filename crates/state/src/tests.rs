@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitacora_types::{
-    Index, KeyEntry, KeyMetadata, LeaseId, Prefix, Right, Rights, Term, TokenId, TokenName, WriteId,
+    Index, IndexEntry, Key, KeyEntry, KeyMetadata, LeaseId, Position, Prefix, Right, Rights, Term,
+    TokenId, TokenName, Value, WriteId,
 };
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -19,11 +20,13 @@ use proptest::sample::{Index as Any, select};
 
 use super::*;
 use crate::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
+    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnKind, TxnOp, TxnOpResult,
+    TxnResult,
 };
 use crate::command::{
-    Annotation, Denied, Format, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome,
-    UnsupportedFormat, decode_proposal, encode_proposal,
+    Annotation, Command, Denied, Expiry, Format, NewToken, Outcome, Precondition, Principal,
+    Proposal, TokenChange, TokenExpiry, TokenOutcome, UnsupportedFormat, decode_proposal,
+    encode_proposal,
 };
 use crate::snapshot::{Form, encoded_len, in_turn};
 

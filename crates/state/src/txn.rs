@@ -5,13 +5,15 @@
 
 use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, LeaseId, Value};
 
-use super::changes::ChangeSource;
-use super::kv::StateView;
-use super::leases::Lease;
+use crate::changes::ChangeSource;
 use crate::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
 };
-use crate::{Load, Owner, ReadError, Values};
+use crate::kv::StateView;
+use crate::leases::Lease;
+use crate::owner::Owner;
+use crate::tables::ReadError;
+use crate::values::{Load, Values};
 
 /// Maximum number of keys that a transaction lists.
 const KEYS_MAX: usize = 10_000;
@@ -26,6 +28,28 @@ pub(crate) const READ_MAX_BYTES: usize = 2 << 20;
 const NUMBER_MAX_BYTES: usize = 64;
 /// Counted for each key in a result, besides its key and its value.
 const ITEM_OVERHEAD_BYTES: usize = 100;
+
+/// Comparing a large value costs this much, and one more for each KiB, because it may be on disk.
+const LARGE_COMPARISON_COST: u64 = 64;
+
+impl Condition {
+    /// Whether it depends on the bytes of this value. Values of different lengths are not equal.
+    pub(crate) fn needs_value(&self, entry: &IndexEntry) -> bool {
+        let Operand::Value(wanted) = &self.operand else {
+            return false;
+        };
+        matches!(self.relation, Relation::Less | Relation::Greater)
+            || wanted.as_bytes().len() == entry.value_len()
+    }
+
+    /// The cost of checking one key.
+    pub(crate) fn cost(&self, entry: &IndexEntry) -> u64 {
+        let large = entry.reference().filter(|_| self.needs_value(entry));
+        large.map_or(1, |value| {
+            LARGE_COMPARISON_COST + u64::from(value.value_len >> 10)
+        })
+    }
+}
 
 /// Why a transaction has ended early.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

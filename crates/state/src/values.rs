@@ -8,8 +8,7 @@ use bitacora_types::{Content, IndexEntry, Key, KeyEntry, KeyMetadata, Value, Val
 use imbl::Vector;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::changes::KeyChange;
-use crate::record::HistoryItem;
+use crate::record::{HistoryItem, KeyChange};
 use crate::tables::{ReadError, Tables};
 
 /// A longer value, without its content type, is not in the index. This is a part of the format.

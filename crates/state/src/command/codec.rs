@@ -8,30 +8,28 @@
 //! - No input causes a panic. No memory is allocated for a length before that many bytes are
 //!   available.
 //! - The numbers of kinds and preconditions never change their meaning. A new kind or field
-//!   requires a new [`Format`].
+//!   requires a new [`Format`](super::Format).
 
+mod fields;
 mod outcome;
 mod token;
 mod txn;
 
+pub use self::fields::DecodeError;
 pub use self::outcome::{decode_outcome, encode_outcome};
 pub use self::token::{decode_token, encode_token};
 pub(crate) use self::token::{get_rights, put_rights};
 
-use std::str::FromStr;
-
-use bitacora_types::{Index, Key, Message, PrincipalName, TokenId, ValidationError, Value};
+use bitacora_types::{Index, Key, Message, PrincipalName, TokenId, Value};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
+use self::fields::{Decoder, put_key, put_lease, put_text, put_value};
 use super::txn::{Txn, TxnKind};
 use super::{
-    Annotation, Command, Cutoff, Expiry, Format, Precondition, Principal, Proposal, Retention,
-    TokenChange, UnsupportedFormat,
+    Annotation, Command, Cutoff, Expiry, Precondition, Principal, Proposal, Retention, TokenChange,
 };
 
-/// Set in the length of a value that has a content type.
-const HAS_CONTENT_TYPE: u32 = 1 << 31;
 const KIND_WRITE: u8 = 1;
 const KIND_PUT: u8 = 2;
 const KIND_DELETE: u8 = 3;
@@ -53,46 +51,6 @@ const KIND_DISCARD: u8 = 18;
 const KIND_DECLARE_TOKEN: u8 = 19;
 const KIND_RETENTION: u8 = 20;
 const KIND_ANNOTATED: u8 = 21;
-
-/// Why bytes cannot be decoded as a proposal.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    #[error("the proposal ends inside its {what}: expected {expected} more bytes, found {found}")]
-    Truncated {
-        what: &'static str,
-        expected: usize,
-        found: usize,
-    },
-    #[error("the log has {0}")]
-    Format(#[from] UnsupportedFormat),
-    #[error("unknown command kind {0}; a newer release may have written it")]
-    UnknownKind(u8),
-    #[error("expected precondition 0 to 3, found {0}; a newer release may have written it")]
-    UnknownPrecondition(u8),
-    #[error("unknown {what} {found}; a newer release may have written it")]
-    Unknown { what: &'static str, found: u8 },
-    #[error("the proposal contains an invalid lease")]
-    InvalidLease,
-    #[error("the proposal contains an empty annotation")]
-    EmptyAnnotation,
-    #[error("the proposal contains an index that is marked as absent")]
-    InvalidIndex,
-    #[error(
-        "a transaction has more than {} others inside each other",
-        super::txn::NESTING_MAX
-    )]
-    TooDeep,
-    #[error("{found} bytes are too few for {count} conditions or operations")]
-    TooMany { count: u32, found: usize },
-    #[error("the proposal contains an invalid {what}")]
-    Invalid {
-        what: &'static str,
-        #[source]
-        source: ValidationError,
-    },
-    #[error("the proposal has {0} additional bytes at its end")]
-    TrailingBytes(usize),
-}
 
 /// Encodes a proposal, in its [oldest format](Proposal::format). Allocates once.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
@@ -191,7 +149,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             expiry,
         } => {
             let mut put_expiry = |lease, ttl_ms| {
-                txn::put_lease(out, lease);
+                put_lease(out, lease);
                 out.put_u64_le(ttl_ms);
             };
             match expiry {
@@ -294,35 +252,6 @@ fn encoded_size_hint(command: &Command) -> usize {
     }
 }
 
-// The limits of names, keys and values are smaller than the maximum of their length fields, so the
-// conversions below never saturate.
-
-fn put_count(out: &mut BytesMut, count: usize) {
-    out.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
-}
-
-fn put_text(out: &mut BytesMut, text: &str) {
-    out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
-    out.put_slice(text.as_bytes());
-}
-
-fn put_key(out: &mut BytesMut, key: &Key) {
-    out.put_u16_le(u16::try_from(key.as_bytes().len()).unwrap_or(u16::MAX));
-    out.put_slice(key.as_bytes());
-}
-
-fn put_value(out: &mut BytesMut, value: &Value) {
-    let length = u32::try_from(value.as_bytes().len()).unwrap_or(u32::MAX);
-    match u8::try_from(value.content_type().len()).unwrap_or(u8::MAX) {
-        0 => out.put_u32_le(length),
-        content_type_len => {
-            out.put_u32_le(length | HAS_CONTENT_TYPE);
-            out.put_u8(content_type_len);
-        }
-    }
-    out.put_slice(value.stored_bytes());
-}
-
 fn put_precondition(out: &mut BytesMut, precondition: Precondition) {
     match precondition {
         Precondition::None => out.put_u8(0),
@@ -335,69 +264,7 @@ fn put_precondition(out: &mut BytesMut, precondition: Precondition) {
     }
 }
 
-/// The bytes that are not decoded yet.
-struct Decoder<'a>(&'a [u8]);
-
-impl<'a> Decoder<'a> {
-    fn take(&mut self, what: &'static str, expected: usize) -> Result<&'a [u8], DecodeError> {
-        let truncated = DecodeError::Truncated {
-            what,
-            expected,
-            found: self.0.len(),
-        };
-        let (taken, rest) = self.0.split_at_checked(expected).ok_or(truncated)?;
-        self.0 = rest;
-        Ok(taken)
-    }
-
-    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
-        let truncated = DecodeError::Truncated {
-            what,
-            expected: N,
-            found: self.0.len(),
-        };
-        let (array, rest) = self.0.split_first_chunk::<N>().ok_or(truncated)?;
-        self.0 = rest;
-        Ok(*array)
-    }
-
-    fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
-        Ok(u8::from_le_bytes(self.array(what)?))
-    }
-
-    fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
-        Ok(u64::from_le_bytes(self.array(what)?))
-    }
-
-    /// `None` if the length is 0.
-    fn optional_text<T: FromStr<Err = ValidationError>>(
-        &mut self,
-        what: &'static str,
-    ) -> Result<Option<T>, DecodeError> {
-        if let [0, rest @ ..] = self.0 {
-            self.0 = rest;
-            return Ok(None);
-        }
-        self.text(what).map(Some)
-    }
-
-    fn format(&mut self) -> Result<Format, DecodeError> {
-        Ok(Format::supported(self.u8("format")?)?)
-    }
-
-    /// A name with at most 255 bytes.
-    fn text<T: FromStr<Err = ValidationError>>(
-        &mut self,
-        what: &'static str,
-    ) -> Result<T, DecodeError> {
-        let length = self.u8(what)?;
-        let bytes = self.take(what, usize::from(length))?;
-        // Invalid UTF-8 becomes replacement characters, which no name may contain.
-        let text = String::from_utf8_lossy(bytes);
-        text.parse()
-            .map_err(|source| DecodeError::Invalid { what, source })
-    }
-
+impl Decoder<'_> {
     /// The body of any command.
     fn command(&mut self, kind: u8) -> Result<Command, DecodeError> {
         Ok(match kind {
@@ -492,50 +359,6 @@ impl<'a> Decoder<'a> {
             precondition,
             expiry,
         })
-    }
-
-    fn key(&mut self) -> Result<Key, DecodeError> {
-        let length = usize::from(u16::from_le_bytes(self.array("key's length")?));
-        let key = Key::new(self.take("key", length)?);
-        key.map_err(|source| DecodeError::Invalid {
-            what: "key",
-            source,
-        })
-    }
-
-    fn value(&mut self) -> Result<Value, DecodeError> {
-        let invalid = |source| DecodeError::Invalid {
-            what: "value",
-            source,
-        };
-        let length = u32::from_le_bytes(self.array("value's length")?);
-        let content_type_len = match length & HAS_CONTENT_TYPE {
-            0 => 0,
-            _ => match self.u8("content type's length")? {
-                0 => return Err(invalid(ValidationError::ContentType)),
-                content_type_len => content_type_len,
-            },
-        };
-        let length = usize::try_from(length & !HAS_CONTENT_TYPE).unwrap_or(usize::MAX);
-        let both = self.take(
-            "value",
-            length.saturating_add(usize::from(content_type_len)),
-        )?;
-        Value::from_stored_bytes(both, content_type_len.into()).map_err(invalid)
-    }
-
-    /// Reads a count of elements that need at least `min_bytes` each.
-    fn count(&mut self, what: &'static str, min_bytes: usize) -> Result<usize, DecodeError> {
-        let written = u32::from_le_bytes(self.array(what)?);
-        let count = usize::try_from(written).unwrap_or(usize::MAX);
-        let found = self.0.len();
-        if count > found / min_bytes {
-            return Err(DecodeError::TooMany {
-                count: written,
-                found,
-            });
-        }
-        Ok(count)
     }
 
     fn precondition(&mut self) -> Result<Precondition, DecodeError> {

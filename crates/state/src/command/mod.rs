@@ -4,7 +4,9 @@
 //! an [`Outcome`]. A rejection is not an error but an outcome: every node comes to the same one.
 
 mod codec;
-mod format;
+mod expiry;
+mod growth;
+mod outcome;
 mod rights;
 mod token;
 pub mod txn;
@@ -14,20 +16,21 @@ pub use self::codec::{
     encode_proposal, encode_token,
 };
 pub(crate) use self::codec::{get_rights, put_rights};
-pub use self::format::{Format, UnsupportedFormat};
+pub use self::expiry::Expiry;
+pub use self::growth::{LOCK_VALUE_MAX_BYTES, StateGrowth};
+pub use self::outcome::Outcome;
 pub use self::rights::Denied;
 pub use self::token::{
     NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
 };
+pub use crate::format::{Format, UnsupportedFormat};
+pub use crate::retention::{Cutoff, HistoryLimit, Retention};
 
 use std::collections::BTreeSet;
 
-use bitacora_types::{
-    Index, Key, LeaseId, Message, NodeName, Position, PrincipalName, Value, WriteId, names,
-};
-use bytes::{Buf, BufMut};
+use bitacora_types::{Index, Key, Message, NodeName, PrincipalName, Value, WriteId};
 
-use self::txn::{Txn, TxnError, TxnKind, TxnOp, TxnResult};
+use self::txn::{Txn, TxnKind, TxnOp};
 
 /// A command with the data that the leader adds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,98 +121,6 @@ pub enum Command {
     Discard(Cutoff),
     /// Like `Discard`, but from the leader, because the history has reached a limit.
     Retention(Retention),
-}
-
-/// Why and where the leader cuts the history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Retention {
-    /// Its time is not before that of any record that is removed.
-    pub cutoff: Cutoff,
-    /// No entry from this index up to the cutoff has changed a key. So a watch can still begin here.
-    pub changes_end: Index,
-    pub limit: HistoryLimit,
-}
-
-names! {
-    /// The option whose limit the history has reached.
-    HistoryLimit {
-        Size = "history_max_bytes",
-        Age = "history_max_age",
-    }
-}
-
-impl Retention {
-    /// The length of [`Self::to_bytes`].
-    pub(crate) const BYTES: usize = 25;
-
-    /// The same in proposals, snapshots and the hash of the state. Never only zeros.
-    pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
-        let mut bytes = [0; Self::BYTES];
-        let mut out = bytes.as_mut_slice();
-        out.put_u8(match self.limit {
-            HistoryLimit::Size => 1,
-            HistoryLimit::Age => 2,
-        });
-        out.put_u64_le(self.cutoff.index.get());
-        out.put_u64_le(self.cutoff.unix_ms);
-        out.put_u64_le(self.changes_end.get());
-        bytes
-    }
-
-    /// `None` if the first byte is no limit.
-    pub(crate) fn from_bytes(bytes: &[u8; Self::BYTES]) -> Option<Self> {
-        let mut input = bytes.as_slice();
-        let limit = match input.get_u8() {
-            1 => HistoryLimit::Size,
-            2 => HistoryLimit::Age,
-            _ => return None,
-        };
-        let cutoff = Cutoff {
-            index: Index::new(input.get_u64_le()),
-            unix_ms: input.get_u64_le(),
-        };
-        Some(Self {
-            cutoff,
-            changes_end: Index::new(input.get_u64_le()),
-            limit,
-        })
-    }
-}
-
-/// A point in the history: an index and a time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Cutoff {
-    /// The first entry that is kept.
-    pub index: Index,
-    /// Milliseconds since 1970.
-    pub unix_ms: u64,
-}
-
-/// How much more space the keys and values may need after a command.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StateGrowth {
-    /// No more than before.
-    #[default]
-    None,
-    /// A little more, until a lease ends.
-    Leased,
-    /// More.
-    Permanent,
-}
-
-/// Maximum size of the value that a client publishes while it is in the queue of a lock.
-pub const LOCK_VALUE_MAX_BYTES: usize = 4 << 10;
-
-impl StateGrowth {
-    /// The growth of a key with a lease.
-    fn leased(value: &Value) -> Self {
-        let is_small = value.as_bytes().len() <= LOCK_VALUE_MAX_BYTES;
-        if is_small {
-            Self::Leased
-        } else {
-            Self::Permanent
-        }
-    }
 }
 
 impl Command {
@@ -342,27 +253,6 @@ impl Command {
     }
 }
 
-/// When a key expires.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Expiry {
-    /// Only a client removes it.
-    #[default]
-    Never,
-    /// When this lease ends.
-    WithLease(LeaseId),
-    /// After this time, unless it is set again. It gets a lease of its own.
-    After {
-        /// In milliseconds.
-        ttl_ms: u64,
-    },
-}
-
-impl From<Option<LeaseId>> for Expiry {
-    fn from(lease: Option<LeaseId>) -> Self {
-        lease.map_or(Self::Never, Self::WithLease)
-    }
-}
-
 /// A condition on a key that must hold for the command to change it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Precondition {
@@ -375,49 +265,4 @@ pub enum Precondition {
     Present,
     /// The last change of the key was at this index (`If-Match: "42"`).
     ModifiedAt(Index),
-}
-
-/// The result of a command. It is the same on every node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
-    /// `Put` set the key.
-    Put {
-        /// The index of the previous change; `None` if the key did not exist.
-        previous: Option<Index>,
-    },
-    /// `Delete` removed the key, or the key did not exist.
-    Deleted {
-        /// The index of the last change; `None` if the key did not exist.
-        previous: Option<Index>,
-    },
-    /// A write, a batch or `Discard` was applied.
-    Applied,
-    /// `Txn` was applied.
-    Txn(TxnResult),
-    /// `Txn` failed. Nothing changed.
-    TxnFailed(TxnError),
-    /// A precondition did not hold. Nothing changed.
-    Rejected {
-        /// Position of the operation in the batch, from 0. It is the first one whose precondition
-        /// did not hold.
-        operation: u32,
-        /// The index of the key's last change; `None` if the key does not exist.
-        actual: Option<Index>,
-    },
-    /// A write with this id was already applied.
-    Duplicate {
-        /// The entry that applied it.
-        position: Position,
-        outcome: Box<Outcome>,
-    },
-    /// The write id belongs to another write. Nothing changed.
-    WriteIdConflict,
-    /// The write was not applied, and never will be.
-    Cancelled,
-    /// `Token` was applied.
-    Token(TokenOutcome),
-    /// The token of the request does not allow the command. Nothing changed.
-    Denied(Denied),
-    /// The entry has no command: it is the first entry of a new leader, or a change of the members.
-    Noop,
 }

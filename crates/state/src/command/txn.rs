@@ -3,17 +3,15 @@
 //! Conditions treat missing keys and empty ranges as etcd does, so that etcd's clients can use the
 //! same transactions.
 
+pub use crate::key_range::KeyRange;
+pub use crate::key_snapshot::KeySnapshot;
+
 use std::collections::BTreeSet;
-use std::fmt;
-use std::ops::RangeBounds;
 
-use bitacora_types::{
-    Index, IndexEntry, KEY_MAX_BYTES, Key, KeyEntry, LeaseId, ValidationError, Value, names,
-};
-use imbl::OrdMap;
+use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value, names};
 
-use super::{Expiry, StateGrowth};
-use crate::values::Values;
+use super::expiry::Expiry;
+use super::growth::StateGrowth;
 
 /// Maximum nesting depth of transactions.
 pub const NESTING_MAX: u32 = 8;
@@ -250,115 +248,6 @@ pub enum TxnOp {
     Branch(Txn),
 }
 
-/// The keys from `start` up to, but without, `end`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyRange {
-    /// The first key.
-    pub start: Vec<u8>,
-    /// The key after the last one; `None` for no limit.
-    pub end: Option<Vec<u8>>,
-}
-
-impl KeyRange {
-    /// All keys.
-    pub const fn all() -> Self {
-        Self {
-            start: Vec::new(),
-            end: None,
-        }
-    }
-
-    /// The keys that begin with `prefix`.
-    pub fn prefix(prefix: Vec<u8>) -> Self {
-        let mut end = prefix.clone();
-        while end.last() == Some(&u8::MAX) {
-            end.pop();
-        }
-        let is_bounded = end
-            .last_mut()
-            .map(|last| *last = last.saturating_add(1))
-            .is_some();
-        Self {
-            start: prefix,
-            end: is_bounded.then_some(end),
-        }
-    }
-
-    /// The range of one key.
-    pub fn single(key: Vec<u8>) -> Self {
-        let end = key.iter().copied().chain([0]).collect();
-        Self {
-            start: key,
-            end: Some(end),
-        }
-    }
-
-    /// The part of the range from `start` on, and before `end`.
-    #[must_use]
-    pub fn intersect(mut self, start: Vec<u8>, end: Option<Vec<u8>>) -> Self {
-        self.start = self.start.max(start);
-        self.end = match (self.end, end) {
-            (Some(one), Some(other)) => Some(one.min(other)),
-            (one, other) => one.or(other),
-        };
-        self
-    }
-
-    /// Checks the lengths of the bounds.
-    pub fn validated(self) -> Result<Self, ValidationError> {
-        // The end of the range of one key is a byte longer than the key.
-        let length = self.start.len().max(self.end.as_ref().map_or(0, Vec::len));
-        if length > KEY_MAX_BYTES.saturating_add(1) {
-            return Err(ValidationError::KeyTooLong(length));
-        }
-        Ok(self)
-    }
-
-    /// The key, if the range can have only one.
-    pub fn single_key(&self) -> Option<&[u8]> {
-        let (last, before) = self.end.as_ref()?.split_last()?;
-        (*last == 0 && before == self.start && !before.is_empty()).then_some(before)
-    }
-
-    /// Whether the range has this key.
-    pub fn contains(&self, key: &Key) -> bool {
-        self.bounds().contains(key.as_bytes())
-    }
-
-    /// Whether each key of the range begins with `prefix`.
-    pub fn is_within_prefix(&self, prefix: &[u8]) -> bool {
-        let is_before = |end: Vec<u8>| self.end.as_ref().is_some_and(|own| *own <= end);
-        self.start.starts_with(prefix) && Self::prefix(prefix.to_vec()).end.is_none_or(is_before)
-    }
-
-    /// Whether a key can be in both ranges.
-    pub fn overlaps(&self, other: &Self) -> bool {
-        let is_before =
-            |end: &Option<Vec<u8>>, start: &Vec<u8>| end.as_ref().is_some_and(|end| end <= start);
-        !is_before(&self.end, &other.start) && !is_before(&other.end, &self.start)
-    }
-
-    /// The range as bounds for a map.
-    pub fn bounds(&self) -> impl RangeBounds<[u8]> {
-        use std::ops::Bound::{Excluded, Included, Unbounded};
-        // A map refuses bounds in the wrong order.
-        let end = self
-            .end
-            .as_deref()
-            .map(|end| end.max(self.start.as_slice()));
-        (
-            Included(self.start.as_slice()),
-            end.map_or(Unbounded, Excluded),
-        )
-    }
-}
-
-impl From<&Key> for KeyRange {
-    fn from(key: &Key) -> Self {
-        Self::single(key.as_bytes().to_vec())
-    }
-}
-
 /// What a transaction did.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnResult {
@@ -385,36 +274,6 @@ impl TxnResult {
             _ => Vec::new(),
         });
         snapshots.collect()
-    }
-}
-
-/// The keys of a range at one point of a transaction. It keeps the index of that state in memory.
-#[derive(Clone)]
-pub struct KeySnapshot {
-    pub(crate) map: OrdMap<Key, IndexEntry>,
-    /// Loads the values of these keys.
-    pub values: Values,
-    pub(crate) keys: KeyRange,
-}
-
-impl KeySnapshot {
-    /// The keys in order. They are looked up while the iterator runs.
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &IndexEntry)> {
-        self.map.range::<_, [u8]>(self.keys.bounds())
-    }
-}
-
-impl PartialEq for KeySnapshot {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for KeySnapshot {}
-
-impl fmt::Debug for KeySnapshot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter()).finish()
     }
 }
 

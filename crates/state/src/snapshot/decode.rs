@@ -1,6 +1,5 @@
 //! Decodes a snapshot. Keeps invariants SN2 and SN3, listed in `snapshot.rs`.
 
-use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::mpsc::{self, Sender};
@@ -12,15 +11,16 @@ use crate::changes::ChangeHistory;
 use crate::command::{Format, Retention, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{WriteRecord, record_digest};
 use crate::entry_codec::EntryHeader;
-use crate::kv::{StateHash, StateView, entry_digest, with_digest};
+use crate::kv::{StateHash, StateView, entry_digest, insert_ascending};
 use crate::leases::{Lease, lease_digest};
+use crate::machine::State;
+use crate::owner::Owner;
+use crate::tables::Frontier;
 use crate::tokens::Tokens;
-use crate::{DiscardValues, Frontier, Owner, State, ValueSink};
+use crate::values::{DiscardValues, ValueSink};
 
 /// At most this much memory is allocated in advance because of a length in the input (SN3).
 const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
-/// Number of entries in a full node of the map.
-const NODE_ENTRIES: usize = 16;
 /// Keys go from the reader to the map in groups of this size.
 const GROUP_ENTRIES: usize = 1024;
 const INVALID_ENTRY: SnapshotError = SnapshotError::Corrupt("the metadata of a key is not valid");
@@ -506,31 +506,6 @@ impl<'a, R: Read> Decoder<'a, R> {
             sink.index_entry(value, header.metadata)
                 .map_err(SnapshotError::Store)?,
         ))
-    }
-}
-
-/// Keys in ascending order would leave each node of the map half full. So every second key waits
-/// until its node gets no others, and fills it.
-pub(crate) fn insert_ascending(
-    view: &mut StateView,
-    entries: impl Iterator<Item = (Key, IndexEntry)>,
-) {
-    let mut later = VecDeque::new();
-    for (number, (key, entry)) in entries.enumerate() {
-        let entry = with_digest(&key, entry);
-        if number.is_multiple_of(2) {
-            view.insert_new(key, entry);
-        } else {
-            later.push_back((key, entry));
-        }
-        if later.len() > NODE_ENTRIES
-            && let Some((key, entry)) = later.pop_front()
-        {
-            view.insert_new(key, entry);
-        }
-    }
-    for (key, entry) in later {
-        view.insert_new(key, entry);
     }
 }
 

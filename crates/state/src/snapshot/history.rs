@@ -13,9 +13,8 @@ use bytes::{Buf, BufMut};
 use itertools::Itertools;
 
 use super::SnapshotError;
-use crate::changes::Sequence;
 use crate::kv::{StateView, with_digest};
-use crate::record::HistoryItem;
+use crate::record::{HistoryItem, Sequence};
 use crate::tables::{Frontier, HistoryStart, ReadError};
 use crate::values::{DiscardValues, ValueSink, reference};
 

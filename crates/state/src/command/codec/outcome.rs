@@ -14,8 +14,7 @@
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata};
 use bytes::{BufMut, BytesMut};
 
-use super::txn::{put_index, put_lease};
-use super::{DecodeError, Decoder, put_count, put_key, put_value};
+use super::fields::{DecodeError, Decoder, put_count, put_index, put_key, put_lease, put_value};
 use crate::command::Outcome;
 use crate::command::txn::{NESTING_MAX, TxnError, TxnOpResult, TxnResult};
 
@@ -203,26 +202,6 @@ fn put_item(out: &mut BytesMut, (key, entry): &(Key, KeyEntry)) {
 }
 
 impl Decoder<'_> {
-    fn u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
-        Ok(u32::from_le_bytes(self.array(what)?))
-    }
-
-    pub(super) fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
-        match self.u8(what)? {
-            0 => Ok(false),
-            1 => Ok(true),
-            found => Err(DecodeError::Unknown { what, found }),
-        }
-    }
-
-    pub(super) fn index(&mut self) -> Result<Option<Index>, DecodeError> {
-        match (self.flag("index")?, self.u64("index")?) {
-            (true, index) => Ok(Some(Index::new(index))),
-            (false, 0) => Ok(None),
-            (false, _) => Err(DecodeError::InvalidIndex),
-        }
-    }
-
     fn txn_error(&mut self) -> Result<TxnError, DecodeError> {
         let limit = |input: &mut Self| {
             Ok::<_, DecodeError>(usize::try_from(input.u64("limit")?).unwrap_or(usize::MAX))

@@ -3,7 +3,7 @@
 use bitacora_types::{Prefix, Rights, TokenId};
 use bytes::{BufMut, BytesMut};
 
-use super::{DecodeError, Decoder, put_text};
+use super::fields::{DecodeError, Decoder, put_text};
 use crate::command::{NewToken, TokenChange, TokenExpiry};
 
 /// Encodes a token, as the command that creates it.

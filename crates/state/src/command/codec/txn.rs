@@ -13,10 +13,10 @@
 //! range:     u16 length, start | u8 = 0 no end, 1 end: u16 length, end; 2 only the key `start`
 //! ```
 
-use bitacora_types::{Index, LeaseId};
+use bitacora_types::Index;
 use bytes::{BufMut, BytesMut};
 
-use super::{DecodeError, Decoder, put_count, put_key, put_value};
+use super::fields::{DecodeError, Decoder, put_count, put_index, put_key, put_lease, put_value};
 use crate::command::Expiry;
 use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
 
@@ -173,10 +173,6 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
             put_txn(out, txn);
         }
     }
-}
-
-pub(super) fn put_lease(out: &mut BytesMut, lease: Option<LeaseId>) {
-    out.put_u64_le(lease.map_or(0, LeaseId::get));
 }
 
 /// The bounds are keys, or at most one byte longer.
@@ -353,19 +349,6 @@ impl Decoder<'_> {
         })
     }
 
-    pub(super) fn lease(&mut self) -> Result<LeaseId, DecodeError> {
-        self.lease_or_none()?.ok_or(DecodeError::InvalidLease)
-    }
-
-    pub(super) fn lease_or_none(&mut self) -> Result<Option<LeaseId>, DecodeError> {
-        match self.u64("lease")? {
-            0 => Ok(None),
-            number => LeaseId::new(number)
-                .map(Some)
-                .ok_or(DecodeError::InvalidLease),
-        }
-    }
-
     fn range(&mut self) -> Result<KeyRange, DecodeError> {
         let start = self.range_bound()?;
         let what = "end of a range";
@@ -386,14 +369,4 @@ impl Decoder<'_> {
             found => Err(DecodeError::Unknown { what, found }),
         }
     }
-
-    pub(super) fn range_bound(&mut self) -> Result<Vec<u8>, DecodeError> {
-        let length = usize::from(u16::from_le_bytes(self.array("length of a bound")?));
-        Ok(self.take("bound", length)?.to_vec())
-    }
-}
-
-pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
-    out.put_u8(u8::from(index.is_some()));
-    out.put_u64_le(index.map_or(0, Index::get));
 }

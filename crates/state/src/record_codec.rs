@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bitacora_types::{Index, Key, NodeName, Position, PrincipalName, Term, WriteId};
 use bytes::{Buf, BufMut};
 
-use super::{Action, HistoryItem, RecordHeader, RecordOutcome, Rejection, TokenAction};
-use crate::changes::KeyChange;
 use crate::command::{Format, HistoryLimit, get_rights, put_rights};
 use crate::entry_codec::{EntryHeader, put_content, put_header, put_key_len};
 use crate::kv::with_digest;
+use crate::record::{
+    Action, HistoryItem, KeyChange, RecordHeader, RecordOutcome, Rejection, TokenAction,
+};
 
 /// Precedes a message, and is no outcome.
 const MESSAGE_TAG: u8 = 3;

@@ -1,0 +1,244 @@
+//! The fields that proposals, outcomes and tokens consist of: numbers, names, keys and values.
+
+use std::str::FromStr;
+
+use bitacora_types::{Index, Key, LeaseId, ValidationError, Value};
+use bytes::{BufMut, BytesMut};
+
+use crate::command::txn::NESTING_MAX;
+use crate::format::{Format, UnsupportedFormat};
+
+/// Set in the length of a value that has a content type.
+const HAS_CONTENT_TYPE: u32 = 1 << 31;
+
+/// Why bytes cannot be decoded as a proposal.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("the proposal ends inside its {what}: expected {expected} more bytes, found {found}")]
+    Truncated {
+        what: &'static str,
+        expected: usize,
+        found: usize,
+    },
+    #[error("the log has {0}")]
+    Format(#[from] UnsupportedFormat),
+    #[error("unknown command kind {0}; a newer release may have written it")]
+    UnknownKind(u8),
+    #[error("expected precondition 0 to 3, found {0}; a newer release may have written it")]
+    UnknownPrecondition(u8),
+    #[error("unknown {what} {found}; a newer release may have written it")]
+    Unknown { what: &'static str, found: u8 },
+    #[error("the proposal contains an invalid lease")]
+    InvalidLease,
+    #[error("the proposal contains an empty annotation")]
+    EmptyAnnotation,
+    #[error("the proposal contains an index that is marked as absent")]
+    InvalidIndex,
+    #[error("a transaction has more than {} others inside each other", NESTING_MAX)]
+    TooDeep,
+    #[error("{found} bytes are too few for {count} conditions or operations")]
+    TooMany { count: u32, found: usize },
+    #[error("the proposal contains an invalid {what}")]
+    Invalid {
+        what: &'static str,
+        #[source]
+        source: ValidationError,
+    },
+    #[error("the proposal has {0} additional bytes at its end")]
+    TrailingBytes(usize),
+}
+
+// The limits of names, keys and values are smaller than the maximum of their length fields, so the
+// conversions below never saturate.
+
+pub(super) fn put_count(out: &mut BytesMut, count: usize) {
+    out.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
+}
+
+pub(super) fn put_text(out: &mut BytesMut, text: &str) {
+    out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
+    out.put_slice(text.as_bytes());
+}
+
+pub(super) fn put_key(out: &mut BytesMut, key: &Key) {
+    out.put_u16_le(u16::try_from(key.as_bytes().len()).unwrap_or(u16::MAX));
+    out.put_slice(key.as_bytes());
+}
+
+pub(super) fn put_value(out: &mut BytesMut, value: &Value) {
+    let length = u32::try_from(value.as_bytes().len()).unwrap_or(u32::MAX);
+    match u8::try_from(value.content_type().len()).unwrap_or(u8::MAX) {
+        0 => out.put_u32_le(length),
+        content_type_len => {
+            out.put_u32_le(length | HAS_CONTENT_TYPE);
+            out.put_u8(content_type_len);
+        }
+    }
+    out.put_slice(value.stored_bytes());
+}
+
+pub(super) fn put_lease(out: &mut BytesMut, lease: Option<LeaseId>) {
+    out.put_u64_le(lease.map_or(0, LeaseId::get));
+}
+
+pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
+    out.put_u8(u8::from(index.is_some()));
+    out.put_u64_le(index.map_or(0, Index::get));
+}
+
+/// The bytes that are not decoded yet.
+pub(super) struct Decoder<'a>(pub(super) &'a [u8]);
+
+impl<'a> Decoder<'a> {
+    pub(super) fn take(
+        &mut self,
+        what: &'static str,
+        expected: usize,
+    ) -> Result<&'a [u8], DecodeError> {
+        let truncated = DecodeError::Truncated {
+            what,
+            expected,
+            found: self.0.len(),
+        };
+        let (taken, rest) = self.0.split_at_checked(expected).ok_or(truncated)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    pub(super) fn array<const N: usize>(
+        &mut self,
+        what: &'static str,
+    ) -> Result<[u8; N], DecodeError> {
+        let truncated = DecodeError::Truncated {
+            what,
+            expected: N,
+            found: self.0.len(),
+        };
+        let (array, rest) = self.0.split_first_chunk::<N>().ok_or(truncated)?;
+        self.0 = rest;
+        Ok(*array)
+    }
+
+    pub(super) fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
+        Ok(u8::from_le_bytes(self.array(what)?))
+    }
+
+    pub(super) fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        Ok(u64::from_le_bytes(self.array(what)?))
+    }
+
+    /// `None` if the length is 0.
+    pub(super) fn optional_text<T: FromStr<Err = ValidationError>>(
+        &mut self,
+        what: &'static str,
+    ) -> Result<Option<T>, DecodeError> {
+        if let [0, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Ok(None);
+        }
+        self.text(what).map(Some)
+    }
+
+    pub(super) fn format(&mut self) -> Result<Format, DecodeError> {
+        Ok(Format::supported(self.u8("format")?)?)
+    }
+
+    /// A name with at most 255 bytes.
+    pub(super) fn text<T: FromStr<Err = ValidationError>>(
+        &mut self,
+        what: &'static str,
+    ) -> Result<T, DecodeError> {
+        let length = self.u8(what)?;
+        let bytes = self.take(what, usize::from(length))?;
+        // Invalid UTF-8 becomes replacement characters, which no name may contain.
+        let text = String::from_utf8_lossy(bytes);
+        text.parse()
+            .map_err(|source| DecodeError::Invalid { what, source })
+    }
+
+    pub(super) fn key(&mut self) -> Result<Key, DecodeError> {
+        let length = usize::from(u16::from_le_bytes(self.array("key's length")?));
+        let key = Key::new(self.take("key", length)?);
+        key.map_err(|source| DecodeError::Invalid {
+            what: "key",
+            source,
+        })
+    }
+
+    pub(super) fn value(&mut self) -> Result<Value, DecodeError> {
+        let invalid = |source| DecodeError::Invalid {
+            what: "value",
+            source,
+        };
+        let length = u32::from_le_bytes(self.array("value's length")?);
+        let content_type_len = match length & HAS_CONTENT_TYPE {
+            0 => 0,
+            _ => match self.u8("content type's length")? {
+                0 => return Err(invalid(ValidationError::ContentType)),
+                content_type_len => content_type_len,
+            },
+        };
+        let length = usize::try_from(length & !HAS_CONTENT_TYPE).unwrap_or(usize::MAX);
+        let both = self.take(
+            "value",
+            length.saturating_add(usize::from(content_type_len)),
+        )?;
+        Value::from_stored_bytes(both, content_type_len.into()).map_err(invalid)
+    }
+
+    /// Reads a count of elements that need at least `min_bytes` each.
+    pub(super) fn count(
+        &mut self,
+        what: &'static str,
+        min_bytes: usize,
+    ) -> Result<usize, DecodeError> {
+        let written = u32::from_le_bytes(self.array(what)?);
+        let count = usize::try_from(written).unwrap_or(usize::MAX);
+        let found = self.0.len();
+        if count > found / min_bytes {
+            return Err(DecodeError::TooMany {
+                count: written,
+                found,
+            });
+        }
+        Ok(count)
+    }
+
+    pub(super) fn lease(&mut self) -> Result<LeaseId, DecodeError> {
+        self.lease_or_none()?.ok_or(DecodeError::InvalidLease)
+    }
+
+    pub(super) fn lease_or_none(&mut self) -> Result<Option<LeaseId>, DecodeError> {
+        match self.u64("lease")? {
+            0 => Ok(None),
+            number => LeaseId::new(number)
+                .map(Some)
+                .ok_or(DecodeError::InvalidLease),
+        }
+    }
+
+    pub(super) fn range_bound(&mut self) -> Result<Vec<u8>, DecodeError> {
+        let length = usize::from(u16::from_le_bytes(self.array("length of a bound")?));
+        Ok(self.take("bound", length)?.to_vec())
+    }
+
+    pub(super) fn u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
+        Ok(u32::from_le_bytes(self.array(what)?))
+    }
+
+    pub(super) fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
+        match self.u8(what)? {
+            0 => Ok(false),
+            1 => Ok(true),
+            found => Err(DecodeError::Unknown { what, found }),
+        }
+    }
+
+    pub(super) fn index(&mut self) -> Result<Option<Index>, DecodeError> {
+        match (self.flag("index")?, self.u64("index")?) {
+            (true, index) => Ok(Some(Index::new(index))),
+            (false, 0) => Ok(None),
+            (false, _) => Err(DecodeError::InvalidIndex),
+        }
+    }
+}
