@@ -13,7 +13,7 @@
 use std::path::PathBuf;
 
 use bitacora_state::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Txn, TxnKind, TxnOp,
+    Condition, Field, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{
     Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, NewToken, Precondition,
@@ -299,12 +299,12 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
         TxnOp::Update {
             key: key("clave"),
             value: Some(value(b"nueva")),
-            lease: None,
+            lease: LeaseUpdate::Keep,
         },
         TxnOp::Update {
             key: key("clave"),
             value: None,
-            lease: Some(None),
+            lease: LeaseUpdate::Detach,
         },
         TxnOp::Compact {
             before: Index::new(5),

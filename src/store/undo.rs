@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bitacora_admission::{Budget, Permit};
 use bitacora_os::clock::rfc3339;
-use bitacora_state::command::txn::{Condition, Field, Operand, Relation, Txn, TxnKind, TxnOp};
+use bitacora_state::command::txn::{
+    Condition, Field, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
+};
 use bitacora_state::command::{Command, Denied, Expiry};
 use bitacora_state::{Action, Detail, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right, Value};
@@ -459,7 +461,7 @@ impl Planner {
             return Ok(TxnOp::Update {
                 key,
                 value: Some(value),
-                lease: None,
+                lease: LeaseUpdate::Keep,
             });
         }
         Ok(TxnOp::Put {

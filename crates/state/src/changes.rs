@@ -6,7 +6,7 @@
 //!   [`UNSORTED_MAX`] changes of an entry are in the order in which they were made. Otherwise they
 //!   are in the order of their keys.
 //! - Each entry has at least one item: its changes, or else the keys that it names.
-//! - KC2 No item from `complete_from` on is missing. The list may begin with a rest of
+//! - KC2 No item from `complete_from` on is missing. The list may begin with the last items of
 //!   the entry before it.
 //! - KC3 The index by key has exactly the changes of the list.
 
@@ -29,8 +29,9 @@ use crate::tables::Frontier;
 /// index, 64 before the former value in its buffer, and the header.
 const ITEM_OVERHEAD_BYTES: u64 = 352;
 
-/// More changes of one entry are sorted by key, which finds the duplicates among them. An object
-/// for `POST /write` has no more fields, so the journal can show them in their order.
+/// If an entry has more changes than this, they are sorted by key to find the duplicates among
+/// them. An object for `POST /write` has at most this many fields, so the journal can show them in
+/// their original order.
 const UNSORTED_MAX: usize = 4096;
 /// A search in the index takes about as long as this many steps.
 const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 16 };
@@ -42,17 +43,23 @@ const EVICTION_BATCH_MAX: usize = 32;
 fn estimated_bytes(item: &HistoryItem) -> u64 {
     let entries = item.as_change().into_iter().flat_map(KeyChange::entries);
     let values: usize = entries.map(IndexEntry::memory_len).sum();
-    let key = item.key().map_or(0, |key| key.as_bytes().len());
-    ITEM_OVERHEAD_BYTES + (item.header().optional_bytes() + key + values) as u64
+    ITEM_OVERHEAD_BYTES + (item.header().optional_bytes() + item.key_len() + values) as u64
+}
+
+/// An item in the list of recent items.
+#[derive(Debug, Clone)]
+struct RecentItem {
+    item: HistoryItem,
+    /// The value that [`ChangeHistory::changes_end`] had before this item was added.
+    earlier_changes_end: Index,
 }
 
 /// The recent items. A clone shares its memory, as the map of keys does.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ChangeHistory {
-    /// Each item has the value that `changes_end` had before it.
-    list: Vector<(HistoryItem, Index)>,
+    list: Vector<RecentItem>,
     by_key: OrdSet<(Key, Sequence)>,
-    /// Of the first change in the list.
+    /// The sequence number of the first item in the list.
     first: Sequence,
     complete_from: Index,
     /// The index after the newest change, even if it was evicted.
@@ -60,6 +67,7 @@ pub(super) struct ChangeHistory {
     /// The header and the changes of the entry that is being applied.
     pub(super) entry_header: Arc<RecordHeader>,
     entry_changes: Vec<KeyChange>,
+    /// The memory of the items in the list.
     bytes: u64,
     /// The memory of all changes that were evicted.
     evicted_bytes: u64,
@@ -77,20 +85,27 @@ fn can_stay_unsorted(entry_changes: &[KeyChange]) -> bool {
         && entry_changes.iter().all(|change| keys.insert(&change.key))
 }
 
+/// Sorts the changes of an entry by key, and merges those of the same key into one (KC1). A key
+/// that the entry has created and removed again has no change.
+fn merge_by_key(changes: &mut Vec<KeyChange>) {
+    changes.sort_by(|one, other| one.key.cmp(&other.key));
+    changes.dedup_by(|next, kept| {
+        let is_same = next.key == kept.key;
+        if is_same {
+            kept.after = next.after.take();
+        }
+        is_same
+    });
+    changes.retain(|change| change.before.is_some() || change.after.is_some());
+}
+
 impl ChangeHistory {
-    /// No items.
-    pub(super) fn new(
-        Frontier {
-            sequence, index, ..
-        }: Frontier,
-        changes_end: Index,
-    ) -> Self {
-        let first = sequence;
-        let flushed = sequence;
+    /// An empty history that continues at `frontier`.
+    pub(super) fn new(frontier: Frontier, changes_end: Index) -> Self {
         Self {
-            first,
-            flushed,
-            complete_from: index,
+            first: frontier.sequence,
+            flushed: frontier.sequence,
+            complete_from: frontier.index,
             changes_end,
             ..Self::default()
         }
@@ -105,7 +120,7 @@ impl ChangeHistory {
     pub(super) fn end_index(&self) -> Index {
         self.list
             .last()
-            .map_or(self.complete_from, |(item, _)| item.index().next())
+            .map_or(self.complete_from, |last| last.item.index().next())
     }
 
     /// The number of the next change.
@@ -115,16 +130,15 @@ impl ChangeHistory {
 
     /// Records that the changes before `end` are in tables.
     pub(super) fn set_flushed(&mut self, end: Sequence) {
-        if std::mem::replace(&mut self.flushed, end) != end {
+        if self.flushed != end {
+            self.flushed = end;
             self.unflushed_bytes = self.since(end).map(estimated_bytes).sum();
         }
     }
 
-    /// Frees the other items and the index by key. Afterwards only [`Self::since`] is of use.
+    /// Frees the flushed items and the index by key. Afterwards only [`Self::since`] is of use.
     pub(super) fn keep_only_unflushed_items(&mut self) {
-        let flushed =
-            usize::try_from(self.flushed.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.list = self.list.skip(flushed);
+        self.list = self.list.skip(self.offset(self.flushed));
         self.first = self.flushed;
         self.by_key.clear();
     }
@@ -135,13 +149,19 @@ impl ChangeHistory {
 
     /// The number of the first item in the entry `index` or after it.
     pub(super) fn sequence(&self, index: Index) -> Sequence {
-        self.first
-            .saturating_add(self.partition_point(|item| item.index() < index) as u64)
+        self.first.saturating_add(self.entry_offset(index) as u64)
     }
 
-    fn partition_point(&self, is_before: impl Fn(&HistoryItem) -> bool) -> usize {
-        let compare = |(item, _): &_| {
-            if is_before(item) {
+    /// The offset in the list of the item with this number, or 0 if the item was evicted.
+    fn offset(&self, sequence: Sequence) -> usize {
+        usize::try_from(sequence.saturating_sub(self.first)).unwrap_or(usize::MAX)
+    }
+
+    /// The offset in the list of the first item in the entry `index` or after it.
+    fn entry_offset(&self, index: Index) -> usize {
+        // No item compares as equal, so the search ends at the boundary between two entries.
+        let compare = |recent: &RecentItem| {
+            if recent.item.index() < index {
                 Ordering::Less
             } else {
                 Ordering::Greater
@@ -154,52 +174,47 @@ impl ChangeHistory {
 
     /// The index after the last change before the entry `index`, if that is known.
     pub(super) fn changes_end_before(&self, index: Index) -> Option<Index> {
-        let next = self
-            .list
-            .get(self.partition_point(|item| item.index() < index));
-        (index >= self.complete_from).then(|| next.map_or(self.changes_end, |(_, end)| *end))
+        if index < self.complete_from {
+            return None;
+        }
+        let next = self.list.get(self.entry_offset(index));
+        Some(next.map_or(self.changes_end, |next| next.earlier_changes_end))
     }
 
+    /// The item with this number, if it is in memory.
     pub(super) fn get(&self, sequence: Sequence) -> Option<&HistoryItem> {
-        Some(
-            &self
-                .list
-                .get(usize::try_from(sequence.checked_sub(self.first)?).ok()?)?
-                .0,
-        )
+        if sequence < self.first {
+            return None;
+        }
+        Some(&self.list.get(self.offset(sequence))?.item)
     }
 
     /// The items from this one on.
     pub(super) fn since(&self, from: Sequence) -> impl ExactSizeIterator<Item = &HistoryItem> {
-        let start = usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.list
-            .focus()
-            .narrow(start.min(self.list.len())..)
-            .into_iter()
-            .map(|(item, _)| item)
+        let start = self.offset(from).min(self.list.len());
+        let items = self.list.focus().narrow(start..);
+        items.into_iter().map(|recent| &recent.item)
     }
 
     /// The items of some entries.
     pub(super) fn of_entries(
         &self,
-        Range { start, end }: Range<Index>,
+        indexes: Range<Index>,
     ) -> impl DoubleEndedIterator<Item = &HistoryItem> {
-        let [start, end] = [start, end].map(|at| self.partition_point(|item| item.index() < at));
-        self.list
-            .focus()
-            .narrow(start..end)
-            .into_iter()
-            .map(|(item, _)| item)
+        let start = self.entry_offset(indexes.start);
+        let end = self.entry_offset(indexes.end);
+        let items = self.list.focus().narrow(start..end);
+        items.into_iter().map(|recent| &recent.item)
     }
 
     /// The changes of one key.
     pub(super) fn of_key(
         &self,
         key: &Key,
-        Range { start, end }: Range<Sequence>,
+        sequences: Range<Sequence>,
     ) -> impl DoubleEndedIterator<Item = Sequence> + use<'_> {
         self.by_key
-            .range((key.clone(), start)..(key.clone(), end))
+            .range((key.clone(), sequences.start)..(key.clone(), sequences.end))
             .map(|(_, sequence)| *sequence)
     }
 
@@ -210,13 +225,16 @@ impl ChangeHistory {
         from: Sequence,
     ) -> impl Iterator<Item = (&Key, Option<Sequence>)> {
         let iter_from = |start: Bound<(Key, Sequence)>| self.by_key.range((start, Unbounded));
+        // Moves the cursor forward to `target`: in steps if that is near, or else by a search.
         let seek = move |cursor: &mut Peekable<_>, target: (Key, Sequence)| {
-            let is_before = |it: &&(Key, Sequence)| **it < target;
-            if (0..STEPS_PER_SEEK).all(|_| cursor.next_if(is_before).is_some()) {
+            let is_before = |change: &&(Key, Sequence)| **change < target;
+            let is_far = (0..STEPS_PER_SEEK).all(|_| cursor.next_if(is_before).is_some());
+            if is_far {
                 *cursor = iter_from(Included(target)).peekable();
             }
         };
-        // A bound may be empty, or longer than a key.
+
+        // The start of a range need not be a valid key: it may be empty, or too long.
         let start = Key::new(keys.start.get(..KEY_MAX_BYTES).unwrap_or(&keys.start));
         let mut cursor = iter_from(start.map_or(Unbounded, |key| Included((key, 0)))).peekable();
         let all = std::iter::from_fn(move || {
@@ -237,40 +255,44 @@ impl ChangeHistory {
         self.entry_changes.push(change);
     }
 
-    /// Finishes an entry: merges the changes of each key (KC1). If there are none, the entry gets the
-    /// header and the keys that `unchanged` returns. Its first item gets the message.
+    /// Finishes an entry that has no command, and so has only a header.
+    pub(super) fn finish_event(&mut self, header: RecordHeader) {
+        self.finish_entry(None, |_| (header, BTreeSet::new()));
+    }
+
+    /// Adds the record of the entry that is being applied. Its first item gets the message.
+    ///
+    /// If the entry has changed no key, `unchanged` is called with its preliminary header, and
+    /// returns the final header and the keys that the entry would have written.
     pub(super) fn finish_entry(
         &mut self,
         mut message: Option<Message>,
         unchanged: impl FnOnce(&RecordHeader) -> (RecordHeader, BTreeSet<Key>),
     ) {
-        if self.entry_changes.len() > 1 && !can_stay_unsorted(&self.entry_changes) {
-            self.entry_changes
-                .sort_by(|one, other| one.key.cmp(&other.key));
-            self.entry_changes.dedup_by(|next, kept| {
-                let is_same = next.key == kept.key;
-                if is_same {
-                    kept.after = next.after.take();
-                }
-                is_same
-            });
-            self.entry_changes
-                .retain(|change| change.before.is_some() || change.after.is_some());
-        }
         let mut changes = std::mem::take(&mut self.entry_changes);
-        let start = self.list.len();
+        if changes.len() > 1 && !can_stay_unsorted(&changes) {
+            merge_by_key(&mut changes);
+        }
+
+        let len_before = self.list.len();
         if changes.is_empty() {
             let (header, keys) = unchanged(&self.entry_header);
             let header = Arc::new(header);
-            let no_key = keys.is_empty().then_some(None);
-            for key in keys.into_iter().map(Some).chain(no_key) {
-                self.append(HistoryItem::Unchanged(header.clone(), key), message.take());
+            if keys.is_empty() {
+                self.append(HistoryItem::Unchanged(header.clone(), None), message.take());
+            }
+            for key in keys {
+                let item = HistoryItem::Unchanged(header.clone(), Some(key));
+                self.append(item, message.take());
             }
         }
         for change in changes.drain(..) {
             self.append(HistoryItem::Change(change), message.take());
         }
-        self.evict(self.list.len() - start + EVICTION_BATCH_MAX);
+        let added = self.list.len() - len_before;
+        self.evict(added + EVICTION_BATCH_MAX);
+
+        // The next entry reuses the buffer.
         changes.shrink_to(UNSORTED_MAX);
         self.entry_changes = changes;
     }
@@ -280,14 +302,17 @@ impl ChangeHistory {
             item.set_message(message);
         }
         let bytes = estimated_bytes(&item);
-        let changes_end = self.changes_end;
+        let earlier_changes_end = self.changes_end;
         self.bytes = self.bytes.saturating_add(bytes);
         self.unflushed_bytes += bytes;
         if let Some(change) = item.as_change() {
             self.by_key.insert((change.key.clone(), self.end()));
             self.changes_end = change.index.next();
         }
-        self.list.push_back((item, changes_end));
+        self.list.push_back(RecentItem {
+            item,
+            earlier_changes_end,
+        });
     }
 
     /// Evicts at most `count` of the flushed items that exceed `max_bytes` (KC2).
@@ -295,12 +320,13 @@ impl ChangeHistory {
         let end = self.flushed.min(self.first.saturating_add(count as u64));
         while self.bytes > self.max_bytes
             && self.first < end
-            && let Some((first, _)) = self.list.pop_front()
+            && let Some(RecentItem { item, .. }) = self.list.pop_front()
         {
-            self.bytes = self.bytes.saturating_sub(estimated_bytes(&first));
-            self.evicted_bytes = self.evicted_bytes.saturating_add(estimated_bytes(&first));
-            self.complete_from = first.index().next();
-            if let HistoryItem::Change(change) = first {
+            let bytes = estimated_bytes(&item);
+            self.bytes = self.bytes.saturating_sub(bytes);
+            self.evicted_bytes = self.evicted_bytes.saturating_add(bytes);
+            self.complete_from = item.index().next();
+            if let HistoryItem::Change(change) = item {
                 self.by_key.remove(&(change.key, self.first));
             }
             self.first += 1;
@@ -316,4 +342,15 @@ pub(super) struct ChangeSource {
     pub wall_unix_ms: u64,
     /// Who has requested the change.
     pub owner: Owner,
+}
+
+impl ChangeSource {
+    /// The source of a change that no proposal has made, so that it has no time and no owner.
+    pub(super) fn anonymous(index: Index) -> Self {
+        Self {
+            index,
+            wall_unix_ms: 0,
+            owner: Owner::default(),
+        }
+    }
 }

@@ -2,8 +2,8 @@
 
 use bitacora_types::{IndexEntry, Key, Value};
 
+use crate::command::Command;
 use crate::command::txn::{Condition, KeyRange, Operand, Txn, TxnOp};
-use crate::command::{Command, Expiry};
 use crate::entry_codec::REFERENCE_BYTES;
 use crate::kv::{StateView, inline_len};
 use crate::txn::READ_MAX_BYTES;
@@ -52,44 +52,49 @@ impl StateView {
     /// Whether a command would add nothing to the index: each value that it sets replaces one that
     /// takes at least as much memory.
     pub fn only_overwrites(&self, command: &Command) -> bool {
-        let grows = |key: &Key, value: &Value| {
-            let is_large = value.as_bytes().len() > INLINE_VALUE_MAX_BYTES;
-            let bytes = if is_large {
-                REFERENCE_BYTES
-            } else {
-                value.stored_bytes().len()
-            };
-            self.get(key)
-                .is_none_or(|old| inline_len(old) < bytes as u64)
-        };
         match command.without_write_id() {
             Command::Put {
-                key,
-                value,
-                expiry: Expiry::Never | Expiry::WithLease(_),
-                ..
-            } => !grows(key, value),
-            Command::Txn(txn) => !txn.has_op(|op| match op {
-                TxnOp::Put {
-                    expiry: Expiry::After { .. },
-                    ..
-                } => true,
-                TxnOp::Put { key, value, .. }
-                | TxnOp::Update {
-                    key,
-                    value: Some(value),
-                    ..
-                } => grows(key, value),
-                op => matches!(op, TxnOp::Add { .. } | TxnOp::Grant { .. }),
-            }),
+                key, value, expiry, ..
+            } => !expiry.grants_lease() && !self.value_grows_index(key, value),
+            Command::Txn(txn) => !txn.has_op(|op| self.op_grows_index(op)),
             _ => false,
         }
     }
+
+    fn op_grows_index(&self, op: &TxnOp) -> bool {
+        match op {
+            TxnOp::Put { key, value, expiry } => {
+                expiry.grants_lease() || self.value_grows_index(key, value)
+            }
+            TxnOp::Update {
+                key,
+                value: Some(value),
+                ..
+            } => self.value_grows_index(key, value),
+            TxnOp::Add { .. } | TxnOp::Grant { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the key is new, or its current value takes less memory in the index than this one.
+    fn value_grows_index(&self, key: &Key, value: &Value) -> bool {
+        let is_large = value.as_bytes().len() > INLINE_VALUE_MAX_BYTES;
+        let bytes = if is_large {
+            REFERENCE_BYTES
+        } else {
+            value.stored_bytes().len()
+        };
+        self.get(key)
+            .is_none_or(|old| inline_len(old) < bytes as u64)
+    }
 }
 
+/// Adds up [`StateView::written_bytes`] for a transaction.
 #[derive(Default)]
 struct WrittenBytes {
+    /// The bytes of the entry in the log.
     entry: usize,
+    /// The bytes of the values that updates store again.
     copied: usize,
     /// The largest value that the transaction has set so far. An update may copy it.
     value_max: usize,
@@ -136,6 +141,7 @@ impl WrittenBytes {
     }
 }
 
+/// Adds up [`StateView::apply_cost`].
 struct Estimate<'a> {
     state: &'a StateView,
     units: u64,
@@ -164,11 +170,8 @@ impl Estimate<'_> {
                     self.add_range(keys, *limit as usize, |entry| key_cost(entry.stored_len()));
                 }
                 TxnOp::Revoke { lease, .. } => {
-                    self.add(
-                        self.state
-                            .lease(*lease)
-                            .map_or(1, |it| u64::from(it.key_count) + 1),
-                    );
+                    let key_count = self.state.lease(*lease).map_or(0, |lease| lease.key_count);
+                    self.add(u64::from(key_count) + 1);
                 }
                 TxnOp::Add { .. }
                 | TxnOp::Scan { .. }

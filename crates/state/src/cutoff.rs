@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use bitacora_types::{Index, PrincipalName, TokenId, WriteId};
 
+use crate::changes::ChangeSource;
 use crate::command::{Command, Cutoff, HistoryLimit, Proposal, Retention};
 use crate::entry::token_action;
 use crate::kv::StateView;
@@ -24,7 +25,8 @@ impl StateView {
         self.discarded.index
     }
 
-    /// Whether its size, and not its age or a discard, has last shortened the history.
+    /// Whether the history was last shortened because of its size, and not because of its age or by
+    /// a discard.
     pub fn is_history_full(&self) -> bool {
         self.newest_retention()
             .is_some_and(|retention| retention.limit == HistoryLimit::Size)
@@ -38,6 +40,8 @@ impl StateView {
     /// The command that removes the records before `cutoff`, which must be applied. Reads at most
     /// one table, so it blocks.
     pub fn retention(&self, cutoff: Cutoff, limit: HistoryLimit) -> Retention {
+        // If the table is unreadable, the cutoff itself is a safe answer: it only keeps a watch
+        // from beginning earlier.
         let changes_end = self.find_changes_end(cutoff.index).unwrap_or(cutoff.index);
         Retention {
             cutoff,
@@ -46,7 +50,7 @@ impl StateView {
         }
     }
 
-    /// `None` if a discard has passed it.
+    /// The last retention, unless a discard has reached its cutoff since.
     fn newest_retention(&self) -> Option<Retention> {
         self.retention
             .filter(|retention| retention.cutoff.index > self.discarded.index)
@@ -65,7 +69,7 @@ impl StateView {
             return Ok(index);
         };
         let mut end = span.earlier_changes_end;
-        for item in self.stored()?.0.items(span.sequences.start) {
+        for item in self.stored()?.items(span.sequences.start) {
             let item = item?;
             if item.index() >= index {
                 break;
@@ -77,7 +81,17 @@ impl StateView {
         Ok(end)
     }
 
-    /// Applies the entry `at`. Its own record stays.
+    /// Raises the cutoff for a discard, at most up to its own entry. The record of that entry
+    /// stays, and says who has discarded the others.
+    pub(crate) fn apply_discard(&mut self, source: ChangeSource, cutoff: Cutoff) {
+        let index = cutoff.index.min(source.index);
+        let unix_ms = cutoff.unix_ms.min(source.wall_unix_ms);
+        self.discarded.index = self.discarded.index.max(index);
+        self.discarded.unix_ms = self.discarded.unix_ms.max(unix_ms);
+        self.writes.evict_results_before(self.discarded.index);
+    }
+
+    /// Raises the cutoff for the retention in the entry `at`. The record of that entry stays.
     pub(crate) fn apply_retention(&mut self, at: Index, retention: Retention) {
         let cutoff = Cutoff {
             index: retention.cutoff.index.min(at),
@@ -139,8 +153,9 @@ impl PendingCutoff {
             _ => return,
         };
         let is_allowed = principal.as_ref().is_none_or(|principal| {
-            (principal.token == TokenId::ADMIN || !self.changed_tokens.contains(&principal.name))
-                && state.denial_reason(principal, command).is_none()
+            let may_have_changed =
+                principal.token != TokenId::ADMIN && self.changed_tokens.contains(&principal.name);
+            !may_have_changed && state.denial_reason(principal, command).is_none()
         });
         if is_first_attempt && is_allowed {
             self.index = self.index.max(cutoff.index.min(at));

@@ -20,13 +20,16 @@ use crate::owner::Owner;
 
 /// Maximum number of recorded writes of all owners together.
 pub const DEDUP_WRITES_MAX: usize = 100_000;
-/// Maximum bytes of their long outcomes. Then the owner with the most bytes loses its oldest ones.
+/// Maximum bytes of all long outcomes. Beyond that, the owner with the most bytes loses its oldest
+/// ones.
 const LONG_OUTCOMES_MAX_BYTES: u64 = 16 << 20;
 /// Memory of a record in both maps, besides its id and its outcome.
 const RECORD_OVERHEAD_BYTES: u64 = 384;
-/// Only transactions have longer outcomes: they return values, or name a key.
+/// An encoded outcome above this length is long. Only transactions have such outcomes: they return
+/// values, or name a key.
 const SHORT_OUTCOME_BYTES: usize = 32;
-/// WR3. Without an age, owners that no longer write would keep their share of the table for ever.
+/// How long WR3 protects a record. Without this limit, owners that no longer write would keep their
+/// share of the table for ever.
 const PROTECTED_MS: u64 = 3_600_000;
 
 /// A write that was applied, or cancelled before it arrived.
@@ -54,8 +57,7 @@ impl WriteRecord {
 #[derive(Debug, Clone, Default)]
 pub(super) struct DedupTable {
     namespaces: OrdMap<Owner, Namespace>,
-    /// The owners by their number of records, their bytes of long outcomes, and their oldest write.
-    rankings: [OrdSet<(u64, Owner)>; 3],
+    rankings: Rankings,
     len: usize,
     long_bytes: u64,
     /// Sum of the lengths of all ids and outcomes.
@@ -68,18 +70,39 @@ pub(super) struct DedupTable {
 #[derive(Debug, Clone, Default)]
 struct Namespace {
     by_id: OrdMap<WriteId, WriteRecord>,
-    /// The oldest one is first.
+    /// The ids by the index of their entry.
     ids: OrdMap<Index, WriteId>,
-    /// Those with a long outcome.
+    /// The indexes of the writes that have a long outcome.
     long_outcomes: OrdSet<Index>,
     long_bytes: u64,
 }
 
-impl Namespace {
-    /// Its keys in [`DedupTable::rankings`]; `None` if it is empty.
-    fn ranks(&self) -> Option<[u64; 3]> {
-        let (oldest, _) = self.ids.get_min()?;
-        Some([self.ids.len() as u64, self.long_bytes, oldest.get()])
+/// The owners that have writes, in the three orders that eviction needs.
+#[derive(Debug, Clone, Default)]
+struct Rankings {
+    /// By the number of their records.
+    record_count: OrdSet<(usize, Owner)>,
+    /// By the bytes of their long outcomes.
+    long_bytes: OrdSet<(u64, Owner)>,
+    /// By the index of their oldest write.
+    oldest_write: OrdSet<(Index, Owner)>,
+}
+
+impl Rankings {
+    fn insert(&mut self, owner: Owner, writes: &Namespace) {
+        if let Some((oldest, _)) = writes.ids.get_min() {
+            self.record_count.insert((writes.ids.len(), owner));
+            self.long_bytes.insert((writes.long_bytes, owner));
+            self.oldest_write.insert((*oldest, owner));
+        }
+    }
+
+    fn remove(&mut self, owner: Owner, writes: &Namespace) {
+        if let Some((oldest, _)) = writes.ids.get_min() {
+            self.record_count.remove(&(writes.ids.len(), owner));
+            self.long_bytes.remove(&(writes.long_bytes, owner));
+            self.oldest_write.remove(&(*oldest, owner));
+        }
     }
 }
 
@@ -144,19 +167,14 @@ impl DedupTable {
             self.remove(owner, index);
         }
         while self.long_bytes > LONG_OUTCOMES_MAX_BYTES
-            && let [_, by_long_bytes, _] = &self.rankings
-            && let Some((_, owner)) = by_long_bytes.get_max()
-            && let Some(index) = self
-                .namespaces
-                .get(owner)
-                .and_then(|it| it.long_outcomes.get_min())
+            && let Some((owner, index)) = self.next_long_outcome_to_evict()
         {
-            self.evict_details(*owner, *index);
+            self.evict_details(owner, index);
         }
     }
 
-    /// Evicts the long outcomes of the writes before the entry `end`. A short one has no value,
-    /// except the number of a single `add`, which a retry needs.
+    /// Evicts the long outcomes of the writes before the entry `end`. Short outcomes stay: they
+    /// contain no value, except for the sum of a single `add`, which a retry needs.
     pub(super) fn evict_results_before(&mut self, end: Index) {
         for (owner, writes) in self.namespaces.clone() {
             for index in writes.long_outcomes.range(..end) {
@@ -165,24 +183,35 @@ impl DedupTable {
         }
     }
 
-    /// WR3.
+    /// The oldest write of all if it is no longer protected, or else the oldest write of the owner
+    /// with the most records (WR3).
     fn next_to_evict(&self, now_unix_ms: u64) -> Option<(Owner, Index)> {
-        let oldest = |(_, owner): &(u64, Owner)| {
-            let writes = self.namespaces.get(owner)?;
-            Some((*owner, writes.by_id.get(&writes.ids.get_min()?.1)?))
-        };
-        let is_unprotected = |(_, record): &(Owner, &WriteRecord)| {
-            now_unix_ms.saturating_sub(record.wall_unix_ms) >= PROTECTED_MS
-        };
-        let [by_len, _, by_oldest] = &self.rankings;
-        let unprotected = by_oldest.get_min().and_then(oldest).filter(is_unprotected);
-        let (owner, record) = unprotected.or_else(|| by_len.get_max().and_then(oldest))?;
-        Some((owner, record.position.index))
+        if let Some(&(_, owner)) = self.rankings.oldest_write.get_min()
+            && let Some(record) = self.oldest_record(owner)
+            && now_unix_ms.saturating_sub(record.wall_unix_ms) >= PROTECTED_MS
+        {
+            return Some((owner, record.position.index));
+        }
+        let &(_, owner) = self.rankings.record_count.get_max()?;
+        Some((owner, self.oldest_record(owner)?.position.index))
+    }
+
+    /// The oldest long outcome of the owner that has the most bytes of them.
+    fn next_long_outcome_to_evict(&self) -> Option<(Owner, Index)> {
+        let &(_, owner) = self.rankings.long_bytes.get_max()?;
+        let index = self.namespaces.get(&owner)?.long_outcomes.get_min()?;
+        Some((owner, *index))
+    }
+
+    fn oldest_record(&self, owner: Owner) -> Option<&WriteRecord> {
+        let writes = self.namespaces.get(&owner)?;
+        let (_, id) = writes.ids.get_min()?;
+        writes.by_id.get(id)
     }
 
     /// Keeps only whether a transaction was applied, and which branch it took (WR2).
     fn evict_details(&mut self, owner: Owner, index: Index) {
-        let Some((id, record)) = self.remove(owner, index) else {
+        let Some((id, mut record)) = self.remove(owner, index) else {
             return;
         };
         let outcome = match record.outcome() {
@@ -192,14 +221,8 @@ impl DedupTable {
             }),
             _ => Outcome::TxnFailed(TxnError::Evicted),
         };
-        self.insert(
-            owner,
-            id,
-            WriteRecord {
-                outcome: encode_outcome(&outcome).into(),
-                ..record
-            },
-        );
+        record.outcome = encode_outcome(&outcome).into();
+        self.insert(owner, id, record);
     }
 
     fn remove(&mut self, owner: Owner, index: Index) -> Option<(WriteId, WriteRecord)> {
@@ -246,25 +269,17 @@ impl DedupTable {
     /// Changes a namespace, and keeps its rankings current.
     fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Namespace) -> T) -> T {
         let writes = self.namespaces.entry(owner).or_default();
-        for (ranking, rank) in self
-            .rankings
-            .iter_mut()
-            .zip(writes.ranks().into_iter().flatten())
-        {
-            ranking.remove(&(rank, owner));
-        }
+        self.rankings.remove(owner, writes);
         let result = change(writes);
-        let Some(ranks) = writes.ranks() else {
+        self.rankings.insert(owner, writes);
+        if writes.ids.is_empty() {
             self.namespaces.remove(&owner);
-            return result;
-        };
-        for (ranking, rank) in self.rankings.iter_mut().zip(ranks) {
-            ranking.insert((rank, owner));
         }
         result
     }
 }
 
+/// The length of the outcome if it is long, or else 0.
 fn long_bytes(record: &WriteRecord) -> u64 {
     if record.outcome.len() > SHORT_OUTCOME_BYTES {
         record.outcome.len() as u64

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use bitacora_types::{Position, PrincipalName, Rights};
+use bitacora_types::Position;
 
 use crate::command::txn::{Txn, TxnKind, TxnOp, TxnResult};
-use crate::command::{Command, NewToken, Outcome, Proposal, TokenChange, TokenOutcome};
+use crate::command::{Command, Outcome, Proposal, TokenChange, TokenOutcome};
 use crate::format::Format;
 use crate::kv::StateView;
 use crate::record::{Action, Author, RecordHeader, RecordOutcome, Rejection, TokenAction};
@@ -61,19 +61,10 @@ impl RecordHeader {
     pub(crate) fn of_proposal(state: &StateView, position: Position, proposal: &Proposal) -> Self {
         let action = action(state, &proposal.command);
         let principal = proposal.principal.as_ref().map(|principal| &principal.name);
-        let author = match (principal.or(proposal.annotation.author.as_ref()), &action) {
-            (Some(name), _) => Author::Client(name.clone()),
-            (
-                None,
-                Action::Expiry
-                | Action::Upgrade(_)
-                | Action::Retention { .. }
-                | Action::Token {
-                    action: TokenAction::Expire | TokenAction::Declare,
-                    ..
-                },
-            ) => Author::Cluster,
-            (None, _) => Author::Anonymous,
+        let author = match principal.or(proposal.annotation.author.as_ref()) {
+            Some(name) => Author::Client(name.clone()),
+            None if is_proposed_by_cluster(&action) => Author::Cluster,
+            None => Author::Anonymous,
         };
         let write_id = match &proposal.command {
             Command::Idempotent { id, .. } | Command::Cancel { id } => Some(id.clone()),
@@ -113,6 +104,17 @@ impl RecordHeader {
     }
 }
 
+/// Whether nodes propose such entries by themselves, without the request of a client.
+const fn is_proposed_by_cluster(action: &Action) -> bool {
+    match action {
+        Action::Expiry | Action::Upgrade(_) | Action::Retention { .. } => true,
+        Action::Token { action, .. } => {
+            matches!(action, TokenAction::Expire | TokenAction::Declare)
+        }
+        _ => false,
+    }
+}
+
 /// For a transaction that has changed no key: whether a condition has kept it from doing anything.
 fn is_rejected(txn: &Txn, result: &TxnResult) -> bool {
     use TxnOp::{Branch, Compact, Grant, Revoke};
@@ -142,20 +144,14 @@ fn action(state: &StateView, command: &Command) -> Action {
 
 fn txn_action(txn: &Txn) -> Action {
     use TxnOp::{Add, Compact, Delete, Grant, Put, Revoke, Update};
+    let is_write =
+        |op: &TxnOp| matches!(op, Put { .. } | Update { .. } | Add { .. } | Delete { .. });
+    let is_expiry = |op: &TxnOp| matches!(op, Revoke { granted, .. } if granted.is_some());
     if let TxnKind::Undo(index) = txn.kind {
         Action::Undo(index)
-    } else if txn.has_op(|op| matches!(op, Put { .. } | Update { .. } | Add { .. } | Delete { .. }))
-    {
+    } else if txn.has_op(is_write) {
         Action::Write
-    } else if txn.has_op(|op| {
-        matches!(
-            op,
-            Revoke {
-                granted: Some(_),
-                ..
-            }
-        )
-    }) {
+    } else if txn.has_op(is_expiry) {
         Action::Expiry
     } else if txn.has_op(|op| matches!(op, Grant { .. } | Revoke { .. })) {
         Action::Lease
@@ -166,37 +162,38 @@ fn txn_action(txn: &Txn) -> Action {
     }
 }
 
+/// What the record of a change of a token says. `state` is the state before the change.
 pub(crate) fn token_action(state: &StateView, change: &TokenChange) -> Action {
-    let record = |action, name: Option<&PrincipalName>, rights: Option<&Rights>| {
-        let rights = if state.format() >= Format::ANNOTATIONS {
-            rights
-        } else {
-            None
-        };
-        Action::Token {
-            action,
-            name: name.cloned(),
-            rights: rights.cloned().map(Arc::new),
+    let action = match change {
+        TokenChange::Create(_) => TokenAction::Create,
+        TokenChange::Renew { .. } => TokenAction::Renew,
+        TokenChange::Rotate { .. } => TokenAction::Rotate,
+        TokenChange::Revoke { .. } => TokenAction::Revoke,
+        TokenChange::Declare { .. } => TokenAction::Declare,
+        TokenChange::Expire { .. } => TokenAction::Expire,
+    };
+    let (name, rights) = match change {
+        TokenChange::Create(new) => (Some(new.name.clone()), Some(&new.rights)),
+        TokenChange::Rotate { new, .. } | TokenChange::Declare { new, .. } => {
+            (Some(new.name.clone()), Some(&new.rights))
         }
-    };
-    let of_new = |action, new: &NewToken| record(action, Some(&new.name), Some(&new.rights));
-    let of_id = |action, id| {
-        let token = state.token(id);
-        record(
-            action,
-            token.map(|token| &token.name),
-            token.map(|token| &token.rights),
-        )
-    };
-    match change {
-        TokenChange::Create(new) => of_new(TokenAction::Create, new),
-        TokenChange::Renew { id, .. } => of_id(TokenAction::Renew, *id),
-        TokenChange::Rotate { new, .. } => of_new(TokenAction::Rotate, new),
+        TokenChange::Renew { id, .. } | TokenChange::Expire { id, .. } => match state.token(*id) {
+            Some(token) => (Some(token.name.clone()), Some(&token.rights)),
+            None => (None, None),
+        },
         TokenChange::Revoke { name } => {
             let rights = state.newest_token(name).map(|(_, token)| &token.rights);
-            record(TokenAction::Revoke, Some(&name.clone().into()), rights)
+            (Some(name.clone().into()), rights)
         }
-        TokenChange::Declare { new, .. } => of_new(TokenAction::Declare, new),
-        TokenChange::Expire { id, .. } => of_id(TokenAction::Expire, *id),
+    };
+    let rights = if state.format() >= Format::ANNOTATIONS {
+        rights.cloned().map(Arc::new)
+    } else {
+        None
+    };
+    Action::Token {
+        action,
+        name,
+        rights,
     }
 }

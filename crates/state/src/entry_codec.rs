@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut};
 
 use crate::values::INLINE_VALUE_MAX_BYTES;
 
+/// The length of the value, the four numbers of the metadata, and the length of the content type.
 pub(crate) const HEADER_BYTES: usize = 4 + 4 * 8 + 1;
 /// The id and the hash of a large value.
 pub(crate) const REFERENCE_BYTES: usize = 16;
@@ -57,7 +58,7 @@ impl EntryHeader {
         }
     }
 
-    /// Decodes what [`put_content`] has written.
+    /// Decodes what [`put_content`] has written. `None` if it is not valid.
     pub(crate) fn with_content(&self, mut content: &[u8]) -> Option<IndexEntry> {
         let Self {
             value_len,
@@ -70,15 +71,13 @@ impl EntryHeader {
         }
         let id = content.try_get_u64_le().ok()?;
         let hash = content.try_get_u64_le().ok()?;
-        Some(IndexEntry::referring_to(
-            ValueRef {
-                id,
-                hash,
-                value_len,
-                content_type_len,
-            },
-            metadata,
-        ))
+        let value = ValueRef {
+            id,
+            hash,
+            value_len,
+            content_type_len,
+        };
+        Some(IndexEntry::referring_to(value, metadata))
     }
 }
 
@@ -109,8 +108,9 @@ pub(crate) fn put_header(out: &mut impl BufMut, entry: &IndexEntry) {
 pub(crate) fn put_content(out: &mut impl BufMut, entry: &IndexEntry) {
     match entry.content() {
         Content::Inline(entry) => out.put_slice(entry.value().stored_bytes()),
-        Content::Reference(it) => {
-            out.put_slice([it.id, it.hash].map(u64::to_le_bytes).as_flattened());
+        Content::Reference(value) => {
+            out.put_u64_le(value.id);
+            out.put_u64_le(value.hash);
         }
     }
 }

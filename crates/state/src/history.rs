@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use bitacora_types::{Index, IndexEntry, Key};
 use itertools::{Either, EitherOrBoth, Itertools};
@@ -11,6 +12,7 @@ use crate::changes::ChangeHistory;
 use crate::command::Cutoff;
 use crate::key_range::KeyRange;
 use crate::kv::StateView;
+use crate::leases::granting_index;
 use crate::record::{HistoryItem, KeyChange, Sequence};
 use crate::record_scan::LARGE_RECORD_BYTES;
 use crate::stored_history::StoredHistory;
@@ -46,6 +48,56 @@ impl ChangePage {
             next,
         }
     }
+
+    /// Fills a page with the changes of `keys` among `candidates`, which are items of the entries
+    /// `indexes`. [`StateView::change_page`] describes the limits.
+    fn collect<'a>(
+        candidates: impl Iterator<Item = Result<Cow<'a, HistoryItem>, ReadError>>,
+        indexes: Range<Index>,
+        keys: &KeyRange,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<Self, ReadError> {
+        let mut changes = Vec::new();
+        let mut page_bytes = 0_usize;
+        let mut record_index = indexes.start;
+        let mut record_bytes = 0;
+        for (scanned, item) in candidates.enumerate() {
+            let item = item?;
+            if item.index() != record_index {
+                if scanned >= limit || page_bytes >= max_bytes {
+                    return Ok(Self::new(changes, item.index()));
+                }
+                record_index = item.index();
+                record_bytes = 0;
+            }
+            let is_wanted = item.as_change().is_some() && item.is_within(keys);
+            if !is_wanted {
+                continue;
+            }
+            page_bytes = page_bytes.saturating_add(item.content_bytes());
+            record_bytes += item.memory_len();
+            if record_bytes > LARGE_RECORD_BYTES {
+                return Ok(Self::ending_at_large_record(changes, record_index));
+            }
+            changes.extend(item.into_owned().into_change());
+        }
+        Ok(Self::new(changes, indexes.end))
+    }
+
+    /// The page of those `changes` that are before the record `large`. If there are none, the page
+    /// of that record.
+    fn ending_at_large_record(mut changes: Vec<KeyChange>, large: Index) -> Self {
+        changes.truncate(changes.partition_point(|change| change.index < large));
+        if !changes.is_empty() {
+            return Self::new(changes, large);
+        }
+        Self {
+            changes: Vec::new(),
+            large: Some(large),
+            next: large.next(),
+        }
+    }
 }
 
 /// See [`StateView::pinned_bytes`].
@@ -62,7 +114,8 @@ impl StateView {
         self.skip_lost(self.unpruned_start().max(self.cutoff().index))
     }
 
-    /// The same, including the records before the cutoff that this node has not pruned yet.
+    /// Like [`Self::records_start`], but includes the records before the cutoff that this node has
+    /// not pruned yet.
     fn unpruned_start(&self) -> Index {
         let Some(tables) = &self.values.tables else {
             return self.changes.complete_from();
@@ -76,16 +129,16 @@ impl StateView {
     /// The first index from which no change is missing. Records without changes may be missing.
     pub fn history_start(&self) -> Index {
         let start = self.unpruned_start();
-        let stored = self.spans().first().map(|span| span.earlier_changes_end);
-        let end = stored
-            .or_else(|| self.changes_end_before(start))
-            .unwrap_or(start);
+        let changes_end = match self.spans().first() {
+            Some(span) => span.earlier_changes_end,
+            None => self.changes_end_before(start).unwrap_or(start),
+        };
         let discarded = self.discarded.index.min(self.changes.changes_end);
         let retained = self
             .retention
             .map(|retention| retention.changes_end)
             .unwrap_or_default();
-        self.skip_lost(end.min(start).max(discarded).max(retained))
+        self.skip_lost(changes_end.min(start).max(discarded).max(retained))
     }
 
     /// The index after the last change before the entry `index`, if that entry is in memory.
@@ -100,25 +153,22 @@ impl StateView {
         if cutoff.unix_ms > 0 && cutoff.index >= self.unpruned_start() {
             return Some(cutoff.unix_ms);
         }
-        let unflushed = || {
-            Some(
-                self.changes
-                    .get(self.changes.flushed)?
-                    .header()
-                    .wall_unix_ms,
-            )
-        };
-        self.spans()
-            .first()
-            .map(|span| span.first_unix_ms)
-            .or_else(unflushed)
+        if let Some(span) = self.spans().first() {
+            return Some(span.first_unix_ms);
+        }
+        let first_unflushed = self.changes.get(self.changes.flushed)?;
+        Some(first_unflushed.header().wall_unix_ms)
     }
 
     /// The item with this number.
+    ///
+    /// # Errors
+    /// The item is not in memory, and cannot be read from a table.
     pub fn history_item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        self.changes
-            .get(sequence)
-            .map_or_else(|| self.stored()?.get(sequence), |it| Ok(it.clone()))
+        match self.changes.get(sequence) {
+            Some(item) => Ok(item.clone()),
+            None => self.stored()?.get(sequence),
+        }
     }
 
     /// The item with this number, which an index of changes has returned.
@@ -176,7 +226,7 @@ impl StateView {
     /// `max_bytes`, and a few more so that no entry is split. A large entry is a page of its own.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] if `from` is before the history, or a table cannot be read.
+    /// Those of [`Self::check_retained`], or a table cannot be read.
     pub fn change_page(
         &self,
         from: Index,
@@ -189,55 +239,18 @@ impl StateView {
             return Ok(ChangePage::new(Vec::new(), self.next_index().max(from)));
         }
         let from = from.max(self.records_start());
-        let (candidates, end) = if from < self.changes.complete_from() {
-            let (sequence, spans) = self.stored()?.seek(from)?;
+        if from < self.changes.complete_from() {
+            let stored = self.stored()?;
+            let (sequence, spans) = stored.seek(from)?;
             let span = spans.first().ok_or(ReadError::Removed)?;
-            let stored = self.stored()?.candidates(span, sequence, keys)?;
-            (Either::Left(stored.map_ok(Cow::Owned)), span.indexes.end)
+            let candidates = stored.candidates(span, sequence, keys)?.map_ok(Cow::Owned);
+            ChangePage::collect(candidates, from..span.indexes.end, keys, limit, max_bytes)
         } else {
             let recent = self.candidates(self.changes.sequence(from), keys, limit);
-            (
-                Either::Right(recent.map(|it| Ok(Cow::Borrowed(it)))),
-                self.next_index().max(from),
-            )
-        };
-        let mut found = Vec::<KeyChange>::new();
-        let mut last = from;
-        let mut bytes = 0_usize;
-        let mut record_bytes = 0;
-        for (item, scanned) in candidates.zip(0..) {
-            let item = item?;
-            if item.index() != last {
-                if scanned >= limit || bytes >= max_bytes {
-                    return Ok(ChangePage::new(found, item.index()));
-                }
-                last = item.index();
-                record_bytes = 0;
-            }
-            if !item
-                .as_change()
-                .is_some_and(|change| keys.contains(&change.key))
-            {
-                continue;
-            }
-            bytes = bytes.saturating_add(item.content_bytes());
-            record_bytes += item.memory_len();
-            if record_bytes > LARGE_RECORD_BYTES {
-                found.truncate(found.partition_point(|change| change.index < last));
-                let alone = ChangePage {
-                    changes: Vec::new(),
-                    large: Some(last),
-                    next: last.next(),
-                };
-                return Ok(if found.is_empty() {
-                    alone
-                } else {
-                    ChangePage::new(found, last)
-                });
-            }
-            found.extend(item.into_owned().into_change());
+            let candidates = recent.map(Cow::Borrowed).map(Ok);
+            let end = self.next_index().max(from);
+            ChangePage::collect(candidates, from..end, keys, limit, max_bytes)
         }
-        Ok(ChangePage::new(found, end))
     }
 
     /// The changes from `from` on: only those of these keys if the index finds them in at most
@@ -284,42 +297,44 @@ impl StateView {
         end: Index,
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
         let flushed = self.changes.flushed;
-        let unflushed = self
-            .changes
-            .of_key(key, flushed..self.changes.sequence(end).max(flushed));
+        let unflushed_end = self.changes.sequence(end).max(flushed);
+        let unflushed = self.changes.of_key(key, flushed..unflushed_end).rev();
+
         let start = self.cutoff().index;
-        let spans = self
+        let stored = self
             .spans()
             .iter()
             .rev()
-            .take_while(move |span| start < span.indexes.end);
-        let spans = spans.filter(move |span| span.indexes.start < end);
-        let stored = spans
+            .take_while(move |span| start < span.indexes.end)
+            .filter(move |span| span.indexes.start < end)
             .map(move |span| self.stored()?.of_key(span, key, end))
             .flatten_ok();
-        let changes = unflushed
-            .rev()
-            .map(Ok)
-            .chain(stored)
-            .map(|sequence| self.change(sequence?));
-        changes.take_while(move |change| !matches!(change, Ok(change) if change.index < start))
+
+        let sequences = unflushed.map(Ok).chain(stored);
+        sequences
+            .map(|sequence| self.change(sequence?))
+            .take_while(move |change| !matches!(change, Ok(change) if change.index < start))
     }
 
     /// Refuses an index that a client has compacted. Only etcd's API does that.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] if the index is before both the compaction and the revision.
     pub fn check_not_compacted(&self, index: Index) -> Result<(), ReadError> {
         if index < self.compacted_index && index < self.revision() {
-            let complete_from = self.compacted_index;
-            let oldest_unix_ms = None;
             return Err(ReadError::Compacted {
-                complete_from,
-                oldest_unix_ms,
+                complete_from: self.compacted_index,
+                oldest_unix_ms: None,
             });
         }
         Ok(())
     }
 
-    /// The keys of a range as they were after the entry `index`, in order. Takes time for each key of
-    /// the range in the index or in the later history.
+    /// The keys of a range as they were after the entry `index`, in order. Takes time for each key
+    /// of the range in the index or in the later history.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_retained`] for the next entry, or a table cannot be read.
     pub fn range_at<'a>(
         &'a self,
         index: Index,
@@ -329,23 +344,31 @@ impl StateView {
         let is_old = |(_, entry): (_, &IndexEntry)| entry.metadata().modify_index <= index;
         let is_unchanged = index >= self.revision()
             || (keys.single_key().is_some() && self.range(keys).any(is_old));
-        let changed = (!is_unchanged)
-            .then(|| self.first_changes(keys, index.next()))
-            .transpose()?;
-        let both = self
-            .range(keys)
-            .merge_join_by(changed.into_iter().flatten(), |now, changed| {
-                changed
-                    .as_ref()
-                    .map_or(Ordering::Greater, |changed| now.0.cmp(&changed.key))
-            });
-        let before = |it: KeyChange| Some((Cow::Owned(it.key), Cow::Owned(it.before?)));
-        Ok(both.filter_map(
-            move |both: EitherOrBoth<_, _>| match both.left_and_right() {
-                (_, Some(change)) => change.map(before).transpose(),
-                (unchanged, None) => unchanged.map(borrowed).map(Ok),
-            },
-        ))
+        let changes = if is_unchanged {
+            None
+        } else {
+            Some(self.first_changes(keys, index.next())?)
+        };
+
+        // A key that has changed since was what its first change has replaced. Any other key was
+        // what it is now. An error is ordered first, so that it is returned at once.
+        let merged =
+            self.range(keys)
+                .merge_join_by(
+                    changes.into_iter().flatten(),
+                    |(key, _), change| match change {
+                        Ok(change) => (*key).cmp(&change.key),
+                        Err(_) => Ordering::Greater,
+                    },
+                );
+        let replaced =
+            |change: KeyChange| Some((Cow::Owned(change.key), Cow::Owned(change.before?)));
+        Ok(merged.filter_map(move |pair| match pair {
+            EitherOrBoth::Left(current) => Some(Ok(borrowed(current))),
+            EitherOrBoth::Right(change) | EitherOrBoth::Both(_, change) => {
+                change.map(replaced).transpose()
+            }
+        }))
     }
 
     /// The first change of each key of a range from the entry `from` on, in the order of the keys.
@@ -354,31 +377,35 @@ impl StateView {
         keys: &KeyRange,
         from: Index,
     ) -> Result<impl Iterator<Item = Result<KeyChange, ReadError>>, ReadError> {
-        let is_stored = from < self.changes.complete_from();
-        let stored = is_stored
-            .then(|| self.stored()?.first_changes(keys, from))
-            .transpose()?;
+        let stored = if from < self.changes.complete_from() {
+            Some(self.stored()?.first_changes(keys, from)?)
+        } else {
+            None
+        };
         let recent = self
             .changes
             .first_changes(keys, self.changes.sequence(from));
-        let both = stored
-            .into_iter()
-            .flatten()
-            .merge_join_by(recent, |stored, recent| {
-                stored
-                    .as_ref()
-                    .map_or(Ordering::Less, |stored| stored.0.cmp(recent.0))
-            });
-        Ok(
-            both.filter_map(|both: EitherOrBoth<_, _>| match both.left_and_right() {
-                (Some(stored), _) => Some(stored.and_then(|(_, sequence)| self.change(sequence))),
-                (None, recent) => Some(self.change(recent?.1?)),
-            }),
-        )
+
+        // If a key has both, its stored change is the earlier one. An error is ordered first, so
+        // that it is returned at once.
+        let stored = stored.into_iter().flatten();
+        let merged = stored.merge_join_by(recent, |stored, (recent_key, _)| match stored {
+            Ok((stored_key, _)) => stored_key.cmp(recent_key),
+            Err(_) => Ordering::Less,
+        });
+        Ok(merged.filter_map(|pair| match pair {
+            EitherOrBoth::Left(stored) | EitherOrBoth::Both(stored, _) => {
+                Some(stored.and_then(|(_, sequence)| self.change(sequence)))
+            }
+            EitherOrBoth::Right((_, first)) => first.map(|sequence| self.change(sequence)),
+        }))
     }
 
-    /// The TTL in milliseconds of the lease of a key that was read after the entry `at`, also if the
-    /// lease has ended since. `None` if the key had no lease.
+    /// The TTL in milliseconds of the lease of a key that was read after the entry `at`, also if
+    /// the lease has ended since. `None` if the key had no lease.
+    ///
+    /// # Errors
+    /// The key has changed since, and the table with that change cannot be read.
     pub fn lease_ttl_ms(
         &self,
         key: &Key,
@@ -418,15 +445,15 @@ impl StateView {
             return Ok(lease.is_implicit);
         }
         // A client learns the id of its lease only after the entry that grants it (KL2).
-        let granted = crate::leases::granting_index(id);
+        let granted = granting_index(id);
         if !(metadata.create_index..metadata.modify_index).contains(&granted) {
             return Ok(granted == metadata.modify_index);
         }
         let change = self.key_history(key, granted.next()).next().transpose()?;
-        let then = change
+        let at_grant = change
             .and_then(|change| change.after)
             .map(|entry| entry.metadata());
-        Ok(then.is_some_and(|then| then.modify_index == granted && then.lease == Some(id)))
+        Ok(at_grant.is_some_and(|old| old.modify_index == granted && old.lease == Some(id)))
     }
 
     /// The revision after the entry `index`. If that is no longer known, `index`.
@@ -444,13 +471,20 @@ impl StateView {
     }
 
     pub(crate) fn stored(&self) -> Result<StoredHistory<'_>, ReadError> {
-        self.values.disk().map(StoredHistory)
+        let tables = self.values.disk()?;
+        Ok(StoredHistory { tables })
     }
 
     /// Refuses an index before [`Self::history_start`], or after an entry that a restore lacks.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] in the first case, and [`ReadError::Lost`] in the second.
     pub fn check_retained(&self, from: Index) -> Result<(), ReadError> {
-        self.check_records_retained(from)
-            .or_else(|_| self.check_not_before(from, self.history_start()))
+        if self.check_records_retained(from).is_ok() {
+            return Ok(());
+        }
+        // The missing records do not matter if none of them has changed a key.
+        self.check_not_before(from, self.history_start())
     }
 
     pub(crate) fn check_records_retained(&self, from: Index) -> Result<(), ReadError> {

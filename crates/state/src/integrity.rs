@@ -29,19 +29,26 @@ fn checked_digest(key: &Key, entry: &IndexEntry) -> Result<u128, Corruption> {
 
 impl HistoryItem {
     /// Checks both entries of a change.
+    ///
+    /// # Errors
+    /// An entry does not match its digest.
     pub fn check(&self) -> Result<(), Corruption> {
         let Some(change) = self.as_change() else {
             return Ok(());
         };
-        change
-            .entries()
-            .try_for_each(|entry| checked_digest(&change.key, entry).map(drop))
+        for entry in change.entries() {
+            checked_digest(&change.key, entry)?;
+        }
+        Ok(())
     }
 }
 
 impl StateView {
     /// Checks about `max_bytes` of keys and values, from `first` on. Returns the key to continue
     /// at, or `None` after the last one.
+    ///
+    /// # Errors
+    /// An entry does not match its digest, or an unflushed value does not match its hash.
     pub fn check_values(
         &self,
         first: Option<&Key>,
@@ -54,13 +61,14 @@ impl StateView {
             }
             checked_digest(key, entry)?;
             bytes += KEY_OVERHEAD_BYTES + entry.memory_len() as u64;
-            if let Some(value) = entry
-                .reference()
-                .and_then(|it| self.values.unflushed(it.id))
+            if let Some(reference) = entry.reference()
+                && let Some(value) = self.values.unflushed(reference.id)
             {
-                value.is_intact().then_some(()).ok_or_else(|| Corruption {
-                    key: Some(key.clone()),
-                })?;
+                if !value.is_intact() {
+                    return Err(Corruption {
+                        key: Some(key.clone()),
+                    });
+                }
                 bytes += value.estimated_bytes();
             }
         }
@@ -68,6 +76,10 @@ impl StateView {
     }
 
     /// Checks all that the hash covers. O(size of the index).
+    ///
+    /// # Errors
+    /// An entry does not match its digest, or the digests do not add up to the sum that the state
+    /// has kept.
     pub fn check_all(&self) -> Result<(), Corruption> {
         let writes = self
             .writes
@@ -76,7 +88,7 @@ impl StateView {
         let leases = self.leases(None).map(|(id, lease)| lease_digest(id, lease));
         let tokens = self
             .tokens()
-            .map(|(id, it)| token_digest(it.created, &it.encoded(id)));
+            .map(|(id, token)| token_digest(token.created, &token.encoded(id)));
         let tombstones = self.tokens.tombstones.iter().copied().map(tombstone_digest);
         let mut sum = writes
             .chain(leases)
@@ -134,7 +146,8 @@ mod tests {
     #[test]
     fn a_changed_value_is_found_in_its_slice_and_later_in_the_history() {
         let mut state = State::new();
-        let [a, b] = ["a", "b"].map(|it| Key::new(it).unwrap());
+        let a = Key::new("a").unwrap();
+        let b = Key::new("b").unwrap();
         put(&mut state, &a);
         put(&mut state, &b);
         assert_eq!(state.current().check_all(), Ok(()));

@@ -28,14 +28,15 @@ impl KeyRange {
         while end.last() == Some(&u8::MAX) {
             end.pop();
         }
-        let is_bounded = end
-            .last_mut()
-            .map(|last| *last = last.saturating_add(1))
-            .is_some();
-        Self {
-            start: prefix,
-            end: is_bounded.then_some(end),
-        }
+        let end = match end.last_mut() {
+            Some(last) => {
+                *last += 1;
+                Some(end)
+            }
+            // No key is greater than all keys with this prefix.
+            None => None,
+        };
+        Self { start: prefix, end }
     }
 
     /// The range of one key.
@@ -59,6 +60,10 @@ impl KeyRange {
     }
 
     /// Checks the lengths of the bounds.
+    ///
+    /// # Errors
+    /// [`ValidationError::KeyTooLong`] if a bound is more than one byte longer than the longest
+    /// key.
     pub fn validated(self) -> Result<Self, ValidationError> {
         // The end of the range of one key is a byte longer than the key.
         let length = self.start.len().max(self.end.as_ref().map_or(0, Vec::len));

@@ -45,27 +45,18 @@ pub(super) fn entry_digest(key: &Key, entry: &IndexEntry) -> u128 {
         Content::Reference(value) => &value.hash.to_le_bytes(),
     };
     let key = key.as_bytes();
-    let KeyMetadata {
-        create_index,
-        modify_index,
-        version,
-        lease,
-    } = entry.metadata();
-    let create = create_index.get();
-    let modify = modify_index.get();
-    let lease = lease.map_or(0, LeaseId::get);
-    let key_len = key.len() as u64;
-    let metadata = [
-        key_len,
+    let metadata = entry.metadata();
+    let numbers = [
+        key.len() as u64,
         value_len,
-        create,
-        modify,
-        version,
-        lease,
+        metadata.create_index.get(),
+        metadata.modify_index.get(),
+        metadata.version,
+        metadata.lease.map_or(0, LeaseId::get),
         content_type_len,
     ];
-    let metadata = metadata.map(u64::to_le_bytes);
-    hash_parts([metadata.as_flattened(), key, value])
+    let numbers = numbers.map(u64::to_le_bytes);
+    hash_parts([numbers.as_flattened(), key, value])
 }
 
 /// The XXH3 hash of the concatenated parts. Short parts are copied into one buffer first: this
@@ -126,7 +117,7 @@ pub struct StateView {
     format: Format,
     key_bytes: u64,
     value_bytes: u64,
-    /// The small values, and the references to the others.
+    /// The bytes of the small values, and of the references to the large ones.
     pub(super) inline_bytes: u64,
     pub(super) values: Values,
     /// Wrapping sum of the digests of all entries. It does not depend on their order, and a digest
@@ -136,9 +127,10 @@ pub struct StateView {
     pub(super) compacted_index: Index,
     /// Older records are not readable, even if a table still has them.
     pub(super) discarded: Cutoff,
-    /// The last one that has raised the cutoff.
+    /// The last retention that has raised the cutoff.
     pub(super) retention: Option<Retention>,
-    /// The indexes that each restore has skipped, in order. A range ends at the entry of its restore.
+    /// The indexes that each restore has skipped, in order. A range ends at the entry of its
+    /// restore.
     pub(super) lost: Arc<[Range<Index>]>,
     pub(super) changes: ChangeHistory,
     pub(super) writes: DedupTable,
@@ -186,7 +178,7 @@ impl StateView {
 
     /// The keys of a range, in order. They are looked up while the iterator runs.
     pub fn range(&self, keys: &KeyRange) -> impl Iterator<Item = (&Key, &IndexEntry)> {
-        // A range searches the tree twice, and allocates.
+        // A lookup is cheaper than a range, which searches the tree twice and allocates.
         match keys.single_key() {
             Some(key) => Either::Left(self.map.get_key_value(key).into_iter()),
             None => Either::Right(self.map.range::<_, [u8]>(keys.bounds())),
@@ -271,33 +263,35 @@ impl StateView {
 
     /// The hash of all keys and of `applied`. O(1).
     pub fn hash(&self) -> StateHash {
-        let applied = self.applied.map(|at| (at.term.get(), at.index.get()));
-        let (term, index) = applied.unwrap_or_default();
-        let mut header = [0; 58];
+        let mut sum = self.total_digest().wrapping_add(self.header_digest());
+        if let Some(retention) = self.retention {
+            sum = sum.wrapping_add(xxh3_128(&retention.to_bytes()));
+        }
+        for lost in self.lost.iter() {
+            let bounds = [lost.start.get(), lost.end.get()].map(u64::to_le_bytes);
+            sum = sum.wrapping_add(xxh3_128(bounds.as_flattened()));
+        }
+        StateHash(sum)
+    }
+
+    /// The part of the hash that covers the position, the format and the counters.
+    fn header_digest(&self) -> u128 {
+        // Two single bytes and seven numbers.
+        let mut header = [0; 2 + 7 * 8];
         let mut out = header.as_mut_slice();
-        out.put_u8(applied.is_some().into());
-        out.put_u64_le(term);
-        out.put_u64_le(index);
+        out.put_u8(self.applied.is_some().into());
+        out.put_u64_le(self.applied.map_or(0, |applied| applied.term.get()));
+        out.put_u64_le(self.applied.map_or(0, |applied| applied.index.get()));
         out.put_u8(self.format.get());
         out.put_u64_le(self.compacted_index.get());
         out.put_u64_le(self.discarded.index.get());
         out.put_u64_le(self.discarded.unix_ms);
         out.put_u64_le(self.changes.end());
         out.put_u64_le(self.values.next_id());
-        let retention = self
-            .retention
-            .map_or(0, |retention| xxh3_128(&retention.to_bytes()));
-        let lost = self.lost.iter().map(|lost| {
-            xxh3_128(
-                [lost.start.get(), lost.end.get()]
-                    .map(u64::to_le_bytes)
-                    .as_flattened(),
-            )
-        });
-        let parts = [self.total_digest(), xxh3_128(&header), retention];
-        StateHash(parts.into_iter().chain(lost).fold(0, u128::wrapping_add))
+        xxh3_128(&header)
     }
 
+    /// The sum of the digests of all keys, writes, leases and tokens.
     pub(super) fn total_digest(&self) -> u128 {
         let tables = [
             self.writes.digest_sum(),
@@ -379,7 +373,8 @@ impl StateView {
         self.add_totals(&empty);
     }
 
-    /// Call this while the key still has its old lease.
+    /// Adds a change to the record of the entry. Call it while the key still has its old lease,
+    /// because the change notes the TTL of that lease.
     fn record_change(
         &mut self,
         source: ChangeSource,
@@ -387,19 +382,14 @@ impl StateView {
         before: Option<IndexEntry>,
         after: Option<IndexEntry>,
     ) {
-        let index = source.index;
-        let header = self.changes.entry_header.clone();
-        let lease = before
-            .as_ref()
-            .and_then(|entry| self.leases.by_id.get(&entry.metadata().lease?));
-        let key = key.clone();
-        let before_ttl_ms = lease.map_or(0, |lease| lease.ttl_ms);
+        let lease_id = before.as_ref().and_then(|entry| entry.metadata().lease);
+        let lease = lease_id.and_then(|id| self.leases.by_id.get(&id));
         self.changes.push(KeyChange {
-            index,
-            header,
-            key,
+            index: source.index,
+            header: self.changes.entry_header.clone(),
+            key: key.clone(),
             before,
-            before_ttl_ms,
+            before_ttl_ms: lease.map_or(0, |lease| lease.ttl_ms),
             after,
         });
     }
@@ -425,8 +415,10 @@ impl StateView {
     }
 }
 
-/// Keys in ascending order would leave each node of the map half full. So every second key waits
-/// until its node gets no others, and fills it.
+/// Adds new keys, which are in ascending order, and computes their digests.
+///
+/// Inserting them in that order would leave each node of the map half full. So every second key is
+/// inserted later, when the insertions have moved on to the next node, and fills its own.
 pub(crate) fn insert_ascending(
     view: &mut StateView,
     entries: impl Iterator<Item = (Key, IndexEntry)>,
@@ -458,9 +450,11 @@ pub(super) fn with_digest(key: &Key, mut entry: IndexEntry) -> IndexEntry {
 
 /// The bytes of its value, or of the reference to it, in the index.
 pub(super) fn inline_len(entry: &IndexEntry) -> u64 {
-    entry
-        .reference()
-        .map_or(entry.memory_len(), |_| REFERENCE_BYTES) as u64
+    if entry.reference().is_some() {
+        REFERENCE_BYTES as u64
+    } else {
+        entry.memory_len() as u64
+    }
 }
 
 impl PartialEq for StateView {

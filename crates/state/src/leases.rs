@@ -6,7 +6,8 @@
 //! # Invariants
 //! - KL1 Each key with a lease has one that exists.
 //! - KL2 An implicit lease has exactly one key, and is removed with it. The entry that grants it
-//!   attaches the key, and its id has the index of that entry, unless clients have taken all such ids.
+//!   attaches the key, and its id has the index of that entry, unless clients have taken all such
+//!   ids.
 
 use bitacora_types::{Index, Key, LeaseId, Rights};
 use imbl::{OrdMap, OrdSet};
@@ -39,17 +40,12 @@ pub struct Lease {
 
 impl Lease {
     pub(super) fn new(source: ChangeSource, ttl_ms: u64) -> Self {
-        let ChangeSource {
-            index: granted,
-            owner,
-            ..
-        } = source;
         Self {
             ttl_ms,
-            granted,
+            granted: source.index,
             is_implicit: false,
             key_count: 0,
-            owner,
+            owner: source.owner,
         }
     }
 }
@@ -70,14 +66,17 @@ impl Leases {
         self.digest_sum
     }
 
-    /// An id that no lease has.
+    /// Chooses an id that no lease has, for a lease that the entry `at` grants.
     pub(super) fn next_free_id(&self, at: Index) -> LeaseId {
         let mut candidate = self.next_sequential_id(at);
-        // Clients may choose ids, and have taken those of this entry. The seed changes with each
-        // lease, so they cannot take these in advance.
+        // Clients may choose ids, so they can take the sequential ids of this entry. Then the
+        // candidates come from a hash. Its input changes with each lease, so clients cannot take
+        // these ids in advance.
         let mut number = xxh3_64(&(self.digest_sum ^ u128::from(at.get())).to_le_bytes());
         loop {
-            if let Some(id) = candidate.filter(|id| !self.by_id.contains_key(id)) {
+            if let Some(id) = candidate
+                && !self.by_id.contains_key(&id)
+            {
                 return id;
             }
             number = number.wrapping_add(2);
@@ -85,6 +84,7 @@ impl Leases {
         }
     }
 
+    /// The id after the highest one in use among those of the entry `at`, if there is one.
     fn next_sequential_id(&self, at: Index) -> Option<LeaseId> {
         let first = at.get().max(1) << ID_SEQUENCE_BITS;
         let end = LeaseId::new(first.checked_add(1 << ID_SEQUENCE_BITS)?)?;
@@ -95,19 +95,14 @@ impl Leases {
         LeaseId::new(last.get().saturating_add(1)).filter(|next| *next < end)
     }
 
-    /// Also used to load a snapshot, after the keys. False if the id is taken.
+    /// Adds a lease, or returns false if the id is taken. It counts the keys that already have this
+    /// id, because a snapshot is loaded with the keys first.
     pub(super) fn grant(&mut self, id: LeaseId, lease: Lease) -> bool {
         if self.by_id.contains_key(&id) {
             return false;
         }
-        let keys = u32::try_from(self.lease_keys(id).count()).unwrap_or(u32::MAX);
-        self.by_id.insert(
-            id,
-            Lease {
-                key_count: keys,
-                ..lease
-            },
-        );
+        let key_count = u32::try_from(self.lease_keys(id).count()).unwrap_or(u32::MAX);
+        self.by_id.insert(id, Lease { key_count, ..lease });
         self.granted.insert((lease.granted, id));
         self.digest_sum = self.digest_sum.wrapping_add(lease_digest(id, lease));
         true
@@ -115,13 +110,9 @@ impl Leases {
 
     /// Whether KL1 and KL2 hold.
     pub(super) fn is_consistent(&self) -> bool {
-        self.keys
-            .iter()
-            .all(|(lease, _)| self.by_id.contains_key(lease))
-            && self
-                .by_id
-                .values()
-                .all(|lease| !lease.is_implicit || lease.key_count == 1)
+        let exists = |id| self.by_id.contains_key(id);
+        let has_valid_count = |lease: &Lease| !lease.is_implicit || lease.key_count == 1;
+        self.keys.iter().all(|(id, _)| exists(id)) && self.by_id.values().all(has_valid_count)
     }
 
     /// The lease that a put gives to its key. Grants an implicit one, which the caller must attach.
@@ -133,16 +124,17 @@ impl Leases {
     ) -> Result<Option<LeaseId>, TxnError> {
         match expiry {
             Expiry::Never => Ok(None),
-            Expiry::WithLease(id) => self.check_attach(id, key).map(|()| Some(id)),
+            Expiry::WithLease(id) => {
+                self.check_attach(id, key)?;
+                Ok(Some(id))
+            }
             Expiry::After { ttl_ms } => {
                 let id = self.next_free_id(source.index);
-                self.grant(
-                    id,
-                    Lease {
-                        is_implicit: true,
-                        ..Lease::new(source, ttl_ms)
-                    },
-                );
+                let lease = Lease {
+                    is_implicit: true,
+                    ..Lease::new(source, ttl_ms)
+                };
+                self.grant(id, lease);
                 Ok(Some(id))
             }
         }
@@ -150,20 +142,14 @@ impl Leases {
 
     /// Checks that a key can be attached to this lease.
     pub(super) fn check_attach(&self, id: LeaseId, key: &Key) -> Result<(), TxnError> {
-        match self.by_id.get(&id) {
-            Some(Lease {
-                is_implicit: false, ..
-            }) if self.keys.contains(&(id, key.clone())) => Ok(()),
-            Some(Lease {
-                is_implicit: false,
-                key_count: ..KEYS_MAX,
-                ..
-            }) => Ok(()),
-            Some(Lease {
-                is_implicit: false, ..
-            }) => Err(TxnError::LeaseFull(id)),
-            Some(_) | None => Err(TxnError::NoSuchLease(id)),
+        // An implicit lease belongs to its only key, so clients cannot name it.
+        let Some(lease) = self.by_id.get(&id).filter(|lease| !lease.is_implicit) else {
+            return Err(TxnError::NoSuchLease(id));
+        };
+        if lease.key_count >= KEYS_MAX && !self.keys.contains(&(id, key.clone())) {
+            return Err(TxnError::LeaseFull(id));
         }
+        Ok(())
     }
 
     /// Removes a lease that has no keys.
@@ -180,21 +166,30 @@ impl Leases {
             return;
         }
         if let Some(from) = from {
-            self.keys.remove(&(from, key.clone()));
-            let lease = self.by_id.get_mut(&from);
-            let should_remove = lease.is_some_and(|lease| {
-                lease.key_count = lease.key_count.saturating_sub(1);
-                lease.is_implicit
-            });
-            if should_remove {
-                self.remove(from);
-            }
+            self.detach(from, key);
         }
         if let Some(to) = to {
-            self.keys.insert((to, key.clone()));
-            if let Some(lease) = self.by_id.get_mut(&to) {
-                lease.key_count = lease.key_count.saturating_add(1);
-            }
+            self.attach(to, key);
+        }
+    }
+
+    /// Adds a key to a lease. While a snapshot is loaded, the lease does not exist yet.
+    fn attach(&mut self, id: LeaseId, key: &Key) {
+        self.keys.insert((id, key.clone()));
+        if let Some(lease) = self.by_id.get_mut(&id) {
+            lease.key_count = lease.key_count.saturating_add(1);
+        }
+    }
+
+    /// Takes a key from its lease. An implicit lease ends with that (KL2).
+    fn detach(&mut self, id: LeaseId, key: &Key) {
+        self.keys.remove(&(id, key.clone()));
+        let Some(lease) = self.by_id.get_mut(&id) else {
+            return;
+        };
+        lease.key_count = lease.key_count.saturating_sub(1);
+        if lease.is_implicit {
+            self.remove(id);
         }
     }
 
@@ -210,16 +205,18 @@ impl Leases {
             let Some(prefix) = prefixes.min_by_key(|prefix| prefix.len()) else {
                 return false;
             };
-            // The end of a prefix is not longer than the prefix, so it is a valid key.
-            let end = KeyRange::prefix(prefix.to_vec())
-                .end
-                .and_then(|end| Key::new(end).ok());
-            let after = end.and_then(|end| self.keys.range((lease, end)..).next());
-            next = after
-                .filter(|(other, _)| *other == lease)
-                .map(|(_, key)| key);
+            next = self.first_key_after_prefix(lease, prefix);
         }
         true
+    }
+
+    /// The first key of a lease that is greater than all keys with this prefix.
+    fn first_key_after_prefix(&self, lease: LeaseId, prefix: &[u8]) -> Option<&Key> {
+        let end = KeyRange::prefix(prefix.to_vec()).end?;
+        // The end of a prefix is not longer than the prefix, so it is a valid key.
+        let end = Key::new(end).ok()?;
+        let (other, key) = self.keys.range((lease, end)..).next()?;
+        (*other == lease).then_some(key)
     }
 
     pub(super) fn lease_keys(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
@@ -239,22 +236,13 @@ pub(super) const fn granting_index(id: LeaseId) -> Index {
     Index::new(id.get() >> ID_SEQUENCE_BITS)
 }
 
-pub(super) fn lease_digest(
-    id: LeaseId,
-    Lease {
-        ttl_ms,
-        granted,
-        is_implicit,
-        owner,
-        ..
-    }: Lease,
-) -> u128 {
+pub(super) fn lease_digest(id: LeaseId, lease: Lease) -> u128 {
     let numbers = [
         id.get(),
-        ttl_ms,
-        granted.get(),
-        u64::from(is_implicit),
-        owner.0,
+        lease.ttl_ms,
+        lease.granted.get(),
+        u64::from(lease.is_implicit),
+        lease.owner.0,
     ];
     xxh3_128(numbers.map(u64::to_le_bytes).as_flattened())
 }

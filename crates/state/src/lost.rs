@@ -1,5 +1,5 @@
-//! The indexes that a restore has skipped. The lost cluster may have used them, but no record has them
-//! (`docs/adr/0046-continuous-backup.md`).
+//! The indexes that a restore has skipped. The lost cluster may have used them, but no record has
+//! them (`docs/adr/0046-continuous-backup.md`).
 
 use std::ops::Range;
 
@@ -14,11 +14,13 @@ impl StateView {
         self.lost_range(index).map_or(index, |lost| lost.end)
     }
 
-    /// The entry before the entry `index`.
+    /// The entry before the entry `index`, ignoring the indexes that a restore has skipped.
     pub(crate) fn entry_before(&self, index: Index) -> Option<Index> {
         let previous = index.previous()?;
-        self.lost_range(previous)
-            .map_or(Some(previous), |lost| lost.start.previous())
+        match self.lost_range(previous) {
+            Some(lost) => lost.start.previous(),
+            None => Some(previous),
+        }
     }
 
     /// Refuses a reader that continues at `from`, if it has seen an entry that was lost.

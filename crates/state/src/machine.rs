@@ -1,12 +1,12 @@
 //! [`State`], which applies committed entries. Keeps invariants S1 and S2, listed in `lib.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value, WriteId};
 
 use crate::changes::{ChangeHistory, ChangeSource};
-use crate::command::txn::{Txn, TxnKind, TxnOp};
+use crate::command::txn::{Txn, TxnKind, TxnOp, TxnResult};
 use crate::command::{Command, Expiry, Format, Outcome, Precondition, Proposal, command_hash};
 use crate::entry::EntryContent;
 use crate::kv::{StateView, insert_ascending};
@@ -16,8 +16,14 @@ use crate::record::{Action, RecordHeader};
 use crate::tables::{Frontier, ReadError, Tables};
 use crate::txn::{self, TxnAbort};
 
-/// Evicting this many changes takes a few milliseconds.
+/// [`State::attach`] evicts at most this many changes, which takes a few milliseconds.
 const EVICTION_STEP_MAX: usize = 8192;
+
+/// The outcome of a transaction whose rejection cannot be attributed to one of its keys.
+const REJECTED_WITHOUT_KEY: Outcome = Outcome::Rejected {
+    operation: 0,
+    actual: None,
+};
 
 /// The state after all entries up to `applied`.
 #[derive(Debug, Clone, Default)]
@@ -39,37 +45,36 @@ impl State {
         entries: Vec<(Key, IndexEntry)>,
         ttls_ms: &BTreeMap<LeaseId, u64>,
     ) -> Self {
-        let mut state = Self::new();
-        let view = &mut state.current;
-        view.values.first_id = entries.iter().filter_map(|(_, it)| it.reference()).count() as u64;
-        insert_ascending(view, entries.into_iter());
+        let mut view = StateView::default();
+        let large_values = entries.iter().filter_map(|(_, entry)| entry.reference());
+        view.values.first_id = large_values.count() as u64;
+        insert_ascending(&mut view, entries.into_iter());
         view.advance_applied(Position {
             term: Term::new(1),
             index: revision,
         });
         view.compacted_index = revision;
-        let index = revision.next();
-        view.changes = ChangeHistory::new(
-            Frontier {
-                index,
-                ..Frontier::default()
-            },
-            index,
-        );
-        // The index of a grant is unknown. A lock ignores keys that are older than their lease.
-        let source = ChangeSource {
-            index: Index::default(),
-            wall_unix_ms: 0,
-            owner: Owner::default(),
+
+        let frontier = Frontier {
+            index: revision.next(),
+            ..Frontier::default()
         };
+        view.changes = ChangeHistory::new(frontier, revision.next());
+
+        // The index of a grant is unknown. A lock ignores keys that are older than their lease.
+        let source = ChangeSource::anonymous(Index::default());
         for (id, ttl_ms) in ttls_ms {
-            state.current.leases.grant(*id, Lease::new(source, *ttl_ms));
+            view.leases.grant(*id, Lease::new(source, *ttl_ms));
         }
-        state
+        Self { current: view }
     }
 
     /// Applies one committed entry, and adds its record to the history. See S1 and S2. The state
     /// keeps the buffers of the values.
+    ///
+    /// # Errors
+    /// A transaction needs a large value that cannot be read: see [`crate::Values::load`]. The
+    /// state is then unchanged, and the entry can be applied again.
     pub fn apply(
         &mut self,
         at: Position,
@@ -83,11 +88,15 @@ impl State {
         if !is_new {
             return Ok(Outcome::Noop);
         }
-        let before = self.current.applied.replace(at);
+        let previous = self.current.applied.replace(at);
         match entry.into() {
-            EntryContent::Proposal(proposal) => self
-                .apply_proposal(at, &proposal)
-                .inspect_err(|_| self.current.applied = before),
+            EntryContent::Proposal(proposal) => {
+                let result = self.apply_proposal(at, &proposal);
+                if result.is_err() {
+                    self.current.applied = previous;
+                }
+                result
+            }
             EntryContent::Event {
                 wall_unix_ms,
                 action,
@@ -95,9 +104,7 @@ impl State {
             } => {
                 self.current.upgrade_format(format);
                 let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
-                self.current
-                    .changes
-                    .finish_entry(None, |_| (header, BTreeSet::new()));
+                self.current.changes.finish_event(header);
                 Ok(Outcome::Noop)
             }
         }
@@ -106,33 +113,34 @@ impl State {
     fn apply_proposal(&mut self, at: Position, proposal: &Proposal) -> Result<Outcome, ReadError> {
         let header = RecordHeader::of_proposal(&self.current, at, proposal);
         self.current.changes.entry_header = Arc::new(header);
-        let Proposal {
-            wall_unix_ms,
-            ref principal,
-            ref command,
-            ..
-        } = *proposal;
+
+        let command = &proposal.command;
+        let principal = proposal.principal.as_ref();
         let source = ChangeSource {
             index: at.index,
-            wall_unix_ms,
-            owner: principal.as_ref().into(),
+            wall_unix_ms: proposal.wall_unix_ms,
+            owner: Owner::from(principal),
         };
-        let denied = principal
-            .as_ref()
-            .and_then(|it| self.current.denial_reason(it, command));
+        let denied = principal.and_then(|principal| self.current.denial_reason(principal, command));
         let outcome = match denied {
             Some(denied) => Outcome::Denied(denied),
             None => self.execute(source, command)?,
         };
-        let changes = &mut self.current.changes;
+
         let message = proposal.annotation.message.clone();
-        changes.finish_entry(message, |it| {
-            (it.with_outcome(command, &outcome), command.written_keys())
+        self.current.changes.finish_entry(message, |header| {
+            (
+                header.with_outcome(command, &outcome),
+                command.written_keys(),
+            )
         });
         Ok(outcome)
     }
 
     /// Like [`Self::apply`], for a thread that may wait for the disk.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`], except for [`ReadError::NotCached`].
     pub fn apply_blocking(
         &mut self,
         at: Position,
@@ -145,7 +153,7 @@ impl State {
     }
 
     /// Makes this the first state of a new cluster, and adds the record of its restore at the entry
-    /// `at`. That is its revision, and etcd's API hides the earlier ones.
+    /// `at`. The index of that entry becomes the revision, and etcd's API hides earlier revisions.
     pub fn start_new_cluster(&mut self, at: Position, wall_unix_ms: u64) {
         let state = &mut self.current;
         let lost = state.next_index()..at.index;
@@ -161,9 +169,7 @@ impl State {
         state.upgrade_format(Format::NEWEST);
         state.compacted_index = at.index;
         let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
-        state
-            .changes
-            .finish_entry(None, |_| (header, BTreeSet::new()));
+        state.changes.finish_event(header);
         state.changes.changes_end = at.index.next();
     }
 
@@ -183,8 +189,11 @@ impl State {
         }
     }
 
-    /// Reads from these tables from now on, and frees what they have, except for `recent_max_bytes`
-    /// of changes. Ignores the tables of a later state. Call it regularly: it frees changes in steps.
+    /// Reads from these tables from now on, and frees the memory of the values and changes that
+    /// they contain, except for `recent_max_bytes` of changes. Tables that are ahead of this state
+    /// are ignored.
+    ///
+    /// Each call frees a limited number of changes, so call it regularly.
     pub fn attach(&mut self, tables: Arc<dyn Tables>, recent_max_bytes: u64) {
         let state = &mut self.current;
         let end = tables.frontier();
@@ -197,22 +206,17 @@ impl State {
         state.changes.evict(EVICTION_STEP_MAX);
     }
 
-    /// Empties a damaged value. Only for a backup of what is left, because no replica does this.
+    /// Empties a damaged value. Use it only to salvage a backup from damaged files: afterwards the
+    /// state differs from that of the other replicas.
     pub fn clear_damaged_value(&mut self, key: &Key) {
         self.current.clear_value(key);
     }
 
-    /// Removes a key whose value is damaged, for such a backup.
+    /// Removes a key whose value is damaged. Like [`Self::clear_damaged_value`], it is only for
+    /// salvaging a backup.
     pub fn remove_damaged_key(&mut self, key: &Key) {
-        let index = self.current.revision();
-        self.current.remove(
-            ChangeSource {
-                index,
-                wall_unix_ms: 0,
-                owner: Owner::default(),
-            },
-            key,
-        );
+        let source = ChangeSource::anonymous(self.current.revision());
+        self.current.remove(source, key);
     }
 
     /// Returns a view that later entries do not change (S7). O(1).
@@ -226,61 +230,27 @@ impl State {
     }
 
     fn execute(&mut self, source: ChangeSource, command: &Command) -> Result<Outcome, ReadError> {
-        Ok(match command {
+        let outcome = match command {
             Command::Put {
                 key,
                 value,
                 precondition,
                 expiry,
             } => match self.check_precondition(key, *precondition) {
+                Ok(()) => self.put(source, key, value, *expiry),
                 Err(rejected) => rejected,
-                Ok(()) => self.put(source, (key, value.clone()), *expiry),
             },
             Command::Delete { key, precondition } => {
                 match self.check_precondition(key, *precondition) {
-                    Err(rejected) => rejected,
                     Ok(()) => Outcome::Deleted {
                         previous: self.current.remove(source, key),
                     },
+                    Err(rejected) => rejected,
                 }
             }
             Command::Txn(txn) => self.execute_txn(source, txn)?,
-            Command::Idempotent { id, command } => {
-                let hash = command_hash(command);
-                if let Some(repeated) =
-                    self.current
-                        .writes
-                        .duplicate_outcome(source.owner, id, hash)
-                {
-                    return Ok(repeated);
-                }
-                let outcome = self.execute(source, command)?;
-                self.current.record_write(source, id, hash, &outcome);
-                outcome
-            }
-            Command::Cancel { id } => {
-                let known = self
-                    .current
-                    .find_write(source.owner, id)
-                    .map(|known| (known.position, known.outcome()));
-                match known {
-                    Some((position, outcome)) if outcome != Outcome::Cancelled => {
-                        Outcome::Duplicate {
-                            position,
-                            outcome: Box::new(outcome),
-                        }
-                    }
-                    _ => {
-                        self.current.record_write(
-                            source,
-                            id,
-                            command_hash(command),
-                            &Outcome::Cancelled,
-                        );
-                        Outcome::Cancelled
-                    }
-                }
-            }
+            Command::Idempotent { id, command } => self.execute_once(source, id, command)?,
+            Command::Cancel { id } => self.cancel(source, id, command),
             Command::Upgrade { format } => {
                 self.current.upgrade_format(*format);
                 Outcome::Noop
@@ -291,13 +261,7 @@ impl State {
                 Outcome::Token(self.current.tokens.apply(source.index, change.clone()))
             }
             Command::Discard(cutoff) => {
-                let discarded = &mut self.current.discarded;
-                // The record of this entry stays, and says who has discarded the others.
-                discarded.index = discarded.index.max(cutoff.index.min(source.index));
-                discarded.unix_ms = discarded
-                    .unix_ms
-                    .max(cutoff.unix_ms.min(source.wall_unix_ms));
-                self.current.writes.evict_results_before(discarded.index);
+                self.current.apply_discard(source, *cutoff);
                 Outcome::Applied
             }
             Command::Retention(retention) => {
@@ -305,87 +269,109 @@ impl State {
                 self.current.apply_retention(source.index, *retention);
                 Outcome::Applied
             }
-        })
+        };
+        Ok(outcome)
     }
 
-    fn put(
+    /// Executes a command and records its outcome under `id`, unless the id is already known.
+    fn execute_once(
         &mut self,
         source: ChangeSource,
-        (key, value): (&Key, Value),
-        expiry: Expiry,
-    ) -> Outcome {
+        id: &WriteId,
+        command: &Command,
+    ) -> Result<Outcome, ReadError> {
+        let hash = command_hash(command);
+        if let Some(repeated) = self
+            .current
+            .writes
+            .duplicate_outcome(source.owner, id, hash)
+        {
+            return Ok(repeated);
+        }
+        let outcome = self.execute(source, command)?;
+        self.current.record_write(source, id, hash, &outcome);
+        Ok(outcome)
+    }
+
+    /// Records the write `id` as cancelled. If it was already applied, returns its outcome instead.
+    fn cancel(&mut self, source: ChangeSource, id: &WriteId, command: &Command) -> Outcome {
+        let Some(write) = self.current.find_write(source.owner, id) else {
+            let hash = command_hash(command);
+            self.current
+                .record_write(source, id, hash, &Outcome::Cancelled);
+            return Outcome::Cancelled;
+        };
+        match write.outcome() {
+            Outcome::Cancelled => Outcome::Cancelled,
+            outcome => Outcome::Duplicate {
+                position: write.position,
+                outcome: Box::new(outcome),
+            },
+        }
+    }
+
+    fn put(&mut self, source: ChangeSource, key: &Key, value: &Value, expiry: Expiry) -> Outcome {
         match self.current.leases.lease_for_put(source, key, expiry) {
             Ok(lease) => Outcome::Put {
-                previous: self.current.set(source, key, value, lease),
+                previous: self.current.set(source, key, value.clone(), lease),
             },
             Err(error) => Outcome::TxnFailed(error),
         }
     }
 
+    /// Executes a transaction, and rolls it back if it ends early.
     fn execute_txn(&mut self, source: ChangeSource, txn: &Txn) -> Result<Outcome, ReadError> {
         let before = self.current.clone();
-        match txn::execute(&mut self.current, &before, source, txn) {
-            Ok(result) if matches!(txn.kind, TxnKind::General | TxnKind::Tagged(_)) => {
-                Ok(Outcome::Txn(result))
-            }
-            Ok(result) if matches!(txn.kind, TxnKind::Undo(_)) && result.results.is_empty() => {
-                Ok(Outcome::Rejected {
-                    operation: 0,
-                    actual: None,
-                })
-            }
-            Ok(result) if result.succeeded => Ok(Outcome::Applied),
-            Ok(_) => self.rejection(txn).inspect_err(|_| self.current = before),
-            Err(error) => {
-                self.current = before;
-                match error {
-                    TxnAbort::Failed(error) => Ok(Outcome::TxnFailed(error)),
-                    TxnAbort::Unreadable(error) => Err(error),
-                }
-            }
+        let outcome = txn::execute(&mut self.current, &before, source, txn)
+            .and_then(|result| Ok(self.txn_outcome(txn, result)?));
+        if outcome.is_err() {
+            self.current = before;
+        }
+        match outcome {
+            Ok(outcome) => Ok(outcome),
+            Err(TxnAbort::Failed(error)) => Ok(Outcome::TxnFailed(error)),
+            Err(TxnAbort::Unreadable(error)) => Err(error),
+        }
+    }
+
+    /// The outcome of a transaction that has run to its end. Its form depends on the kind.
+    fn txn_outcome(&self, txn: &Txn, result: TxnResult) -> Result<Outcome, ReadError> {
+        match txn.kind {
+            TxnKind::General | TxnKind::Tagged(_) => Ok(Outcome::Txn(result)),
+            TxnKind::Undo(_) if result.results.is_empty() => Ok(REJECTED_WITHOUT_KEY),
+            _ if result.succeeded => Ok(Outcome::Applied),
+            _ => self.rejection(txn),
         }
     }
 
     /// Names the first operation of a batch whose precondition does not hold.
     fn rejection(&self, batch: &Txn) -> Result<Outcome, ReadError> {
-        let reject = |(operation, op): (u32, &TxnOp)| {
-            let key = match op {
-                TxnOp::Put { key, .. } => key.clone(),
-                TxnOp::Delete { keys } => Key::new(keys.single_key()?).ok()?,
-                _ => return None,
-            };
-            let conditions = batch.conditions.iter().filter(|it| it.keys.contains(&key));
+        for (operation, op) in (0..).zip(&batch.then) {
+            let Some(key) = batch_key(op) else { continue };
+            let conditions = batch
+                .conditions
+                .iter()
+                .filter(|condition| condition.keys.contains(&key));
             let check = Txn {
                 conditions: conditions.cloned().collect(),
                 ..Txn::default()
             };
-            let actual = self
-                .current
-                .get(&key)
-                .map(|entry| entry.metadata().modify_index);
             match self.current.dry_run_txn(&check) {
-                Ok(it) => (!it.succeeded).then_some(Ok(Outcome::Rejected { operation, actual })),
-                Err(TxnAbort::Failed(_)) => None,
-                Err(TxnAbort::Unreadable(error)) => Some(Err(error)),
+                Ok(result) if !result.succeeded => {
+                    let actual = self.modify_index(&key);
+                    return Ok(Outcome::Rejected { operation, actual });
+                }
+                Ok(_) | Err(TxnAbort::Failed(_)) => {}
+                Err(TxnAbort::Unreadable(error)) => return Err(error),
             }
-        };
-        (0..)
-            .zip(&batch.then)
-            .find_map(reject)
-            .unwrap_or(Ok(Outcome::Rejected {
-                operation: 0,
-                actual: None,
-            }))
+        }
+        Ok(REJECTED_WITHOUT_KEY)
     }
 
     /// Checks the precondition of an operation. Most writes have none, and then the key is not
     /// looked up.
     fn check_precondition(&self, key: &Key, precondition: Precondition) -> Result<(), Outcome> {
-        let actual = || {
-            self.current
-                .get(key)
-                .map(|entry| entry.metadata().modify_index)
-        };
+        let actual = || self.modify_index(key);
         let holds = match precondition {
             Precondition::None => true,
             Precondition::Absent => actual().is_none(),
@@ -400,5 +386,19 @@ impl State {
                 actual: actual(),
             })
         }
+    }
+
+    /// The index of the last change of a key, if the key exists.
+    fn modify_index(&self, key: &Key) -> Option<Index> {
+        Some(self.current.get(key)?.metadata().modify_index)
+    }
+}
+
+/// The key that an operation of a batch sets or deletes, if it names exactly one.
+fn batch_key(op: &TxnOp) -> Option<Key> {
+    match op {
+        TxnOp::Put { key, .. } => Some(key.clone()),
+        TxnOp::Delete { keys } => Key::new(keys.single_key()?).ok(),
+        _ => None,
     }
 }

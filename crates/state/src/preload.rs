@@ -8,37 +8,71 @@ use crate::command::txn::{Condition, KeyRange, Operand, Txn, TxnOp};
 use crate::kv::StateView;
 use crate::tables::ReadError;
 use crate::txn::{COMPARED_MAX, TxnAbort};
+use crate::values::Values;
 
-/// More keys or bytes need a blocking view, even if they are cached.
+/// Reading more keys or bytes than this needs a blocking view, even if they are cached.
 const KEYS_MAX: usize = 256;
 const BYTES_MAX: usize = 2 << 20;
+/// No transaction compares more bytes than this, because each KiB counts as one key.
+const COMPARED_MAX_BYTES: usize = COMPARED_MAX << 10;
 
-/// A range whose values a transaction reads: at most so many, and for this condition if any.
-type ValueRead<'a> = (KeyRange, usize, Option<&'a Condition>);
+/// A range whose values a transaction may read.
+struct ValueRead<'a> {
+    keys: KeyRange,
+    /// The maximum number of keys.
+    limit: usize,
+    /// The condition that compares the values. `None` if an operation returns or copies them.
+    condition: Option<&'a Condition>,
+}
 
-/// Includes both branches, because the entries before the transaction may decide between them.
-fn value_reads(txn: &Txn) -> Vec<ValueRead<'_>> {
-    let conditions = txn
-        .conditions
-        .iter()
-        .filter(|it| matches!(it.operand, Operand::Value(_)));
-    let ops = txn
-        .then
-        .iter()
-        .chain(&txn.otherwise)
-        .flat_map(|op| match op {
+impl ValueRead<'_> {
+    fn is_list(&self) -> bool {
+        self.condition.is_none() && self.keys.single_key().is_none()
+    }
+
+    /// Loads the value of one of its keys, unless the condition does not depend on it.
+    fn load(&self, values: &Values, key: &Key, entry: &IndexEntry) -> Result<(), ReadError> {
+        if self
+            .condition
+            .is_none_or(|condition| condition.needs_value(entry))
+        {
+            values.load(key, entry)?;
+        }
+        Ok(())
+    }
+}
+
+/// Collects the reads of both branches, because the entries before the transaction may decide
+/// between them.
+fn collect_reads<'a>(txn: &'a Txn, reads: &mut Vec<ValueRead<'a>>) {
+    for condition in &txn.conditions {
+        if matches!(condition.operand, Operand::Value(_)) {
+            reads.push(ValueRead {
+                keys: condition.keys.clone(),
+                limit: usize::MAX,
+                condition: Some(condition),
+            });
+        }
+    }
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        match op {
             TxnOp::Get { key }
             | TxnOp::Update {
                 key, value: None, ..
-            } => vec![(key.into(), 1, None)],
-            TxnOp::List { keys, limit } => vec![(keys.clone(), *limit as usize, None)],
-            TxnOp::Txn(txn) | TxnOp::Branch(txn) => value_reads(txn),
-            _ => Vec::new(),
-        });
-    conditions
-        .map(|it| (it.keys.clone(), usize::MAX, Some(it)))
-        .chain(ops)
-        .collect()
+            } => reads.push(ValueRead {
+                keys: key.into(),
+                limit: 1,
+                condition: None,
+            }),
+            TxnOp::List { keys, limit } => reads.push(ValueRead {
+                keys: keys.clone(),
+                limit: *limit as usize,
+                condition: None,
+            }),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => collect_reads(txn, reads),
+            _ => {}
+        }
+    }
 }
 
 impl StateView {
@@ -60,52 +94,63 @@ impl StateView {
     }
 
     /// Checks that the values which a command may read are readable, and caches them.
+    ///
+    /// # Errors
+    /// Those of [`Values::load`]. On a view that must not block, also [`ReadError::NotCached`] if
+    /// there is much to read, or if a table is known to be damaged.
     pub fn preload(&self, command: &Command) -> Result<(), ReadError> {
-        let (Command::Txn(txn), Some(tables)) = (command.without_write_id(), &self.values.tables)
-        else {
+        let Command::Txn(txn) = command.without_write_id() else {
             return Ok(());
         };
-        let reads = value_reads(txn);
-        let load = |(key, entry): (&Key, &IndexEntry), condition: Option<&Condition>| {
-            let is_needed = condition.is_none_or(|condition| condition.needs_value(entry));
-            is_needed
-                .then(|| self.values.load(key, entry))
-                .transpose()
-                .map(drop)
+        let Some(tables) = &self.values.tables else {
+            return Ok(());
         };
+        let mut reads = Vec::new();
+        collect_reads(txn, &mut reads);
+
+        let is_complete = self.preload_ranges(&reads)?;
+        // The deletes of a transaction move other keys into its lists.
+        if !is_complete || reads.iter().any(ValueRead::is_list) {
+            self.preload_by_dry_run(command, txn)?;
+        }
+        if !reads.is_empty() && tables.is_damaged(0..u64::MAX) {
+            self.preload_suspects(&reads)?;
+        }
+        Ok(())
+    }
+
+    /// Loads the values in the ranges. Returns false if it has left some out, because there are
+    /// more than a transaction can read.
+    fn preload_ranges(&self, reads: &[ValueRead<'_>]) -> Result<bool, ReadError> {
         let mut keys_read = 0;
         let mut bytes_read = 0;
-        let mut is_truncated = false;
-        for (keys, limit, condition) in &reads {
-            for found in self.range(keys).take(*limit) {
-                keys_read = keys_read + 1;
-                bytes_read = bytes_read + found.1.stored_len();
+        for read in reads {
+            for (key, entry) in self.range(&read.keys).take(read.limit) {
+                keys_read += 1;
+                bytes_read += entry.stored_len();
                 if keys_read > KEYS_MAX || bytes_read > BYTES_MAX {
                     self.values.disk()?;
                 }
-                if keys_read > COMPARED_MAX || bytes_read > COMPARED_MAX << 10 {
-                    is_truncated = true;
-                    break;
+                if keys_read > COMPARED_MAX || bytes_read > COMPARED_MAX_BYTES {
+                    return Ok(false);
                 }
-                load(found, *condition)?;
+                read.load(&self.values, key, entry)?;
             }
         }
-        // The deletes of a transaction move other keys into its lists.
-        let is_list =
-            |(keys, _, condition): &ValueRead| condition.is_none() && keys.single_key().is_none();
-        if is_truncated || reads.iter().any(is_list) {
-            self.preload_by_dry_run(command, txn)?;
-        }
-        if reads.is_empty() || !tables.is_damaged(0..u64::MAX) {
-            return Ok(());
-        }
+        Ok(true)
+    }
+
+    /// Loads the values in the ranges that are in damaged tables. It ignores the limits of the
+    /// ranges, because deletes may move any key of a range into a list.
+    fn preload_suspects(&self, reads: &[ValueRead<'_>]) -> Result<(), ReadError> {
         self.values.disk()?;
-        // Without limits, because deletes may move any key of a range into a list.
-        let is_suspect = |(_, entry): &(&Key, &IndexEntry)| self.values.is_suspect(entry);
-        reads.iter().try_for_each(|(keys, _, condition)| {
-            self.range(keys)
-                .filter(is_suspect)
-                .try_for_each(|it| load(it, *condition))
-        })
+        for read in reads {
+            for (key, entry) in self.range(&read.keys) {
+                if self.values.is_suspect(entry) {
+                    read.load(&self.values, key, entry)?;
+                }
+            }
+        }
+        Ok(())
     }
 }

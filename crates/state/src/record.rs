@@ -2,7 +2,8 @@
 //! (`docs/adr/0040-one-record-for-each-entry.md`).
 //!
 //! The history stores a record as consecutive [`HistoryItem`]s, at least one. Each of them has the
-//! header, so an item that is found by its key needs no second read. Only the message is stored once.
+//! header, so an item that is found by its key needs no second read. Only the message is stored
+//! once.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub enum Author {
 }
 
 impl Author {
-    /// Its name. No token name has a colon.
+    /// Its name. The names of the system have a colon, so they differ from all token names.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Client(name) => name.as_str(),
@@ -57,10 +58,12 @@ impl FromStr for Author {
     type Err = ValidationError;
 
     fn from_str(text: &str) -> Result<Self, ValidationError> {
-        let system = [Self::Anonymous, Self::Cluster]
-            .into_iter()
-            .find(|it| it.as_str() == text);
-        system.map_or_else(|| text.parse().map(Self::Client), Ok)
+        for system in [Self::Anonymous, Self::Cluster] {
+            if system.as_str() == text {
+                return Ok(system);
+            }
+        }
+        text.parse().map(Self::Client)
     }
 }
 
@@ -179,7 +182,8 @@ pub type Sequence = u64;
 pub enum HistoryItem<E = IndexEntry> {
     /// One of the changes of its entry.
     Change(KeyChange<E>),
-    /// The entry has changed no key. It would have written this one, or it names none.
+    /// The entry has changed no key. The item has one of the keys that the entry would have
+    /// written, or `None` if the entry names no key.
     Unchanged(Arc<RecordHeader>, Option<Key>),
 }
 
@@ -201,6 +205,11 @@ impl<E> HistoryItem<E> {
             Self::Change(change) => Some(&change.key),
             Self::Unchanged(_, key) => key.as_ref(),
         }
+    }
+
+    /// The length of [`Self::key`], or 0.
+    pub(crate) fn key_len(&self) -> usize {
+        self.key().map_or(0, |key| key.as_bytes().len())
     }
 
     /// Whether it has one of these keys.
@@ -234,12 +243,12 @@ impl<E> HistoryItem<E> {
 impl HistoryItem {
     /// Its memory if it shares nothing, without large values.
     pub fn memory_len(&self) -> usize {
-        let unchanged = || size_of::<Self>() + self.key().map_or(0, |key| key.as_bytes().len());
         let header = size_of::<RecordHeader>() + self.header().optional_bytes();
-        header
-            + self
-                .as_change()
-                .map_or_else(unchanged, KeyChange::memory_len)
+        let body = match self {
+            Self::Change(change) => change.memory_len(),
+            Self::Unchanged(..) => size_of::<Self>() + self.key_len(),
+        };
+        header + body
     }
 }
 
@@ -255,14 +264,12 @@ impl Default for RecordHeader {
 
 impl RecordHeader {
     pub(crate) const fn of_cluster(position: Position, wall_unix_ms: u64, action: Action) -> Self {
-        let author = Author::Cluster;
-        let outcome = RecordOutcome::Applied;
         Self {
             position,
             wall_unix_ms,
-            author,
+            author: Author::Cluster,
             action,
-            outcome,
+            outcome: RecordOutcome::Applied,
             write_id: None,
             message: None,
         }
@@ -282,9 +289,7 @@ impl RecordHeader {
             return message;
         };
         let prefixes = rights.read.iter().chain(&rights.write);
-        message
-            + prefixes
-                .map(|prefix| size_of_val(prefix) + prefix.len())
-                .sum::<usize>()
+        let prefix_bytes = prefixes.map(|prefix| size_of_val(prefix) + prefix.len());
+        message + prefix_bytes.sum::<usize>()
     }
 }

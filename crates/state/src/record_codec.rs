@@ -1,9 +1,11 @@
 //! The bytes of a history item (`docs/internals/formats.md`).
+//!
+//! The decoders return `None` for all invalid input, because the callers only report it as damage.
 
 use std::str::FromStr;
 use std::sync::Arc;
 
-use bitacora_types::{Index, Key, NodeName, Position, PrincipalName, Term, WriteId};
+use bitacora_types::{Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, WriteId};
 use bytes::{Buf, BufMut};
 
 use crate::command::{Format, HistoryLimit, get_rights, put_rights};
@@ -13,8 +15,32 @@ use crate::record::{
     Action, HistoryItem, KeyChange, RecordHeader, RecordOutcome, Rejection, TokenAction,
 };
 
-/// Precedes a message, and is no outcome.
+const OUTCOME_APPLIED: u8 = 0;
+const OUTCOME_REJECTED: u8 = 1;
+const OUTCOME_DUPLICATE: u8 = 2;
+/// Precedes the optional message. The outcome follows, so this differs from all outcomes.
 const MESSAGE_TAG: u8 = 3;
+
+const ACTION_WRITE: u8 = 1;
+const ACTION_UNDO: u8 = 2;
+const ACTION_EXPIRY: u8 = 3;
+const ACTION_LEASE: u8 = 4;
+const ACTION_COMPACTION: u8 = 5;
+const ACTION_READ: u8 = 6;
+const ACTION_CANCEL: u8 = 7;
+const ACTION_UPGRADE: u8 = 8;
+const ACTION_TOKEN: u8 = 9;
+const ACTION_LEADER: u8 = 10;
+const ACTION_MEMBERSHIP: u8 = 11;
+const ACTION_DISCARD: u8 = 12;
+const ACTION_RETENTION: u8 = 13;
+const ACTION_TOKEN_WITH_RIGHTS: u8 = 14;
+const ACTION_RESTORE: u8 = 15;
+
+// The flags that say which entries a change has.
+const HAS_BEFORE: u8 = 1;
+const HAS_AFTER: u8 = 2;
+const HAS_BOTH: u8 = HAS_BEFORE | HAS_AFTER;
 
 impl HistoryItem {
     /// Appends it as a record of a history table.
@@ -26,7 +52,13 @@ impl HistoryItem {
         let Some(change) = self.as_change() else {
             return;
         };
-        out.put_u8(u8::from(change.before.is_some()) | u8::from(change.after.is_some()) << 1);
+        let before = if change.before.is_some() {
+            HAS_BEFORE
+        } else {
+            0
+        };
+        let after = if change.after.is_some() { HAS_AFTER } else { 0 };
+        out.put_u8(before | after);
         out.put_u64_le(change.before_ttl_ms);
         for entry in change.entries() {
             put_header(out, entry);
@@ -45,19 +77,13 @@ impl HistoryItem {
         if input.is_empty() {
             return Some(Self::Unchanged(header, Some(key)));
         }
-        let parts = input.try_get_u8().ok()?;
+        let flags = input.try_get_u8().ok()?;
         let before_ttl_ms = input.try_get_u64_le().ok()?;
-        let mut entry = || {
-            let header = EntryHeader::decode(&mut input)?;
-            Some(with_digest(
-                &key,
-                header.with_content(input.split_off(..header.content_len())?)?,
-            ))
-        };
-        let (before, after) = match parts {
-            1 => (Some(entry()?), None),
-            2 => (None, Some(entry()?)),
-            3 => (Some(entry()?), Some(entry()?)),
+        let mut next_entry = || get_entry(&mut input, &key);
+        let (before, after) = match flags {
+            HAS_BEFORE => (Some(next_entry()?), None),
+            HAS_AFTER => (None, Some(next_entry()?)),
+            HAS_BOTH => (Some(next_entry()?), Some(next_entry()?)),
             _ => return None,
         };
         let index = header.position.index;
@@ -109,15 +135,21 @@ impl RecordHeader {
     }
 }
 
+fn get_entry(input: &mut &[u8], key: &Key) -> Option<IndexEntry> {
+    let header = EntryHeader::decode(input)?;
+    let content = input.split_off(..header.content_len())?;
+    Some(with_digest(key, header.with_content(content)?))
+}
+
 fn put_outcome(out: &mut Vec<u8>, outcome: RecordOutcome) {
     match outcome {
-        RecordOutcome::Applied => out.put_u8(0),
+        RecordOutcome::Applied => out.put_u8(OUTCOME_APPLIED),
         RecordOutcome::Rejected(reason) => {
-            out.put_u8(1);
+            out.put_u8(OUTCOME_REJECTED);
             put_text(out, Some(reason.as_str()));
         }
         RecordOutcome::Duplicate(index) => {
-            out.put_u8(2);
+            out.put_u8(OUTCOME_DUPLICATE);
             out.put_u64_le(index.get());
         }
     }
@@ -125,32 +157,38 @@ fn put_outcome(out: &mut Vec<u8>, outcome: RecordOutcome) {
 
 fn get_outcome(input: &mut &[u8]) -> Option<RecordOutcome> {
     match input.try_get_u8().ok()? {
-        0 => Some(RecordOutcome::Applied),
-        1 => get_one_of(input, Rejection::ALL, Rejection::as_str).map(RecordOutcome::Rejected),
-        2 => get_index(input).map(RecordOutcome::Duplicate),
+        OUTCOME_APPLIED => Some(RecordOutcome::Applied),
+        OUTCOME_REJECTED => {
+            get_one_of(input, Rejection::ALL, Rejection::as_str).map(RecordOutcome::Rejected)
+        }
+        OUTCOME_DUPLICATE => get_index(input).map(RecordOutcome::Duplicate),
         _ => None,
     }
 }
 
 fn put_action(out: &mut Vec<u8>, action: &Action) {
     match action {
-        Action::Write => out.put_u8(1),
+        Action::Write => out.put_u8(ACTION_WRITE),
         Action::Undo(index) => {
-            out.put_u8(2);
+            out.put_u8(ACTION_UNDO);
             out.put_u64_le(index.get());
         }
-        Action::Expiry => out.put_u8(3),
-        Action::Lease => out.put_u8(4),
-        Action::Compaction => out.put_u8(5),
-        Action::Read => out.put_u8(6),
-        Action::Cancel => out.put_u8(7),
-        Action::Upgrade(format) => out.put_slice(&[8, format.get()]),
+        Action::Expiry => out.put_u8(ACTION_EXPIRY),
+        Action::Lease => out.put_u8(ACTION_LEASE),
+        Action::Compaction => out.put_u8(ACTION_COMPACTION),
+        Action::Read => out.put_u8(ACTION_READ),
+        Action::Cancel => out.put_u8(ACTION_CANCEL),
+        Action::Upgrade(format) => out.put_slice(&[ACTION_UPGRADE, format.get()]),
         Action::Token {
             action,
             name,
             rights,
         } => {
-            out.put_u8(if rights.is_some() { 14 } else { 9 });
+            out.put_u8(if rights.is_some() {
+                ACTION_TOKEN_WITH_RIGHTS
+            } else {
+                ACTION_TOKEN
+            });
             put_text(out, Some(action.as_str()));
             put_text(out, name.as_ref().map(PrincipalName::as_str));
             if let Some(rights) = rights {
@@ -158,11 +196,11 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
             }
         }
         Action::Leader(name) => {
-            out.put_u8(10);
+            out.put_u8(ACTION_LEADER);
             put_text(out, name.as_ref().map(NodeName::as_str));
         }
         Action::Membership { voters, learners } => {
-            out.put_u8(11);
+            out.put_u8(ACTION_MEMBERSHIP);
             for names in [voters, learners] {
                 for name in names {
                     put_text(out, Some(name.as_str()));
@@ -171,16 +209,16 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
             }
         }
         Action::Discard(index) => {
-            out.put_u8(12);
+            out.put_u8(ACTION_DISCARD);
             out.put_u64_le(index.get());
         }
         Action::Retention { first, limit } => {
-            out.put_u8(13);
+            out.put_u8(ACTION_RETENTION);
             out.put_u64_le(first.get());
             put_text(out, Some(limit.as_str()));
         }
         Action::Restore { last } => {
-            out.put_u8(15);
+            out.put_u8(ACTION_RESTORE);
             out.put_u64_le(last.get());
         }
     }
@@ -188,34 +226,34 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
 
 fn get_action(input: &mut &[u8]) -> Option<Action> {
     Some(match input.try_get_u8().ok()? {
-        1 => Action::Write,
-        2 => Action::Undo(get_index(input)?),
-        3 => Action::Expiry,
-        4 => Action::Lease,
-        5 => Action::Compaction,
-        6 => Action::Read,
-        7 => Action::Cancel,
-        8 => Action::Upgrade(Format::new(input.try_get_u8().ok()?)),
-        kind @ (9 | 14) => Action::Token {
+        ACTION_WRITE => Action::Write,
+        ACTION_UNDO => Action::Undo(get_index(input)?),
+        ACTION_EXPIRY => Action::Expiry,
+        ACTION_LEASE => Action::Lease,
+        ACTION_COMPACTION => Action::Compaction,
+        ACTION_READ => Action::Read,
+        ACTION_CANCEL => Action::Cancel,
+        ACTION_UPGRADE => Action::Upgrade(Format::new(input.try_get_u8().ok()?)),
+        kind @ (ACTION_TOKEN | ACTION_TOKEN_WITH_RIGHTS) => Action::Token {
             action: get_one_of(input, TokenAction::ALL, TokenAction::as_str)?,
             name: get_optional(input).ok()?,
-            rights: if kind == 14 {
+            rights: if kind == ACTION_TOKEN_WITH_RIGHTS {
                 Some(Arc::new(get_rights(input).ok()?))
             } else {
                 None
             },
         },
-        10 => Action::Leader(get_optional(input).ok()?),
-        11 => Action::Membership {
+        ACTION_LEADER => Action::Leader(get_optional(input).ok()?),
+        ACTION_MEMBERSHIP => Action::Membership {
             voters: get_names(input)?,
             learners: get_names(input)?,
         },
-        12 => Action::Discard(get_index(input)?),
-        13 => Action::Retention {
+        ACTION_DISCARD => Action::Discard(get_index(input)?),
+        ACTION_RETENTION => Action::Retention {
             first: get_index(input)?,
             limit: get_one_of(input, HistoryLimit::ALL, HistoryLimit::as_str)?,
         },
-        15 => Action::Restore {
+        ACTION_RESTORE => Action::Restore {
             last: get_index(input)?,
         },
         _ => return None,
@@ -234,22 +272,29 @@ fn get_text<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
     str::from_utf8(input.split_off(..length)?).ok()
 }
 
-fn get_optional<T: FromStr>(input: &mut &[u8]) -> Result<Option<T>, ()> {
-    let text = get_text(input).ok_or(())?;
-    (!text.is_empty())
-        .then(|| text.parse().map_err(drop))
-        .transpose()
+/// A text is truncated, or not valid for its type.
+struct InvalidText;
+
+/// Reads a name or an id. An empty text stands for `None`.
+fn get_optional<T: FromStr>(input: &mut &[u8]) -> Result<Option<T>, InvalidText> {
+    match get_text(input).ok_or(InvalidText)? {
+        "" => Ok(None),
+        text => text.parse().map(Some).map_err(|_| InvalidText),
+    }
 }
 
+/// Reads names up to an empty one.
 fn get_names(input: &mut &[u8]) -> Option<Vec<NodeName>> {
-    std::iter::from_fn(|| get_optional(input).transpose())
-        .collect::<Result<_, _>>()
-        .ok()
+    let mut names = Vec::new();
+    while let Some(name) = get_optional(input).ok()? {
+        names.push(name);
+    }
+    Some(names)
 }
 
 fn get_one_of<T: Copy>(input: &mut &[u8], all: &[T], name: fn(T) -> &'static str) -> Option<T> {
     let text = get_text(input)?;
-    all.iter().copied().find(|it| name(*it) == text)
+    all.iter().copied().find(|value| name(*value) == text)
 }
 
 fn get_index(input: &mut &[u8]) -> Option<Index> {

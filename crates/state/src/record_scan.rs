@@ -11,6 +11,7 @@ use itertools::{Either, Itertools};
 use crate::key_range::KeyRange;
 use crate::kv::StateView;
 use crate::record::{HistoryItem, KeyChange, Sequence};
+use crate::stored_history::Direction;
 use crate::tables::{HistorySpan, ReadError};
 
 /// A page ends after this much work, in items that are scanned in memory: some 10 ms.
@@ -23,7 +24,8 @@ const PAGE_MAX_BYTES: usize = 256 << 10;
 const ITEM_BYTES: usize = 64;
 /// A record is large if the selected items take more memory, without large values.
 pub(crate) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 1000 } else { 1 << 20 };
-/// A piece of a record ends after scanning items with this much memory. It is about one chunk of a response.
+/// A piece of a record ends after scanning items with this much memory. It is about one chunk of a
+/// response.
 const PIECE_BYTES: usize = LARGE_RECORD_BYTES / 16;
 /// A summary has this many items of each record.
 const SUMMARY_ITEMS: usize = 5;
@@ -52,15 +54,25 @@ pub struct RecordScan {
     pub detail: Detail,
 }
 
+impl RecordScan {
+    const fn direction(&self) -> Direction {
+        if self.is_reverse {
+            Direction::Reverse
+        } else {
+            Direction::Forward
+        }
+    }
+}
+
 /// Records, without the items that were filtered out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecordPage {
     /// In the order of the scan. Those of one record are in the order of their entry.
     pub items: Vec<HistoryItem>,
-    /// Of the records that have any.
+    /// The extras of the records that have any, by their index.
     pub extras: BTreeMap<Index, RecordExtras>,
-    /// For [`Detail::Bounded`]: the last record of the page, if it is too large for `items`. Read it
-    /// with [`StateView::record_piece`].
+    /// For [`Detail::Bounded`]: the last record of the page, if it is too large for `items`. Read
+    /// it with [`StateView::record_piece`].
     pub large: Option<Index>,
     /// The applied entries that were not scanned. If it is empty, it is where the scan has ended.
     pub rest: Range<Index>,
@@ -79,7 +91,7 @@ pub struct RecordExtras {
 /// What a page does with an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ItemVerdict {
-    /// It is counted instead if it is not among the keys of the scan.
+    /// The page has the item. If it is not among the keys of the scan, it is counted instead.
     Select,
     /// It is counted if another item of its record is selected.
     Count,
@@ -95,8 +107,13 @@ pub struct RecordPiece {
 }
 
 /// Entries that are all in one table, or else all in memory.
-pub(crate) type Part<'a> = (Range<Index>, Option<&'a HistorySpan>);
+pub(crate) struct Part<'a> {
+    pub(crate) indexes: Range<Index>,
+    /// Their table; `None` if they are in memory.
+    pub(crate) span: Option<&'a HistorySpan>,
+}
 
+/// The page that a scan is filling, and how much of its limits is used.
 #[derive(Default)]
 struct Progress {
     items: Vec<HistoryItem>,
@@ -108,10 +125,10 @@ struct Progress {
     record: RecordProgress,
 }
 
-/// Of the record that is being scanned.
+/// The progress within the record that is being scanned.
 #[derive(Default)]
 struct RecordProgress {
-    /// How many of its items the page has, at its end.
+    /// How many of its items the page has. They are the last ones of the page.
     len: usize,
     memory_bytes: usize,
     extras: RecordExtras,
@@ -164,21 +181,17 @@ impl Progress {
     }
 
     fn finish_record(&mut self, index: Index) {
-        let RecordProgress {
-            memory_bytes,
-            extras,
-            ..
-        } = std::mem::take(&mut self.record);
-        if memory_bytes == 0 {
+        let record = std::mem::take(&mut self.record);
+        let has_selected_items = record.memory_bytes > 0;
+        if !has_selected_items {
             return;
         }
         self.records += 1;
-        if extras != RecordExtras::default() {
-            self.bytes += extras
-                .message
-                .as_ref()
-                .map_or(0, |message| message.as_str().len());
-            self.extras.insert(index, extras);
+        if let Some(message) = &record.extras.message {
+            self.bytes += message.as_str().len();
+        }
+        if record.extras != RecordExtras::default() {
+            self.extras.insert(index, record.extras);
         }
     }
 }
@@ -187,7 +200,9 @@ impl StateView {
     /// A page of the items that `scan` selects and `is_wanted` accepts.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] if the scan begins before [`Self::records_start`].
+    /// [`ReadError::Compacted`] if the scan begins before [`Self::records_start`],
+    /// [`ReadError::Lost`] if it begins after an entry that a restore lacks, and the other errors
+    /// if a table cannot be read.
     pub fn records(
         &self,
         scan: &RecordScan,
@@ -203,6 +218,9 @@ impl StateView {
     }
 
     /// Like [`Self::records`], for a reader that also counts items.
+    ///
+    /// # Errors
+    /// Those of [`Self::records`].
     pub fn select_records(
         &self,
         scan: &RecordScan,
@@ -213,7 +231,7 @@ impl StateView {
         let end = scan.indexes.end.min(self.next_index()).max(start);
         let mut progress = Progress::default();
         let mut next = None;
-        for part in directed(self.parts(start..end), scan.is_reverse) {
+        for part in scan.direction().iterate(self.parts(start..end)) {
             next = self.scan_part(scan, part, &mut judge, &mut progress)?;
             if next.is_some() {
                 break;
@@ -228,9 +246,10 @@ impl StateView {
         }
         let mut items = progress.items;
         let rest = if scan.is_reverse {
-            items
-                .chunk_by_mut(|one, next| one.index() == next.index())
-                .for_each(<[_]>::reverse);
+            // Only the records are in reverse order, not the items of each.
+            for record in items.chunk_by_mut(|one, next| one.index() == next.index()) {
+                record.reverse();
+            }
             start..next.map_or(start, Index::next).max(start)
         } else {
             next.unwrap_or(end)..end
@@ -243,11 +262,12 @@ impl StateView {
         })
     }
 
-    /// A piece of the applied record `index`, with the items that `is_wanted` accepts. `from` is the
-    /// [`RecordPiece::next`] of the previous piece, from any view.
+    /// A piece of the applied record `index`, with the items that `is_wanted` accepts. `from` is
+    /// the [`RecordPiece::next`] of the previous piece, from any view.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] if the record was removed meanwhile.
+    /// [`ReadError::Compacted`] if the record was removed meanwhile, [`ReadError::Lost`] if a
+    /// restore lacks it, and the other errors if its table cannot be read.
     pub fn record_piece(
         &self,
         index: Index,
@@ -258,11 +278,14 @@ impl StateView {
         let from = match from {
             Some(from) => from,
             None if index >= self.changes.complete_from() => self.changes.sequence(index),
-            None => self.stored()?.seek(index)?.0,
+            None => {
+                let (first, _) = self.stored()?.seek(index)?;
+                first
+            }
         };
         let items = match self.changes.get(from) {
             Some(_) => Either::Left(self.changes.since(from).map(Cow::Borrowed).map(Ok)),
-            None => Either::Right(self.stored()?.0.items(from).map_ok(Cow::Owned)),
+            None => Either::Right(self.stored()?.items(from).map_ok(Cow::Owned)),
         };
         let mut piece = RecordPiece::default();
         let mut scanned_bytes = 0;
@@ -289,11 +312,10 @@ impl StateView {
         index: Index,
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
         let first = self.record_piece(index, None, |_| true);
-        let pieces = std::iter::successors(Some(first), move |previous| match previous {
-            Ok(RecordPiece {
-                next: Some(next), ..
-            }) => Some(self.record_piece(index, Some(*next), |_| true)),
-            Ok(_) | Err(_) => None,
+        let pieces = std::iter::successors(Some(first), move |previous| {
+            // An error is the last element.
+            let next = previous.as_ref().ok()?.next?;
+            Some(self.record_piece(index, Some(next), |_| true))
         });
         pieces
             .map_ok(|piece| piece.items)
@@ -301,7 +323,11 @@ impl StateView {
             .filter_map_ok(HistoryItem::into_change)
     }
 
-    /// The wall clock in the record `index`, in milliseconds since 1970. `None` if it is not applied.
+    /// The wall clock in the record `index`, in milliseconds since 1970. `None` if it is not
+    /// applied.
+    ///
+    /// # Errors
+    /// Those of [`Self::record_piece`].
     pub fn record_unix_ms(&self, index: Index) -> Result<Option<u64>, ReadError> {
         if index >= self.next_index() {
             return Ok(None);
@@ -310,30 +336,35 @@ impl StateView {
         Ok(piece.items.first().map(|item| item.header().wall_unix_ms))
     }
 
+    /// Splits a range of entries by where their records are read from, the oldest part first.
     pub(crate) fn parts(&self, indexes: Range<Index>) -> impl DoubleEndedIterator<Item = Part<'_>> {
-        let boundary = self
+        let recent_start = self
             .changes
             .complete_from()
             .clamp(indexes.start, indexes.end);
-        let stored = self.spans().iter().map(move |span| {
-            (
-                span.indexes.start.max(indexes.start)..span.indexes.end.min(boundary),
-                Some(span),
-            )
+        let stored = self.spans().iter().map(move |span| Part {
+            indexes: span.indexes.start.max(indexes.start)..span.indexes.end.min(recent_start),
+            span: Some(span),
         });
+        let recent = Part {
+            indexes: recent_start..indexes.end,
+            span: None,
+        };
         stored
-            .chain([(boundary..indexes.end, None)])
-            .filter(|(indexes, _)| !indexes.is_empty())
+            .chain([recent])
+            .filter(|part| !part.indexes.is_empty())
     }
 
-    /// Returns the first entry that does not fit into the page, if there is one.
+    /// Adds the records of a part to the page. Returns the first entry that does not fit, if there
+    /// is one.
     fn scan_part(
         &self,
         scan: &RecordScan,
-        (indexes, span): Part<'_>,
+        part: Part<'_>,
         judge: &mut impl FnMut(&HistoryItem) -> ItemVerdict,
         progress: &mut Progress,
     ) -> Result<Option<Index>, ReadError> {
+        let Part { indexes, span } = part;
         if progress.is_full(scan) {
             return Ok(if scan.is_reverse {
                 indexes.end.previous()
@@ -341,15 +372,18 @@ impl StateView {
                 Some(indexes.start)
             });
         }
-        let stored = span
-            .map(|span| self.stored()?.scan(span, indexes.clone(), scan))
-            .transpose()?;
-        let recent = || directed(self.changes.of_entries(indexes), scan.is_reverse);
-        let items = stored.map_or_else(
-            || Either::Right(recent().map(Cow::Borrowed).map(Ok)),
-            |stored| Either::Left(stored.map_ok(Cow::Owned)),
-        );
-        let (table_cost, item_cost) = span.map_or((0, 1), |_| (TABLE_COST, STORED_ITEM_COST));
+        let direction = scan.direction();
+        let items = if let Some(span) = span {
+            let stored = self
+                .stored()?
+                .scan(span, indexes, scan.keys.as_ref(), direction)?;
+            Either::Left(stored.map_ok(Cow::Owned))
+        } else {
+            let recent = direction.iterate(self.changes.of_entries(indexes));
+            Either::Right(recent.map(Cow::Borrowed).map(Ok))
+        };
+        let item_cost = if span.is_some() { STORED_ITEM_COST } else { 1 };
+
         let mut items = items.peekable();
         while let Some(item) = items.next() {
             let item = item?;
@@ -357,6 +391,7 @@ impl StateView {
             progress.cost += item_cost;
             let verdict = judge(&item);
             progress.add(scan, item, verdict);
+            // If the next item is an error, the next iteration returns it.
             let next = items
                 .peek()
                 .and_then(|next| next.as_ref().ok())
@@ -368,19 +403,10 @@ impl StateView {
                 }
             }
         }
-        progress.cost += table_cost;
+        if span.is_some() {
+            progress.cost += TABLE_COST;
+        }
         Ok(None)
-    }
-}
-
-pub(crate) fn directed<I: DoubleEndedIterator>(
-    items: I,
-    is_reverse: bool,
-) -> impl Iterator<Item = I::Item> {
-    if is_reverse {
-        Either::Left(items.rev())
-    } else {
-        Either::Right(items)
     }
 }
 

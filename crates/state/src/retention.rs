@@ -8,7 +8,8 @@ use bytes::{Buf, BufMut};
 pub struct Retention {
     /// Its time is not before that of any record that is removed.
     pub cutoff: Cutoff,
-    /// No entry from this index up to the cutoff has changed a key. So a watch can still begin here.
+    /// No entry from this index up to the cutoff has changed a key, so a watch can still begin
+    /// here.
     pub changes_end: Index,
     pub limit: HistoryLimit,
 }
@@ -25,7 +26,8 @@ impl Retention {
     /// The length of [`Self::to_bytes`].
     pub(crate) const BYTES: usize = 25;
 
-    /// The same in proposals, snapshots and the hash of the state. Never only zeros.
+    /// Its encoding in proposals, snapshots and the hash of the state. The first byte is never 0,
+    /// so a snapshot can store zeros for no retention.
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         let mut out = bytes.as_mut_slice();

@@ -16,8 +16,8 @@ mod history;
 use std::io;
 use std::iter::once;
 
-use bitacora_types::{IndexEntry, Key, LeaseId, Position, TokenId, ValidationError, WriteId};
-use bytes::{Bytes, BytesMut};
+use bitacora_types::{IndexEntry, Key, LeaseId, TokenId, ValidationError, WriteId};
+use bytes::{BufMut, Bytes, BytesMut};
 
 #[cfg(any(test, feature = "test-util"))]
 pub use self::decode::in_turn;
@@ -30,7 +30,7 @@ use crate::entry_codec::{self, HEADER_BYTES};
 use crate::kv::{KEY_OVERHEAD_BYTES, StateView};
 use crate::leases::Lease;
 use crate::owner::Owner;
-use crate::tables::{Frontier, ReadError};
+use crate::tables::ReadError;
 use crate::tokens::Token;
 use crate::values::Values;
 
@@ -41,7 +41,8 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 const ENTRY_FIXED: usize = 2 + HEADER_BYTES;
 const ENTRY_FIXED_BYTES: u64 = ENTRY_FIXED as u64;
 
-/// The snapshot of an empty state: magic, format, position, five lengths, six numbers, hash and CRC.
+/// The snapshot of an empty state: magic, format, position, five lengths, six numbers, hash and
+/// CRC.
 const FRAME_BYTES: u64 = 8 + 1 + 17 + 5 * 8 + 6 * 8 + 16 + 4;
 const LEASE_BYTES: u64 = 33;
 /// What precedes an encoded token.
@@ -101,61 +102,72 @@ pub fn encode<'a>(
     extra: &'a [u8],
     form: Form,
 ) -> impl Iterator<Item = Result<Bytes, ReadError>> + Send + 'a {
-    let mut header = Vec::with_capacity(64);
-    header.extend_from_slice(&form.magic());
-    header.push(view.format().get());
-    let (term, index) = view
-        .applied()
-        .map_or((0, 0), |applied| (applied.term.get(), applied.index.get()));
-    header.push(u8::from(view.applied().is_some()));
-    header.extend_from_slice(&term.to_le_bytes());
-    header.extend_from_slice(&index.to_le_bytes());
-    header.extend_from_slice(&(extra.len() as u64).to_le_bytes());
-    let Frontier {
-        sequence, value_id, ..
-    } = view.frontier();
-    let number = |number: u64| once(Section::Bytes(number.to_le_bytes().to_vec()));
-    let sections = number(view.len() as u64)
-        .chain(view.iter().map(|(key, entry)| Section::Entry(key, entry)))
-        .chain(number(view.writes.len() as u64))
-        .chain(
-            view.writes
-                .iter()
-                .map(|(owner, id, write)| Section::Write(owner, id, write)),
-        )
-        .chain(number(view.leases_len() as u64))
-        .chain(
-            view.leases(None)
-                .map(|(id, lease)| Section::Lease(id, lease)),
-        )
-        .chain(number(view.tokens_len() as u64))
-        .chain(view.tokens().map(|(id, token)| Section::Token(id, token)))
-        .chain(tombstone_list(view).flat_map(number))
-        .chain(number(view.compacted_index().get()))
-        .chain(
-            [view.discarded.index.get(), view.discarded.unix_ms]
-                .into_iter()
-                .flat_map(number),
-        )
-        .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
-        .chain(lost_list(view).flat_map(number))
-        .chain(
-            [sequence, value_id, view.changes.changes_end.get()]
-                .into_iter()
-                .flat_map(number),
-        )
-        .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
-        .chain(once(Section::Checksum));
-    let values = (form == Form::Backup).then(|| view.values());
     let mut chunks = ChunkEncoder {
-        sections,
-        values,
+        sections: sections(view),
+        values: (form == Form::Backup).then(|| view.values()),
         pending: BytesMut::new(),
         crc: 0,
     };
-    chunks.put(&header);
+    chunks.put(&header(view, form));
+    chunks.put(&(extra.len() as u64).to_le_bytes());
     chunks.put(extra);
     chunks
+}
+
+/// The magic, the format and the position of the last entry.
+fn header(view: &StateView, form: Form) -> Vec<u8> {
+    let applied = view.applied();
+    let mut header = Vec::with_capacity(64);
+    header.put_slice(&form.magic());
+    header.put_u8(view.format().get());
+    header.put_u8(u8::from(applied.is_some()));
+    header.put_u64_le(applied.map_or(0, |applied| applied.term.get()));
+    header.put_u64_le(applied.map_or(0, |applied| applied.index.get()));
+    header
+}
+
+/// All that follows the extra bytes, in order.
+fn sections(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
+    let entries = view.iter().map(|(key, entry)| Section::Entry(key, entry));
+    let writes = view
+        .writes
+        .iter()
+        .map(|(owner, id, write)| Section::Write(owner, id, write));
+    let leases = view
+        .leases(None)
+        .map(|(id, lease)| Section::Lease(id, lease));
+    let tokens = view.tokens().map(|(id, token)| Section::Token(id, token));
+    let cutoffs = [
+        view.compacted_index().get(),
+        view.discarded.index.get(),
+        view.discarded.unix_ms,
+    ];
+    let frontier = view.frontier();
+    let counters = [
+        frontier.sequence,
+        frontier.value_id,
+        view.changes.changes_end.get(),
+    ];
+
+    counted(view.len(), entries)
+        .chain(counted(view.writes.len(), writes))
+        .chain(counted(view.leases_len(), leases))
+        .chain(counted(view.tokens_len(), tokens))
+        .chain(tombstone_list(view).map(Section::Number))
+        .chain(cutoffs.map(Section::Number))
+        .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
+        .chain(lost_list(view).map(Section::Number))
+        .chain(counters.map(Section::Number))
+        .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
+        .chain(once(Section::Checksum))
+}
+
+/// A list: the number of its elements, and then the elements.
+fn counted<'a>(
+    count: usize,
+    elements: impl Iterator<Item = Section<'a>>,
+) -> impl Iterator<Item = Section<'a>> {
+    once(Section::Number(count as u64)).chain(elements)
 }
 
 /// The number of the tombstones and their ids, if the format has them.
@@ -224,14 +236,14 @@ enum Section<'a> {
     Write(Owner, &'a WriteId, &'a WriteRecord),
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
-    /// The fields between lists.
+    Number(u64),
     Bytes(Vec<u8>),
-
+    /// The CRC of all bytes before it.
     Checksum,
 }
 
 struct ChunkEncoder<'a, I> {
-    /// For [`Form::Backup`].
+    /// Loads the large values for [`Form::Backup`]. `None` for a checkpoint.
     values: Option<&'a Values>,
     sections: I,
     pending: BytesMut,
@@ -255,48 +267,11 @@ impl<I> ChunkEncoder<'_, I> {
                     None => entry_codec::put_content(&mut self.pending, entry),
                 }
             }
+            Section::Number(number) => self.pending.put_u64_le(number),
             Section::Bytes(bytes) => self.put(&bytes),
-            Section::Lease(
-                id,
-                Lease {
-                    ttl_ms,
-                    granted,
-                    is_implicit,
-                    owner,
-                    ..
-                },
-            ) => {
-                let numbers = [id.get(), ttl_ms, granted.get(), owner.0];
-                self.put(numbers.map(u64::to_le_bytes).as_flattened());
-                self.put(&[u8::from(is_implicit)]);
-            }
-            Section::Token(id, token) => {
-                let encoded = token.encoded(id);
-                self.put(&token.created.get().to_le_bytes());
-                self.put(
-                    &u32::try_from(encoded.len())
-                        .unwrap_or(u32::MAX)
-                        .to_le_bytes(),
-                );
-                self.put(&encoded);
-            }
-            Section::Write(owner, id, write) => {
-                let Position { term, index } = write.position;
-                let numbers = [owner.0, term.get(), index.get(), write.wall_unix_ms];
-                self.put(numbers.map(u64::to_le_bytes).as_flattened());
-                self.put(&write.command_hash.to_le_bytes());
-                let id = id.as_str().as_bytes();
-                let outcome = &write.outcome;
-                self.put(&u8::try_from(id.len()).unwrap_or(u8::MAX).to_le_bytes());
-                self.put(id);
-                self.put(
-                    &u32::try_from(outcome.len())
-                        .unwrap_or(u32::MAX)
-                        .to_le_bytes(),
-                );
-                self.put(outcome);
-            }
-
+            Section::Lease(id, lease) => put_lease(&mut self.pending, id, lease),
+            Section::Token(id, token) => put_token(&mut self.pending, id, token),
+            Section::Write(owner, id, write) => put_write(&mut self.pending, owner, id, write),
             Section::Checksum => {
                 let crc = crc32c::crc32c_append(self.crc, &self.pending);
                 self.put(&crc.to_le_bytes());
@@ -325,4 +300,32 @@ impl<'a, I: Iterator<Item = Section<'a>>> Iterator for ChunkEncoder<'a, I> {
         self.crc = crc32c::crc32c_append(self.crc, &chunk);
         Some(Ok(chunk))
     }
+}
+
+fn put_lease(out: &mut BytesMut, id: LeaseId, lease: Lease) {
+    out.put_u64_le(id.get());
+    out.put_u64_le(lease.ttl_ms);
+    out.put_u64_le(lease.granted.get());
+    out.put_u64_le(lease.owner.0);
+    out.put_u8(u8::from(lease.is_implicit));
+}
+
+fn put_token(out: &mut BytesMut, id: TokenId, token: &Token) {
+    let encoded = token.encoded(id);
+    out.put_u64_le(token.created.get());
+    out.put_u32_le(u32::try_from(encoded.len()).unwrap_or(u32::MAX));
+    out.put_slice(&encoded);
+}
+
+fn put_write(out: &mut BytesMut, owner: Owner, id: &WriteId, write: &WriteRecord) {
+    out.put_u64_le(owner.0);
+    out.put_u64_le(write.position.term.get());
+    out.put_u64_le(write.position.index.get());
+    out.put_u64_le(write.wall_unix_ms);
+    out.put_u128_le(write.command_hash);
+    let id = id.as_str().as_bytes();
+    out.put_u8(u8::try_from(id.len()).unwrap_or(u8::MAX));
+    out.put_slice(id);
+    out.put_u32_le(u32::try_from(write.outcome.len()).unwrap_or(u32::MAX));
+    out.put_slice(&write.outcome);
 }

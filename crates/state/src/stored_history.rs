@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bitacora_types::{Index, Key};
-use itertools::Itertools;
+use itertools::{Either, Itertools};
 
 use crate::key_range::KeyRange;
 use crate::record::{HistoryItem, Sequence};
-use crate::record_scan::{RecordScan, directed};
 use crate::tables::{HistorySpan, KeyIndex, ReadError, Records, Tables};
 
-/// The changes of more keys are found by a scan of the table.
+/// If a range has this many keys in the index of a table, the table is scanned instead.
 const INDEXED_KEYS_MAX: usize = 256;
 /// Reading one change takes about as long as scanning this many.
 const SCANNED_PER_LOOKUP: u64 = 8;
@@ -20,13 +19,37 @@ const PAGE_KEYS: usize = 1024;
 /// A table is read only forwards, so a reverse scan reads this many items at a time.
 const WINDOW_ITEMS: usize = 128;
 
+/// The order in which a scan visits the history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Forward,
+    Reverse,
+}
+
+impl Direction {
+    /// Visits ascending `items` in this direction.
+    pub(crate) fn iterate<I: DoubleEndedIterator>(self, items: I) -> impl Iterator<Item = I::Item> {
+        match self {
+            Self::Forward => Either::Left(items),
+            Self::Reverse => Either::Right(items.rev()),
+        }
+    }
+}
+
+/// The history in the tables of a view that may block.
 #[derive(Clone, Copy)]
-pub(crate) struct StoredHistory<'a>(pub(crate) &'a dyn Tables);
+pub(crate) struct StoredHistory<'a> {
+    pub(crate) tables: &'a dyn Tables,
+}
 
 impl<'a> StoredHistory<'a> {
+    /// See [`Tables::items`].
+    pub(crate) fn items(self, from: Sequence) -> Records<'a, HistoryItem> {
+        self.tables.items(from)
+    }
+
     pub(crate) fn get(self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        self.0
-            .items(sequence)
+        self.items(sequence)
             .next()
             .unwrap_or(Err(ReadError::Damaged(None)))
     }
@@ -61,15 +84,13 @@ impl<'a> StoredHistory<'a> {
 
     /// The first item in the entry `index` or after it, and the tables from this item on.
     pub(crate) fn seek(self, index: Index) -> Result<(Sequence, &'a [HistorySpan]), ReadError> {
-        let all = self.0.history();
+        let all = self.tables.history();
         let (_, spans) = all.split_at(all.partition_point(|span| span.indexes.end <= index));
-        let end = self.0.frontier().sequence;
-        Ok((
-            spans
-                .first()
-                .map_or(Ok(end), |span| self.sequence(span, index))?,
-            spans,
-        ))
+        let sequence = match spans.first() {
+            Some(span) => self.sequence(span, index)?,
+            None => self.tables.frontier().sequence,
+        };
+        Ok((sequence, spans))
     }
 
     /// See [`Tables::indexed_keys`].
@@ -79,11 +100,12 @@ impl<'a> StoredHistory<'a> {
         from: Sequence,
         keys: &KeyRange,
     ) -> impl Iterator<Item = Result<(Key, Vec<Sequence>), ReadError>> {
-        let found = self.0.indexed_keys(index, from, &keys.start);
+        let found = self.tables.indexed_keys(index, from, &keys.start);
         found.take_while(|found| !matches!(found, Ok((key, _)) if !keys.contains(key)))
     }
 
-    /// The items of these keys among some of one table, in order. `None` if a scan is faster.
+    /// Finds the items of these keys among `sequences`, which are in one table, with the indexes of
+    /// that table. Returns them in order, or `None` if a scan is faster.
     fn lookup(
         self,
         indexes: &[KeyIndex],
@@ -92,7 +114,7 @@ impl<'a> StoredHistory<'a> {
     ) -> Result<Option<Vec<Sequence>>, ReadError> {
         let found = indexes
             .iter()
-            .flat_map(|it| self.indexed_keys(*it, sequences.start, keys));
+            .flat_map(|index| self.indexed_keys(*index, sequences.start, keys));
         let found: Vec<_> = found
             .map_ok(|(_, items)| items)
             .take(INDEXED_KEYS_MAX)
@@ -103,94 +125,116 @@ impl<'a> StoredHistory<'a> {
         let found = found
             .into_iter()
             .kmerge()
-            .take_while(|it| *it < sequences.end)
+            .take_while(|sequence| *sequence < sequences.end)
             .collect_vec();
         let is_few = found.len() as u64 * SCANNED_PER_LOOKUP <= sequences.end - sequences.start;
         Ok(is_few.then_some(found))
     }
 
-    /// The items of a table from `from` on: only the changes of these keys if they are few, or else all.
+    /// The items of a table from `from` on: only the changes of these keys if they are few, or else
+    /// all.
     pub(crate) fn candidates(
         self,
         span: &HistorySpan,
         from: Sequence,
         keys: &KeyRange,
     ) -> Result<Records<'a, HistoryItem>, ReadError> {
-        Ok(
-            match self.lookup(&[KeyIndex::Changed], &(from..span.sequences.end), keys)? {
-                Some(found) => Box::new(found.into_iter().map(move |sequence| self.get(sequence))),
-                None => self.0.items(from),
-            },
-        )
+        let sequences = from..span.sequences.end;
+        let Some(found) = self.lookup(&[KeyIndex::Changed], &sequences, keys)? else {
+            return Ok(self.items(from));
+        };
+        Ok(Box::new(
+            found.into_iter().map(move |sequence| self.get(sequence)),
+        ))
     }
 
-    /// The items of some entries of a table, in the direction of `scan`: only the records with its
-    /// keys if they are few, or else all.
+    /// The items of some entries of a table: only the records that have one of `keys` if they are
+    /// few, or else all.
     pub(crate) fn scan(
         self,
         span: &HistorySpan,
         indexes: Range<Index>,
-        scan: &RecordScan,
+        keys: Option<&KeyRange>,
+        direction: Direction,
     ) -> Result<Records<'a, HistoryItem>, ReadError> {
-        let start = self.sequence(span, indexes.start)?;
-        let end = self.sequence(span, indexes.end)?;
+        let sequences = self.sequence(span, indexes.start)?..self.sequence(span, indexes.end)?;
         let both = [KeyIndex::Changed, KeyIndex::Unchanged];
-        if let Some(keys) = scan.keys.as_ref().filter(|_| start < end)
-            && let Some(found) = self.lookup(&both, &(start..end), keys)?
+        if let Some(keys) = keys
+            && !sequences.is_empty()
+            && let Some(found) = self.lookup(&both, &sequences, keys)?
         {
-            let mut last = 0..0;
-            let records = directed(found.into_iter(), scan.is_reverse).filter_map(move |found| {
-                let record = (!last.contains(&found)).then(|| self.record_of(found, start..end))?;
-                Some(record.inspect(|record| last = record.clone()))
-            });
-            let is_reverse = scan.is_reverse;
-            let items = records.map_ok(move |record| self.read(record, is_reverse));
-            return Ok(Box::new(items.flatten_ok().map(Result::flatten)));
+            return Ok(self.read_records(found, sequences, direction));
         }
-        Ok(self.read(start..end, scan.is_reverse))
+        Ok(self.read(sequences, direction))
     }
 
-    fn read(
+    /// Reads each record that has one of the items `found`, whole and once. All these records are
+    /// within `bounds`.
+    fn read_records(
         self,
-        Range { start, end }: Range<Sequence>,
-        is_reverse: bool,
+        found: Vec<Sequence>,
+        bounds: Range<Sequence>,
+        direction: Direction,
     ) -> Records<'a, HistoryItem> {
-        let read = move |from| (from..end).zip(self.0.items(from)).map(|(_, item)| item);
-        if !is_reverse {
-            return Box::new(read(start));
+        let mut last_record = 0..0;
+        let records = direction
+            .iterate(found.into_iter())
+            .filter_map(move |sequence| {
+                if last_record.contains(&sequence) {
+                    return None;
+                }
+                let record = self.record_of(sequence, bounds.clone());
+                if let Ok(record) = &record {
+                    last_record = record.clone();
+                }
+                Some(record)
+            });
+        let items = records.map_ok(move |record| self.read(record, direction));
+        Box::new(items.flatten_ok().map(Result::flatten))
+    }
+
+    /// Reads consecutive items of one table.
+    fn read(self, sequences: Range<Sequence>, direction: Direction) -> Records<'a, HistoryItem> {
+        let end = sequences.end;
+        let read_from = move |from| (from..end).zip(self.items(from)).map(|(_, item)| item);
+        if direction == Direction::Forward {
+            return Box::new(read_from(sequences.start));
         }
-        let windows = (start..end)
-            .step_by(WINDOW_ITEMS)
-            .collect_vec()
-            .into_iter()
-            .rev();
-        let reversed = move |from| {
-            read(from)
-                .take(WINDOW_ITEMS)
-                .collect_vec()
+
+        let window_starts = sequences.step_by(WINDOW_ITEMS).collect_vec();
+        let read_window_reversed = move |from| {
+            let window = read_from(from).take(WINDOW_ITEMS).collect_vec();
+            window.into_iter().rev()
+        };
+        Box::new(
+            window_starts
                 .into_iter()
                 .rev()
-        };
-        Box::new(windows.flat_map(reversed))
+                .flat_map(read_window_reversed),
+        )
     }
 
-    /// The items of the record that has this one. `bounds` has all of them.
+    /// The items of the record that has the item `sequence`. All of them are within `bounds`.
     fn record_of(
         self,
         sequence: Sequence,
         bounds: Range<Sequence>,
     ) -> Result<Range<Sequence>, ReadError> {
         let index = self.get(sequence)?.index();
-        let is_part = |other| {
-            Ok::<_, ReadError>(bounds.contains(&other) && self.get(other)?.index() == index)
+        let is_in_record = |other| -> Result<bool, ReadError> {
+            Ok(bounds.contains(&other) && self.get(other)?.index() == index)
         };
         let mut record = sequence..sequence + 1;
         // Most records have one item, and need no search.
-        if sequence.checked_sub(1).map_or(Ok(false), is_part)? {
-            record.start = self.partition_point(bounds.start..sequence, |it| it.index() < index)?;
+        if let Some(previous) = sequence.checked_sub(1)
+            && is_in_record(previous)?
+        {
+            record.start =
+                self.partition_point(bounds.start..sequence, |item| item.index() < index)?;
         }
-        if is_part(record.end)? {
-            record.end = self.partition_point(record.end..bounds.end, |it| it.index() == index)?;
+        if is_in_record(record.end)? {
+            record.end =
+                self.partition_point(record.end..bounds.end, |item| item.index() == index)?;
         }
         Ok(record)
     }
@@ -226,31 +270,37 @@ impl<'a> StoredHistory<'a> {
         keys: &KeyRange,
         from: Index,
     ) -> Result<Records<'a, (Key, Sequence)>, ReadError> {
-        let start = self.seek(from)?;
+        let (from, spans) = self.seek(from)?;
         let mut rest = Some(keys.clone());
         let pages = std::iter::from_fn(move || {
             let keys = rest.take()?;
-            Some(self.first_changes_page(&keys, start).map(|mut page| {
-                let next = (page.len() > PAGE_KEYS).then(|| page.pop_last()).flatten();
-                rest = next.map(|(next, _)| keys.intersect(next.as_bytes().to_vec(), None));
-                page
-            }))
+            let mut page = self.first_changes_page(&keys, from, spans);
+            if let Ok(page) = &mut page
+                && page.len() > PAGE_KEYS
+                && let Some((next, _)) = page.pop_last()
+            {
+                rest = Some(keys.intersect(next.as_bytes().to_vec(), None));
+            }
+            Some(page)
         });
         Ok(Box::new(pages.flatten_ok()))
     }
 
-    /// The first [`PAGE_KEYS`] keys, and the next one.
+    /// One page of [`Self::first_changes`]: the first [`PAGE_KEYS`] keys, and the key at which the
+    /// next page begins, if there is one.
     fn first_changes_page(
         self,
         keys: &KeyRange,
-        (from, spans): (Sequence, &[HistorySpan]),
+        from: Sequence,
+        spans: &[HistorySpan],
     ) -> Result<BTreeMap<Key, Sequence>, ReadError> {
         let mut page = BTreeMap::new();
         for span in spans {
-            for found in self.indexed_keys(KeyIndex::Changed, from.max(span.sequences.start), keys)
-            {
+            let start = from.max(span.sequences.start);
+            for found in self.indexed_keys(KeyIndex::Changed, start, keys) {
                 let (key, sequences) = found?;
-                if page.len() > PAGE_KEYS && page.keys().next_back() <= Some(&key) {
+                let is_full = page.len() > PAGE_KEYS;
+                if is_full && page.keys().next_back() <= Some(&key) {
                     break;
                 }
                 let Some(first) = sequences.first() else {

@@ -21,7 +21,8 @@ pub enum ReadError {
         /// The time of the oldest record, in milliseconds since 1970.
         oldest_unix_ms: Option<u64>,
     },
-    /// The reader has seen an entry from `first` on, but the restore at the entry `restore` lacks them.
+    /// The reader has seen an entry from `first` on, but the restore at the entry `restore` lacks
+    /// these entries.
     #[error("the entries from index {first} on were lost before the restore at index {restore}")]
     Lost { first: Index, restore: Index },
     /// These records may be before or after the time that was searched.
@@ -36,8 +37,10 @@ pub enum ReadError {
 }
 
 fn describe(key: Option<&Key>) -> String {
-    let value = |key: &Key| format!("the value of {:?}", key.to_string_lossy());
-    key.map_or_else(|| "a part of the history".to_owned(), value)
+    match key {
+        Some(key) => format!("the value of {:?}", key.to_string_lossy()),
+        None => "a part of the history".to_owned(),
+    }
 }
 
 /// Where the large values and the changes of a state end. It is the same on all nodes.
@@ -100,7 +103,7 @@ pub enum KeyIndex {
 
 /// An immutable set of tables.
 pub trait Tables: fmt::Debug + Send + Sync {
-    /// Where they end.
+    /// Where the values and the history in these tables end.
     fn frontier(&self) -> Frontier;
 
     /// The history tables, in order and without gaps. The last one ends at the frontier.
@@ -113,6 +116,10 @@ pub trait Tables: fmt::Debug + Send + Sync {
     fn cached_value(&self, id: u64) -> Option<KeyEntry>;
 
     /// Reads a value, and verifies its hash. Blocks.
+    ///
+    /// # Errors
+    /// [`ReadError::Damaged`] if the value is unreadable or has another hash, and
+    /// [`ReadError::Removed`] if its table is gone.
     fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError>;
 
     /// The items from this one to the end of its table. Blocks.

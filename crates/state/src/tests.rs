@@ -20,8 +20,8 @@ use proptest::sample::{Index as Any, select};
 
 use super::*;
 use crate::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnKind, TxnOp, TxnOpResult,
-    TxnResult,
+    Condition, Field, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnError, TxnKind, TxnOp,
+    TxnOpResult, TxnResult,
 };
 use crate::command::{
     Annotation, Command, Denied, Expiry, Format, NewToken, Outcome, Precondition, Principal,
@@ -519,7 +519,7 @@ fn a_transaction_scans_a_limited_number_of_keys_and_bytes() {
     let update = |key: &str| TxnOp::Update {
         key: key.parse().unwrap(),
         value: None,
-        lease: None,
+        lease: LeaseUpdate::Keep,
     };
     let all = |keys: &[&str]| {
         let then: Vec<_> = keys.iter().map(|key| update(key)).collect();
@@ -576,8 +576,8 @@ fn a_compaction_hides_only_the_history_before_it() {
 
 #[test]
 fn a_condition_is_charged_for_the_large_values_that_it_reads() {
-    let names: Vec<_> = (0..200).map(|it| it.to_string()).collect();
-    let long: _ = "x".repeat(300);
+    let names: Vec<_> = (0..200).map(|number| number.to_string()).collect();
+    let long = "x".repeat(300);
     let compare = |relation| {
         let conditions = vec![Condition {
             keys: KeyRange::all(),
@@ -597,7 +597,7 @@ fn a_condition_is_charged_for_the_large_values_that_it_reads() {
     );
     let (_, outcomes) = run(&[fill, compare(Relation::NotEqual), compare(Relation::Less)]);
     assert!(
-        matches!(&outcomes[1], Outcome::Txn(it) if it.succeeded),
+        matches!(&outcomes[1], Outcome::Txn(result) if result.succeeded),
         "the lengths decide"
     );
     assert_eq!(
@@ -674,8 +674,11 @@ impl Model {
         LeaseId::new(used.map_or(first, |id| id.get() + 1)).unwrap()
     }
 
-    fn remove_all(&mut self, is_it: impl Fn(&Key, &KeyEntry) -> bool) -> u64 {
-        let found = self.keys.iter().filter(|(key, entry)| is_it(key, entry));
+    fn remove_all(&mut self, is_removed: impl Fn(&Key, &KeyEntry) -> bool) -> u64 {
+        let found = self
+            .keys
+            .iter()
+            .filter(|(key, entry)| is_removed(key, entry));
         let found: Vec<_> = found.map(|(key, _)| key.clone()).collect();
         for key in &found {
             self.remove(key);
@@ -691,8 +694,8 @@ fn model_holds(model: &Model, condition: &Condition) -> bool {
     let holds = |entry: Option<&KeyEntry>| {
         let order = match &condition.operand {
             Operand::Integer(wanted) => {
-                let number = |it: &KeyEntry| {
-                    std::str::from_utf8(it.value().as_bytes())
+                let number = |entry: &KeyEntry| {
+                    std::str::from_utf8(entry.value().as_bytes())
                         .ok()?
                         .parse()
                         .ok()
@@ -785,10 +788,10 @@ fn model_read(model: &Model, op: &TxnOp) -> TxnOpResult {
             let map = model
                 .keys
                 .iter()
-                .map(|(key, it)| {
+                .map(|(key, entry)| {
                     (
                         key.clone(),
-                        IndexEntry::inline(it.value().clone(), it.metadata()),
+                        IndexEntry::inline(entry.value().clone(), entry.metadata()),
                     )
                 })
                 .collect();
@@ -859,11 +862,12 @@ fn model_txn(
                 };
                 let is_free = |lease: &LeaseId| model.leases.get(lease) != Some(&false);
                 let lease = match lease {
-                    None => found.metadata().lease,
-                    Some(Some(lease)) if is_free(lease) => {
+                    LeaseUpdate::Keep => found.metadata().lease,
+                    LeaseUpdate::Attach(lease) if is_free(lease) => {
                         return Err(TxnError::NoSuchLease(*lease));
                     }
-                    Some(lease) => *lease,
+                    LeaseUpdate::Attach(lease) => Some(*lease),
+                    LeaseUpdate::Detach => None,
                 };
                 model.set(index, key, value.as_ref().unwrap_or(found.value()), lease);
                 TxnOpResult::Put { created: false }
@@ -1084,7 +1088,7 @@ fn a_rejection_stays_a_rejection_when_its_reason_is_evicted_wr2() {
         txn(TxnOp::Update {
             key: key(name),
             value: None,
-            lease: None,
+            lease: LeaseUpdate::Keep,
         })
     };
     let mut entries = vec![Some(owned_by("app", 0, "late", update()))];
@@ -1103,8 +1107,9 @@ fn a_rejection_stays_a_rejection_when_its_reason_is_evicted_wr2() {
             .chain([Some(owned_by("app", 0, "late", update()))]),
     );
     let outcome = Box::new(Outcome::TxnFailed(TxnError::Evicted));
+    let (_, outcomes) = run(&entries);
     assert_eq!(
-        run(&entries).1.last(),
+        outcomes.last(),
         Some(&Outcome::Duplicate {
             position: at(0),
             outcome
@@ -1156,7 +1161,7 @@ fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
     let rights = |prefixes: &[&str]| {
         let prefixes: Vec<_> = prefixes
             .iter()
-            .map(|it| Prefix::from(it.as_bytes()))
+            .map(|prefix| Prefix::from(prefix.as_bytes()))
             .collect();
         Rights {
             read: prefixes.clone(),
@@ -1194,7 +1199,7 @@ fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
     let denied = outcomes
         .iter()
         .enumerate()
-        .filter(|(_, it)| matches!(it, Outcome::Denied(_)));
+        .filter(|(_, outcome)| matches!(outcome, Outcome::Denied(_)));
     assert_eq!(denied.map(|(at, _)| at).collect::<Vec<_>>(), [3, 9, 10]);
 }
 
@@ -1412,7 +1417,10 @@ fn a_declared_token_that_was_revoked_or_has_expired_stays_removed_tn5() {
 #[test]
 fn a_replaced_token_only_loses_rights_and_can_be_declared_again_before_it_expires() {
     let read = |prefixes: &[&str]| Rights {
-        read: prefixes.iter().map(|it| it.as_bytes().into()).collect(),
+        read: prefixes
+            .iter()
+            .map(|prefix| prefix.as_bytes().into())
+            .collect(),
         ..Rights::default()
     };
     let first = declared(1, "ci", read(&["a/", "b/"]));
@@ -1466,7 +1474,7 @@ fn declared_rights_limit_a_write_that_a_certificate_has_sent_before_tn6() {
     ]);
     let denied: Vec<_> = outcomes
         .iter()
-        .map(|it| matches!(it, Outcome::Denied(_)))
+        .map(|outcome| matches!(outcome, Outcome::Denied(_)))
         .collect();
     assert_eq!(denied, [false, false, true, false]);
     state.drop_tokens();
@@ -1740,6 +1748,14 @@ fn any_lease() -> impl Strategy<Value = LeaseId> {
         .prop_map(|number| LeaseId::new(number).unwrap())
 }
 
+fn any_lease_update() -> impl Strategy<Value = LeaseUpdate> {
+    prop_oneof![
+        2 => Just(LeaseUpdate::Keep),
+        1 => Just(LeaseUpdate::Detach),
+        1 => any_lease().prop_map(LeaseUpdate::Attach),
+    ]
+}
+
 fn any_expiry() -> impl Strategy<Value = Expiry> {
     prop_oneof![
         2 => Just(Expiry::Never),
@@ -1757,11 +1773,7 @@ fn any_txn() -> impl Strategy<Value = Txn> {
                 expiry: lease.into(),
             }
         }),
-        (
-            any_key(),
-            option::of(any_number()),
-            option::of(option::of(any_lease()))
-        )
+        (any_key(), option::of(any_number()), any_lease_update())
             .prop_map(|(key, value, lease)| TxnOp::Update { key, value, lease }),
         option::of(any_lease()).prop_map(|lease| TxnOp::Grant {
             lease,
@@ -1971,7 +1983,8 @@ proptest! {
     fn a_history_with_snapshots_anywhere_in_it_ends_in_the_same_state_s3_s4(
         history in vec((any_entry(), any::<bool>()), 0..40),
     ) {
-        let (mut whole, mut pieces) = (State::new(), State::new());
+        let mut whole = State::new();
+        let mut pieces = State::new();
         for (index, (entry, is_cut)) in (0..).zip(&history) {
             let outcome = whole.apply(at(index), entry.clone()).unwrap();
             prop_assert_eq!(pieces.apply(at(index), entry.clone()).unwrap(), outcome);
@@ -1994,13 +2007,15 @@ proptest! {
             state.apply(at(index), entry.clone()).unwrap();
             seen.push(state.view());
         }
-        let (now, mut items, mut revision) = (state.current(), 0, Index::default());
+        let now = state.current();
+        let mut items = 0;
+        let mut revision = Index::default();
         prop_assert_eq!(now.history_start(), Index::new(0));
         for ((index, then), place) in (0..).map(Index::new).zip(&seen).zip(0_usize..) {
             let range: Vec<_> = now.range_at(index, &keys).unwrap().flatten().collect();
             prop_assert_eq!(range, then.range(&keys).map(borrowed).collect::<Vec<_>>());
             let matching = now.recent_items(index, 0).unwrap().filter_map(HistoryItem::as_change);
-            let matching = matching.filter(|it| keys.contains(&it.key));
+            let matching = matching.filter(|change| keys.contains(&change.key));
             let indexed = changes_since(now, index, &keys, usize::MAX);
             prop_assert!(matching.eq(&indexed), "KC3");
             let before = place.checked_sub(1).map(|place| &seen[place]);
@@ -2117,7 +2132,7 @@ fn written_bytes_count_operands_and_copies_but_not_reads() {
     let copy = |name| TxnOp::Update {
         key: key(name),
         value: None,
-        lease: None,
+        lease: LeaseUpdate::Keep,
     };
     assert!(written(vec![copy("large")].into()) > 100_000);
     assert!(

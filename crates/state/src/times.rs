@@ -1,8 +1,9 @@
 //! Searches in the history by time (`docs/adr/0043-only-an-entry-removes-history.md`).
 //!
-//! Times are milliseconds since 1970, by the clocks of the leaders. They may fall, so these searches
-//! scan instead of bisecting: the records in memory, and the tables that have times both within and
-//! outside of the range that is searched. Run them on a thread that may block.
+//! Times are milliseconds since 1970, by the clocks of the leaders. A later record may have an
+//! earlier time, so these searches scan instead of bisecting: the records in memory, and the tables
+//! that have times both within and outside of the range that is searched. Run them on a thread that
+//! may block.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -17,27 +18,36 @@ use crate::tables::ReadError;
 /// Clocks that differ by at most this many milliseconds are not wrong.
 pub const CLOCK_SKEW_MAX_MS: u64 = 5000;
 
+/// The latest time that a search for `unix_ms` believes. A later one is from a wrong clock.
+fn horizon(unix_ms: u64, now_unix_ms: u64) -> u64 {
+    now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS)
+}
+
 impl StateView {
     /// The first entry after the time `unix_ms`, or else the next one. `now_unix_ms` is this node's
     /// clock.
     ///
     /// # Errors
     /// [`ReadError::Compacted`] if a record that was removed may be later than this time, and
-    /// [`ReadError::AmbiguousTime`] if a wrong clock has left more than one answer.
+    /// [`ReadError::AmbiguousTime`] if a wrong clock has left more than one answer. The other
+    /// errors mean that a table cannot be read.
     pub fn index_after(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
-        // A later time is from a wrong clock.
-        let horizon = now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
-        if self
+        let horizon = horizon(unix_ms, now_unix_ms);
+        let is_before_history = self
             .history_start_unix_ms()
-            .is_none_or(|start| unix_ms < start && start <= horizon)
-        {
+            .is_none_or(|start| unix_ms < start && start <= horizon);
+        if is_before_history {
+            // The answer is known only if no record was ever removed.
             self.check_records_retained(Index::default())?;
         }
+
+        // If the times are in order, the first later record follows the last earlier one.
         let all = self.records_start()..self.next_index();
         let later = self.first_within(all.clone(), &(unix_ms.saturating_add(1)..=horizon))?;
         let earlier_end = self.end_of_last_within(all, &(0..=unix_ms))?;
         let later = self.skip_lost(later);
         let earlier_end = self.skip_lost(earlier_end);
+
         let uncertain = if later == earlier_end {
             self.uncertain_around(later, unix_ms)?
         } else if later < earlier_end && self.is_skew(later..earlier_end, unix_ms)? {
@@ -55,7 +65,10 @@ impl StateView {
         })
     }
 
-    /// The first entry that is not before this time. See [`Self::index_after`].
+    /// The first entry that is not before this time.
+    ///
+    /// # Errors
+    /// Those of [`Self::index_after`].
     pub fn index_from(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
         if self.history_start_unix_ms() == Some(unix_ms) {
             return Ok(self.records_start());
@@ -63,11 +76,13 @@ impl StateView {
         self.index_after(unix_ms.saturating_sub(1), now_unix_ms)
     }
 
-    /// An index at which the keys were as at this time. See [`Self::index_after`].
+    /// An index at which the keys were as at this time.
+    ///
+    /// # Errors
+    /// Those of [`Self::index_after`].
     pub fn index_at(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Index, ReadError> {
-        Ok(self
-            .entry_before(self.index_after(unix_ms, now_unix_ms)?)
-            .unwrap_or_default())
+        let after = self.index_after(unix_ms, now_unix_ms)?;
+        Ok(self.entry_before(after).unwrap_or_default())
     }
 
     /// The index after the oldest records that are all before the time `unix_ms`. A record that is
@@ -81,7 +96,7 @@ impl StateView {
             return Ok(None);
         };
         let start = self.records_start();
-        let horizon = now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS);
+        let horizon = horizon(unix_ms, now_unix_ms);
         let kept = self.first_within(start..self.next_index(), &(unix_ms..=horizon))?;
         let end = self.end_of_last_within(start..kept, &(0..=last_expired))?;
         Ok((!self.has_only_retention(start..end)).then_some(end))
@@ -97,11 +112,15 @@ impl StateView {
             detail: Detail::Whole,
         };
         let mut has_other = false;
-        // Accepts one item, which ends the page.
+        // Selects only the first item of another kind, which ends the page.
         let is_first_other = |item: &HistoryItem| {
-            !matches!(item.header().action, Action::Retention { .. })
-                && !std::mem::replace(&mut has_other, true)
+            if has_other || matches!(item.header().action, Action::Retention { .. }) {
+                return false;
+            }
+            has_other = true;
+            true
         };
+        // Records that cannot be read are not known to be those of retention.
         self.records(&scan, is_first_other)
             .is_ok_and(|page| page.items.is_empty() && page.rest.is_empty())
     }
@@ -113,25 +132,28 @@ impl StateView {
         recent.or_else(|| Some(self.spans().last()?.last_unix_ms))
     }
 
-    /// The records on both sides of `crossing`, the only place where the times pass `unix_ms`, whose
-    /// times are out of order. Such a record may really be on the other side.
+    /// The records on both sides of `crossing`, the only place where the times pass `unix_ms`,
+    /// whose times are out of order. Such a record may really be on the other side.
     fn uncertain_around(&self, crossing: Index, unix_ms: u64) -> Result<Range<Index>, ReadError> {
         let start = self.records_start();
         let end = self.next_index();
         let mut uncertain = crossing..crossing;
-        if let Some(previous) = self
-            .entry_before(crossing)
-            .filter(|previous| *previous >= start)
-            && let Some(own) = self.record_unix_ms(previous)?
+        if let Some(previous) = self.entry_before(crossing)
+            && previous >= start
+            && let Some(previous_unix_ms) = self.record_unix_ms(previous)?
         {
-            let later = own.saturating_add(CLOCK_SKEW_MAX_MS + 1)..=unix_ms;
+            let later = previous_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS + 1)..=unix_ms;
             let found = self.end_of_last_within(start..crossing, &later)?;
-            uncertain.start = if found > start { found } else { crossing };
+            if found > start {
+                uncertain.start = found;
+            }
         }
-        if let Some(own) = self.record_unix_ms(crossing)? {
-            let earlier = unix_ms..=own.saturating_sub(CLOCK_SKEW_MAX_MS + 1);
+        if let Some(crossing_unix_ms) = self.record_unix_ms(crossing)? {
+            let earlier = unix_ms..=crossing_unix_ms.saturating_sub(CLOCK_SKEW_MAX_MS + 1);
             let found = self.first_within(crossing.next()..end, &earlier)?;
-            uncertain.end = if found < end { found } else { crossing };
+            if found < end {
+                uncertain.end = found;
+            }
         }
         Ok(uncertain)
     }
@@ -158,11 +180,12 @@ impl StateView {
         indexes: Range<Index>,
         times: &RangeInclusive<u64>,
     ) -> Result<Index, ReadError> {
-        let found = self
-            .parts(indexes.clone())
-            .map(|part| self.bounds_within(part, times));
-        let first = found.flatten_ok().next().transpose()?;
-        Ok(first.map_or(indexes.end, |bounds| bounds.start))
+        for part in self.parts(indexes.clone()) {
+            if let Some(bounds) = self.bounds_within(part, times)? {
+                return Ok(bounds.start);
+            }
+        }
+        Ok(indexes.end)
     }
 
     /// The index after the last of these records that has one of these times, or else the start of
@@ -172,43 +195,43 @@ impl StateView {
         indexes: Range<Index>,
         times: &RangeInclusive<u64>,
     ) -> Result<Index, ReadError> {
-        let found = self
-            .parts(indexes.clone())
-            .rev()
-            .map(|part| self.bounds_within(part, times));
-        let last = found.flatten_ok().next().transpose()?;
-        Ok(last.map_or(indexes.start, |bounds| bounds.end))
+        for part in self.parts(indexes.clone()).rev() {
+            if let Some(bounds) = self.bounds_within(part, times)? {
+                return Ok(bounds.end);
+            }
+        }
+        Ok(indexes.start)
     }
 
     /// From the first to the last record of a part that has one of these times.
     fn bounds_within(
         &self,
-        (indexes, span): Part<'_>,
+        part: Part<'_>,
         times: &RangeInclusive<u64>,
     ) -> Result<Option<Range<Index>>, ReadError> {
         if times.is_empty() {
             return Ok(None);
         }
+        let Part { indexes, span } = part;
         let matching = |item: &HistoryItem| {
-            (indexes.contains(&item.index()) && times.contains(&item.header().wall_unix_ms))
-                .then(|| item.index())
+            let is_match =
+                indexes.contains(&item.index()) && times.contains(&item.header().wall_unix_ms);
+            is_match.then(|| item.index())
         };
-        let found = match span {
-            None => self
-                .changes
-                .of_entries(indexes.clone())
-                .filter_map(matching)
-                .minmax(),
-            Some(span) if span.times.end() < times.start() || times.end() < span.times.start() => {
+        let found = if let Some(span) = span {
+            // A table is read only if its range of times does not give the answer.
+            let (earliest, latest) = span.times.clone().into_inner();
+            if latest < *times.start() || *times.end() < earliest {
                 return Ok(None);
             }
-            Some(span)
-                if times.contains(span.times.start()) && times.contains(span.times.end()) =>
-            {
+            if times.contains(&earliest) && times.contains(&latest) {
                 return Ok(Some(indexes));
             }
-            Some(span) => (self.stored()?.0.items(span.sequences.start))
-                .process_results(|items| items.filter_map(|item| matching(&item)).minmax())?,
+            let items = self.stored()?.items(span.sequences.start);
+            items.process_results(|items| items.filter_map(|item| matching(&item)).minmax())?
+        } else {
+            let items = self.changes.of_entries(indexes.clone());
+            items.filter_map(matching).minmax()
         };
         Ok(found.into_option().map(|(first, last)| first..last.next()))
     }

@@ -45,6 +45,7 @@ impl Token {
         (self.expiry != TokenExpiry::NEVER).then_some(self.expiry.unix_ms)
     }
 
+    /// Makes the token expire no later than `latest`.
     fn expire_by(&mut self, latest: TokenExpiry) {
         self.expiry = TokenExpiry {
             unix_ms: self.expiry.unix_ms.min(latest.unix_ms),
@@ -86,11 +87,29 @@ pub enum DeclarationStatus {
     TooMany,
 }
 
+/// The key of a token in [`Tokens::by_name`]. Of one name, the oldest token is first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NameKey {
+    name: PrincipalName,
+    created: Index,
+    pub(super) id: TokenId,
+}
+
+impl NameKey {
+    fn new(id: TokenId, token: &Token) -> Self {
+        Self {
+            name: token.name.clone(),
+            created: token.created,
+            id,
+        }
+    }
+}
+
 /// All tokens.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tokens {
     pub(super) by_id: OrdMap<TokenId, Arc<Token>>,
-    pub(super) by_name: OrdSet<(PrincipalName, Index, TokenId)>,
+    pub(super) by_name: OrdSet<NameKey>,
     /// The declared tokens that were removed (TN5).
     pub(super) tombstones: OrdSet<TokenId>,
     /// Sum of the lengths of all encoded tokens.
@@ -126,15 +145,7 @@ impl Tokens {
                 old_expiry,
                 new,
             } => self.rotate(at, old, old_expiry, *new),
-            TokenChange::Revoke { name } => {
-                let ids: Vec<_> = self.named(&name.into()).collect();
-                let removed = ids.into_iter().filter_map(|id| self.remove(id)).count();
-                if removed > 0 {
-                    TokenOutcome::Applied
-                } else {
-                    TokenOutcome::NotFound
-                }
-            }
+            TokenChange::Revoke { name } => self.revoke(&name.into()),
             TokenChange::Expire {
                 id,
                 expires_unix_ms,
@@ -142,7 +153,7 @@ impl Tokens {
         }
     }
 
-    /// Does not check that the name is new. Also used to load a snapshot.
+    /// Adds a token, without checking that its name is new. Also used to load a snapshot.
     pub(super) fn create(&mut self, created: Index, new: NewToken) -> TokenOutcome {
         let NewToken {
             id,
@@ -180,18 +191,15 @@ impl Tokens {
         new: NewToken,
     ) -> TokenOutcome {
         let replaced: Vec<_> = self.named(&new.name).collect();
-        if !replaced.contains(&old)
-            || replaced.iter().any(|id| id.is_declared())
-            || is_declared(&new)
-        {
+        let involves_declared = is_declared(&new) || replaced.iter().any(|id| id.is_declared());
+        if involves_declared || !replaced.contains(&old) {
             return TokenOutcome::NotFound;
         }
         let outcome = self.create(at, new);
-        for id in replaced
-            .into_iter()
-            .filter(|_| outcome == TokenOutcome::Applied)
-        {
-            self.update(id, |token| token.expire_by(old_expiry));
+        if outcome == TokenOutcome::Applied {
+            for id in replaced {
+                self.update(id, |token| token.expire_by(old_expiry));
+            }
         }
         outcome
     }
@@ -215,13 +223,16 @@ impl Tokens {
 
     fn declare(&mut self, at: Index, old_expiry: TokenExpiry, new: NewToken) -> TokenOutcome {
         match self.declaration_status(&new) {
-            DeclarationStatus::Pending => self.take(new.id),
+            DeclarationStatus::Pending => {}
             DeclarationStatus::Applied | DeclarationStatus::Conflict => {
                 return TokenOutcome::Exists;
             }
             DeclarationStatus::Removed => return TokenOutcome::NotFound,
             DeclarationStatus::TooMany => return TokenOutcome::TooMany,
-        };
+        }
+
+        // An earlier declaration of the same token is replaced.
+        self.take(new.id);
         for id in self.named(&new.name).collect::<Vec<_>>() {
             self.update(id, |token| {
                 token.expire_by(old_expiry);
@@ -231,8 +242,20 @@ impl Tokens {
         self.create(at, new)
     }
 
-    /// Also removes the tokens that this one has replaced. Otherwise one of them would be the
-    /// newest again, and could be renewed.
+    /// Removes all tokens with this name.
+    fn revoke(&mut self, name: &PrincipalName) -> TokenOutcome {
+        let ids: Vec<_> = self.named(name).collect();
+        if ids.is_empty() {
+            return TokenOutcome::NotFound;
+        }
+        for id in ids {
+            self.remove(id);
+        }
+        TokenOutcome::Applied
+    }
+
+    /// Removes a token if it still has this expiry, and the tokens that it has replaced. Otherwise
+    /// one of those would be the newest again, and could be renewed.
     fn expire(&mut self, id: TokenId, expires_unix_ms: u64) -> TokenOutcome {
         let token = self
             .by_id
@@ -269,10 +292,14 @@ impl Tokens {
         &self,
         name: &PrincipalName,
     ) -> impl DoubleEndedIterator<Item = TokenId> + use<'_> {
-        let bound = |number| (name.clone(), Index::new(number), TokenId::new(number));
+        let bound = |number| NameKey {
+            name: name.clone(),
+            created: Index::new(number),
+            id: TokenId::new(number),
+        };
         self.by_name
             .range(bound(0)..=bound(u64::MAX))
-            .map(|(.., id)| *id)
+            .map(|key| key.id)
     }
 
     fn insert(&mut self, id: TokenId, token: Token) {
@@ -281,7 +308,7 @@ impl Tokens {
         self.digest_sum = self
             .digest_sum
             .wrapping_add(token_digest(token.created, &encoded));
-        self.by_name.insert((token.name.clone(), token.created, id));
+        self.by_name.insert(NameKey::new(id, &token));
         self.by_id.insert(id, Arc::new(token));
     }
 
@@ -292,7 +319,8 @@ impl Tokens {
         }
     }
 
-    /// Keeps what restricts clients: tombstones, and the rights of certificates.
+    /// Removes all tokens, but keeps what restricts clients: tombstones, and the rights of
+    /// certificates.
     pub(super) fn drop_all(&mut self) {
         for (id, token) in self.by_id.clone() {
             if !token.name.is_certificate() {
@@ -301,15 +329,15 @@ impl Tokens {
         }
     }
 
-    fn remove(&mut self, id: TokenId) -> Option<Arc<Token>> {
-        let token = self.take(id)?;
-        if id.is_declared() {
+    /// Removes a token for good: a declared one leaves a tombstone (TN5).
+    fn remove(&mut self, id: TokenId) {
+        let existed = self.take(id).is_some();
+        if existed && id.is_declared() {
             self.add_tombstone(id);
         }
-        Some(token)
     }
 
-    /// Leaves no tombstone.
+    /// Removes a token without leaving a tombstone.
     fn take(&mut self, id: TokenId) -> Option<Arc<Token>> {
         let token = self.by_id.remove(&id)?;
         let encoded = token.encoded(id);
@@ -317,12 +345,12 @@ impl Tokens {
         self.digest_sum = self
             .digest_sum
             .wrapping_sub(token_digest(token.created, &encoded));
-        self.by_name
-            .remove(&(token.name.clone(), token.created, id));
+        self.by_name.remove(&NameKey::new(id, &token));
         Some(token)
     }
 }
 
+/// Whether only a declaration may create this token.
 fn is_declared(token: &NewToken) -> bool {
     token.id.is_declared() || token.name.is_certificate()
 }

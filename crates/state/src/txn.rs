@@ -6,12 +6,13 @@
 use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, LeaseId, Value};
 
 use crate::changes::ChangeSource;
+use crate::command::Expiry;
 use crate::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult, TxnResult,
+    Condition, Field, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult,
+    TxnResult,
 };
 use crate::kv::StateView;
 use crate::leases::Lease;
-use crate::owner::Owner;
 use crate::tables::ReadError;
 use crate::values::{Load, Values};
 
@@ -44,10 +45,12 @@ impl Condition {
 
     /// The cost of checking one key.
     pub(crate) fn cost(&self, entry: &IndexEntry) -> u64 {
-        let large = entry.reference().filter(|_| self.needs_value(entry));
-        large.map_or(1, |value| {
-            LARGE_COMPARISON_COST + u64::from(value.value_len >> 10)
-        })
+        match entry.reference() {
+            Some(value) if self.needs_value(entry) => {
+                LARGE_COMPARISON_COST + u64::from(value.value_len / 1024)
+            }
+            _ => 1,
+        }
     }
 }
 
@@ -70,41 +73,40 @@ pub(super) fn execute(
     source: ChangeSource,
     txn: &Txn,
 ) -> Result<TxnResult, TxnAbort> {
-    let keys_left = KEYS_MAX;
-    let deleted_left = DELETED_MAX;
-    let bytes_left = READ_MAX_BYTES;
-    let compared_left = COMPARED_MAX as u64;
-    Executor {
+    let mut executor = Executor {
         state,
         before,
         source,
-        keys_left,
-        deleted_left,
-        compared_left,
-        bytes_left,
-    }
-    .txn(txn, None)
+        keys_left: KEYS_MAX,
+        deleted_left: DELETED_MAX,
+        compared_left: COMPARED_MAX as u64,
+        bytes_left: READ_MAX_BYTES,
+    };
+    executor.txn(txn, ConditionScope::Current)
 }
 
 impl StateView {
     /// What a transaction would do now. Changes nothing.
     ///
     /// # Errors
-    /// Returns the error with which the transaction would fail.
+    /// [`TxnAbort::Failed`] with the error that applying it would have, or
+    /// [`TxnAbort::Unreadable`] if it needs a value that cannot be read.
     pub fn dry_run_txn(&self, txn: &Txn) -> Result<TxnResult, TxnAbort> {
-        execute(
-            &mut self.clone(),
-            self,
-            ChangeSource {
-                index: self.next_index(),
-                wall_unix_ms: 0,
-                owner: Owner::default(),
-            },
-            txn,
-        )
+        let source = ChangeSource::anonymous(self.next_index());
+        execute(&mut self.clone(), self, source, txn)
     }
 }
 
+/// The state that the conditions of a transaction see.
+#[derive(Clone, Copy)]
+enum ConditionScope {
+    /// It has the effects of the preceding operations.
+    Current,
+    /// The state before the whole entry.
+    BeforeEntry,
+}
+
+/// Runs one transaction with all its nested ones, and tracks what is left of their limits.
 struct Executor<'a> {
     state: &'a mut StateView,
     before: &'a StateView,
@@ -116,23 +118,24 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
-    /// The conditions are evaluated on `seen`, or else at the current state.
-    fn txn(&mut self, txn: &Txn, seen: Option<&StateView>) -> Result<TxnResult, TxnAbort> {
+    fn txn(&mut self, txn: &Txn, scope: ConditionScope) -> Result<TxnResult, TxnAbort> {
         let mut succeeded = true;
         for condition in &txn.conditions {
-            succeeded = succeeded && self.holds(condition, seen)?;
+            if !self.holds(condition, scope)? {
+                succeeded = false;
+                break;
+            }
         }
         let ops = if succeeded { &txn.then } else { &txn.otherwise };
         let results = ops.iter().map(|op| self.op(op)).collect::<Result<_, _>>()?;
         Ok(TxnResult { succeeded, results })
     }
 
-    fn holds(
-        &mut self,
-        condition: &Condition,
-        state: Option<&StateView>,
-    ) -> Result<bool, TxnAbort> {
-        let state = state.unwrap_or(self.state);
+    fn holds(&mut self, condition: &Condition, scope: ConditionScope) -> Result<bool, TxnAbort> {
+        let state = match scope {
+            ConditionScope::Current => &*self.state,
+            ConditionScope::BeforeEntry => self.before,
+        };
         let mut entries = state.range(&condition.keys).peekable();
         if entries.peek().is_none() {
             return Ok(compare(condition, None, &state.values)?);
@@ -148,65 +151,78 @@ impl Executor<'_> {
     }
 
     fn op(&mut self, op: &TxnOp) -> Result<TxnOpResult, TxnAbort> {
-        match op {
-            TxnOp::Put { key, value, expiry } => {
-                let lease = self.state.leases.lease_for_put(self.source, key, *expiry)?;
-                let created = self
-                    .state
-                    .set(self.source, key, value.clone(), lease)
-                    .is_none();
-                Ok(TxnOpResult::Put { created })
+        Ok(match op {
+            TxnOp::Put { key, value, expiry } => self.put(key, value, *expiry)?,
+            TxnOp::Update { key, value, lease } => self.update(key, value.as_ref(), *lease)?,
+            TxnOp::Compact { before } => self.compact(*before)?,
+            TxnOp::Grant { lease, ttl_ms } => self.grant(*lease, *ttl_ms)?,
+            TxnOp::Revoke { lease, granted } => self.revoke(*lease, *granted)?,
+            TxnOp::Add { key, amount } => self.add(key, *amount)?,
+            TxnOp::Delete { keys } => self.delete(keys)?,
+            TxnOp::Get { key } => self.get(key)?,
+            TxnOp::List { keys, limit } => self.list(keys, *limit)?,
+            TxnOp::Scan { keys } => TxnOpResult::Scanned(self.state.snapshot(keys.clone())),
+            TxnOp::Txn(txn) => TxnOpResult::Txn(self.txn(txn, ConditionScope::Current)?),
+            TxnOp::Branch(txn) => TxnOpResult::Txn(self.txn(txn, ConditionScope::BeforeEntry)?),
+        })
+    }
+
+    fn put(&mut self, key: &Key, value: &Value, expiry: Expiry) -> Result<TxnOpResult, TxnError> {
+        let lease = self.state.leases.lease_for_put(self.source, key, expiry)?;
+        let previous = self.state.set(self.source, key, value.clone(), lease);
+        Ok(TxnOpResult::Put {
+            created: previous.is_none(),
+        })
+    }
+
+    fn update(
+        &mut self,
+        key: &Key,
+        value: Option<&Value>,
+        lease: LeaseUpdate,
+    ) -> Result<TxnOpResult, TxnAbort> {
+        let Some(entry) = self.state.get(key).cloned() else {
+            return Err(TxnError::NoSuchKey(key.clone()).into());
+        };
+        let lease = match lease {
+            LeaseUpdate::Keep => entry.metadata().lease,
+            LeaseUpdate::Detach => None,
+            LeaseUpdate::Attach(lease) => {
+                self.state.leases.check_attach(lease, key)?;
+                Some(lease)
             }
-            TxnOp::Update { key, value, lease } => {
-                let Some(entry) = self.state.get(key).cloned() else {
-                    return Err(TxnError::NoSuchKey(key.clone()).into());
-                };
-                if let Some(Some(lease)) = lease {
-                    self.state.leases.check_attach(*lease, key)?;
-                }
-                let lease = lease.unwrap_or(entry.metadata().lease);
-                let value = match value {
-                    Some(value) => value.clone(),
-                    None => self.load(key, &entry)?.value().clone(),
-                };
-                self.state.set(self.source, key, value, lease);
-                Ok(TxnOpResult::Put { created: false })
-            }
-            TxnOp::Compact { before } => {
-                let is_new = *before > self.state.compacted_index && *before <= self.source.index;
-                if !is_new {
-                    return Err(TxnError::InvalidCompactionIndex(*before).into());
-                }
-                self.state.compacted_index = *before;
-                Ok(TxnOpResult::Compacted)
-            }
-            TxnOp::Grant { lease, ttl_ms } => {
-                let lease =
-                    lease.unwrap_or_else(|| self.state.leases.next_free_id(self.source.index));
-                let is_new = self
-                    .state
-                    .leases
-                    .grant(lease, Lease::new(self.source, *ttl_ms));
-                is_new.then_some(()).ok_or(TxnError::LeaseExists(lease))?;
-                Ok(TxnOpResult::Granted { lease })
-            }
-            TxnOp::Revoke { lease, granted } => Ok(self.revoke(*lease, *granted)?),
-            TxnOp::Add { key, amount } => Ok(self.add(key, *amount)?),
-            TxnOp::Delete { keys } => Ok(self.delete(keys)?),
-            TxnOp::Get { key } => {
-                let Some(entry) = self.state.get(key).cloned() else {
-                    return Ok(TxnOpResult::Got(None));
-                };
-                Ok(TxnOpResult::Got(Some((
-                    key.clone(),
-                    self.load(key, &entry)?,
-                ))))
-            }
-            TxnOp::List { keys, limit } => self.list(keys, *limit),
-            TxnOp::Scan { keys } => Ok(TxnOpResult::Scanned(self.state.snapshot(keys.clone()))),
-            TxnOp::Txn(txn) => self.txn(txn, None).map(TxnOpResult::Txn),
-            TxnOp::Branch(txn) => self.txn(txn, Some(self.before)).map(TxnOpResult::Txn),
+        };
+        let value = match value {
+            Some(value) => value.clone(),
+            None => self.load(key, &entry)?.value().clone(),
+        };
+        self.state.set(self.source, key, value, lease);
+        Ok(TxnOpResult::Put { created: false })
+    }
+
+    fn compact(&mut self, before: Index) -> Result<TxnOpResult, TxnError> {
+        if before <= self.state.compacted_index || before > self.source.index {
+            return Err(TxnError::InvalidCompactionIndex(before));
         }
+        self.state.compacted_index = before;
+        Ok(TxnOpResult::Compacted)
+    }
+
+    fn grant(&mut self, lease: Option<LeaseId>, ttl_ms: u64) -> Result<TxnOpResult, TxnError> {
+        let leases = &mut self.state.leases;
+        let lease = lease.unwrap_or_else(|| leases.next_free_id(self.source.index));
+        if !leases.grant(lease, Lease::new(self.source, ttl_ms)) {
+            return Err(TxnError::LeaseExists(lease));
+        }
+        Ok(TxnOpResult::Granted { lease })
+    }
+
+    fn get(&mut self, key: &Key) -> Result<TxnOpResult, TxnAbort> {
+        let Some(entry) = self.state.get(key).cloned() else {
+            return Ok(TxnOpResult::Got(None));
+        };
+        let entry = self.load(key, &entry)?;
+        Ok(TxnOpResult::Got(Some((key.clone(), entry))))
     }
 
     fn load(&mut self, key: &Key, entry: &IndexEntry) -> Result<KeyEntry, TxnAbort> {
@@ -217,25 +233,31 @@ impl Executor<'_> {
     fn add(&mut self, key: &Key, amount: i64) -> Result<TxnOpResult, TxnError> {
         let not_a_number = || TxnError::NotANumber(key.clone());
         let entry = self.state.get(key);
-        let before = entry.map_or(Some(0), parse_integer);
-        let value = before.ok_or_else(not_a_number)?.checked_add(amount);
-        let value = value.ok_or_else(|| TxnError::Overflow(key.clone()))?;
+        let before = match entry {
+            Some(entry) => parse_integer(entry).ok_or_else(not_a_number)?,
+            None => 0,
+        };
+        let Some(value) = before.checked_add(amount) else {
+            return Err(TxnError::Overflow(key.clone()));
+        };
+
         let content_type = entry.and_then(inline_value).map_or("", Value::content_type);
-        let stored = Value::with_content_type(value.to_string(), content_type);
+        let stored = Value::with_content_type(value.to_string(), content_type)
+            .map_err(|_| not_a_number())?;
         let lease = entry.and_then(|entry| entry.metadata().lease);
-        self.state
-            .set(self.source, key, stored.map_err(|_| not_a_number())?, lease);
+        self.state.set(self.source, key, stored, lease);
         Ok(TxnOpResult::Added { value })
     }
 
     fn revoke(&mut self, lease: LeaseId, granted: Option<Index>) -> Result<TxnOpResult, TxnError> {
-        let found = self.state.lease(lease);
-        if found.is_none_or(|found| granted.is_some_and(|granted| granted != found.granted)) {
+        let is_meant = |found: Lease| granted.is_none_or(|granted| granted == found.granted);
+        if !self.state.lease(lease).is_some_and(is_meant) {
             return Ok(TxnOpResult::Revoked { keys: None });
         }
         let keys: Vec<Key> = self.state.lease_keys(lease).cloned().collect();
         if granted.is_some() {
-            // The lease has expired, and the leader has chosen how many end in this entry.
+            // The lease has expired. The leader chooses how many leases end in one entry, so the
+            // limit applies to each of them separately.
             self.deleted_left = DELETED_MAX;
         }
         let count = self.remove_all(&keys)?;
@@ -251,7 +273,7 @@ impl Executor<'_> {
         })
     }
 
-    /// Returns the number of keys.
+    /// Removes keys that exist, and returns their number.
     fn remove_all(&mut self, keys: &[Key]) -> Result<u64, TxnError> {
         let left = self.deleted_left.checked_sub(keys.len());
         self.deleted_left = left.ok_or(TxnError::TooManyKeys(DELETED_MAX))?;
@@ -263,7 +285,8 @@ impl Executor<'_> {
 
     fn list(&mut self, keys: &KeyRange, limit: u32) -> Result<TxnOpResult, TxnAbort> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let needed = limit.saturating_add(1).min(self.scan_limit());
+        // One more key shows whether the list exceeds its own limit, or that of the transaction.
+        let needed = limit.min(self.keys_left).saturating_add(1);
         let found = self.state.range(keys).take(needed);
         let mut items: Vec<_> = found
             .map(|(key, entry)| (key.clone(), entry.clone()))
@@ -274,21 +297,14 @@ impl Executor<'_> {
             None
         };
         self.charge_keys(items.len())?;
-        self.charge_bytes(
-            items
-                .iter()
-                .map(|(key, entry)| item_bytes(key, entry.stored_len()))
-                .sum(),
-        )?;
+        let bytes = items
+            .iter()
+            .map(|(key, entry)| item_bytes(key, entry.stored_len()));
+        self.charge_bytes(bytes.sum())?;
         Ok(TxnOpResult::Listed {
             items: items.load(&self.state.values)?,
             next,
         })
-    }
-
-    /// One more than the remaining key budget.
-    fn scan_limit(&self) -> usize {
-        self.keys_left.saturating_add(1)
     }
 
     fn charge_keys(&mut self, keys: usize) -> Result<(), TxnError> {
@@ -325,41 +341,57 @@ fn item_bytes(key: &Key, stored_len: usize) -> usize {
     key.as_bytes().len() + stored_len + ITEM_OVERHEAD_BYTES
 }
 
+/// Whether a condition holds for one key, or for a missing key if `found` is `None`.
 fn compare(
     condition: &Condition,
-    entry: Option<(&Key, &IndexEntry)>,
+    found: Option<(&Key, &IndexEntry)>,
     values: &Values,
 ) -> Result<bool, ReadError> {
-    // The ids of leases have etcd's order.
-    let signed = |one: u64, other: u64| one.cast_signed().cmp(&other.cast_signed());
-    let found = match (&condition.operand, entry) {
-        (Operand::Value(_), None) => return Ok(false),
-        (Operand::Value(wanted), Some((key, entry))) if condition.needs_value(entry) => values
-            .load(key, entry)?
-            .value()
-            .as_bytes()
-            .cmp(wanted.as_bytes()),
-        (Operand::Value(_), Some(_)) => return Ok(condition.relation == Relation::NotEqual),
-        (Operand::Number(Field::Lease, wanted), None) => signed(0, *wanted),
-        (Operand::Number(_, wanted), None) => 0.cmp(wanted),
-        (Operand::Integer(wanted), None) => 0.cmp(wanted),
-        (Operand::Integer(wanted), Some((_, entry))) => match parse_integer(entry) {
-            Some(found) => found.cmp(wanted),
-            None => return Ok(false),
-        },
-        (Operand::Number(field, wanted), Some((_, entry))) => match field {
-            Field::Version => entry.metadata().version.cmp(wanted),
-            Field::CreateIndex => entry.metadata().create_index.get().cmp(wanted),
-            Field::ModifyIndex => entry.metadata().modify_index.get().cmp(wanted),
-            Field::Lease => signed(entry.metadata().lease.map_or(0, LeaseId::get), *wanted),
-        },
+    let entry = found.map(|(_, entry)| entry);
+    let ordering = match &condition.operand {
+        Operand::Value(wanted) => {
+            let Some((key, entry)) = found else {
+                return Ok(false);
+            };
+            if !condition.needs_value(entry) {
+                // The lengths differ, so the values do.
+                return Ok(condition.relation == Relation::NotEqual);
+            }
+            let loaded = values.load(key, entry)?;
+            loaded.value().as_bytes().cmp(wanted.as_bytes())
+        }
+        Operand::Integer(wanted) => {
+            let Some(number) = entry.map_or(Some(0), parse_integer) else {
+                return Ok(false);
+            };
+            number.cmp(wanted)
+        }
+        Operand::Number(field, wanted) => {
+            let number = entry.map_or(0, |entry| field_value(entry, *field));
+            if *field == Field::Lease {
+                // etcd orders the ids of leases as signed numbers.
+                number.cast_signed().cmp(&wanted.cast_signed())
+            } else {
+                number.cmp(wanted)
+            }
+        }
     };
     Ok(match condition.relation {
-        Relation::Equal => found.is_eq(),
-        Relation::NotEqual => found.is_ne(),
-        Relation::Less => found.is_lt(),
-        Relation::Greater => found.is_gt(),
+        Relation::Equal => ordering.is_eq(),
+        Relation::NotEqual => ordering.is_ne(),
+        Relation::Less => ordering.is_lt(),
+        Relation::Greater => ordering.is_gt(),
     })
+}
+
+fn field_value(entry: &IndexEntry, field: Field) -> u64 {
+    let metadata = entry.metadata();
+    match field {
+        Field::Version => metadata.version,
+        Field::CreateIndex => metadata.create_index.get(),
+        Field::ModifyIndex => metadata.modify_index.get(),
+        Field::Lease => metadata.lease.map_or(0, LeaseId::get),
+    }
 }
 
 fn inline_value(entry: &IndexEntry) -> Option<&Value> {
@@ -372,7 +404,9 @@ fn inline_value(entry: &IndexEntry) -> Option<&Value> {
 
 /// Parses a value as an integer. A long value is not parsed, to bound the time of a transaction.
 fn parse_integer(entry: &IndexEntry) -> Option<i64> {
-    let text =
-        Some(inline_value(entry)?.as_bytes()).filter(|bytes| bytes.len() <= NUMBER_MAX_BYTES)?;
+    let text = inline_value(entry)?.as_bytes();
+    if text.len() > NUMBER_MAX_BYTES {
+        return None;
+    }
     std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }

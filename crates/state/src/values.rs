@@ -11,7 +11,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::record::{HistoryItem, KeyChange};
 use crate::tables::{ReadError, Tables};
 
-/// A longer value, without its content type, is not in the index. This is a part of the format.
+/// The maximum length of a value in the index, not counting its content type. For a longer value,
+/// the index has a reference. This limit is a part of the format.
 pub const INLINE_VALUE_MAX_BYTES: usize = 256;
 /// Memory of a large value, besides its bytes.
 const VALUE_OVERHEAD_BYTES: u64 = 192;
@@ -24,7 +25,7 @@ pub struct LargeValue {
 }
 
 impl LargeValue {
-    /// Whether the value has its hash.
+    /// Whether the value still matches its hash.
     pub fn is_intact(&self) -> bool {
         xxh3_64(self.entry.value().stored_bytes()) == self.hash
     }
@@ -35,7 +36,7 @@ impl LargeValue {
     }
 }
 
-/// `None` for a value that stays in the index.
+/// The reference to a large value that has this id. `None` for a value that stays in the index.
 pub(crate) fn reference(id: u64, value: &Value) -> Option<ValueRef> {
     let length = value.as_bytes().len();
     let stored = value.stored_bytes();
@@ -51,40 +52,44 @@ pub(crate) fn reference(id: u64, value: &Value) -> Option<ValueRef> {
 /// Stores the large values of a state that is imported. Their ids count from 0.
 pub trait ValueSink {
     /// Stores a value, and returns its id. Blocks.
+    ///
+    /// # Errors
+    /// The value cannot be written.
     fn store(&mut self, value: &Value) -> io::Result<u64>;
 
     /// The index entry for a value. Stores the value if it is large.
+    ///
+    /// # Errors
+    /// Those of [`Self::store`].
     fn index_entry(&mut self, value: Value, metadata: KeyMetadata) -> io::Result<IndexEntry> {
-        Ok(match reference(0, &value) {
-            Some(it) => IndexEntry::referring_to(
-                ValueRef {
-                    id: self.store(&value)?,
-                    ..it
-                },
-                metadata,
-            ),
-            None => IndexEntry::inline(value, metadata),
-        })
+        let Some(mut reference) = reference(0, &value) else {
+            return Ok(IndexEntry::inline(value, metadata));
+        };
+        reference.id = self.store(&value)?;
+        Ok(IndexEntry::referring_to(reference, metadata))
     }
 }
 
-/// For a file that is only verified.
+/// A sink that assigns ids but stores nothing, for a file that is only verified.
 #[derive(Default)]
-pub struct DiscardValues(u64);
+pub struct DiscardValues {
+    next_id: u64,
+}
 
 impl ValueSink for DiscardValues {
     fn store(&mut self, _: &Value) -> io::Result<u64> {
-        self.0 += 1;
-        Ok(self.0 - 1)
+        let id = self.next_id;
+        self.next_id += 1;
+        Ok(id)
     }
 }
 
-/// The large values of a view. It keeps their tables on disk.
+/// The large values of a view. While it exists, their tables are not removed from the disk.
 #[derive(Debug, Clone, Default)]
 pub struct Values {
     pub(crate) tables: Option<Arc<dyn Tables>>,
     pub(crate) may_block: bool,
-    /// Of the first unflushed value.
+    /// The id of the first unflushed value.
     pub(crate) first_id: u64,
     unflushed: Vector<LargeValue>,
     pub(crate) unflushed_bytes: u64,
@@ -93,6 +98,11 @@ pub struct Values {
 impl Values {
     /// The entry with its value, which is verified. The entry may be from an older view, as long as
     /// the history has it.
+    ///
+    /// # Errors
+    /// [`ReadError::NotCached`] if the value is only on disk and this view must not block,
+    /// [`ReadError::Damaged`] if it is unreadable or does not match the entry, and
+    /// [`ReadError::Removed`] if its table is gone.
     pub fn load(&self, key: &Key, entry: &IndexEntry) -> Result<KeyEntry, ReadError> {
         let value = match entry.content() {
             Content::Inline(entry) => return Ok(entry.clone()),
@@ -127,8 +137,8 @@ impl Values {
 
     /// The value with this id, if it is not in a table yet.
     pub fn unflushed(&self, id: u64) -> Option<&LargeValue> {
-        self.unflushed
-            .get(usize::try_from(id.checked_sub(self.first_id)?).ok()?)
+        let offset = id.checked_sub(self.first_id)?;
+        self.unflushed.get(usize::try_from(offset).ok()?)
     }
 
     /// The memory of the values that are not in a table yet.
@@ -138,10 +148,10 @@ impl Values {
 
     /// Whether the value of this entry is in a table that is known to be damaged.
     pub fn is_suspect(&self, entry: &IndexEntry) -> bool {
-        entry
-            .reference()
-            .zip(self.tables.as_ref())
-            .is_some_and(|(it, tables)| tables.is_damaged(it.id..it.id + 1))
+        match (entry.reference(), &self.tables) {
+            (Some(value), Some(tables)) => tables.is_damaged(value.id..value.id + 1),
+            _ => false,
+        }
     }
 
     /// The same values. They read from disk only if `may_block`.
@@ -150,7 +160,7 @@ impl Values {
         Self { may_block, ..self }
     }
 
-    /// The tables, for a read that blocks.
+    /// The tables, for a read that blocks. Fails if there are none, or if this view must not block.
     pub(crate) fn disk(&self) -> Result<&dyn Tables, ReadError> {
         let tables = self.tables.as_deref().ok_or(ReadError::Removed)?;
         if self.may_block {
@@ -199,7 +209,10 @@ pub trait Load {
     /// Sum of the lengths of the key and the values.
     fn content_bytes(&self) -> usize;
 
-    /// See [`Values::load`].
+    /// Loads all its values.
+    ///
+    /// # Errors
+    /// Those of [`Values::load`].
     fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError>;
 }
 
@@ -216,6 +229,9 @@ pub struct Salvage(pub HistoryItem);
 
 impl KeyChange {
     /// Like [`Load::load`], but a damaged value is no error.
+    ///
+    /// # Errors
+    /// Those of [`Values::load`], except for [`ReadError::Damaged`].
     pub fn salvage(&self, values: &Values) -> Result<KeyChange<Salvaged>, ReadError> {
         self.try_map(|entry| match values.load(&self.key, entry) {
             Err(ReadError::Damaged(_)) => Ok(Salvaged::Damaged(entry.metadata())),
@@ -259,11 +275,13 @@ impl Load for (Key, IndexEntry) {
     type Loaded = (Key, KeyEntry);
 
     fn content_bytes(&self) -> usize {
-        self.0.as_bytes().len() + self.1.stored_len()
+        let (key, entry) = self;
+        key.as_bytes().len() + entry.stored_len()
     }
 
     fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
-        Ok((self.0.clone(), values.load(&self.0, &self.1)?))
+        let (key, entry) = self;
+        Ok((key.clone(), values.load(key, entry)?))
     }
 }
 
@@ -282,10 +300,10 @@ impl Load for KeyChange {
 impl HistoryItem {
     /// Sum of the lengths of the key, the values, the message and the rights.
     pub fn content_bytes(&self) -> usize {
-        let key_len = || self.key().map_or(0, |key| key.as_bytes().len());
-        let key_and_values = self
-            .as_change()
-            .map_or_else(key_len, KeyChange::content_bytes);
+        let key_and_values = match self {
+            Self::Change(change) => change.content_bytes(),
+            Self::Unchanged(..) => self.key_len(),
+        };
         key_and_values + self.header().optional_bytes()
     }
 }

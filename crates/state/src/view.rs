@@ -20,13 +20,10 @@ impl StateView {
         self.writes.get(owner, id)
     }
 
+    /// Stores the outcome of the write in the entry that is being applied, unless its id is known.
     pub(super) fn record_write(
         &mut self,
-        ChangeSource {
-            owner,
-            wall_unix_ms,
-            ..
-        }: ChangeSource,
+        source: ChangeSource,
         id: &WriteId,
         command_hash: u128,
         outcome: &Outcome,
@@ -34,19 +31,20 @@ impl StateView {
         let Some(position) = self.applied() else {
             return;
         };
-        if self.find_write(owner, id).is_none() {
-            let outcome = encode_outcome(outcome).into();
-            let record = WriteRecord {
-                position,
-                wall_unix_ms,
-                command_hash,
-                outcome,
-            };
-            self.writes.insert(owner, id.clone(), record);
-            self.writes.evict(wall_unix_ms);
+        if self.find_write(source.owner, id).is_some() {
+            return;
         }
+        let record = WriteRecord {
+            position,
+            wall_unix_ms: source.wall_unix_ms,
+            command_hash,
+            outcome: encode_outcome(outcome).into(),
+        };
+        self.writes.insert(source.owner, id.clone(), record);
+        self.writes.evict(source.wall_unix_ms);
     }
 
+    /// A lease, if it exists.
     pub fn lease(&self, id: LeaseId) -> Option<Lease> {
         self.leases.by_id.get(&id).copied()
     }
@@ -65,7 +63,8 @@ impl StateView {
         range.map(|(id, lease)| (*id, *lease))
     }
 
-    /// The leases that were granted after this one, the oldest first.
+    /// The leases that were granted after `last`, the oldest first. `last` is the
+    /// [`Lease::granted`] and the id of a lease.
     pub fn leases_granted_after(
         &self,
         last: Option<(Index, LeaseId)>,
@@ -104,7 +103,7 @@ impl StateView {
         self.tokens
             .by_name
             .iter()
-            .filter_map(|(.., id)| Some((*id, self.token(*id)?)))
+            .filter_map(|key| Some((key.id, self.token(key.id)?)))
     }
 
     /// What declaring this token would do.
@@ -114,18 +113,22 @@ impl StateView {
 
     /// The declared rights of a certificate, as a token with its name (TN6).
     pub fn certificate_token(&self, name: &PrincipalName) -> Option<Arc<Token>> {
-        let [own, others] = certificate_token_ids(name).map(|id| self.token(id));
-        let rename = |it: &Arc<Token>| {
-            Arc::new(Token {
-                name: name.clone(),
-                ..Token::clone(it)
-            })
-        };
-        own.cloned().or_else(|| others.map(rename))
+        let [own_id, wildcard_id] = certificate_token_ids(name);
+        if let Some(own) = self.token(own_id) {
+            return Some(own.clone());
+        }
+        let wildcard = self.token(wildcard_id)?;
+        Some(Arc::new(Token {
+            name: name.clone(),
+            ..Token::clone(wildcard)
+        }))
     }
 
     /// The token that limits a client. `None` for the admin token, and for a certificate without
     /// declared rights (TN6).
+    ///
+    /// # Errors
+    /// [`Denied::ExpiredOrRevoked`] if the client's token no longer exists.
     pub fn limiting_token(&self, principal: &Principal) -> Result<Option<Arc<Token>>, Denied> {
         match principal.token {
             TokenId::ADMIN => Ok(None),
@@ -150,26 +153,29 @@ impl StateView {
         if token.rights.admin {
             return None;
         }
-        command.denial_reason(&token.rights).or_else(|| {
-            // A retry gets its first outcome, whatever has become of its leases.
-            if let Command::Idempotent { id, .. } = command
-                && self.find_write(Owner::from(&token.name), id).is_some()
-            {
-                return None;
-            }
-            let is_denied = |lease: &LeaseId| !self.may_use_lease(&token, *lease);
-            command
-                .used_leases()
-                .into_iter()
-                .find(is_denied)
-                .map(Denied::Lease)
-        })
+        if let Some(denied) = command.denial_reason(&token.rights) {
+            return Some(denied);
+        }
+
+        // A retry gets its first outcome, whatever has become of its leases.
+        if let Command::Idempotent { id, .. } = command
+            && self.find_write(Owner::from(&token.name), id).is_some()
+        {
+            return None;
+        }
+        let mut leases = command.used_leases().into_iter();
+        leases
+            .find(|lease| !self.may_use_lease(&token, *lease))
+            .map(Denied::Lease)
     }
 
     /// Whether a token may attach keys to a lease, renew it and revoke it (TN4). True if there is
     /// no such lease.
     pub fn may_use_lease(&self, token: &Token, id: LeaseId) -> bool {
-        match self.lease(id).filter(|_| !token.rights.admin) {
+        if token.rights.admin {
+            return true;
+        }
+        match self.lease(id) {
             None => true,
             Some(lease) if lease.key_count == 0 => lease.owner == Owner::from(&token.name),
             Some(_) => self.leases.may_write_all_keys(id, &token.rights),

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_os::{Os, disk};
-use bitacora_state::command::txn::{Condition, KeyRange, Operand, Relation, Txn, TxnOp};
+use bitacora_state::command::txn::{
+    Condition, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnOp,
+};
 use bitacora_state::command::{Annotation, Command, Expiry, Outcome, Precondition, Proposal};
 use bitacora_state::{
     Detail, KeyChange, Load, ReadError, RecordPage, RecordScan, State, StateView, borrowed,
@@ -70,7 +72,7 @@ fn any_command(random: &mut StdRng) -> Command {
             TxnOp::Update {
                 key,
                 value: None,
-                lease: None,
+                lease: LeaseUpdate::Keep,
             },
         ],
         6 | 7 => {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::slice::Iter;
 
 use bitacora_state::command::txn::{
-    Condition, Field, KeyRange, KeySnapshot, NESTING_MAX, Operand, Relation, Txn, TxnOp,
-    TxnOpResult, TxnResult,
+    Condition, Field, KeyRange, KeySnapshot, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn,
+    TxnOp, TxnOpResult, TxnResult,
 };
 use bitacora_state::command::{Command, Precondition};
 use bitacora_types::{Key, ValidationError, Value};
@@ -136,7 +136,11 @@ impl PutRequest {
             TxnOp::Update {
                 key,
                 value,
-                lease: (!self.ignore_lease).then_some(lease),
+                lease: if self.ignore_lease {
+                    LeaseUpdate::Keep
+                } else {
+                    LeaseUpdate::replace_with(lease)
+                },
             }
         } else {
             TxnOp::Put {

@@ -52,6 +52,16 @@ const KIND_DECLARE_TOKEN: u8 = 19;
 const KIND_RETENTION: u8 = 20;
 const KIND_ANNOTATED: u8 = 21;
 
+const PRECONDITION_NONE: u8 = 0;
+const PRECONDITION_ABSENT: u8 = 1;
+const PRECONDITION_PRESENT: u8 = 2;
+const PRECONDITION_MODIFIED_AT: u8 = 3;
+
+/// The bytes of a proposal besides its texts, its principal and its command, rounded up.
+const HEAD_FIXED_BYTES: usize = 19;
+/// The bytes that a principal adds besides its name: an id, a length and a kind.
+const PRINCIPAL_FIXED_BYTES: usize = 8 + 1 + 1;
+
 /// Encodes a proposal, in its [oldest format](Proposal::format). Allocates once.
 pub fn encode_proposal(proposal: &Proposal) -> Bytes {
     let Proposal {
@@ -61,13 +71,16 @@ pub fn encode_proposal(proposal: &Proposal) -> Bytes {
         annotation,
         command,
     } = proposal;
-    let principal_len = principal
-        .as_ref()
-        .map_or(0, |principal| 10 + principal.name.as_str().len());
+    let principal_len = principal.as_ref().map_or(0, |principal| {
+        PRINCIPAL_FIXED_BYTES + principal.name.as_str().len()
+    });
     let author = annotation.author.as_ref().map_or("", PrincipalName::as_str);
     let message = annotation.message.as_ref().map_or("", Message::as_str);
-    let head = 19 + origin.as_str().len() + principal_len + author.len() + message.len();
+    let head =
+        HEAD_FIXED_BYTES + origin.as_str().len() + principal_len + author.len() + message.len();
     let mut out = BytesMut::with_capacity(head + encoded_size_hint(command));
+    // An annotation and a principal each wrap what follows: their kind takes the place of the inner
+    // kind, which comes after their fields.
     let kind = if principal.is_some() {
         KIND_WITH_PRINCIPAL
     } else {
@@ -190,8 +203,12 @@ fn put_body(out: &mut BytesMut, command: &Command) {
 }
 
 /// Decodes a proposal.
+///
+/// # Errors
+/// [`DecodeError::Format`] if this release cannot read its format. The other errors mean that the
+/// bytes are not exactly one valid proposal.
 pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
-    let mut input = Decoder(bytes);
+    let mut input = Decoder::new(bytes);
     let format = input.format()?;
     let mut kind = input.u8("kind")?;
     let wall_unix_ms = input.u64("wall clock")?;
@@ -205,18 +222,16 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
         }
         kind = input.u8("kind")?;
     }
-    let (principal, command) = match kind {
-        KIND_WITH_PRINCIPAL => {
-            let token = TokenId::new(input.u64("token id")?);
-            let principal = Principal {
-                token,
-                name: input.text("token name")?,
-            };
-            let kind = input.u8("kind")?;
-            (Some(principal), input.command(kind)?)
-        }
-        kind => (None, input.command(kind)?),
-    };
+    let mut principal = None;
+    if kind == KIND_WITH_PRINCIPAL {
+        principal = Some(Principal {
+            token: TokenId::new(input.u64("token id")?),
+            name: input.text("token name")?,
+        });
+        kind = input.u8("kind")?;
+    }
+    let command = input.command(kind)?;
+
     let proposal = Proposal {
         wall_unix_ms,
         origin,
@@ -230,20 +245,18 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
             found: format.get(),
         });
     }
-    match input.0.len() {
-        0 => Ok(proposal),
-        trailing => Err(DecodeError::TrailingBytes(trailing)),
-    }
+    input.finish()?;
+    Ok(proposal)
 }
 
 /// At least the size of the encoded command, and hardly more.
 fn encoded_size_hint(command: &Command) -> usize {
-    let one = |key: &Key, value: Option<&Value>| {
+    let key_and_value = |key: &Key, value: Option<&Value>| {
         16 + key.as_bytes().len() + value.map_or(0, |value| value.stored_bytes().len())
     };
     match command {
-        Command::Put { key, value, .. } => one(key, Some(value)),
-        Command::Delete { key, .. } => one(key, None),
+        Command::Put { key, value, .. } => key_and_value(key, Some(value)),
+        Command::Delete { key, .. } => key_and_value(key, None),
         Command::Idempotent { id, command } => 2 + id.as_str().len() + encoded_size_hint(command),
         Command::Discard(_) => 16,
         Command::Retention(_) => Retention::BYTES,
@@ -254,11 +267,11 @@ fn encoded_size_hint(command: &Command) -> usize {
 
 fn put_precondition(out: &mut BytesMut, precondition: Precondition) {
     match precondition {
-        Precondition::None => out.put_u8(0),
-        Precondition::Absent => out.put_u8(1),
-        Precondition::Present => out.put_u8(2),
+        Precondition::None => out.put_u8(PRECONDITION_NONE),
+        Precondition::Absent => out.put_u8(PRECONDITION_ABSENT),
+        Precondition::Present => out.put_u8(PRECONDITION_PRESENT),
         Precondition::ModifiedAt(index) => {
-            out.put_u8(3);
+            out.put_u8(PRECONDITION_MODIFIED_AT);
             out.put_u64_le(index.get());
         }
     }
@@ -306,10 +319,7 @@ impl Decoder<'_> {
     /// The body of a command that can have an id.
     fn body(&mut self, kind: u8) -> Result<Command, DecodeError> {
         Ok(match kind {
-            KIND_WRITE => Command::Txn(Txn {
-                kind: TxnKind::Write,
-                ..self.txn(0)?
-            }),
+            KIND_WRITE => self.txn_command(TxnKind::Write)?,
             KIND_DELETE => Command::Delete {
                 precondition: self.precondition()?,
                 key: self.key()?,
@@ -323,31 +333,27 @@ impl Decoder<'_> {
                 };
                 self.put(expiry)?
             }
-            KIND_BATCH => Command::Txn(Txn {
-                kind: TxnKind::Batch,
-                ..self.txn(0)?
-            }),
-            KIND_TXN => Command::Txn(self.txn(0)?),
+            KIND_BATCH => self.txn_command(TxnKind::Batch)?,
+            KIND_TXN => self.txn_command(TxnKind::General)?,
             KIND_DISCARD => Command::Discard(Cutoff {
                 index: Index::new(self.u64("index")?),
                 unix_ms: self.u64("time")?,
             }),
             KIND_UNDO => {
-                let kind = TxnKind::Undo(Index::new(self.u64("index")?));
-                Command::Txn(Txn {
-                    kind,
-                    ..self.txn(0)?
-                })
+                let index = Index::new(self.u64("index")?);
+                self.txn_command(TxnKind::Undo(index))?
             }
             KIND_TAGGED_TXN => {
-                let kind = TxnKind::Tagged(self.u64("tag")?);
-                Command::Txn(Txn {
-                    kind,
-                    ..self.txn(0)?
-                })
+                let tag = self.u64("tag")?;
+                self.txn_command(TxnKind::Tagged(tag))?
             }
             unknown => return Err(DecodeError::UnknownKind(unknown)),
         })
+    }
+
+    fn txn_command(&mut self, kind: TxnKind) -> Result<Command, DecodeError> {
+        let txn = self.txn(0)?;
+        Ok(Command::Txn(Txn { kind, ..txn }))
     }
 
     fn put(&mut self, expiry: Expiry) -> Result<Command, DecodeError> {
@@ -363,10 +369,10 @@ impl Decoder<'_> {
 
     fn precondition(&mut self) -> Result<Precondition, DecodeError> {
         match self.u8("precondition")? {
-            0 => Ok(Precondition::None),
-            1 => Ok(Precondition::Absent),
-            2 => Ok(Precondition::Present),
-            3 => Ok(Precondition::ModifiedAt(Index::new(
+            PRECONDITION_NONE => Ok(Precondition::None),
+            PRECONDITION_ABSENT => Ok(Precondition::Absent),
+            PRECONDITION_PRESENT => Ok(Precondition::Present),
+            PRECONDITION_MODIFIED_AT => Ok(Precondition::ModifiedAt(Index::new(
                 self.u64("expected index")?,
             ))),
             unknown => Err(DecodeError::UnknownPrecondition(unknown)),

@@ -17,6 +17,13 @@ pub enum Expiry {
     },
 }
 
+impl Expiry {
+    /// Whether the key gets a lease of its own.
+    pub(crate) const fn grants_lease(self) -> bool {
+        matches!(self, Self::After { .. })
+    }
+}
+
 impl From<Option<LeaseId>> for Expiry {
     fn from(lease: Option<LeaseId>) -> Self {
         lease.map_or(Self::Never, Self::WithLease)

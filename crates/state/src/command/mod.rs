@@ -140,15 +140,7 @@ impl Command {
 
     /// The format that the cluster must have before this command is proposed.
     pub fn format(&self) -> Format {
-        let has_ttl = |op: &TxnOp| {
-            matches!(
-                op,
-                TxnOp::Put {
-                    expiry: Expiry::After { .. },
-                    ..
-                }
-            )
-        };
+        let has_ttl = |op: &TxnOp| matches!(op, TxnOp::Put { expiry, .. } if expiry.grants_lease());
         match self {
             Self::Idempotent { command, .. } => command.format(),
             Self::Txn(txn) if txn.has_op(has_ttl) => Format::TTL_IN_TXN,
@@ -187,7 +179,9 @@ impl Command {
     pub(crate) fn written_keys(&self) -> BTreeSet<Key> {
         let mut keys = BTreeSet::new();
         match self.without_write_id() {
-            Self::Put { key, .. } | Self::Delete { key, .. } => keys.extend([key.clone()]),
+            Self::Put { key, .. } | Self::Delete { key, .. } => {
+                keys.insert(key.clone());
+            }
             Self::Txn(txn) => txn.collect_written_keys(&mut keys),
             _ => {}
         }
@@ -219,13 +213,11 @@ impl Command {
     /// Whether it may remove keys or history, and sets no key.
     pub fn is_delete(&self) -> bool {
         use TxnOp::{Add, Compact, Delete, Grant, Put, Revoke, Update};
+        let removes = |op: &TxnOp| matches!(op, Delete { .. } | Revoke { .. } | Compact { .. });
+        let adds =
+            |op: &TxnOp| matches!(op, Put { .. } | Update { .. } | Add { .. } | Grant { .. });
         match self.without_write_id() {
-            Self::Txn(txn) => {
-                txn.has_op(|op| matches!(op, Delete { .. } | Revoke { .. } | Compact { .. }))
-                    && !txn.has_op(|op| {
-                        matches!(op, Put { .. } | Update { .. } | Add { .. } | Grant { .. })
-                    })
-            }
+            Self::Txn(txn) => txn.has_op(removes) && !txn.has_op(adds),
             command => matches!(command, Self::Delete { .. } | Self::Discard(_)),
         }
     }

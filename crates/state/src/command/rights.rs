@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bitacora_types::{Key, LeaseId, Right, Rights};
 
-use super::txn::{KeyRange, Txn, TxnKind, TxnOp};
+use super::txn::{KeyRange, LeaseUpdate, Txn, TxnKind, TxnOp};
 use super::{Command, Expiry, Precondition};
 
 /// Why a token does not allow a command.
@@ -62,7 +62,7 @@ impl Command {
         if rights.admin {
             None
         } else {
-            Authorizer(rights).check_command(self).err()
+            Authorizer { rights }.check_command(self).err()
         }
     }
 
@@ -81,7 +81,9 @@ impl Command {
             Self::Put {
                 expiry: Expiry::WithLease(lease),
                 ..
-            } => leases.extend([*lease]),
+            } => {
+                leases.insert(*lease);
+            }
             Self::Txn(txn) => collect_leases(txn, &mut leases),
             _ => {}
         }
@@ -98,7 +100,7 @@ fn collect_leases(txn: &Txn, leases: &mut BTreeSet<LeaseId>) {
                 ..
             }
             | TxnOp::Update {
-                lease: Some(Some(lease)),
+                lease: LeaseUpdate::Attach(lease),
                 ..
             } => {
                 leases.insert(*lease);
@@ -120,12 +122,14 @@ impl KeyRange {
     }
 }
 
-struct Authorizer<'a>(&'a Rights);
+/// Checks commands against the rights of a token that is not an administrator's.
+struct Authorizer<'a> {
+    rights: &'a Rights,
+}
 
 impl Authorizer<'_> {
     fn check(&self, right: Right, keys: &KeyRange) -> Result<(), Denied> {
-        let is_allowed = keys.is_allowed(right, self.0);
-        if is_allowed {
+        if keys.is_allowed(right, self.rights) {
             Ok(())
         } else {
             Err(Denied::Keys {
@@ -147,7 +151,7 @@ impl Authorizer<'_> {
             }
             | Command::Delete { key, precondition } => self.check_change(key, *precondition),
             // A transaction without operations would still become an entry of the log.
-            Command::Txn(_) if self.0.read.is_empty() && self.0.write.is_empty() => {
+            Command::Txn(_) if self.rights.read.is_empty() && self.rights.write.is_empty() => {
                 Err(Denied::NoWriteRight)
             }
             Command::Txn(txn) => self.check_txn(txn),
@@ -166,7 +170,7 @@ impl Authorizer<'_> {
     }
 
     fn check_any_write(&self) -> Result<(), Denied> {
-        if self.0.write.is_empty() {
+        if self.rights.write.is_empty() {
             Err(Denied::NoWriteRight)
         } else {
             Ok(())
@@ -174,19 +178,20 @@ impl Authorizer<'_> {
     }
 
     fn check_txn(&self, txn: &Txn) -> Result<(), Denied> {
-        txn.conditions
-            .iter()
-            .try_for_each(|condition| self.check(Right::Read, &condition.keys))?;
-        txn.then
-            .iter()
-            .chain(&txn.otherwise)
-            .try_for_each(|op| match (txn.kind, op) {
+        for condition in &txn.conditions {
+            self.check(Right::Read, &condition.keys)?;
+        }
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            // A write and a batch return no results, so their changes reveal nothing.
+            match (txn.kind, op) {
                 (TxnKind::Write | TxnKind::Batch, TxnOp::Put { key, .. }) => {
-                    self.check(Right::Write, &key.into())
+                    self.check(Right::Write, &key.into())?;
                 }
-                (TxnKind::Batch, TxnOp::Delete { keys }) => self.check(Right::Write, keys),
-                _ => self.check_op(op),
-            })
+                (TxnKind::Batch, TxnOp::Delete { keys }) => self.check(Right::Write, keys)?,
+                _ => self.check_op(op)?,
+            }
+        }
+        Ok(())
     }
 
     fn check_op(&self, op: &TxnOp) -> Result<(), Denied> {
@@ -243,131 +248,118 @@ mod tests {
         Command::Txn(vec![op].into())
     }
 
-    #[test]
-    fn a_command_needs_rights_for_all_keys_that_it_writes_or_reveals() {
+    /// The rights that a command needs.
+    #[derive(Clone, Copy)]
+    enum Needs {
+        Read,
+        Write,
+        Both,
+    }
+
+    fn single_key_commands() -> Vec<(Command, Needs)> {
+        let with_id = put(Precondition::None).with_write_id("id".parse().ok());
+        let cancel = Command::Cancel {
+            id: "id".parse().unwrap(),
+        };
+        let delete = Command::Delete {
+            key: key("a/1"),
+            precondition: Precondition::Present,
+        };
+        vec![
+            (put(Precondition::None), Needs::Write),
+            (put(Precondition::Absent), Needs::Both),
+            (with_id, Needs::Write),
+            (cancel, Needs::Write),
+            (delete, Needs::Both),
+        ]
+    }
+
+    fn transactions() -> Vec<(Command, Needs)> {
         let one = key("a/1");
         let all = KeyRange::prefix(b"a/".to_vec());
-        let lease = LeaseId::new(7).unwrap();
-        let value = Value::default();
+        let write = Command::put_all(vec![(one.clone(), Value::default())]);
         let exists = Condition {
             keys: all.clone(),
             relation: Relation::Greater,
             operand: Operand::Number(Field::Version, 0),
         };
+        let compare = Txn {
+            conditions: vec![exists],
+            ..Txn::default()
+        };
         let batch = Txn {
             kind: TxnKind::Batch,
-            ..vec![TxnOp::Delete {
+            then: vec![TxnOp::Delete {
                 keys: (&one).into(),
-            }]
-            .into()
+            }],
+            ..Txn::default()
         };
         let get = Txn {
             otherwise: vec![TxnOp::Get { key: one.clone() }],
             ..Txn::default()
         };
+        let list = TxnOp::List {
+            keys: all.clone(),
+            limit: 1,
+        };
+        let set = TxnOp::Put {
+            key: one.clone(),
+            value: Value::default(),
+            expiry: Expiry::Never,
+        };
+        let add = TxnOp::Add {
+            key: one.clone(),
+            amount: 1,
+        };
         let update = TxnOp::Update {
             key: one.clone(),
             value: None,
-            lease: None,
+            lease: LeaseUpdate::Keep,
         };
-        // Each command, and whether it needs the right to read and to write.
-        let table = [
-            (
-                Command::put_all(vec![(one.clone(), value.clone())]),
-                false,
-                true,
-            ),
-            (put(Precondition::None), false, true),
-            (put(Precondition::Absent), true, true),
-            (
-                put(Precondition::None).with_write_id("id".parse().ok()),
-                false,
-                true,
-            ),
-            (
-                Command::Cancel {
-                    id: "id".parse().unwrap(),
-                },
-                false,
-                true,
-            ),
-            (
-                Command::Delete {
-                    key: one.clone(),
-                    precondition: Precondition::Present,
-                },
-                true,
-                true,
-            ),
-            (Command::Txn(batch), false, true),
-            (
-                Command::Txn(Txn {
-                    conditions: vec![exists],
-                    ..Txn::default()
-                }),
-                true,
-                false,
-            ),
-            (then(TxnOp::Get { key: one.clone() }), true, false),
-            (
-                then(TxnOp::List {
-                    keys: all.clone(),
-                    limit: 1,
-                }),
-                true,
-                false,
-            ),
-            (
-                then(TxnOp::Put {
-                    key: one.clone(),
-                    value,
-                    expiry: Expiry::Never,
-                }),
-                true,
-                true,
-            ),
-            (
-                then(TxnOp::Add {
-                    key: one,
-                    amount: 1,
-                }),
-                true,
-                true,
-            ),
-            (then(TxnOp::Delete { keys: all }), true, true),
-            (
-                then(TxnOp::Grant {
-                    lease: None,
-                    ttl_ms: 1,
-                }),
-                false,
-                true,
-            ),
-            (
-                then(TxnOp::Revoke {
-                    lease,
-                    granted: None,
-                }),
-                false,
-                true,
-            ),
-            (then(TxnOp::Txn(get.clone())), true, false),
-            (then(TxnOp::Branch(get)), true, false),
-            (then(update), true, true),
-        ];
+        let grant = TxnOp::Grant {
+            lease: None,
+            ttl_ms: 1,
+        };
+        let revoke = TxnOp::Revoke {
+            lease: LeaseId::new(7).unwrap(),
+            granted: None,
+        };
+        vec![
+            (write, Needs::Write),
+            (Command::Txn(batch), Needs::Write),
+            (Command::Txn(compare), Needs::Read),
+            (then(TxnOp::Get { key: one }), Needs::Read),
+            (then(list), Needs::Read),
+            (then(set), Needs::Both),
+            (then(add), Needs::Both),
+            (then(TxnOp::Delete { keys: all }), Needs::Both),
+            (then(grant), Needs::Write),
+            (then(revoke), Needs::Write),
+            (then(TxnOp::Txn(get.clone())), Needs::Read),
+            (then(TxnOp::Branch(get)), Needs::Read),
+            (then(update), Needs::Both),
+        ]
+    }
+
+    #[test]
+    fn a_command_needs_rights_for_all_keys_that_it_writes_or_reveals() {
         let compact = then(TxnOp::Compact {
             before: Index::new(1),
         });
         assert!(compact.denial_reason(&rights(&["a/"], &["a/"])).is_some());
         assert_eq!(compact.denial_reason(&rights(&[], &[""])), None);
-        for (command, reads, writes) in table {
+        for (command, needs) in [single_key_commands(), transactions()].concat() {
             for (may_read, may_write) in
                 [(false, false), (true, false), (false, true), (true, true)]
             {
                 let prefixes = |is_given: bool| if is_given { &["b", "a/"][..] } else { &[] };
                 let denied =
                     command.denial_reason(&rights(prefixes(may_read), prefixes(may_write)));
-                let is_allowed = (may_read || !reads) && (may_write || !writes);
+                let is_allowed = match needs {
+                    Needs::Read => may_read,
+                    Needs::Write => may_write,
+                    Needs::Both => may_read && may_write,
+                };
                 assert_eq!(denied.is_none(), is_allowed, "{command:?}: {denied:?}");
             }
             assert_eq!(command.denial_reason(&Rights::ADMIN), None);

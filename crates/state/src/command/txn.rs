@@ -198,8 +198,7 @@ pub enum TxnOp {
         key: Key,
         /// The new value; `None`: the key keeps its value.
         value: Option<Value>,
-        /// The new lease, or none; `None`: the key keeps its lease.
-        lease: Option<Option<LeaseId>>,
+        lease: LeaseUpdate,
     },
     /// Adds a number to the value of a key. The value must be an integer, written as text. If
     /// the key does not exist, its value counts as 0.
@@ -237,15 +236,34 @@ pub enum TxnOp {
         /// Only if it was granted by this entry. Another lease may have the same id by now.
         granted: Option<Index>,
     },
-    /// Makes the states before an entry unreadable for etcd's API. Their changes stay in the history.
+    /// Makes the states before an entry unreadable for etcd's API. Their changes stay in the
+    /// history.
     Compact {
-        /// The index of the entry, which must be later than the last one.
+        /// The index of the entry, which must be later than that of the last compaction.
         before: Index,
     },
     /// A nested transaction. Its conditions see the effects of the preceding operations.
     Txn(Txn),
     /// Like `Txn`, but its conditions see the state before the whole entry, as in etcd.
     Branch(Txn),
+}
+
+/// What [`TxnOp::Update`] does to the lease of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseUpdate {
+    /// The key keeps its lease, if it has one.
+    Keep,
+    /// The key no longer has a lease.
+    Detach,
+    /// The key gets this lease.
+    Attach(LeaseId),
+}
+
+impl LeaseUpdate {
+    /// Gives the key this lease, or none.
+    pub fn replace_with(lease: Option<LeaseId>) -> Self {
+        lease.map_or(Self::Detach, Self::Attach)
+    }
 }
 
 /// What a transaction did.

@@ -4,7 +4,9 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::mpsc::{self, Sender};
 
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, TokenId, Value, WriteId};
+use bitacora_types::{
+    Index, IndexEntry, Key, LeaseId, Position, Term, TokenId, ValidationError, Value, WriteId,
+};
 
 use super::{ENTRY_FIXED, Form, SnapshotError};
 use crate::changes::ChangeHistory;
@@ -25,6 +27,8 @@ const PREALLOCATE_MAX_BYTES: u64 = 64 << 10;
 const GROUP_ENTRIES: usize = 1024;
 const INVALID_ENTRY: SnapshotError = SnapshotError::Corrupt("the metadata of a key is not valid");
 const INVALID_LEASE: SnapshotError = SnapshotError::Corrupt("a lease is not valid");
+const INVALID_WRITE: SnapshotError = SnapshotError::Corrupt("a write with an id is not valid");
+const INVALID_TOKEN: SnapshotError = SnapshotError::Corrupt("a token is not valid");
 
 /// Runs two closures to completion, either concurrently or in order.
 pub type JoinFn = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
@@ -32,12 +36,19 @@ pub type JoinFn = fn(&mut dyn FnMut(), &mut (dyn FnMut() + Send));
 /// Decodes and verifies a checkpoint. Returns the state and the caller's `extra` bytes. Makes many
 /// small reads, so `reader` should be buffered. `join` runs the two largest parts: one reads the
 /// keys, and one builds the map.
+///
+/// # Errors
+/// [`SnapshotError::Read`] if the reader fails, and [`SnapshotError::Format`] if this release
+/// cannot read the format. The other errors mean that the input is not an intact checkpoint.
 pub fn decode(reader: impl Read, join: JoinFn) -> Result<(State, Vec<u8>), SnapshotError> {
     decode_state(reader, None, join)
 }
 
 /// Like [`decode`] for [`Form::Backup`]. Its large values get new ids, so the state is no replica
 /// of the old cluster: it must end in [`State::start_new_cluster`].
+///
+/// # Errors
+/// Those of [`decode`], and [`SnapshotError::Store`] if the sink fails.
 pub fn import(
     reader: impl Read,
     sink: &mut dyn ValueSink,
@@ -51,20 +62,30 @@ fn decode_state(
     sink: Option<&mut dyn ValueSink>,
     join: JoinFn,
 ) -> Result<(State, Vec<u8>), SnapshotError> {
-    let (mut input, mut view, extra) = Decoder::open(reader, sink)?;
+    let mut input = Decoder::new(reader, sink);
+    let mut view = input.header()?;
+    let extra = input.extra()?;
     let applied = view.applied();
+
     input.build_map(&mut view, join)?;
     input.writes(applied, |owner, id, record| {
-        let is_new = view.writes.get(owner, &id).is_none();
-        is_new.then(|| view.writes.insert(owner, id, record))
+        if view.writes.get(owner, &id).is_some() {
+            return Err(INVALID_WRITE);
+        }
+        view.writes.insert(owner, id, record);
+        Ok(())
     })?;
-    input.leases(applied, |id, lease| _ = view.leases.grant(id, lease))?;
-    view.leases
-        .is_consistent()
-        .then_some(())
-        .ok_or(INVALID_LEASE)?;
-    input.tokens_and_hash(&mut view, 0)?;
-    input.finish().map(|()| (State { current: view }, extra))
+    input.leases(applied, |id, lease| {
+        // The ids are ascending, so none is taken.
+        view.leases.grant(id, lease);
+    })?;
+    if !view.leases.is_consistent() {
+        return Err(INVALID_LEASE);
+    }
+    input.remaining_fields(&mut view)?;
+    input.check_hash(view.hash())?;
+    input.finish()?;
+    Ok((State { current: view }, extra))
 }
 
 /// What [`verify`] has found.
@@ -83,39 +104,44 @@ pub struct Summary {
 /// Decodes a snapshot and checks its state hash and its checksum, without the memory for its state.
 /// The hash was computed when each key was written, so this also finds values that have changed in
 /// memory since. `reader` should be buffered. Also returns the extra bytes.
+///
+/// # Errors
+/// Those of [`decode`].
 pub fn verify(reader: impl Read, form: Form) -> Result<(Summary, Vec<u8>), SnapshotError> {
     let sink: &mut dyn ValueSink = &mut DiscardValues::default();
-    let (mut input, mut view, extra) =
-        Decoder::open(reader, (form == Form::Backup).then_some(sink))?;
+    let mut input = Decoder::new(reader, (form == Form::Backup).then_some(sink));
+    let mut view = input.header()?;
+    let extra = input.extra()?;
     let applied = view.applied();
-    let mut sum = 0_u128;
-    let mut add = |digest| sum = sum.wrapping_add(digest);
+
+    // The keys, writes and leases are not put into the view. Only their digests are added up.
+    let mut digest_sum = 0_u128;
+    let mut add = |digest| digest_sum = digest_sum.wrapping_add(digest);
     let keys = input.key_count()?;
     let key_value_bytes =
         input.entries(keys, applied, |key, entry| add(entry_digest(&key, &entry)))?;
     input.writes(applied, |owner, id, record| {
         add(record_digest(owner, &id, &record));
-        Some(())
+        Ok(())
     })?;
     input.leases(applied, |id, lease| add(lease_digest(id, lease)))?;
-    input.tokens_and_hash(&mut view, sum)?;
-
+    input.remaining_fields(&mut view)?;
+    let hash = view.hash().with_digests(digest_sum);
+    input.check_hash(hash)?;
     input.finish()?;
-    let hash = view.hash().with_digests(sum);
-    Ok((
-        Summary {
-            applied,
-            keys,
-            key_value_bytes,
-            hash,
-            frontier: view.frontier(),
-        },
-        extra,
-    ))
+
+    let summary = Summary {
+        applied,
+        keys,
+        key_value_bytes,
+        hash,
+        frontier: view.frontier(),
+    };
+    Ok((summary, extra))
 }
 
 struct Decoder<'a, R> {
-    /// For [`Form::Backup`].
+    /// Stores the large values of a [`Form::Backup`]. `None` for a checkpoint.
     sink: Option<&'a mut dyn ValueSink>,
     reader: R,
     crc: u32,
@@ -124,44 +150,44 @@ struct Decoder<'a, R> {
 }
 
 impl<'a, R: Read> Decoder<'a, R> {
-    /// Reads the header. Also returns an empty state at its position, and the `extra` bytes.
-    fn open(
-        reader: R,
-        sink: Option<&'a mut dyn ValueSink>,
-    ) -> Result<(Self, StateView, Vec<u8>), SnapshotError> {
-        let form = if sink.is_some() {
-            Form::Backup
-        } else {
-            Form::Checkpoint
-        };
-        let mut input = Self {
+    fn new(reader: R, sink: Option<&'a mut dyn ValueSink>) -> Self {
+        Self {
             sink,
             reader,
             crc: 0,
             buffer: Vec::new(),
+        }
+    }
+
+    /// Reads the header. Returns an empty state with its format and its position.
+    fn header(&mut self) -> Result<StateView, SnapshotError> {
+        let form = if self.sink.is_some() {
+            Form::Backup
+        } else {
+            Form::Checkpoint
         };
-        if input.array::<8>("header")? != form.magic() {
+        if self.array::<8>("header")? != form.magic() {
             return Err(SnapshotError::NotASnapshot);
         }
         let mut view = StateView::default();
-        match Format::supported(u8::from_le_bytes(input.array("format")?)) {
+        match Format::supported(u8::from_le_bytes(self.array("format")?)) {
             Ok(format) => view.upgrade_format(format),
-            Err(error) => return Err(input.unsupported_or_corrupt(SnapshotError::Format(error))),
+            Err(error) => return Err(self.unsupported_or_corrupt(SnapshotError::Format(error))),
         }
-        if let Some(applied) = input.applied()? {
+        if let Some(applied) = self.applied()? {
             view.advance_applied(applied);
         }
-        let extra_len = input.u64("header")?;
-        let extra = input.bytes(extra_len, "extra bytes")?.to_vec();
-        Ok((input, view, extra))
+        Ok(view)
     }
 
-    /// `omitted`: the sum of the digests of all that was read, but not put into `view`.
-    fn tokens_and_hash(
-        &mut self,
-        view: &mut StateView,
-        omitted: u128,
-    ) -> Result<(), SnapshotError> {
+    /// Reads the bytes that the caller of [`super::encode`] has added.
+    fn extra(&mut self) -> Result<Vec<u8>, SnapshotError> {
+        let length = self.u64("header")?;
+        Ok(self.bytes(length, "extra bytes")?.to_vec())
+    }
+
+    /// Reads all between the leases and the state hash into `view`.
+    fn remaining_fields(&mut self, view: &mut StateView) -> Result<(), SnapshotError> {
         view.tokens = self.tokens(view.applied())?;
         if view.format() >= Format::DECLARATIONS {
             self.tombstones(&mut view.tokens)?;
@@ -179,25 +205,33 @@ impl<'a, R: Read> Decoder<'a, R> {
         if view.format() >= Format::RESTORES {
             view.lost = self.lost(view.next_index())?.into();
         }
+        self.counters(view)
+    }
+
+    /// Reads the frontier and the revision into `view`.
+    fn counters(&mut self, view: &mut StateView) -> Result<(), SnapshotError> {
         let sequence = self.u64("frontier")?;
         let value_id = self.u64("frontier")?;
         let changes_end = Index::new(self.u64("revision")?);
         let index = view.next_index();
-        if changes_end.max(view.cutoff().index) > index
-            || i64::try_from(sequence.max(value_id)).is_err()
-        {
+        let is_ahead_of_log = changes_end.max(view.cutoff().index) > index;
+        let may_overflow = i64::try_from(sequence.max(value_id)).is_err();
+        if is_ahead_of_log || may_overflow {
             return Err(SnapshotError::Corrupt("its counters are not valid"));
         }
-        view.changes = ChangeHistory::new(
-            Frontier {
-                sequence,
-                value_id,
-                index,
-            },
-            changes_end,
-        );
+        let frontier = Frontier {
+            sequence,
+            value_id,
+            index,
+        };
+        view.changes = ChangeHistory::new(frontier, changes_end);
         view.values.first_id = value_id;
-        if self.array::<16>("state hash")? != view.hash().with_digests(omitted).to_bytes() {
+        Ok(())
+    }
+
+    /// Reads the state hash, and compares it with the hash of what was decoded.
+    fn check_hash(&mut self, computed: StateHash) -> Result<(), SnapshotError> {
+        if self.array::<16>("state hash")? != computed.to_bytes() {
             return Err(SnapshotError::Corrupt(
                 "its entries do not match its state hash",
             ));
@@ -250,26 +284,22 @@ impl<'a, R: Read> Decoder<'a, R> {
         Ok(&self.buffer)
     }
 
-    /// The error for a snapshot in an unsupported format. The checksum tells whether a corrupt byte
-    /// only looks like that: every version ends with one.
-    fn unsupported_or_corrupt(mut self, unsupported: SnapshotError) -> SnapshotError {
-        let mut end = Vec::new();
+    /// The error for a snapshot whose format is not supported. Every format ends with a checksum,
+    /// so this reads the rest of the input to tell another format from a corrupt byte.
+    fn unsupported_or_corrupt(&mut self, unsupported: SnapshotError) -> SnapshotError {
+        // The bytes that are not in `self.crc` yet, because they may be the checksum.
+        let mut tail = Vec::new();
         loop {
-            match self
-                .reader
-                .by_ref()
-                .take(PREALLOCATE_MAX_BYTES)
-                .read_to_end(&mut end)
-            {
+            let mut chunk = self.reader.by_ref().take(PREALLOCATE_MAX_BYTES);
+            match chunk.read_to_end(&mut tail) {
                 Err(error) => return SnapshotError::Read(error),
-                Ok(0) if end == self.crc.to_le_bytes() => return unsupported,
+                Ok(0) if tail == self.crc.to_le_bytes() => return unsupported,
                 Ok(0) => return SnapshotError::Corrupt("its version is not valid"),
                 Ok(_) => {}
             }
-            let checked = end.len().saturating_sub(4);
-            let rest = end.split_off(checked);
-            self.crc = crc32c::crc32c_append(self.crc, &end);
-            end = rest;
+            let last_bytes = tail.split_off(tail.len().saturating_sub(size_of::<u32>()));
+            self.crc = crc32c::crc32c_append(self.crc, &tail);
+            tail = last_bytes;
         }
     }
 
@@ -286,33 +316,33 @@ impl<'a, R: Read> Decoder<'a, R> {
         }
     }
 
-    fn build_map(&mut self, map: &mut StateView, join: JoinFn) -> Result<(), SnapshotError> {
-        // A limit would block the closures if they run in turn. A waiting key takes less memory
-        // than it will take in the map.
+    /// Reads the keys in one closure of `join`, and inserts them into `view` in the other.
+    fn build_map(&mut self, view: &mut StateView, join: JoinFn) -> Result<(), SnapshotError> {
+        // The channel has no bound, because that would block the closures if they run in turn. A
+        // waiting key takes less memory than it will take in the map.
         let (sender, groups) = mpsc::channel();
         let mut sender = Some(sender);
-        let mut read = Ok(());
-        let applied = map.applied();
-        join(
-            // The map is complete when the sender is dropped.
-            &mut || {
-                read = sender
-                    .take()
-                    .map_or(Ok(()), |to| self.send_entries(applied, &to))
-            },
-            &mut move || insert_ascending(map, groups.iter().flatten()),
-        );
-        read
+        let mut result = Ok(());
+        let applied = view.applied();
+        let mut read = || {
+            // Dropping the sender tells the other closure that the map is complete.
+            if let Some(sender) = sender.take() {
+                result = self.send_entries(applied, &sender);
+            }
+        };
+        let mut insert = move || insert_ascending(view, groups.iter().flatten());
+        join(&mut read, &mut insert);
+        result
     }
 
     fn send_entries(
         &mut self,
         applied: Option<Position>,
-        to: &Sender<Vec<(Key, IndexEntry)>>,
+        sender: &Sender<Vec<(Key, IndexEntry)>>,
     ) -> Result<(), SnapshotError> {
         let mut group = Vec::new();
-        // The receiver lives longer than this function.
-        let send = |group| drop(to.send(group));
+        // Sending cannot fail, because the receiver lives longer than this function.
+        let send = |group| drop(sender.send(group));
         let count = self.key_count()?;
         self.entries(count, applied, |key, entry| {
             group.push((key, entry));
@@ -356,44 +386,51 @@ impl<'a, R: Read> Decoder<'a, R> {
         Ok(bytes)
     }
 
-    /// `visit` returns `None` to refuse a write.
+    /// Reads and checks the writes with an id.
     fn writes(
         &mut self,
         applied: Option<Position>,
-        mut visit: impl FnMut(Owner, WriteId, WriteRecord) -> Option<()>,
+        mut visit: impl FnMut(Owner, WriteId, WriteRecord) -> Result<(), SnapshotError>,
     ) -> Result<(), SnapshotError> {
         let mut last = None;
         for _ in 0..self.u64("writes")? {
             let owner = Owner(self.u64("write")?);
-            let position = Position {
-                term: Term::new(self.u64("write")?),
-                index: Index::new(self.u64("write")?),
-            };
-            let wall_unix_ms = self.u64("write")?;
-            let command_hash = u128::from_le_bytes(self.array("write")?);
-            let [length] = self.array("write")?;
-            let id = self.bytes(u64::from(length), "write")?;
-            let id = String::from_utf8_lossy(id).parse::<WriteId>();
-            let id = id.map_err(|source| SnapshotError::Invalid {
-                what: "write id",
-                source,
-            })?;
-            let length = u32::from_le_bytes(self.array("write")?);
-            let outcome: Box<[u8]> = self.bytes(u64::from(length), "outcome")?.into();
-            let is_in_order = last < Some((owner, position.index)) && Some(position) <= applied;
-            let is_valid = is_in_order && decode_outcome(&outcome).is_ok();
-            let record = WriteRecord {
-                position,
-                wall_unix_ms,
-                command_hash,
-                outcome,
-            };
-            if !is_valid || visit(owner, id, record).is_none() {
-                return Err(SnapshotError::Corrupt("a write with an id is not valid"));
+            let (id, record) = self.write()?;
+            let order = Some((owner, record.position.index));
+            let is_applied = Some(record.position) <= applied;
+            if order <= last || !is_applied || decode_outcome(&record.outcome).is_err() {
+                return Err(INVALID_WRITE);
             }
-            last = Some((owner, position.index));
+            visit(owner, id, record)?;
+            last = order;
         }
         Ok(())
+    }
+
+    /// Reads one write, after its owner.
+    fn write(&mut self) -> Result<(WriteId, WriteRecord), SnapshotError> {
+        let position = Position {
+            term: Term::new(self.u64("write")?),
+            index: Index::new(self.u64("write")?),
+        };
+        let wall_unix_ms = self.u64("write")?;
+        let command_hash = u128::from_le_bytes(self.array("write")?);
+
+        let [id_len] = self.array("write")?;
+        let id = self.bytes(u64::from(id_len), "write")?;
+        let id = String::from_utf8_lossy(id)
+            .parse()
+            .map_err(invalid("write id"))?;
+
+        let outcome_len = u32::from_le_bytes(self.array("write")?);
+        let outcome = self.bytes(u64::from(outcome_len), "outcome")?.into();
+        let record = WriteRecord {
+            position,
+            wall_unix_ms,
+            command_hash,
+            outcome,
+        };
+        Ok((id, record))
     }
 
     fn leases(
@@ -403,46 +440,45 @@ impl<'a, R: Read> Decoder<'a, R> {
     ) -> Result<(), SnapshotError> {
         let mut last = None;
         for _ in 0..self.u64("leases")? {
-            let id = LeaseId::new(self.u64("lease")?).filter(|id| last < Some(*id));
+            let id = LeaseId::new(self.u64("lease")?);
             let ttl_ms = self.u64("lease")?;
             let granted = Index::new(self.u64("lease")?);
             let owner = Owner(self.u64("lease")?);
             let [flag] = self.array("lease")?;
-            let is_past = applied.is_some_and(|applied| granted <= applied.index);
-            let id = id.filter(|_| is_past && flag <= 1).ok_or(INVALID_LEASE)?;
-            visit(
-                id,
-                Lease {
-                    ttl_ms,
-                    granted,
-                    is_implicit: flag == 1,
-                    key_count: 0,
-                    owner,
-                },
-            );
+            let id = id.ok_or(INVALID_LEASE)?;
+            let is_applied = applied.is_some_and(|applied| granted <= applied.index);
+            if Some(id) <= last || !is_applied || flag > 1 {
+                return Err(INVALID_LEASE);
+            }
+            let lease = Lease {
+                ttl_ms,
+                granted,
+                is_implicit: flag == 1,
+                key_count: 0,
+                owner,
+            };
+            visit(id, lease);
             last = Some(id);
         }
         Ok(())
     }
 
     fn tokens(&mut self, applied: Option<Position>) -> Result<Tokens, SnapshotError> {
-        let invalid = || SnapshotError::Corrupt("a token is not valid");
         let applied = applied.map(|applied| applied.index);
         let mut tokens = Tokens::default();
         let mut last = None;
         for _ in 0..self.u64("tokens")? {
             let created = Index::new(self.u64("token")?);
             let length = u32::from_le_bytes(self.array("token")?);
-            let token = decode_token(self.bytes(u64::from(length), "token")?);
-            let token = token
-                .ok()
-                .filter(|token| last < Some((token.name.clone(), created)));
-            let token = token
-                .filter(|_| Some(created) <= applied)
-                .ok_or_else(invalid)?;
-            last = Some((token.name.clone(), created));
+            let bytes = self.bytes(u64::from(length), "token")?;
+            let token = decode_token(bytes).map_err(|_| INVALID_TOKEN)?;
+            let order = Some((token.name.clone(), created));
+            if order <= last || Some(created) > applied {
+                return Err(INVALID_TOKEN);
+            }
+            last = order;
             if tokens.create(created, token) != TokenOutcome::Applied {
-                return Err(invalid());
+                return Err(INVALID_TOKEN);
             }
         }
         Ok(tokens)
@@ -461,7 +497,7 @@ impl<'a, R: Read> Decoder<'a, R> {
         Ok(())
     }
 
-    /// All ranges end before the entry `next`.
+    /// Reads the indexes that restores have skipped. All must end before the entry `next`.
     fn lost(&mut self, next: Index) -> Result<Vec<Range<Index>>, SnapshotError> {
         let mut ranges = Vec::<Range<Index>>::new();
         for _ in 0..self.u64("restores")? {
@@ -483,10 +519,7 @@ impl<'a, R: Read> Decoder<'a, R> {
         let [low, high, header @ ..] = self.array::<ENTRY_FIXED>("entry")?;
         let header = EntryHeader::decode(&mut header.as_slice()).ok_or(INVALID_ENTRY)?;
         let key = self.bytes(u16::from_le_bytes([low, high]).into(), "key")?;
-        let key = Key::new(key).map_err(|source| SnapshotError::Invalid {
-            what: "key",
-            source,
-        })?;
+        let key = Key::new(key).map_err(invalid("key"))?;
         let length = if self.sink.is_some() {
             header.stored_len()
         } else {
@@ -497,16 +530,16 @@ impl<'a, R: Read> Decoder<'a, R> {
             return Ok((key, header.with_content(&self.buffer).ok_or(INVALID_ENTRY)?));
         };
         let value = Value::from_stored_bytes(&self.buffer, header.content_type_len.into())
-            .map_err(|source| SnapshotError::Invalid {
-                what: "value",
-                source,
-            })?;
-        Ok((
-            key,
-            sink.index_entry(value, header.metadata)
-                .map_err(SnapshotError::Store)?,
-        ))
+            .map_err(invalid("value"))?;
+        let entry = sink
+            .index_entry(value, header.metadata)
+            .map_err(SnapshotError::Store)?;
+        Ok((key, entry))
     }
+}
+
+fn invalid(what: &'static str) -> impl FnOnce(ValidationError) -> SnapshotError {
+    move |source| SnapshotError::Invalid { what, source }
 }
 
 fn read_exact(

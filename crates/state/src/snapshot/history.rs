@@ -1,8 +1,8 @@
 //! The history in a backup: a series of parts, which `docs/internals/formats.md` specifies.
 //!
 //! An item refers to its large values by id. A value that a key still has is among the keys of the
-//! backup. Any other value precedes the first item that refers to it. So the encoder and the decoder
-//! keep one number for each value that was current at the time of the last item.
+//! backup. Any other value precedes the first item that refers to it. So the encoder and the
+//! decoder keep one number for each value that was current at the time of the last item.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,9 @@ pub trait HistorySink: ValueSink {
     fn start_history(&mut self, start: HistoryStart);
 
     /// Adds the next item, whose large values this sink has stored.
+    ///
+    /// # Errors
+    /// The item cannot be written.
     fn add_item(&mut self, item: HistoryItem) -> io::Result<()>;
 
     /// Removes all items.
@@ -137,6 +140,7 @@ impl Encoder<'_> {
         sequence: Sequence,
         item: Result<Cow<'_, HistoryItem>, ReadError>,
     ) -> Vec<Vec<u8>> {
+        // The decoder needs only the fact of the damage, not its cause.
         let Ok(item) = item else { return self.damage() };
         if item.index() < self.first_wanted {
             return Vec::new();
@@ -165,7 +169,8 @@ impl Encoder<'_> {
         vec![vec![DAMAGE]]
     }
 
-    /// The values of an item that the decoder lacks. `None` if the item or a value is damaged.
+    /// The parts for those values of an item that the decoder lacks. `None` if the item or a value
+    /// is damaged.
     fn values(&mut self, item: &HistoryItem) -> Option<Vec<Vec<u8>>> {
         item.check().ok()?;
         let Some(change) = item.as_change() else {
@@ -174,11 +179,13 @@ impl Encoder<'_> {
         let current = self.view.get(&change.key).and_then(IndexEntry::reference);
         let mut missing = Vec::new();
         for entry in change.entries() {
-            if let Some(ValueRef { id, .. }) = entry.reference()
-                && current.is_none_or(|current| current.id != id)
-                && !self.included.contains(&id)
-            {
-                missing.push((id, self.view.values().load(&change.key, entry).ok()?));
+            let Some(ValueRef { id, .. }) = entry.reference() else {
+                continue;
+            };
+            let is_among_keys = current.is_some_and(|current| current.id == id);
+            if !is_among_keys && !self.included.contains(&id) {
+                let loaded = self.view.values().load(&change.key, entry).ok()?;
+                missing.push((id, loaded));
             }
         }
         self.included.extend(missing.iter().map(|(id, _)| *id));
@@ -247,8 +254,11 @@ impl<'a> HistoryDecoder<'a> {
         }
     }
 
+    /// Decodes the next part, and passes its content to the sink.
+    ///
     /// # Errors
-    /// [`SnapshotError::Corrupt`], or [`SnapshotError::Store`] if the sink fails.
+    /// [`SnapshotError::Corrupt`] if the part is not valid or out of order, and
+    /// [`SnapshotError::Store`] if the sink fails.
     pub fn add(&mut self, part: &[u8]) -> Result<(), SnapshotError> {
         match part.split_first() {
             Some((&START, bytes)) if self.next.is_none() => {
@@ -270,6 +280,8 @@ impl<'a> HistoryDecoder<'a> {
         }
     }
 
+    /// Ends the history after its last part.
+    ///
     /// # Errors
     /// [`SnapshotError::Corrupt`] if the history does not end where the keys do.
     pub fn finish(self) -> Result<HistorySummary, SnapshotError> {
@@ -284,15 +296,9 @@ impl<'a> HistoryDecoder<'a> {
 
     fn add_value(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         let (id, value) = decode_value(bytes).ok_or(INVALID)?;
-        let described = reference(0, &value).ok_or(INVALID)?;
-        let stored_id = self.sink.store(&value).map_err(SnapshotError::Store)?;
-        self.values.insert(
-            id,
-            ValueRef {
-                id: stored_id,
-                ..described
-            },
-        );
+        let mut stored = reference(0, &value).ok_or(INVALID)?;
+        stored.id = self.sink.store(&value).map_err(SnapshotError::Store)?;
+        self.values.insert(id, stored);
         Ok(())
     }
 
@@ -300,10 +306,9 @@ impl<'a> HistoryDecoder<'a> {
         let mut item = HistoryItem::decode(bytes).ok_or(INVALID)?;
         let mut next = self.next.ok_or(INVALID)?;
         let index = item.index();
-        if index >= self.end.index
-            || index.next() < next.index
-            || next.sequence >= self.end.sequence
-        {
+        let is_beyond_end = index >= self.end.index || next.sequence >= self.end.sequence;
+        let is_before_last_item = index.next() < next.index;
+        if is_beyond_end || is_before_last_item {
             return Err(INVALID);
         }
         if self.summary.first_index.is_none() {
@@ -311,7 +316,10 @@ impl<'a> HistoryDecoder<'a> {
             next.index = index;
             self.sink.start_history(next);
         }
-        self.summary.records += u64::from(index >= next.index);
+        let begins_record = index >= next.index;
+        if begins_record {
+            self.summary.records += 1;
+        }
         next.skip(&item);
         self.next = Some(next);
         if let HistoryItem::Change(change) = &mut item {
@@ -326,7 +334,8 @@ impl<'a> HistoryDecoder<'a> {
         self.sink.add_item(item).map_err(SnapshotError::Store)
     }
 
-    /// The same entry, with the id that its value has in the sink.
+    /// The same entry, with the id that its value has in the sink. `None` if the backup lacks the
+    /// value.
     fn resolve(&self, key: &Key, entry: &IndexEntry) -> Option<IndexEntry> {
         let Some(wanted) = entry.reference() else {
             return Some(entry.clone());
@@ -339,16 +348,19 @@ impl<'a> HistoryDecoder<'a> {
                 .reference()?,
             (None, None) => wanted,
         };
-        let is_same = found
-            == ValueRef {
-                id: found.id,
-                ..wanted
-            };
-        is_same.then(|| with_digest(key, IndexEntry::referring_to(found, entry.metadata())))
+        let expected = ValueRef {
+            id: found.id,
+            ..wanted
+        };
+        if found != expected {
+            return None;
+        }
+        let resolved = IndexEntry::referring_to(found, entry.metadata());
+        Some(with_digest(key, resolved))
     }
 }
 
-/// The first item has the index.
+/// Decodes a `START` part. It has no index: the caller takes that from the first item.
 fn decode_start(mut bytes: &[u8]) -> Option<HistoryStart> {
     let sequence = bytes.try_get_u64_le().ok()?;
     let earlier_changes_end = Index::new(bytes.try_get_u64_le().ok()?);
@@ -363,8 +375,6 @@ fn decode_start(mut bytes: &[u8]) -> Option<HistoryStart> {
 fn decode_value(mut bytes: &[u8]) -> Option<(u64, Value)> {
     let id = bytes.try_get_u64_le().ok()?;
     let content_type_len = bytes.try_get_u8().ok()?;
-    Some((
-        id,
-        Value::from_stored_bytes(bytes, content_type_len.into()).ok()?,
-    ))
+    let value = Value::from_stored_bytes(bytes, content_type_len.into()).ok()?;
+    Some((id, value))
 }

@@ -1,7 +1,7 @@
 //! Transactions: `POST /v1/txn`, and `POST /v1/kv/{key}?op=add`.
 
 use bitacora_state::command::txn::{
-    Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp,
+    Condition, Field, KeyRange, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn, TxnOp,
 };
 use bitacora_state::command::{Command, Expiry};
 use bitacora_types::{Index, Key, LeaseId, parse_duration};
@@ -462,7 +462,11 @@ fn parse_op(
             TxnOp::Update {
                 key: require_key(keys.key)?,
                 value,
-                lease: has_lease.then_some(lease),
+                lease: if has_lease {
+                    LeaseUpdate::replace_with(lease)
+                } else {
+                    LeaseUpdate::Keep
+                },
             }
         }
         Op::Compact => {

@@ -86,10 +86,38 @@ pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
     out.put_u64_le(index.map_or(0, Index::get));
 }
 
-/// The bytes that are not decoded yet.
-pub(super) struct Decoder<'a>(pub(super) &'a [u8]);
+/// Reads fields from a slice. The argument `what` of its methods names the field in an error.
+pub(super) struct Decoder<'a> {
+    /// The bytes that are not decoded yet.
+    pub(super) rest: &'a [u8],
+}
 
 impl<'a> Decoder<'a> {
+    pub(super) const fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes }
+    }
+
+    /// Checks that all bytes were decoded.
+    pub(super) const fn finish(self) -> Result<(), DecodeError> {
+        match self.rest.len() {
+            0 => Ok(()),
+            trailing => Err(DecodeError::TrailingBytes(trailing)),
+        }
+    }
+
+    /// Reads a flag, and then the field if the flag is set.
+    pub(super) fn optional<T>(
+        &mut self,
+        what: &'static str,
+        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, DecodeError> {
+        if self.flag(what)? {
+            read(self).map(Some)
+        } else {
+            Ok(None)
+        }
+    }
+
     pub(super) fn take(
         &mut self,
         what: &'static str,
@@ -98,10 +126,10 @@ impl<'a> Decoder<'a> {
         let truncated = DecodeError::Truncated {
             what,
             expected,
-            found: self.0.len(),
+            found: self.rest.len(),
         };
-        let (taken, rest) = self.0.split_at_checked(expected).ok_or(truncated)?;
-        self.0 = rest;
+        let (taken, rest) = self.rest.split_at_checked(expected).ok_or(truncated)?;
+        self.rest = rest;
         Ok(taken)
     }
 
@@ -112,10 +140,10 @@ impl<'a> Decoder<'a> {
         let truncated = DecodeError::Truncated {
             what,
             expected: N,
-            found: self.0.len(),
+            found: self.rest.len(),
         };
-        let (array, rest) = self.0.split_first_chunk::<N>().ok_or(truncated)?;
-        self.0 = rest;
+        let (array, rest) = self.rest.split_first_chunk::<N>().ok_or(truncated)?;
+        self.rest = rest;
         Ok(*array)
     }
 
@@ -132,8 +160,8 @@ impl<'a> Decoder<'a> {
         &mut self,
         what: &'static str,
     ) -> Result<Option<T>, DecodeError> {
-        if let [0, rest @ ..] = self.0 {
-            self.0 = rest;
+        if let [0, rest @ ..] = self.rest {
+            self.rest = rest;
             return Ok(None);
         }
         self.text(what).map(Some)
@@ -171,19 +199,17 @@ impl<'a> Decoder<'a> {
             source,
         };
         let length = u32::from_le_bytes(self.array("value's length")?);
-        let content_type_len = match length & HAS_CONTENT_TYPE {
-            0 => 0,
-            _ => match self.u8("content type's length")? {
-                0 => return Err(invalid(ValidationError::ContentType)),
-                content_type_len => content_type_len,
-            },
-        };
+        let mut content_type_len = 0;
+        if length & HAS_CONTENT_TYPE != 0 {
+            content_type_len = self.u8("content type's length")?;
+            if content_type_len == 0 {
+                return Err(invalid(ValidationError::ContentType));
+            }
+        }
         let length = usize::try_from(length & !HAS_CONTENT_TYPE).unwrap_or(usize::MAX);
-        let both = self.take(
-            "value",
-            length.saturating_add(usize::from(content_type_len)),
-        )?;
-        Value::from_stored_bytes(both, content_type_len.into()).map_err(invalid)
+        let stored_len = length.saturating_add(usize::from(content_type_len));
+        let stored = self.take("value", stored_len)?;
+        Value::from_stored_bytes(stored, content_type_len.into()).map_err(invalid)
     }
 
     /// Reads a count of elements that need at least `min_bytes` each.
@@ -194,7 +220,7 @@ impl<'a> Decoder<'a> {
     ) -> Result<usize, DecodeError> {
         let written = u32::from_le_bytes(self.array(what)?);
         let count = usize::try_from(written).unwrap_or(usize::MAX);
-        let found = self.0.len();
+        let found = self.rest.len();
         if count > found / min_bytes {
             return Err(DecodeError::TooMany {
                 count: written,

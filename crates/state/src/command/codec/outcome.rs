@@ -23,29 +23,59 @@ const ITEM_MIN_BYTES: usize = 2 + 1 + 4 + 32;
 /// Smallest size of a result: its kind.
 const RESULT_MIN_BYTES: usize = 1;
 
+const OUTCOME_APPLIED: u8 = 1;
+const OUTCOME_PUT: u8 = 2;
+const OUTCOME_DELETED: u8 = 3;
+const OUTCOME_TXN: u8 = 5;
+const OUTCOME_TXN_FAILED: u8 = 6;
+const OUTCOME_REJECTED: u8 = 7;
+const OUTCOME_CANCELLED: u8 = 8;
+
+const ERROR_NOT_A_NUMBER: u8 = 1;
+const ERROR_OVERFLOW: u8 = 2;
+const ERROR_TOO_MANY_KEYS: u8 = 3;
+const ERROR_TOO_MANY_BYTES: u8 = 4;
+const ERROR_NO_SUCH_LEASE: u8 = 5;
+const ERROR_LEASE_EXISTS: u8 = 6;
+const ERROR_EVICTED: u8 = 7;
+const ERROR_LEASE_FULL: u8 = 8;
+const ERROR_NO_SUCH_KEY: u8 = 9;
+const ERROR_INVALID_COMPACTION_INDEX: u8 = 10;
+
+const RESULT_PUT: u8 = 1;
+const RESULT_ADDED: u8 = 2;
+const RESULT_DELETED: u8 = 3;
+const RESULT_GOT: u8 = 4;
+const RESULT_LISTED: u8 = 5;
+const RESULT_TXN: u8 = 6;
+const RESULT_GRANTED: u8 = 7;
+const RESULT_REVOKED: u8 = 8;
+const RESULT_EVICTED: u8 = 9;
+const RESULT_COMPACTED: u8 = 10;
+
 /// Encodes an outcome of a client's command.
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
     let mut out = BytesMut::new();
     match outcome {
-        Outcome::Applied => out.put_u8(1),
+        Outcome::Applied => out.put_u8(OUTCOME_APPLIED),
         Outcome::Put { previous } => {
-            out.put_u8(2);
+            out.put_u8(OUTCOME_PUT);
             put_index(&mut out, *previous);
         }
         Outcome::Deleted { previous } => {
-            out.put_u8(3);
+            out.put_u8(OUTCOME_DELETED);
             put_index(&mut out, *previous);
         }
         Outcome::Txn(txn_result) => {
-            out.put_u8(5);
+            out.put_u8(OUTCOME_TXN);
             put_txn_result(&mut out, txn_result);
         }
         Outcome::TxnFailed(error) => {
-            out.put_u8(6);
+            out.put_u8(OUTCOME_TXN_FAILED);
             put_txn_error(&mut out, error);
         }
         Outcome::Rejected { operation, actual } => {
-            out.put_u8(7);
+            out.put_u8(OUTCOME_REJECTED);
             out.put_u32_le(*operation);
             put_index(&mut out, *actual);
         }
@@ -55,29 +85,33 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
         | Outcome::WriteIdConflict
         | Outcome::Token(_)
         | Outcome::Denied(_)
-        | Outcome::Noop => out.put_u8(8),
+        | Outcome::Noop => out.put_u8(OUTCOME_CANCELLED),
     }
     out.to_vec()
 }
 
 /// Decodes an outcome.
+///
+/// # Errors
+/// The bytes are truncated, have an unknown kind or an invalid field, or continue after the
+/// outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    let mut input = Decoder(bytes);
+    let mut input = Decoder::new(bytes);
     let outcome = match input.u8("outcome")? {
-        1 => Outcome::Applied,
-        2 => Outcome::Put {
+        OUTCOME_APPLIED => Outcome::Applied,
+        OUTCOME_PUT => Outcome::Put {
             previous: input.index()?,
         },
-        3 => Outcome::Deleted {
+        OUTCOME_DELETED => Outcome::Deleted {
             previous: input.index()?,
         },
-        5 => Outcome::Txn(input.txn_result(0)?),
-        6 => Outcome::TxnFailed(input.txn_error()?),
-        7 => Outcome::Rejected {
+        OUTCOME_TXN => Outcome::Txn(input.txn_result(0)?),
+        OUTCOME_TXN_FAILED => Outcome::TxnFailed(input.txn_error()?),
+        OUTCOME_REJECTED => Outcome::Rejected {
             operation: input.u32("operation")?,
             actual: input.index()?,
         },
-        8 => Outcome::Cancelled,
+        OUTCOME_CANCELLED => Outcome::Cancelled,
         found => {
             return Err(DecodeError::Unknown {
                 what: "outcome",
@@ -85,83 +119,81 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
             });
         }
     };
-    match input.0.len() {
-        0 => Ok(outcome),
-        trailing => Err(DecodeError::TrailingBytes(trailing)),
-    }
+    input.finish()?;
+    Ok(outcome)
 }
 
 fn put_txn_error(out: &mut BytesMut, error: &TxnError) {
     match error {
         TxnError::NotANumber(key) => {
-            out.put_u8(1);
+            out.put_u8(ERROR_NOT_A_NUMBER);
             put_key(out, key);
         }
         TxnError::Overflow(key) => {
-            out.put_u8(2);
+            out.put_u8(ERROR_OVERFLOW);
             put_key(out, key);
         }
         TxnError::TooManyKeys(limit) => {
-            out.put_u8(3);
+            out.put_u8(ERROR_TOO_MANY_KEYS);
             out.put_u64_le(*limit as u64);
         }
         TxnError::TooManyBytes(limit) => {
-            out.put_u8(4);
+            out.put_u8(ERROR_TOO_MANY_BYTES);
             out.put_u64_le(*limit as u64);
         }
         TxnError::NoSuchLease(lease) => {
-            out.put_u8(5);
+            out.put_u8(ERROR_NO_SUCH_LEASE);
             out.put_u64_le(lease.get());
         }
         TxnError::LeaseExists(lease) => {
-            out.put_u8(6);
+            out.put_u8(ERROR_LEASE_EXISTS);
             out.put_u64_le(lease.get());
         }
-        TxnError::Evicted => out.put_u8(7),
+        TxnError::Evicted => out.put_u8(ERROR_EVICTED),
         TxnError::LeaseFull(lease) => {
-            out.put_u8(8);
+            out.put_u8(ERROR_LEASE_FULL);
             out.put_u64_le(lease.get());
         }
         TxnError::NoSuchKey(key) => {
-            out.put_u8(9);
+            out.put_u8(ERROR_NO_SUCH_KEY);
             put_key(out, key);
         }
         TxnError::InvalidCompactionIndex(index) => {
-            out.put_u8(10);
+            out.put_u8(ERROR_INVALID_COMPACTION_INDEX);
             out.put_u64_le(index.get());
         }
     }
 }
 
-fn put_txn_result(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResult) {
-    out.put_u8(u8::from(*succeeded));
-    put_count(out, results.len());
-    for result in results {
+fn put_txn_result(out: &mut BytesMut, txn: &TxnResult) {
+    out.put_u8(u8::from(txn.succeeded));
+    put_count(out, txn.results.len());
+    for result in &txn.results {
         match result {
             TxnOpResult::Put { created } => {
-                out.put_u8(1);
+                out.put_u8(RESULT_PUT);
                 out.put_u8(u8::from(*created));
             }
             TxnOpResult::Added { value } => {
-                out.put_u8(2);
+                out.put_u8(RESULT_ADDED);
                 out.put_i64_le(*value);
             }
             TxnOpResult::Deleted { count } => {
-                out.put_u8(3);
+                out.put_u8(RESULT_DELETED);
                 out.put_u64_le(*count);
             }
             TxnOpResult::Got(item) => {
-                out.put_u8(4);
+                out.put_u8(RESULT_GOT);
                 out.put_u8(u8::from(item.is_some()));
-                if let Some(item) = item {
-                    put_item(out, item);
+                if let Some((key, entry)) = item {
+                    put_item(out, key, entry);
                 }
             }
             TxnOpResult::Listed { items, next } => {
-                out.put_u8(5);
+                out.put_u8(RESULT_LISTED);
                 put_count(out, items.len());
-                for item in items {
-                    put_item(out, item);
+                for (key, entry) in items {
+                    put_item(out, key, entry);
                 }
                 out.put_u8(u8::from(next.is_some()));
                 if let Some(key) = next {
@@ -169,24 +201,24 @@ fn put_txn_result(out: &mut BytesMut, TxnResult { succeeded, results }: &TxnResu
                 }
             }
             TxnOpResult::Txn(txn_result) => {
-                out.put_u8(6);
+                out.put_u8(RESULT_TXN);
                 put_txn_result(out, txn_result);
             }
             TxnOpResult::Granted { lease } => {
-                out.put_u8(7);
+                out.put_u8(RESULT_GRANTED);
                 put_lease(out, Some(*lease));
             }
             TxnOpResult::Revoked { keys } => {
-                out.put_u8(8);
+                out.put_u8(RESULT_REVOKED);
                 put_index(out, keys.map(Index::new));
             }
-            TxnOpResult::Evicted | TxnOpResult::Scanned(_) => out.put_u8(9),
-            TxnOpResult::Compacted => out.put_u8(10),
+            TxnOpResult::Evicted | TxnOpResult::Scanned(_) => out.put_u8(RESULT_EVICTED),
+            TxnOpResult::Compacted => out.put_u8(RESULT_COMPACTED),
         }
     }
 }
 
-fn put_item(out: &mut BytesMut, (key, entry): &(Key, KeyEntry)) {
+fn put_item(out: &mut BytesMut, key: &Key, entry: &KeyEntry) {
     put_key(out, key);
     put_value(out, entry.value());
     let KeyMetadata {
@@ -202,21 +234,24 @@ fn put_item(out: &mut BytesMut, (key, entry): &(Key, KeyEntry)) {
 }
 
 impl Decoder<'_> {
+    fn limit(&mut self) -> Result<usize, DecodeError> {
+        Ok(usize::try_from(self.u64("limit")?).unwrap_or(usize::MAX))
+    }
+
     fn txn_error(&mut self) -> Result<TxnError, DecodeError> {
-        let limit = |input: &mut Self| {
-            Ok::<_, DecodeError>(usize::try_from(input.u64("limit")?).unwrap_or(usize::MAX))
-        };
         Ok(match self.u8("reason")? {
-            1 => TxnError::NotANumber(self.key()?),
-            2 => TxnError::Overflow(self.key()?),
-            3 => TxnError::TooManyKeys(limit(self)?),
-            4 => TxnError::TooManyBytes(limit(self)?),
-            5 => TxnError::NoSuchLease(self.lease()?),
-            6 => TxnError::LeaseExists(self.lease()?),
-            7 => TxnError::Evicted,
-            8 => TxnError::LeaseFull(self.lease()?),
-            9 => TxnError::NoSuchKey(self.key()?),
-            10 => TxnError::InvalidCompactionIndex(Index::new(self.u64("index")?)),
+            ERROR_NOT_A_NUMBER => TxnError::NotANumber(self.key()?),
+            ERROR_OVERFLOW => TxnError::Overflow(self.key()?),
+            ERROR_TOO_MANY_KEYS => TxnError::TooManyKeys(self.limit()?),
+            ERROR_TOO_MANY_BYTES => TxnError::TooManyBytes(self.limit()?),
+            ERROR_NO_SUCH_LEASE => TxnError::NoSuchLease(self.lease()?),
+            ERROR_LEASE_EXISTS => TxnError::LeaseExists(self.lease()?),
+            ERROR_EVICTED => TxnError::Evicted,
+            ERROR_LEASE_FULL => TxnError::LeaseFull(self.lease()?),
+            ERROR_NO_SUCH_KEY => TxnError::NoSuchKey(self.key()?),
+            ERROR_INVALID_COMPACTION_INDEX => {
+                TxnError::InvalidCompactionIndex(Index::new(self.u64("index")?))
+            }
             found => {
                 return Err(DecodeError::Unknown {
                     what: "reason",
@@ -240,39 +275,31 @@ impl Decoder<'_> {
 
     fn result(&mut self, depth: u32) -> Result<TxnOpResult, DecodeError> {
         Ok(match self.u8("result")? {
-            1 => TxnOpResult::Put {
+            RESULT_PUT => TxnOpResult::Put {
                 created: self.flag("created")?,
             },
-            2 => TxnOpResult::Added {
+            RESULT_ADDED => TxnOpResult::Added {
                 value: i64::from_le_bytes(self.array("sum")?),
             },
-            3 => TxnOpResult::Deleted {
+            RESULT_DELETED => TxnOpResult::Deleted {
                 count: self.u64("deleted")?,
             },
-            4 => TxnOpResult::Got(if self.flag("found")? {
-                Some(self.item()?)
-            } else {
-                None
-            }),
-            5 => {
+            RESULT_GOT => TxnOpResult::Got(self.optional("found", Self::item)?),
+            RESULT_LISTED => {
                 let count = self.count("number of items", ITEM_MIN_BYTES)?;
                 let items = (0..count).map(|_| self.item()).collect::<Result<_, _>>()?;
-                let next = if self.flag("more")? {
-                    Some(self.key()?)
-                } else {
-                    None
-                };
+                let next = self.optional("more", Self::key)?;
                 TxnOpResult::Listed { items, next }
             }
-            6 => TxnOpResult::Txn(self.txn_result(depth.saturating_add(1))?),
-            7 => TxnOpResult::Granted {
+            RESULT_TXN => TxnOpResult::Txn(self.txn_result(depth.saturating_add(1))?),
+            RESULT_GRANTED => TxnOpResult::Granted {
                 lease: self.lease()?,
             },
-            8 => TxnOpResult::Revoked {
+            RESULT_REVOKED => TxnOpResult::Revoked {
                 keys: self.index()?.map(Index::get),
             },
-            9 => TxnOpResult::Evicted,
-            10 => TxnOpResult::Compacted,
+            RESULT_EVICTED => TxnOpResult::Evicted,
+            RESULT_COMPACTED => TxnOpResult::Compacted,
             found => {
                 return Err(DecodeError::Unknown {
                     what: "result",
@@ -285,21 +312,12 @@ impl Decoder<'_> {
     fn item(&mut self) -> Result<(Key, KeyEntry), DecodeError> {
         let key = self.key()?;
         let value = self.value()?;
-        let create_index = Index::new(self.u64("create index")?);
-        let modify_index = Index::new(self.u64("modify index")?);
-        let version = self.u64("version")?;
-        let lease = self.lease_or_none()?;
-        Ok((
-            key,
-            KeyEntry::new(
-                value,
-                KeyMetadata {
-                    create_index,
-                    modify_index,
-                    version,
-                    lease,
-                },
-            ),
-        ))
+        let metadata = KeyMetadata {
+            create_index: Index::new(self.u64("create index")?),
+            modify_index: Index::new(self.u64("modify index")?),
+            version: self.u64("version")?,
+            lease: self.lease_or_none()?,
+        };
+        Ok((key, KeyEntry::new(value, metadata)))
     }
 }

@@ -14,13 +14,14 @@ pub fn encode_token(token: &NewToken) -> Vec<u8> {
 }
 
 /// Decodes a token.
+///
+/// # Errors
+/// The bytes are truncated, have an invalid field, or continue after the token.
 pub fn decode_token(bytes: &[u8]) -> Result<NewToken, DecodeError> {
-    let mut input = Decoder(bytes);
+    let mut input = Decoder::new(bytes);
     let token = input.read_new_token()?;
-    match input.0.len() {
-        0 => Ok(token),
-        trailing => Err(DecodeError::TrailingBytes(trailing)),
-    }
+    input.finish()?;
+    Ok(token)
 }
 
 pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
@@ -94,9 +95,9 @@ pub(crate) fn put_rights(out: &mut impl BufMut, rights: &Rights) {
 
 /// Takes what [`put_rights`] has written from the beginning of `bytes`.
 pub(crate) fn get_rights(bytes: &mut &[u8]) -> Result<Rights, DecodeError> {
-    let mut input = Decoder(bytes);
+    let mut input = Decoder::new(bytes);
     let rights = input.rights()?;
-    *bytes = input.0;
+    *bytes = input.rest;
     Ok(rights)
 }
 

@@ -18,15 +18,33 @@ use bytes::{BufMut, BytesMut};
 
 use super::fields::{DecodeError, Decoder, put_count, put_index, put_key, put_lease, put_value};
 use crate::command::Expiry;
-use crate::command::txn::{Condition, Field, KeyRange, NESTING_MAX, Operand, Relation, Txn, TxnOp};
+use crate::command::txn::{
+    Condition, Field, KeyRange, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn, TxnOp,
+};
 
 /// Smallest size of a condition: a range without bounds, a relation, a field and an empty value.
 const CONDITION_MIN_BYTES: usize = 3 + 1 + 1 + 4;
 /// Smallest size of an operation: its kind and a range without bounds.
 const OP_MIN_BYTES: usize = 1 + 3;
 
-const VALUE: u8 = 1;
-const INTEGER: u8 = 6;
+const RELATION_EQUAL: u8 = 1;
+const RELATION_NOT_EQUAL: u8 = 2;
+const RELATION_LESS: u8 = 3;
+const RELATION_GREATER: u8 = 4;
+
+const FIELD_VALUE: u8 = 1;
+const FIELD_VERSION: u8 = 2;
+const FIELD_CREATE_INDEX: u8 = 3;
+const FIELD_MODIFY_INDEX: u8 = 4;
+const FIELD_LEASE: u8 = 5;
+const FIELD_INTEGER: u8 = 6;
+
+// What follows the start of a range.
+const RANGE_UNBOUNDED: u8 = 0;
+const RANGE_BOUNDED: u8 = 1;
+const RANGE_SINGLE_KEY: u8 = 2;
+
+// The kinds of operations.
 const PUT: u8 = 1;
 const ADD: u8 = 2;
 const DELETE: u8 = 3;
@@ -42,20 +60,12 @@ const BRANCH: u8 = 12;
 const SCAN: u8 = 13;
 const PUT_WITH_TTL: u8 = 14;
 
-pub(super) fn put_txn(
-    out: &mut BytesMut,
-    Txn {
-        conditions,
-        then,
-        otherwise,
-        ..
-    }: &Txn,
-) {
-    put_count(out, conditions.len());
-    for condition in conditions {
+pub(super) fn put_txn(out: &mut BytesMut, txn: &Txn) {
+    put_count(out, txn.conditions.len());
+    for condition in &txn.conditions {
         put_condition(out, condition);
     }
-    for ops in [then, otherwise] {
+    for ops in [&txn.then, &txn.otherwise] {
         put_count(out, ops.len());
         for op in ops {
             put_op(out, op);
@@ -63,37 +73,30 @@ pub(super) fn put_txn(
     }
 }
 
-fn put_condition(
-    out: &mut BytesMut,
-    Condition {
-        keys,
-        relation,
-        operand,
-    }: &Condition,
-) {
-    put_range(out, keys);
-    out.put_u8(match relation {
-        Relation::Equal => 1,
-        Relation::NotEqual => 2,
-        Relation::Less => 3,
-        Relation::Greater => 4,
+fn put_condition(out: &mut BytesMut, condition: &Condition) {
+    put_range(out, &condition.keys);
+    out.put_u8(match condition.relation {
+        Relation::Equal => RELATION_EQUAL,
+        Relation::NotEqual => RELATION_NOT_EQUAL,
+        Relation::Less => RELATION_LESS,
+        Relation::Greater => RELATION_GREATER,
     });
-    match operand {
+    match &condition.operand {
         Operand::Value(value) => {
-            out.put_u8(VALUE);
+            out.put_u8(FIELD_VALUE);
             put_value(out, value);
         }
         Operand::Number(field, number) => {
             out.put_u8(match field {
-                Field::Version => 2,
-                Field::CreateIndex => 3,
-                Field::ModifyIndex => 4,
-                Field::Lease => 5,
+                Field::Version => FIELD_VERSION,
+                Field::CreateIndex => FIELD_CREATE_INDEX,
+                Field::ModifyIndex => FIELD_MODIFY_INDEX,
+                Field::Lease => FIELD_LEASE,
             });
             out.put_u64_le(*number);
         }
         Operand::Integer(number) => {
-            out.put_u8(INTEGER);
+            out.put_u8(FIELD_INTEGER);
             out.put_i64_le(*number);
         }
     }
@@ -123,9 +126,11 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
             if let Some(value) = value {
                 put_value(out, value);
             }
-            out.put_u8(u8::from(lease.is_some()));
-            if let Some(lease) = lease {
-                put_lease(out, *lease);
+            out.put_u8(u8::from(*lease != LeaseUpdate::Keep));
+            match *lease {
+                LeaseUpdate::Keep => {}
+                LeaseUpdate::Detach => put_lease(out, None),
+                LeaseUpdate::Attach(lease) => put_lease(out, Some(lease)),
             }
         }
         TxnOp::Compact { before } => {
@@ -164,12 +169,12 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
             out.put_u64_le(lease.get());
             put_index(out, *granted);
         }
-        TxnOp::Txn(txn) | TxnOp::Branch(txn) => {
-            out.put_u8(if matches!(op, TxnOp::Txn(_)) {
-                TXN
-            } else {
-                BRANCH
-            });
+        TxnOp::Txn(txn) => {
+            out.put_u8(TXN);
+            put_txn(out, txn);
+        }
+        TxnOp::Branch(txn) => {
+            out.put_u8(BRANCH);
             put_txn(out, txn);
         }
     }
@@ -183,10 +188,10 @@ fn put_range(out: &mut BytesMut, keys: &KeyRange) {
     };
     put_bound(out, &keys.start);
     match &keys.end {
-        None => out.put_u8(0),
-        Some(_) if keys.single_key().is_some() => out.put_u8(2),
+        None => out.put_u8(RANGE_UNBOUNDED),
+        Some(_) if keys.single_key().is_some() => out.put_u8(RANGE_SINGLE_KEY),
         Some(end) => {
-            out.put_u8(1);
+            out.put_u8(RANGE_BOUNDED);
             put_bound(out, end);
         }
     }
@@ -218,79 +223,50 @@ impl Decoder<'_> {
     }
 
     fn condition(&mut self) -> Result<Condition, DecodeError> {
-        let keys = self.range()?;
-        let relation = match self.u8("relation")? {
-            1 => Relation::Equal,
-            2 => Relation::NotEqual,
-            3 => Relation::Less,
-            4 => Relation::Greater,
-            found => {
-                return Err(DecodeError::Unknown {
-                    what: "relation",
-                    found,
-                });
-            }
-        };
-        let field = match self.u8("field")? {
-            VALUE => {
-                let operand = Operand::Value(self.value()?);
-                return Ok(Condition {
-                    keys,
-                    relation,
-                    operand,
-                });
-            }
-            INTEGER => {
-                let operand = Operand::Integer(i64::from_le_bytes(self.array("integer")?));
-                return Ok(Condition {
-                    keys,
-                    relation,
-                    operand,
-                });
-            }
-            2 => Field::Version,
-            3 => Field::CreateIndex,
-            4 => Field::ModifyIndex,
-            5 => Field::Lease,
-            found => {
-                return Err(DecodeError::Unknown {
-                    what: "field",
-                    found,
-                });
-            }
-        };
-        let operand = Operand::Number(field, self.u64("number of a condition")?);
         Ok(Condition {
-            keys,
-            relation,
-            operand,
+            keys: self.range()?,
+            relation: self.relation()?,
+            operand: self.operand()?,
         })
+    }
+
+    fn relation(&mut self) -> Result<Relation, DecodeError> {
+        let what = "relation";
+        match self.u8(what)? {
+            RELATION_EQUAL => Ok(Relation::Equal),
+            RELATION_NOT_EQUAL => Ok(Relation::NotEqual),
+            RELATION_LESS => Ok(Relation::Less),
+            RELATION_GREATER => Ok(Relation::Greater),
+            found => Err(DecodeError::Unknown { what, found }),
+        }
+    }
+
+    fn operand(&mut self) -> Result<Operand, DecodeError> {
+        let what = "field";
+        let field = match self.u8(what)? {
+            FIELD_VALUE => return Ok(Operand::Value(self.value()?)),
+            FIELD_INTEGER => {
+                return Ok(Operand::Integer(i64::from_le_bytes(self.array("integer")?)));
+            }
+            FIELD_VERSION => Field::Version,
+            FIELD_CREATE_INDEX => Field::CreateIndex,
+            FIELD_MODIFY_INDEX => Field::ModifyIndex,
+            FIELD_LEASE => Field::Lease,
+            found => return Err(DecodeError::Unknown { what, found }),
+        };
+        Ok(Operand::Number(field, self.u64("number of a condition")?))
     }
 
     fn op(&mut self, depth: u32) -> Result<TxnOp, DecodeError> {
         Ok(match self.u8("operation's kind")? {
-            PUT => TxnOp::Put {
-                key: self.key()?,
-                value: self.value()?,
-                expiry: Expiry::Never,
-            },
+            PUT => self.put_op(Expiry::Never)?,
             PUT_WITH_LEASE => {
-                let expiry = Expiry::WithLease(self.lease()?);
-                TxnOp::Put {
-                    key: self.key()?,
-                    value: self.value()?,
-                    expiry,
-                }
+                let lease = self.lease()?;
+                self.put_op(Expiry::WithLease(lease))?
             }
             PUT_WITH_TTL => {
-                let expiry = Expiry::After {
-                    ttl_ms: self.u64("ttl")?,
-                };
-                TxnOp::Put {
-                    key: self.key()?,
-                    value: self.value()?,
-                    expiry,
-                }
+                let ttl_ms = self.u64("ttl")?;
+                self.put_op(Expiry::After { ttl_ms })?
             }
             GRANT => TxnOp::Grant {
                 lease: self.lease_or_none()?,
@@ -300,20 +276,11 @@ impl Decoder<'_> {
                 lease: self.lease()?,
                 granted: self.index()?,
             },
-            UPDATE => {
-                let key = self.key()?;
-                let value = if self.flag("value")? {
-                    Some(self.value()?)
-                } else {
-                    None
-                };
-                let lease = if self.flag("lease")? {
-                    Some(self.lease_or_none()?)
-                } else {
-                    None
-                };
-                TxnOp::Update { key, value, lease }
-            }
+            UPDATE => TxnOp::Update {
+                key: self.key()?,
+                value: self.optional("value", Self::value)?,
+                lease: self.lease_update()?,
+            },
             COMPACT => TxnOp::Compact {
                 before: Index::new(self.u64("index")?),
             },
@@ -335,7 +302,7 @@ impl Decoder<'_> {
                 let keys = self.range()?;
                 TxnOp::List {
                     keys,
-                    limit: u32::from_le_bytes(self.array("limit")?),
+                    limit: self.u32("limit")?,
                 }
             }
             TXN => TxnOp::Txn(self.txn(depth.saturating_add(1))?),
@@ -349,23 +316,43 @@ impl Decoder<'_> {
         })
     }
 
+    /// Reads the key and the value of a put, which follow its expiry.
+    fn put_op(&mut self, expiry: Expiry) -> Result<TxnOp, DecodeError> {
+        Ok(TxnOp::Put {
+            key: self.key()?,
+            value: self.value()?,
+            expiry,
+        })
+    }
+
+    fn lease_update(&mut self) -> Result<LeaseUpdate, DecodeError> {
+        if self.flag("lease")? {
+            Ok(LeaseUpdate::replace_with(self.lease_or_none()?))
+        } else {
+            Ok(LeaseUpdate::Keep)
+        }
+    }
+
     fn range(&mut self) -> Result<KeyRange, DecodeError> {
         let start = self.range_bound()?;
         let what = "end of a range";
         match self.u8(what)? {
-            0 => Ok(KeyRange { start, end: None }),
-            1 => {
+            RANGE_UNBOUNDED => Ok(KeyRange { start, end: None }),
+            RANGE_BOUNDED => {
                 let keys = KeyRange {
                     start,
                     end: Some(self.range_bound()?),
                 };
                 // Each range has only one encoding.
                 if keys.single_key().is_some() {
-                    return Err(DecodeError::Unknown { what, found: 1 });
+                    return Err(DecodeError::Unknown {
+                        what,
+                        found: RANGE_BOUNDED,
+                    });
                 }
                 Ok(keys)
             }
-            2 if !start.is_empty() => Ok(KeyRange::single(start)),
+            RANGE_SINGLE_KEY if !start.is_empty() => Ok(KeyRange::single(start)),
             found => Err(DecodeError::Unknown { what, found }),
         }
     }
