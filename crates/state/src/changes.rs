@@ -130,6 +130,7 @@ impl ChangeHistory {
 
     /// Records that the changes before `end` are in tables.
     pub(super) fn set_flushed(&mut self, end: Sequence) {
+        debug_assert!(end <= self.end(), "tables have items that do not exist yet");
         if self.flushed != end {
             self.flushed = end;
             self.unflushed_bytes = self.since(end).map(estimated_bytes).sum();
@@ -250,6 +251,11 @@ impl ChangeHistory {
             .take_while(|(key, _)| keys.contains(key))
     }
 
+    /// Whether the entry that is being applied has changed a key so far.
+    pub(super) fn has_pending_changes(&self) -> bool {
+        !self.entry_changes.is_empty()
+    }
+
     /// Adds a change of the entry that is being applied.
     pub(super) fn push(&mut self, change: KeyChange) {
         self.entry_changes.push(change);
@@ -298,6 +304,10 @@ impl ChangeHistory {
     }
 
     fn append(&mut self, mut item: HistoryItem, message: Option<Message>) {
+        debug_assert!(
+            item.index().next() >= self.end_index(),
+            "KC1: an item follows one of a later entry"
+        );
         if let Some(message) = message {
             item.set_message(message);
         }
@@ -323,11 +333,13 @@ impl ChangeHistory {
             && let Some(RecentItem { item, .. }) = self.list.pop_front()
         {
             let bytes = estimated_bytes(&item);
+            debug_assert!(self.bytes >= bytes, "an evicted item was not counted");
             self.bytes = self.bytes.saturating_sub(bytes);
             self.evicted_bytes = self.evicted_bytes.saturating_add(bytes);
             self.complete_from = item.index().next();
             if let HistoryItem::Change(change) = item {
-                self.by_key.remove(&(change.key, self.first));
+                let removed = self.by_key.remove(&(change.key, self.first));
+                debug_assert!(removed.is_some(), "KC3: the index lacks a change");
             }
             self.first += 1;
         }

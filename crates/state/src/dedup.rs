@@ -48,8 +48,9 @@ pub struct WriteRecord {
 impl WriteRecord {
     /// The decoded outcome.
     pub fn outcome(&self) -> Outcome {
-        // Only valid outcomes are stored.
-        decode_outcome(&self.outcome).unwrap_or(Outcome::Noop)
+        let outcome = decode_outcome(&self.outcome);
+        debug_assert!(outcome.is_ok(), "only valid outcomes are stored");
+        outcome.unwrap_or(Outcome::Noop)
     }
 }
 
@@ -89,6 +90,12 @@ struct Rankings {
 }
 
 impl Rankings {
+    fn all_have_len(&self, len: usize) -> bool {
+        self.record_count.len() == len
+            && self.long_bytes.len() == len
+            && self.oldest_write.len() == len
+    }
+
     fn insert(&mut self, owner: Owner, writes: &Namespace) {
         if let Some((oldest, _)) = writes.ids.get_min() {
             self.record_count.insert((writes.ids.len(), owner));
@@ -222,6 +229,7 @@ impl DedupTable {
             _ => Outcome::TxnFailed(TxnError::Evicted),
         };
         record.outcome = encode_outcome(&outcome).into();
+        debug_assert_eq!(long_bytes(&record), 0, "an evicted outcome is still long");
         self.insert(owner, id, record);
     }
 
@@ -233,6 +241,10 @@ impl DedupTable {
             writes.long_bytes = writes.long_bytes.saturating_sub(long_bytes(&record));
             Some((id, record))
         })?;
+        debug_assert!(
+            self.len > 0 && self.long_bytes >= long_bytes(&record),
+            "the totals lack a write"
+        );
         self.len = self.len.saturating_sub(1);
         self.long_bytes = self.long_bytes.saturating_sub(long_bytes(&record));
         self.content_bytes = self
@@ -258,7 +270,11 @@ impl DedupTable {
             .wrapping_add(record_digest(owner, &id, &record));
         self.update(owner, |writes| {
             writes.ids.insert(index, id.clone());
-            writes.by_id.insert(id, record);
+            let replaced = writes.by_id.insert(id, record);
+            debug_assert!(
+                replaced.is_none(),
+                "WR1: an owner has two writes with one id"
+            );
             if long_bytes > 0 {
                 writes.long_outcomes.insert(index);
                 writes.long_bytes = writes.long_bytes.saturating_add(long_bytes);
@@ -275,6 +291,10 @@ impl DedupTable {
         if writes.ids.is_empty() {
             self.namespaces.remove(&owner);
         }
+        debug_assert!(
+            self.rankings.all_have_len(self.namespaces.len()),
+            "each owner must be in each ranking once"
+        );
         result
     }
 }

@@ -276,7 +276,11 @@ impl StateView {
         }
         let of_key = |(key, first)| Some(self.changes.of_key(key, first?..Sequence::MAX));
         let merged = indexed.into_iter().filter_map(of_key).kmerge();
-        Either::Right(merged.filter_map(|sequence| self.changes.get(sequence)))
+        Either::Right(merged.filter_map(|sequence| {
+            let item = self.changes.get(sequence);
+            debug_assert!(item.is_some(), "KC3: the index has an evicted change");
+            item
+        }))
     }
 
     /// All items from the entry `from` on, without the first `skipped` ones. `None` if they are not

@@ -301,6 +301,38 @@ impl StateView {
         tables.into_iter().fold(self.digest_sum, u128::wrapping_add)
     }
 
+    /// Checks the invariants that hold between two entries and take constant time.
+    pub(super) fn debug_assert_consistent(&self) {
+        let next = self.next_index();
+        debug_assert!(
+            !self.changes.has_pending_changes(),
+            "S2: a change belongs to no record"
+        );
+        debug_assert_eq!(
+            self.changes.end_index(),
+            next,
+            "the history does not end with the record of the last entry"
+        );
+        debug_assert!(
+            self.changes.changes_end <= next,
+            "the revision is after the last entry"
+        );
+        debug_assert!(
+            self.discarded.index <= next,
+            "a discard has passed the last entry"
+        );
+        debug_assert_eq!(
+            self.leases.by_id.len(),
+            self.leases.granted.len(),
+            "the two indexes of the leases differ"
+        );
+        debug_assert_eq!(
+            self.tokens.by_id.len(),
+            self.tokens.by_name.len(),
+            "the two indexes of the tokens differ"
+        );
+    }
+
     pub(super) fn advance_applied(&mut self, to: Position) {
         self.applied = Some(to);
     }
@@ -319,6 +351,10 @@ impl StateView {
         lease: Option<LeaseId>,
     ) -> Option<Index> {
         let at = source.index;
+        debug_assert!(
+            lease.is_none_or(|id| self.leases.by_id.contains_key(&id)),
+            "KL1: a key gets the unknown lease {lease:?}"
+        );
         let Some(slot) = self.map.get_mut(key) else {
             let metadata = KeyMetadata {
                 create_index: at,
@@ -332,6 +368,10 @@ impl StateView {
             return None;
         };
         let old = slot.metadata();
+        debug_assert!(
+            old.modify_index <= at,
+            "S1: the entry {at} changes a key from a later entry"
+        );
         let version = old
             .version
             .saturating_add(u64::from(old.modify_index != at));
@@ -384,6 +424,11 @@ impl StateView {
     ) {
         let lease_id = before.as_ref().and_then(|entry| entry.metadata().lease);
         let lease = lease_id.and_then(|id| self.leases.by_id.get(&id));
+        debug_assert_eq!(
+            lease.is_some(),
+            lease_id.is_some(),
+            "KL1: a key had the unknown lease {lease_id:?}"
+        );
         self.changes.push(KeyChange {
             index: source.index,
             header: self.changes.entry_header.clone(),
@@ -406,6 +451,10 @@ impl StateView {
     /// Removes a key and returns the index of its last change.
     pub(super) fn remove(&mut self, source: ChangeSource, key: &Key) -> Option<Index> {
         let entry = self.map.remove(key)?;
+        debug_assert!(
+            self.key_bytes >= key.as_bytes().len() as u64,
+            "the total of the key bytes lacks a key"
+        );
         self.key_bytes = self.key_bytes.saturating_sub(key.as_bytes().len() as u64);
         self.subtract_totals(&entry);
         let old = entry.metadata();

@@ -134,7 +134,8 @@ impl Leases {
                     is_implicit: true,
                     ..Lease::new(source, ttl_ms)
                 };
-                self.grant(id, lease);
+                let is_new = self.grant(id, lease);
+                debug_assert!(is_new, "the id {id} was not free");
                 Ok(Some(id))
             }
         }
@@ -155,6 +156,7 @@ impl Leases {
     /// Removes a lease that has no keys.
     pub(super) fn remove(&mut self, id: LeaseId) {
         if let Some(lease) = self.by_id.remove(&id) {
+            debug_assert_eq!(lease.key_count, 0, "KL1: lease {id} ends before its keys");
             self.granted.remove(&(lease.granted, id));
             self.digest_sum = self.digest_sum.wrapping_sub(lease_digest(id, lease));
         }
@@ -175,18 +177,26 @@ impl Leases {
 
     /// Adds a key to a lease. While a snapshot is loaded, the lease does not exist yet.
     fn attach(&mut self, id: LeaseId, key: &Key) {
-        self.keys.insert((id, key.clone()));
+        let replaced = self.keys.insert((id, key.clone()));
+        debug_assert!(replaced.is_none(), "lease {id} already has the key");
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.key_count = lease.key_count.saturating_add(1);
+            debug_assert!(
+                !lease.is_implicit || lease.key_count == 1,
+                "KL2: the implicit lease {id} gets a second key"
+            );
         }
     }
 
     /// Takes a key from its lease. An implicit lease ends with that (KL2).
     fn detach(&mut self, id: LeaseId, key: &Key) {
-        self.keys.remove(&(id, key.clone()));
+        let removed = self.keys.remove(&(id, key.clone()));
+        debug_assert!(removed.is_some(), "lease {id} does not have the key");
+        debug_assert!(self.by_id.contains_key(&id), "KL1: there is no lease {id}");
         let Some(lease) = self.by_id.get_mut(&id) else {
             return;
         };
+        debug_assert!(lease.key_count > 0, "lease {id} has not counted its key");
         lease.key_count = lease.key_count.saturating_sub(1);
         if lease.is_implicit {
             self.remove(id);

@@ -66,6 +66,10 @@ impl State {
         for (id, ttl_ms) in ttls_ms {
             view.leases.grant(*id, Lease::new(source, *ttl_ms));
         }
+        debug_assert!(
+            view.leases.is_consistent(),
+            "KL1: an imported key has an unknown lease"
+        );
         Self { current: view }
     }
 
@@ -89,14 +93,8 @@ impl State {
             return Ok(Outcome::Noop);
         }
         let previous = self.current.applied.replace(at);
-        match entry.into() {
-            EntryContent::Proposal(proposal) => {
-                let result = self.apply_proposal(at, &proposal);
-                if result.is_err() {
-                    self.current.applied = previous;
-                }
-                result
-            }
+        let result = match entry.into() {
+            EntryContent::Proposal(proposal) => self.apply_proposal(at, &proposal),
             EntryContent::Event {
                 wall_unix_ms,
                 action,
@@ -107,7 +105,12 @@ impl State {
                 self.current.changes.finish_event(header);
                 Ok(Outcome::Noop)
             }
+        };
+        if result.is_err() {
+            self.current.applied = previous;
         }
+        self.current.debug_assert_consistent();
+        result
     }
 
     fn apply_proposal(&mut self, at: Position, proposal: &Proposal) -> Result<Outcome, ReadError> {
@@ -126,6 +129,11 @@ impl State {
             Some(denied) => Outcome::Denied(denied),
             None => self.execute(source, command)?,
         };
+
+        debug_assert!(
+            may_change_keys(&outcome) || !self.current.changes.has_pending_changes(),
+            "an entry with the outcome {outcome:?} has changed keys"
+        );
 
         let message = proposal.annotation.message.clone();
         self.current.changes.finish_entry(message, |header| {
@@ -392,6 +400,19 @@ impl State {
     fn modify_index(&self, key: &Key) -> Option<Index> {
         Some(self.current.get(key)?.metadata().modify_index)
     }
+}
+
+/// Whether an entry with this outcome can have changed a key. A rejected batch can: it runs the
+/// operations in [`Txn::otherwise`].
+const fn may_change_keys(outcome: &Outcome) -> bool {
+    matches!(
+        outcome,
+        Outcome::Put { .. }
+            | Outcome::Deleted { .. }
+            | Outcome::Applied
+            | Outcome::Txn(_)
+            | Outcome::Rejected { .. }
+    )
 }
 
 /// The key that an operation of a batch sets or deletes, if it names exactly one.

@@ -262,6 +262,10 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
 
 /// All names, ids and messages have at most 255 bytes, and none is empty.
 fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
+    debug_assert!(
+        text.is_none_or(|text| (1..=usize::from(u8::MAX)).contains(&text.len())),
+        "a text must have 1 to 255 bytes"
+    );
     let text = text.unwrap_or_default();
     out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
     out.put_slice(text.as_bytes());

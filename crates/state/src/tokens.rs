@@ -303,6 +303,12 @@ impl Tokens {
     }
 
     fn insert(&mut self, id: TokenId, token: Token) {
+        debug_assert!(!self.by_id.contains_key(&id), "TN1: two tokens have one id");
+        debug_assert!(
+            !(id.is_declared() && self.tombstones.contains(&id)),
+            "TN5: a removed token is valid again"
+        );
+        debug_assert!(self.by_id.len() < TOKENS_MAX, "there are too many tokens");
         let encoded = token.encoded(id);
         self.total_bytes = self.total_bytes.saturating_add(encoded.len() as u64);
         self.digest_sum = self
@@ -314,6 +320,10 @@ impl Tokens {
 
     /// Also used to load a snapshot.
     pub(super) fn add_tombstone(&mut self, id: TokenId) {
+        debug_assert!(
+            !self.by_id.contains_key(&id),
+            "TN5: a valid token gets a tombstone"
+        );
         if self.tombstones.insert(id).is_none() {
             self.digest_sum = self.digest_sum.wrapping_add(tombstone_digest(id));
         }
@@ -341,6 +351,10 @@ impl Tokens {
     fn take(&mut self, id: TokenId) -> Option<Arc<Token>> {
         let token = self.by_id.remove(&id)?;
         let encoded = token.encoded(id);
+        debug_assert!(
+            self.total_bytes >= encoded.len() as u64,
+            "the total of the bytes lacks a token"
+        );
         self.total_bytes = self.total_bytes.saturating_sub(encoded.len() as u64);
         self.digest_sum = self
             .digest_sum

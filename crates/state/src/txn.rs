@@ -278,7 +278,8 @@ impl Executor<'_> {
         let left = self.deleted_left.checked_sub(keys.len());
         self.deleted_left = left.ok_or(TxnError::TooManyKeys(DELETED_MAX))?;
         for key in keys {
-            self.state.remove(self.source, key);
+            let previous = self.state.remove(self.source, key);
+            debug_assert!(previous.is_some(), "a key that is counted does not exist");
         }
         Ok(keys.len() as u64)
     }

@@ -20,7 +20,7 @@ impl StateView {
         self.writes.get(owner, id)
     }
 
-    /// Stores the outcome of the write in the entry that is being applied, unless its id is known.
+    /// Stores the outcome of the write in the entry that is being applied. Its id must be new.
     pub(super) fn record_write(
         &mut self,
         source: ChangeSource,
@@ -28,12 +28,14 @@ impl StateView {
         command_hash: u128,
         outcome: &Outcome,
     ) {
+        debug_assert_eq!(
+            self.applied().map(|applied| applied.index),
+            Some(source.index),
+            "a write is recorded outside of its entry"
+        );
         let Some(position) = self.applied() else {
             return;
         };
-        if self.find_write(source.owner, id).is_some() {
-            return;
-        }
         let record = WriteRecord {
             position,
             wall_unix_ms: source.wall_unix_ms,

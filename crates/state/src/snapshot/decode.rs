@@ -76,8 +76,8 @@ fn decode_state(
         Ok(())
     })?;
     input.leases(applied, |id, lease| {
-        // The ids are ascending, so none is taken.
-        view.leases.grant(id, lease);
+        let is_new = view.leases.grant(id, lease);
+        debug_assert!(is_new, "the ids are ascending, so none is taken");
     })?;
     if !view.leases.is_consistent() {
         return Err(INVALID_LEASE);

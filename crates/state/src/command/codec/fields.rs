@@ -56,6 +56,10 @@ pub(super) fn put_count(out: &mut BytesMut, count: usize) {
 }
 
 pub(super) fn put_text(out: &mut BytesMut, text: &str) {
+    debug_assert!(
+        u8::try_from(text.len()).is_ok(),
+        "a text has at most 255 bytes"
+    );
     out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
     out.put_slice(text.as_bytes());
 }
