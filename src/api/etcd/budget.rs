@@ -17,6 +17,8 @@ use crate::store::{ErrorCode, ReadError, StateView, Store};
 
 /// Smaller responses are charged only when they are encoded.
 const SMALL_BYTES: usize = 4 << 10;
+/// The `keep_bytes` with which a selection keeps all its keys.
+const KEEP_ALL: usize = usize::MAX;
 /// Maximum size of a protobuf message.
 pub(super) const MESSAGE_MAX_BYTES: u64 = i32::MAX as u64;
 
@@ -25,9 +27,9 @@ pub(super) struct ResponseBudget {
     budget: Budget,
     estimated_bytes: usize,
     permit: Option<Permit>,
-    /// For a read on another thread: gone when nobody waits for its result.
+    /// Set during a read on another thread. It cannot be upgraded once nobody waits for the result.
     waiter: Option<Weak<Store>>,
-    /// The start of that read.
+    /// Where that read began, to measure the old entries that it keeps in memory.
     mark: Option<PinMark>,
 }
 
@@ -52,7 +54,7 @@ impl ResponseBudget {
         self.budget.acquire_scan(deadline).await.ok()
     }
 
-    /// Prepares for reads on another thread. They stop when the result is dropped.
+    /// Prepares for reads on another thread. They stop when the returned guard is dropped.
     pub(super) fn cancel_on_drop(&mut self, store: &Store) -> Arc<Store> {
         let waiter = Arc::new(store.clone());
         self.waiter = Some(Arc::downgrade(&waiter));
@@ -65,17 +67,17 @@ impl ResponseBudget {
         self.mark = None;
     }
 
-    /// Takes the memory that [`Self::read_range`] would take after puts of this size in the range.
+    /// Reserves the memory that [`Self::read_range`] would need after puts of `put_bytes` in the
+    /// range.
     pub(super) fn reserve_for(
         &mut self,
         view: &StateView,
         range: &RangeRequest,
         put_bytes: usize,
     ) -> Result<(), Status> {
-        let bytes = self.select(view, range, usize::MAX)?.estimated_bytes;
+        let stored_bytes = self.select(view, range, KEEP_ALL)?.estimated_bytes;
         let put_bytes = if range.count_only { 0 } else { put_bytes };
-        self.add(bytes.saturating_add(put_bytes))?;
-        self.reserve(bytes.saturating_add(put_bytes))
+        self.add_twice(stored_bytes.saturating_add(put_bytes))
     }
 
     /// Reads the result of a scan as a part of the response.
@@ -85,12 +87,8 @@ impl ResponseBudget {
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
         let values = keys.values.clone().with_blocking(self.waiter.is_some());
-        let selection = self.select_from(
-            keys.iter().map(borrowed).map(Ok),
-            &values,
-            range,
-            usize::MAX,
-        )?;
+        let found = keys.iter().map(borrowed).map(Ok);
+        let selection = self.select_from(found, &values, range, KEEP_ALL)?;
         self.copy(&selection, &values)
     }
 
@@ -100,19 +98,17 @@ impl ResponseBudget {
         view: &StateView,
         range: &RangeRequest,
     ) -> Result<RangeResponse, Status> {
-        let selection = self.select(view, range, usize::MAX)?;
+        let selection = self.select(view, range, KEEP_ALL)?;
         self.copy(&selection, view.values())
     }
 
-    /// Copies keys into a message, and charges them twice: the message and its encoding exist at
-    /// the same time.
+    /// Copies the selected keys into a message, and charges them.
     pub(super) fn copy(
         &mut self,
         selection: &Selection,
         values: &Values,
     ) -> Result<RangeResponse, Status> {
-        self.add(selection.estimated_bytes)?;
-        self.reserve(selection.estimated_bytes)?;
+        self.add_twice(selection.estimated_bytes)?;
         Ok(selection.response(values)?)
     }
 
@@ -125,20 +121,13 @@ impl ResponseBudget {
     ) -> Result<Selection, Status> {
         let keys = range.key_range()?;
         let values = view.values();
-        let Some(at) = range.revision_index() else {
-            return self.select_from(
-                view.range(&keys).map(borrowed).map(Ok),
-                values,
-                range,
-                keep_bytes,
-            );
-        };
-        self.select_from(
-            view.range_at(check_revision(view, at)?, &keys)?,
-            values,
-            range,
-            keep_bytes,
-        )
+        if let Some(at) = range.revision_index() {
+            let found = view.range_at(check_revision(view, at)?, &keys)?;
+            self.select_from(found, values, range, keep_bytes)
+        } else {
+            let found = view.range(&keys).map(borrowed).map(Ok);
+            self.select_from(found, values, range, keep_bytes)
+        }
     }
 
     fn select_from<'a>(
@@ -148,17 +137,25 @@ impl ResponseBudget {
         range: &RangeRequest,
         keep_bytes: usize,
     ) -> Result<Selection, Status> {
-        let mut scanning = self.budget.acquire(0)?;
-        let mut check = |bytes: usize| {
-            Ok::<_, Status>(scanning.resize(bytes.saturating_add(self.pinned_bytes()?))?)
+        let mut scan_permit = self.budget.acquire(0)?;
+        let mut charge = |selected_bytes: usize| -> Result<(), Status> {
+            let bytes = selected_bytes.saturating_add(self.pinned_bytes()?);
+            Ok(scan_permit.resize(bytes)?)
         };
-        check(0)?;
-        range.select(found, values, keep_bytes, check)
+        charge(0)?;
+        range.select(found, values, keep_bytes, charge)
     }
 
     /// Counts a part of the response, and charges it once.
     pub(super) fn add(&mut self, bytes: usize) -> Result<(), Status> {
         self.estimated_bytes = self.estimated_bytes.saturating_add(bytes);
+        self.reserve(bytes)
+    }
+
+    /// Counts a part of the response, and charges it twice, because the message and its encoding
+    /// exist at the same time.
+    fn add_twice(&mut self, bytes: usize) -> Result<(), Status> {
+        self.add(bytes)?;
         self.reserve(bytes)
     }
 
@@ -169,8 +166,10 @@ impl ResponseBudget {
             return Ok(0);
         };
         let store = waiter.upgrade().ok_or(TIMED_OUT)?;
-        let pinned =
-            store.with_state(|now| now.pinned_bytes(*self.mark.get_or_insert(now.pin_mark())));
+        let pinned = store.with_state(|state| {
+            let mark = *self.mark.get_or_insert(state.pin_mark());
+            state.pinned_bytes(mark)
+        });
         Ok(usize::try_from(pinned).unwrap_or(usize::MAX))
     }
 

@@ -12,7 +12,7 @@ use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::WriteOp;
-use bitacora_types::Index;
+use bitacora_types::{Index, Position};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -37,13 +37,13 @@ use crate::store::{Consistency, Receipt, StoreError, WriteOptions};
 
 /// The query parameters of all methods.
 pub(crate) const PARAMS: &[Param] = &[params::TIMEOUT];
-/// [`BodyLimit::Small`].
+/// The size limit of a request with [`BodyLimit::Small`].
 const SMALL_MAX_BYTES: u64 = 64 << 10;
 
 /// A write that was applied.
 pub(super) struct Written {
     pub result: TxnResult,
-    /// With the revision after the write.
+    /// The header for the response, with the revision after the write.
     pub header: ResponseHeader,
     /// The revision before a transaction.
     pub previous_revision: i64,
@@ -89,7 +89,7 @@ impl Call {
         Ok((call, message))
     }
 
-    /// Takes the deadline of the request, and reads and decodes its only message.
+    /// Reads and decodes the only message of the request, and adopts the deadline that it asks for.
     pub(super) async fn read_message<T: Message>(
         &mut self,
         limit: BodyLimit,
@@ -111,14 +111,14 @@ impl Call {
                 SMALL_MAX_BYTES,
             ),
         };
-        let length = body.len();
+        let received_len = body.len();
         let mut body = self.encoding.decompress(body, max_bytes)?;
-        if body.len() != length {
-            body = self
-                .budget
-                .acquire(body::charged_bytes(body.len()))?
-                .attach(body);
+        if body.len() != received_len {
+            // Only the compressed body has been charged so far.
+            let permit = self.budget.acquire(body::charged_bytes(body.len()))?;
+            body = permit.attach(body);
         }
+
         self.deadline = deadline;
         self.body = body;
         self.encoding.decode(&self.body)
@@ -147,10 +147,9 @@ impl Call {
     /// Makes this a call of another method, in case it is forwarded.
     pub(super) fn with_request(&self, method: Method, request: &impl Message) -> Self {
         let mut head = Parts::clone(&self.head);
-        head.uri = [ETCD_PREFIX, method.spec().path]
-            .concat()
-            .parse()
-            .unwrap_or_default();
+        let path = [ETCD_PREFIX, method.spec().path].concat();
+        // The paths of all methods are valid URIs.
+        head.uri = path.parse().unwrap_or_default();
         Self {
             body: self.encoding.encode(request),
             head: Arc::new(head),
@@ -163,10 +162,8 @@ impl Call {
         let store = &self.app.store;
         let follower = self.head.headers.get(FORWARDED_BY).and_then(|name| {
             let members = store.status().members;
-            members
-                .iter()
-                .find(|it| name == it.name.as_str())
-                .map(|it| it.node)
+            let member = members.iter().find(|member| name == member.name.as_str())?;
+            Some(member.node)
         });
         follower.unwrap_or(store.identity().node).get()
     }
@@ -199,11 +196,15 @@ impl Call {
         &self,
         read: impl Fn() -> Result<T, StoreError>,
     ) -> Result<Served<T>, ApiError> {
-        read::read_or_forward(&self.app, &self.to_forward(true), &self.access, read).await
+        let request = forward::Request {
+            is_idempotent: true,
+            ..self.to_forward()
+        };
+        read::read_or_forward(&self.app, &request, &self.access, read).await
     }
 
-    /// This call as a request for the leader.
-    pub(super) fn to_forward(&self, is_idempotent: bool) -> forward::Request<'_> {
+    /// This call as a request for the leader, which must not be sent twice.
+    pub(super) fn to_forward(&self) -> forward::Request<'_> {
         forward::Request {
             method: &http::Method::POST,
             uri: &self.head.uri,
@@ -212,7 +213,7 @@ impl Call {
             trace: self.trace,
             deadline: self.deadline,
             may_forward: true,
-            is_idempotent,
+            is_idempotent: false,
             is_lock_wait: false,
             budget: self.budget.clone(),
         }
@@ -231,11 +232,9 @@ impl Call {
             ..
         } = self;
         let mut meter = write::WriteMeter::start(app, op, *trace);
-        let budget = self.budget.clone();
-        let principal = self.access.principal();
         let options = WriteOptions {
-            budget,
-            principal,
+            budget: self.budget.clone(),
+            principal: self.access.principal(),
             annotation: annotation(&self.head)?,
             acks: None,
             durable_on: None,
@@ -250,25 +249,26 @@ impl Call {
             ..
         } = write::submit(app, command, self.body.len(), &options, None, &mut meter).await?;
         drop(meter);
+
         if app.store.next_index() <= position.index {
             // An etcd member applies a write before it responds, so clients expect it in the
             // watches and serializable reads of this node. A node that lags gives up soon.
-            let left = deadline.saturating_duration_since(Instant::now());
-            let limit = Instant::now() + app.store.timing().election_timeout_max.min(left / 2);
-            let _ = app.store.wait_until_applied(position.index, limit).await;
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let max_wait = app.store.timing().election_timeout_max.min(remaining / 2);
+            let give_up_at = Instant::now() + max_wait;
+            // The write has succeeded, whether or not this node applies it in time.
+            let _ = app
+                .store
+                .wait_until_applied(position.index, give_up_at)
+                .await;
         }
+
         let written = Written {
             result: to_txn_result(outcome),
             header: self.header_at(revision),
             previous_revision: to_i64(previous_revision.get()).max(1),
         };
-        let mut index = HeaderValue::from(position.index.get());
-        // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
-        index.set_sensitive(true);
-        Ok((
-            written,
-            HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())]),
-        ))
+        Ok((written, position_headers(position)))
     }
 
     /// Performs a write whose response has no keys, and formats its result.
@@ -286,6 +286,14 @@ impl Call {
     }
 }
 
+/// The headers that tell a client the position of its write in the log.
+fn position_headers(position: Position) -> HeaderMap {
+    let mut index = HeaderValue::from(position.index.get());
+    // So HTTP/2 keeps it out of its table of repeated headers, where it would replace others.
+    index.set_sensitive(true);
+    HeaderMap::from_iter([(INDEX, index), (TERM, position.term.get().into())])
+}
+
 /// Whether the client prefers an error to a node without a leader: Go's `WithRequireLeader`.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     let names = ["hasleader", "grpc-metadata-hasleader"];
@@ -294,7 +302,8 @@ pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
         .any(|name| headers.get(name).is_some_and(|value| value == "true"))
 }
 
-/// How long a stream of such a client survives without a leader. An election takes less.
+/// How long the stream of a client that [requires a leader](requires_leader) survives without one.
+/// An election takes less.
 pub(super) fn leaderless_max(app: &App) -> Duration {
     3 * app.store.timing().election_timeout_max
 }
@@ -318,12 +327,18 @@ fn to_txn_result(outcome: Outcome) -> TxnResult {
     }
 }
 
+/// The header of a response to a client of this node, with the current revision.
+pub(super) fn current_header(app: &App) -> ResponseHeader {
+    header(app, app.store.revision())
+}
+
 /// The header of a response to a client of this node. etcd begins with revision 1.
 pub(super) fn header(app: &App, revision: Index) -> ResponseHeader {
     let identity = app.store.identity();
-    let [first @ .., _, _, _, _, _, _, _, _] = identity.cluster.to_bytes();
+    // etcd's cluster id has only 64 bits.
+    let [first_half @ .., _, _, _, _, _, _, _, _] = identity.cluster.to_bytes();
     ResponseHeader {
-        cluster_id: u64::from_be_bytes(first).max(1),
+        cluster_id: u64::from_be_bytes(first_half).max(1),
         member_id: identity.node.get(),
         revision: to_i64(revision.get()).max(1),
         raft_term: app.store.term().get(),

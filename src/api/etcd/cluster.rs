@@ -31,20 +31,18 @@ pub(super) async fn remove(
 ) -> Result<Reply<MemberListResponse>, Status> {
     call.read_barrier().await?;
     let status = call.app.store.status();
-    let name = status
+    let member = status
         .member(RaftId::new(request.id))
-        .ok_or(MEMBER_NOT_FOUND)?
-        .name
-        .clone();
-    let change = MembershipChange::Remove { name };
-    let request = call.to_forward(false);
+        .ok_or(MEMBER_NOT_FOUND)?;
+    let change = MembershipChange::Remove {
+        name: member.name.clone(),
+    };
+    let request = call.to_forward();
     let mode = ChangeMode::default();
-    Ok(
-        match membership::change(&call.app, &request, &call.access, &change, mode).await? {
-            Served::Local(_) => Reply::new(member_list(&call)),
-            Served::Forwarded(response) => Reply::Encoded(response),
-        },
-    )
+    match membership::change(&call.app, &request, &call.access, &change, mode).await? {
+        Served::Local(_) => Ok(Reply::new(member_list(&call))),
+        Served::Forwarded(response) => Ok(Reply::Encoded(response)),
+    }
 }
 
 /// As in etcd, only the leader serves this call.
@@ -57,10 +55,9 @@ pub(super) async fn move_leader(
     if status.role != Role::Leader {
         return Err(NOT_LEADER.into());
     }
-    status
-        .member(target)
-        .filter(|member| member.is_voter)
-        .ok_or(BAD_TRANSFEREE)?;
+    if !status.member(target).is_some_and(|member| member.is_voter) {
+        return Err(BAD_TRANSFEREE.into());
+    }
     if target != call.app.store.identity().node {
         membership::transfer_leadership(&call.app, Some(target), call.deadline).await?;
     }

@@ -7,21 +7,20 @@ use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_state::ChangePage;
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use http_body::Frame;
 
-use super::call::{Call, header};
+use super::call::{Call, current_header};
 use super::encoding::Encoding;
 use super::errors::{ELECTION_NO_LEADER, ELECTION_NOT_LEADER, NO_LEADER_KEY};
 use super::kv;
 use super::locks::acquire;
 use super::method::Method;
 use super::proto::{
-    CampaignRequest, CampaignResponse, HeaderResponse, KeyValue, LeaderKey, LeaderRequest,
-    LeaderResponse, ProclaimRequest, ResponseHeader,
+    CampaignRequest, CampaignResponse, HeaderResponse, LeaderKey, LeaderRequest, LeaderResponse,
+    ProclaimRequest, ResponseHeader,
 };
 use super::reply::Reply;
 use super::status::Status;
@@ -30,7 +29,7 @@ use crate::api::App;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
-use crate::store::{Load, StoreError, Subscriber, SubscriptionId, lock_key_range};
+use crate::store::{KeyChange, Load, StoreError, Subscriber, SubscriptionId, lock_key_range};
 
 pub(super) async fn campaign(
     call: Call,
@@ -38,21 +37,16 @@ pub(super) async fn campaign(
 ) -> Result<Reply<CampaignResponse>, Status> {
     let app = call.app.clone();
     let name = request.name.clone();
-    let KeyValue {
-        key,
-        create_revision: rev,
-        lease,
-        ..
-    } = acquire(call, request).await?;
-    let header = Some(header(&app, app.store.revision()));
+    let own_key = acquire(call, request).await?;
+    let leader = LeaderKey {
+        name,
+        key: own_key.key,
+        rev: own_key.create_revision,
+        lease: own_key.lease,
+    };
     Ok(Reply::new(CampaignResponse {
-        header,
-        leader: Some(LeaderKey {
-            name,
-            key,
-            rev,
-            lease,
-        }),
+        header: Some(current_header(&app)),
+        leader: Some(leader),
     }))
 }
 
@@ -60,14 +54,9 @@ pub(super) async fn proclaim(
     call: Call,
     request: ProclaimRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
-    let ProclaimRequest { leader, value } = request;
-    let result = call
-        .invoke_handler(
-            Method::Txn,
-            kv::txn,
-            leader.ok_or(NO_LEADER_KEY)?.proclaim_txn(value),
-        )
-        .await?;
+    let leader = request.leader.ok_or(NO_LEADER_KEY)?;
+    let txn = leader.proclaim_txn(request.value);
+    let result = call.invoke_handler(Method::Txn, kv::txn, txn).await?;
     if !result.succeeded {
         return Err(ELECTION_NOT_LEADER.into());
     }
@@ -80,14 +69,8 @@ pub(super) async fn resign(
     call: Call,
     request: ProclaimRequest,
 ) -> Result<Reply<HeaderResponse>, Status> {
-    let ProclaimRequest { leader, .. } = request;
-    let result = call
-        .invoke_handler(
-            Method::Txn,
-            kv::txn,
-            leader.ok_or(NO_LEADER_KEY)?.resign_txn(),
-        )
-        .await?;
+    let txn = request.leader.ok_or(NO_LEADER_KEY)?.resign_txn();
+    let result = call.invoke_handler(Method::Txn, kv::txn, txn).await?;
     Ok(Reply::new(HeaderResponse {
         header: result.header,
     }))
@@ -99,30 +82,22 @@ pub(super) async fn leader(
 ) -> Result<Reply<LeaderResponse>, Status> {
     let name = readable_name(&call, request)?;
     call.read_barrier().await?;
-    let first = call
-        .app
-        .store
-        .lock_queue(&name)?
-        .into_iter()
-        .next()
-        .ok_or(ELECTION_NO_LEADER)?;
-    let first = call
-        .app
-        .store
-        .load(&call.budget, call.deadline, first)
-        .await?;
-    Ok(Reply::new(leader_response(call.header(), &first)))
+    let store = &call.app.store;
+    let first = store.lock_queue(&name)?.into_iter().next();
+    let first = first.ok_or(ELECTION_NO_LEADER)?;
+    let (key, entry) = store.load(&call.budget, call.deadline, first).await?;
+    Ok(Reply::new(leader_response(call.header(), &key, &entry)))
 }
 
 /// The name of the election, if the client may read its keys.
 fn readable_name(call: &Call, request: LeaderRequest) -> Result<Vec<u8>, Status> {
     let LeaderRequest { name } = request;
-    RequestedKeys(lock_key_range(&name).validated().map_err(ApiError::from)?)
-        .authorize_read(&call.access)?;
+    let keys = lock_key_range(&name).validated().map_err(ApiError::from)?;
+    RequestedKeys(keys).authorize_read(&call.access)?;
     Ok(name)
 }
 
-fn leader_response(header: ResponseHeader, (key, entry): &(Key, KeyEntry)) -> LeaderResponse {
+fn leader_response(header: ResponseHeader, key: &Key, entry: &KeyEntry) -> LeaderResponse {
     LeaderResponse {
         header: Some(header),
         kv: Some(to_key_value(key, entry)),
@@ -169,24 +144,41 @@ struct Observer {
     budget: Budget,
     encoding: Encoding,
     name: Vec<u8>,
-    /// The last one that the client got.
+    /// The last leader that was announced to the client.
     leader: Option<(Key, IndexEntry)>,
 }
 
 impl Observer {
-    /// The current leader, unless the client has it.
+    /// The current leader, unless it has already been announced. Records it as announced.
     fn new_leader(&mut self) -> Result<Option<(Key, IndexEntry)>, StoreError> {
-        let first = self.app.store.lock_queue(&self.name)?.into_iter().next();
-        Ok(first.filter(|first| self.leader.replace(first.clone()).as_ref() != Some(first)))
+        let Some(current) = self.app.store.lock_queue(&self.name)?.into_iter().next() else {
+            return Ok(None);
+        };
+        let previous = self.leader.replace(current.clone());
+        let is_new = previous.as_ref() != Some(&current);
+        Ok(is_new.then_some(current))
     }
 
+    /// The announced leader with its new value, if `change` is a proclamation of that leader.
+    /// Records it as announced.
+    fn proclamation(&mut self, change: KeyChange) -> Option<(Key, IndexEntry)> {
+        let (key, entry) = self.leader.as_ref()?;
+        if *key != change.key || change.before.as_ref() != Some(entry) {
+            return None;
+        }
+        self.leader = Some((change.key, change.after?));
+        self.leader.clone()
+    }
+
+    /// One response for each of these leaders.
     fn announce(&self, leaders: Vec<(Key, IndexEntry)>) -> Chunks {
-        let header = header(&self.app, self.app.store.revision());
+        let header = current_header(&self.app);
         let encoding = self.encoding;
         let permit = self.budget.overdraw(leaders.content_bytes());
-        let encode = move |leader| {
+        let encode = move |(key, entry)| {
+            // The leaders stay charged until the stream is dropped.
             let _permit = &permit;
-            encoding.encode_stream_item(&leader_response(header, &leader))
+            encoding.encode_stream_item(&leader_response(header, &key, &entry))
         };
         self.app
             .store
@@ -211,36 +203,27 @@ impl Feed for Observer {
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         let keys = lock_key_range(&self.name);
-        let (ChangePage { changes, next, .. }, _permit) =
-            match self.app.store.read_changes(&self.budget, from, &keys).await {
-                Ok((page, _)) if page.changes.is_empty() && page.large.is_none() => {
-                    return Ok((feed::no_chunks(), Some(page.next)));
-                }
-                Err(StoreError::Compacted { first, .. }) => (
-                    ChangePage {
-                        next: first,
-                        ..ChangePage::default()
-                    },
-                    None,
-                ),
-                found => found?,
-            };
-        let mut leaders = Vec::new();
-        for change in changes {
-            // The client also gets a value that the leader has replaced since.
-            let updates_leader =
-                |(_, entry): &(Key, IndexEntry)| change.before.as_ref() == Some(entry);
-            if let Some(entry) = change.after.clone()
-                && self
-                    .leader
-                    .as_ref()
-                    .is_some_and(|it| it.0 == change.key && updates_leader(it))
-            {
-                leaders.push(self.leader.insert((change.key, entry)).clone());
+        let read = self.app.store.read_changes(&self.budget, from, &keys).await;
+        let (page, _permit) = match read {
+            Ok(found) => found,
+            // The changes are gone, but the client still gets the current leader.
+            Err(StoreError::Compacted { first, .. }) => {
+                let leaders = Vec::from_iter(self.new_leader()?);
+                return Ok((self.announce(leaders), Some(first)));
             }
+            Err(error) => return Err(error),
+        };
+        if page.changes.is_empty() && page.large.is_none() {
+            return Ok((feed::no_chunks(), Some(page.next)));
+        }
+
+        // The client also gets a value that the leader has replaced since.
+        let mut leaders = Vec::new();
+        for change in page.changes {
+            leaders.extend(self.proclamation(change));
         }
         leaders.extend(self.new_leader()?);
-        Ok((self.announce(leaders), Some(next)))
+        Ok((self.announce(leaders), Some(page.next)))
     }
 
     fn bookmark(&self, _: &Subscriber, _: Option<Duration>) -> Option<Bytes> {

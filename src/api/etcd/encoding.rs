@@ -22,6 +22,14 @@ use crate::store::ErrorCode;
 const FIELDS_MAX: usize = 1 << 16;
 /// The length of a gRPC frame header: the compression flag and the message length.
 pub(super) const PREFIX_BYTES: usize = 1 + 4;
+/// The values of the compression flag.
+const UNCOMPRESSED: u8 = 0;
+const COMPRESSED: u8 = 1;
+
+/// The numbers of the fields through which transactions nest.
+const TXN_REQUEST_SUCCESS: usize = 2;
+const TXN_REQUEST_FAILURE: usize = 3;
+const REQUEST_OP_TXN: usize = 4;
 
 /// A request or a response.
 pub(super) trait Message:
@@ -48,9 +56,13 @@ impl Encoding {
         }
     }
 
-    /// Decompresses the frame of a request, if it is compressed. It may then have `max_bytes`.
+    /// Decompresses the frame of a request, if it is compressed. Refuses a frame that would be
+    /// longer than `max_bytes`.
     pub(super) fn decompress(self, body: Bytes, max_bytes: u64) -> Result<Bytes, ApiError> {
-        let (Self::Grpc, [1, _, _, _, _, compressed @ ..]) = (self, &*body) else {
+        if self == Self::Json {
+            return Ok(body);
+        }
+        let [COMPRESSED, _, _, _, _, compressed @ ..] = &*body else {
             return Ok(body);
         };
         let mut message = Vec::new();
@@ -62,32 +74,18 @@ impl Encoding {
                 ApiError::new(ErrorCode::UnsupportedEncoding, detail)
             })?;
         let fits = (PREFIX_BYTES + message.len()) as u64 <= max_bytes;
-        let length = u32::try_from(message.len())
-            .ok()
-            .filter(|_| fits)
-            .ok_or_else(|| {
-                ApiError::new(
-                    ErrorCode::BodyTooLarge,
-                    "the decompressed message is too large",
-                )
-            })?;
-        Ok([&[0][..], &length.to_be_bytes(), &message].concat().into())
+        if !fits || u32::try_from(message.len()).is_err() {
+            let detail = "the decompressed message is too large";
+            return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
+        }
+        Ok([&frame_prefix(message.len())[..], &message].concat().into())
     }
 
     /// Decodes a message, and ignores unknown fields.
     pub(super) fn decode<T: Message>(self, body: &[u8]) -> Result<T, ApiError> {
-        match (self, body) {
-            (Self::Json, _) => from_json(body),
-            (Self::Grpc, [0, a, b, c, d, message @ ..])
-                if usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])) == Ok(message.len()) =>
-            {
-                // No other request has a list of messages.
-                if TypeId::of::<T>() == TypeId::of::<TxnRequest>() {
-                    check_txn_field_count(message)?;
-                }
-                T::decode(message).map_err(invalid)
-            }
-            (Self::Grpc, _) => Err(invalid("expected one frame")),
+        match self {
+            Self::Json => from_json(body),
+            Self::Grpc => from_frame(body),
         }
     }
 
@@ -99,16 +97,17 @@ impl Encoding {
         }
         let length = message.encoded_len();
         let mut frame = BytesMut::with_capacity(PREFIX_BYTES.saturating_add(length));
-        frame.put_u8(0);
-        frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+        frame.put_slice(&frame_prefix(length));
         // The buffer grows, so this cannot fail.
         let _ = message.encode(&mut frame);
         frame.freeze()
     }
 
+    /// A message as one item of a stream: a line of JSON, or a gRPC frame.
     pub(super) fn encode_stream_item<T: Message>(self, message: &T) -> Bytes {
         match self {
             Self::Json => {
+                // Cannot fail: all map keys are strings.
                 let message = serde_json::to_string(message).unwrap_or_default();
                 format!("{{\"result\":{message}}}\n").into()
             }
@@ -124,6 +123,14 @@ impl Encoding {
     }
 }
 
+/// The header of a gRPC frame with an uncompressed message of this length.
+pub(super) fn frame_prefix(message_len: usize) -> [u8; PREFIX_BYTES] {
+    let mut prefix = [UNCOMPRESSED; PREFIX_BYTES];
+    let [_, length @ ..] = &mut prefix;
+    *length = u32::try_from(message_len).unwrap_or(u32::MAX).to_be_bytes();
+    prefix
+}
+
 fn invalid(reason: impl Display) -> ApiError {
     ApiError::new(
         ErrorCode::BadJson,
@@ -131,7 +138,23 @@ fn invalid(reason: impl Display) -> ApiError {
     )
 }
 
-/// An empty body is the default message.
+/// Decodes a body that is exactly one uncompressed gRPC frame.
+fn from_frame<T: Message>(body: &[u8]) -> Result<T, ApiError> {
+    let Some(([UNCOMPRESSED, length @ ..], message)) = body.split_first_chunk::<PREFIX_BYTES>()
+    else {
+        return Err(invalid("expected one frame"));
+    };
+    if usize::try_from(u32::from_be_bytes(*length)) != Ok(message.len()) {
+        return Err(invalid("expected one frame"));
+    }
+    // No other request has a list of messages.
+    if TypeId::of::<T>() == TypeId::of::<TxnRequest>() {
+        check_txn_field_count(message)?;
+    }
+    T::decode(message).map_err(invalid)
+}
+
+/// Decodes a JSON body. An empty body is the default message.
 fn from_json<T: Message>(body: &[u8]) -> Result<T, ApiError> {
     if body.trim_ascii().is_empty() {
         return Ok(T::default());
@@ -160,7 +183,8 @@ fn remove_nulls(json: &mut Json) {
     }
 }
 
-/// Counts the fields of an encoded `TxnRequest` and of the transactions inside it.
+/// Refuses an encoded `TxnRequest` that has more than [`FIELDS_MAX`] fields, including those of the
+/// transactions inside it.
 fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
     enum MessageKind {
         TxnRequest,
@@ -170,14 +194,13 @@ fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
     let mut parts = 0;
     while let Some((outer, mut input)) = pending.pop() {
         while !input.is_empty() {
-            match (
-                &outer,
-                next_field(&mut input).ok_or_else(|| invalid("a field is malformed"))?,
-            ) {
-                (MessageKind::TxnRequest, (2 | 3, inner)) => {
+            let (number, inner) =
+                next_field(&mut input).ok_or_else(|| invalid("a field is malformed"))?;
+            match (&outer, number) {
+                (MessageKind::TxnRequest, TXN_REQUEST_SUCCESS | TXN_REQUEST_FAILURE) => {
                     pending.push((MessageKind::RequestOp, inner));
                 }
-                (MessageKind::RequestOp, (4, inner)) => {
+                (MessageKind::RequestOp, REQUEST_OP_TXN) => {
                     pending.push((MessageKind::TxnRequest, inner));
                 }
                 _ => {}
@@ -191,18 +214,30 @@ fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The number and the payload of a field: <https://protobuf.dev/programming-guides/encoding/>.
+/// Takes the next field from `input`, and returns its number and its payload. `None` if it is
+/// malformed. See <https://protobuf.dev/programming-guides/encoding/>.
 fn next_field<'a>(input: &mut &'a [u8]) -> Option<(usize, &'a [u8])> {
-    let mut varint = || prost::decode_length_delimiter(&mut *input).ok();
-    let tag = varint()?;
-    let length = match tag & 0b111 {
-        0 => varint().map(|_| 0)?,
-        1 => 8,
-        2 => varint()?,
-        5 => 4,
+    // The wire types.
+    const VARINT: usize = 0;
+    const I64: usize = 1;
+    const LEN: usize = 2;
+    const I32: usize = 5;
+
+    let mut read_varint = || prost::decode_length_delimiter(&mut *input).ok();
+    let tag = read_varint()?;
+    let number = tag >> 3;
+    let wire_type = tag & 0b111;
+    let payload_len = match wire_type {
+        VARINT => {
+            read_varint()?;
+            0
+        }
+        I64 => 8,
+        LEN => read_varint()?,
+        I32 => 4,
         _ => return None,
     };
-    Some((tag >> 3, input.split_off(..length)?))
+    Some((number, input.split_off(..payload_len)?))
 }
 
 #[cfg(test)]

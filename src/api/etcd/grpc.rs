@@ -40,15 +40,17 @@ pub(crate) fn rewrite_request(request: &mut Request) -> bool {
     }
     let method = request.uri().path().trim_start_matches('/');
     // The response to an unknown method names it.
-    let call = Method::from_grpc_name(method).map_or(method, |known| known.spec().path);
+    let path = Method::from_grpc_name(method).map_or(method, |known| known.spec().path);
     let headers = request.headers();
     let timeout = headers
         .get("grpc-timeout")
         .and_then(|timeout| timeout_ms(timeout.as_bytes()));
-    let timeout = timeout.map_or_else(String::new, |timeout_ms| format!("?timeout={timeout_ms}ms"));
-    let uri = Uri::try_from([ETCD_PREFIX, call, &timeout].concat());
-    let token = headers.get("token").cloned();
-    if let Some(token) = token {
+    let query = match timeout {
+        Some(timeout_ms) => format!("?timeout={timeout_ms}ms"),
+        None => String::new(),
+    };
+    let uri = Uri::try_from([ETCD_PREFIX, path, &query].concat());
+    if let Some(token) = headers.get("token").cloned() {
         request
             .headers_mut()
             .entry(header::AUTHORIZATION)
@@ -65,7 +67,7 @@ pub(super) fn is_stream(request: &Request) -> bool {
         && Encoding::from_headers(request.headers()) == Encoding::Grpc
 }
 
-/// A time like `5S` or `100m`, within the limits of `timeout=`.
+/// Parses a `grpc-timeout` like `5S` or `100m`, and clamps it to the limits of `timeout=`.
 fn timeout_ms(text: &[u8]) -> Option<u64> {
     let (unit, number) = text.split_last()?;
     let number: u64 = std::str::from_utf8(number).ok()?.parse().ok()?;
@@ -78,10 +80,8 @@ fn timeout_ms(text: &[u8]) -> Option<u64> {
         b'n' => number / 1_000_000,
         _ => return None,
     };
-    Some(ms.clamp(
-        1,
-        u64::try_from(TIMEOUT_MAX.as_millis()).unwrap_or(u64::MAX),
-    ))
+    let max_ms = u64::try_from(TIMEOUT_MAX.as_millis()).unwrap_or(u64::MAX);
+    Some(ms.clamp(1, max_ms))
 }
 
 /// Ends a successful response with trailers. An error has only headers, and the HTTP status 200.
@@ -89,13 +89,11 @@ pub(crate) fn finish_response(mut response: Response) -> Response {
     // The router adds it, and some clients would then stop reading before the trailers.
     response.headers_mut().remove(header::CONTENT_LENGTH);
     if response.status() == StatusCode::OK {
-        // A stream that ends without a status ends because this node stops. The client then
-        // continues at another node.
         let is_unary = response.body().size_hint().exact().is_some();
         let status = if is_unary {
             ok_trailers
         } else {
-            || Status::from(STOPPED).to_trailers()
+            stopped_trailers
         };
         return response.map(|body| {
             Body::new(WithTrailers {
@@ -119,9 +117,16 @@ pub(super) fn ok_trailers() -> HeaderMap {
     HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("0"))])
 }
 
-/// A response that ends with this status, unless it brings its own.
+/// The trailers of a stream that ends without a status, which happens when this node stops. The
+/// client then continues at another node.
+fn stopped_trailers() -> HeaderMap {
+    Status::from(STOPPED).to_trailers()
+}
+
+/// A body that ends with a status, unless it has trailers of its own.
 struct WithTrailers {
     body: Body,
+    /// Builds the trailers. `None` once trailers have been sent.
     status: Option<fn() -> HeaderMap>,
 }
 
@@ -133,14 +138,14 @@ impl HttpBody for WithTrailers {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let is_status = matches!(&frame, Some(Ok(frame)) if frame.is_trailers());
-        let own = if is_status || frame.is_none() {
-            self.status.take()
-        } else {
-            None
+        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+            let trailers = self.status.take().map(|status| Frame::trailers(status()));
+            return Poll::Ready(trailers.map(Ok));
         };
-        Poll::Ready(frame.or_else(|| own.map(|status| Ok(Frame::trailers(status())))))
+        if frame.as_ref().is_ok_and(Frame::is_trailers) {
+            self.status = None;
+        }
+        Poll::Ready(Some(frame))
     }
 }
 
@@ -169,11 +174,13 @@ impl MessageStream {
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => {
-                    self.buffer
-                        .extend_from_slice(&frame.into_data().unwrap_or_default());
-                    // The buffer keeps its capacity.
-                    self.permit
-                        .resize(charged_bytes(self.buffer.len()).max(self.permit.bytes()))?;
+                    // A frame without data has the client's trailers, which mean nothing in gRPC.
+                    if let Ok(data) = frame.into_data() {
+                        self.buffer.extend_from_slice(&data);
+                    }
+                    // The permit never shrinks, because the buffer keeps its capacity.
+                    let bytes = charged_bytes(self.buffer.len()).max(self.permit.bytes());
+                    self.permit.resize(bytes)?;
                 }
                 Some(Err(error)) => {
                     return Err(ApiError::new(ErrorCode::BadRequest, error.to_string()).into());
@@ -183,6 +190,7 @@ impl MessageStream {
         }
     }
 
+    /// Removes the next message from the buffer, if all of it has arrived.
     fn take_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some([_, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
@@ -192,9 +200,11 @@ impl MessageStream {
             return Err(TOO_LARGE.into());
         }
         let end = PREFIX_BYTES.saturating_add(length);
-        let message = (self.buffer.len() >= end).then(|| self.buffer.split_to(end).freeze());
-        Ok(message
-            .map(|frame| Encoding::Grpc.decompress(frame, MESSAGE_MAX_BYTES as u64))
-            .transpose()?)
+        if self.buffer.len() < end {
+            return Ok(None);
+        }
+        let frame = self.buffer.split_to(end).freeze();
+        let message = Encoding::Grpc.decompress(frame, MESSAGE_MAX_BYTES as u64)?;
+        Ok(Some(message))
     }
 }

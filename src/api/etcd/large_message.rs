@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
-use super::encoding::{Encoding, Message};
+use super::encoding::{Encoding, Message, frame_prefix};
 use super::proto::{Event, KeyValue, RangeResponse, WatchResponse};
 
 /// A message with a list.
@@ -12,20 +12,23 @@ pub(super) trait ListMessage: Message {
     type Item: Serialize;
     /// The name of the list in JSON.
     const FIELD: &str;
-    /// What encloses the message in JSON.
-    const ENVELOPE: [&str; 2];
+    /// The text before the message in JSON.
+    const JSON_PREFIX: &str;
+    /// The text after the message in JSON.
+    const JSON_SUFFIX: &str;
 
     /// A message with only this item. Protobuf merges concatenated messages, and appends to their
     /// lists.
-    fn of(item: Self::Item) -> Self;
+    fn with_item(item: Self::Item) -> Self;
 }
 
 impl ListMessage for RangeResponse {
     type Item = KeyValue;
     const FIELD: &str = "kvs";
-    const ENVELOPE: [&str; 2] = ["", ""];
+    const JSON_PREFIX: &str = "";
+    const JSON_SUFFIX: &str = "";
 
-    fn of(item: KeyValue) -> Self {
+    fn with_item(item: KeyValue) -> Self {
         Self {
             kvs: vec![item],
             ..Self::default()
@@ -36,9 +39,10 @@ impl ListMessage for RangeResponse {
 impl ListMessage for WatchResponse {
     type Item = Event;
     const FIELD: &str = "events";
-    const ENVELOPE: [&str; 2] = ["{\"result\":", "}\n"];
+    const JSON_PREFIX: &str = "{\"result\":";
+    const JSON_SUFFIX: &str = "}\n";
 
-    fn of(item: Event) -> Self {
+    fn with_item(item: Event) -> Self {
         Self {
             events: vec![item],
             ..Self::default()
@@ -54,33 +58,47 @@ pub(super) fn chunks<M: ListMessage, E, S: Stream<Item = Result<Vec<M::Item>, E>
     batches: S,
     items_len: usize,
 ) -> impl Stream<Item = Result<Bytes, E>> + use<M, E, S> {
-    let [open, close] = M::ENVELOPE.map(str::as_bytes);
-    let mut prefix = match encoding {
+    let mut opening = encode_opening(encoding, head, items_len);
+    let mut is_first_item = true;
+    let chunks = batches.map_ok(move |batch| {
+        // The first chunk begins with the opening.
+        let mut chunk = std::mem::take(&mut opening);
+        for item in batch {
+            // A vector grows, so neither encoder can fail.
+            match encoding {
+                Encoding::Grpc => {
+                    let _ = M::with_item(item).encode(&mut chunk);
+                }
+                Encoding::Json => {
+                    if !is_first_item {
+                        chunk.push(b',');
+                    }
+                    let _ = serde_json::to_writer(&mut chunk, &item);
+                }
+            }
+            is_first_item = false;
+        }
+        chunk.into()
+    });
+    let closing = match encoding {
+        Encoding::Grpc => None,
+        Encoding::Json => Some(Ok([b"]}", M::JSON_SUFFIX.as_bytes()].concat().into())),
+    };
+    chunks.chain(stream::iter(closing))
+}
+
+/// Encodes all that precedes the first item of the list.
+fn encode_opening<M: ListMessage>(encoding: Encoding, head: &M, items_len: usize) -> Vec<u8> {
+    match encoding {
         Encoding::Grpc => {
-            let length = u32::try_from(head.encoded_len() + items_len).unwrap_or(u32::MAX);
-            [&[0][..], &length.to_be_bytes(), &head.encode_to_vec()].concat()
+            let prefix = frame_prefix(head.encoded_len() + items_len);
+            [&prefix[..], &head.encode_to_vec()].concat()
         }
         Encoding::Json => {
             let head = encoding.encode(head);
             let fields = head.strip_suffix(b"}").unwrap_or_default();
-            [open, fields, b",\"", M::FIELD.as_bytes(), b"\":["].concat()
+            let prefix = M::JSON_PREFIX.as_bytes();
+            [prefix, fields, b",\"", M::FIELD.as_bytes(), b"\":["].concat()
         }
-    };
-    let mut separator = None;
-    let chunks = batches.map_ok(move |batch| {
-        let mut chunk = std::mem::take(&mut prefix);
-        for item in batch {
-            // A vector grows, so neither encoder can fail.
-            if encoding == Encoding::Grpc {
-                let _ = M::of(item).encode(&mut chunk);
-                continue;
-            }
-            chunk.extend(separator.replace(b','));
-            let _ = serde_json::to_writer(&mut chunk, &item);
-        }
-        chunk.into()
-    });
-    chunks.chain(stream::iter(
-        (encoding == Encoding::Json).then(|| Ok([b"]}", close].concat().into())),
-    ))
+    }
 }

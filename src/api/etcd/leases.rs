@@ -34,7 +34,7 @@ use crate::api::common::forward::Served;
 use crate::api::common::{body, feed};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 
-/// In seconds. etcd grants at least as much.
+/// The shortest TTL, in seconds. Like etcd, a node raises a shorter one to this.
 const TTL_MIN_S: i64 = 2;
 const TTL_MAX_S: i64 = 9_000_000_000;
 /// How many leases are listed at once. Keep-alives wait meanwhile.
@@ -104,18 +104,17 @@ pub(super) async fn keep_alive(
     Ok(Reply::new(LeaseGrantResponse { header, id, ttl }))
 }
 
-/// Returns the TTL; 0 if there is no such lease. A client then gives it up.
+/// Renews a lease and returns its TTL. Returns 0 if there is no such lease, which tells the client
+/// to give it up.
 fn renew(call: &Call, id: i64) -> Result<i64, StoreError> {
     let Some(lease) = to_lease_id(id) else {
         return Ok(0);
     };
-    match call
-        .app
-        .store
-        .keep_alive(call.access.principal().as_ref(), lease)
-    {
+    let store = &call.app.store;
+    match store.keep_alive(call.access.principal().as_ref(), lease) {
+        Ok(report) => Ok(seconds(report.ttl)),
         Err(StoreError::NoSuchLease(_)) => Ok(0),
-        renewed => renewed.map(|report| seconds(report.ttl)),
+        Err(error) => Err(error),
     }
 }
 
@@ -133,18 +132,13 @@ pub(super) async fn keep_alive_batch(
         Err(StoreError::PermissionDenied(_)) => Ok(0),
         renewed => renewed,
     };
-    Ok(
-        match call
-            .read_on_leader(|| request.ids.iter().map(renew_own).collect())
-            .await?
-        {
-            Served::Forwarded(response) => Reply::Encoded(response),
-            Served::Local(ttls) => Reply::new(KeepAliveBatchResponse {
-                header: Some(call.header()),
-                ttls,
-            }),
-        },
-    )
+    let renew_all = || request.ids.iter().map(renew_own).collect();
+    let ttls = match call.read_on_leader(renew_all).await? {
+        Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
+        Served::Local(ttls) => ttls,
+    };
+    let header = Some(call.header());
+    Ok(Reply::new(KeepAliveBatchResponse { header, ttls }))
 }
 
 /// Over gRPC, a client keeps all its leases alive in one stream.
@@ -178,7 +172,7 @@ pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, 
 struct KeepAliveStream {
     call: Call,
     requests: MessageStream,
-    /// If the client wants to know that the node has no leader.
+    /// How long the stream survives without a leader, if the client requires one.
     leaderless_max: Option<Duration>,
 }
 
@@ -220,20 +214,15 @@ async fn serve_arrived(call: &Call, requests: &mut MessageStream) -> Result<Opti
     if ids.is_empty() {
         return Ok(None);
     }
+
     let batch = KeepAliveBatchRequest { ids: ids.clone() };
     let call = call.with_request(Method::LeaseKeepAliveBatch, &batch);
     let KeepAliveBatchResponse { header, ttls } = call
         .invoke_handler(Method::LeaseKeepAliveBatch, keep_alive_batch, batch)
         .await?;
     let encode = |(id, ttl)| Encoding::Grpc.encode(&LeaseGrantResponse { header, id, ttl });
-    Ok(Some(
-        ids.into_iter()
-            .zip(ttls)
-            .map(encode)
-            .collect::<Vec<_>>()
-            .concat()
-            .into(),
-    ))
+    let responses: Vec<_> = ids.into_iter().zip(ttls).map(encode).collect();
+    Ok(Some(responses.concat().into()))
 }
 
 fn seconds(time: Duration) -> i64 {
@@ -244,18 +233,7 @@ pub(super) async fn time_to_live(
     call: Call,
     request: LeaseRequest,
 ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
-    let keys = if request.keys { usize::MAX } else { 0 };
-    let find = |app: &App| match to_lease_id(request.id) {
-        Some(id) => {
-            let found = app.store.leases(Some(id), 1, keys)?.into_iter().next();
-            found
-                .filter(|it| it.id == id)
-                .map(|it| call.access.authorize_lease(it))
-                .transpose()
-        }
-        None => Ok(None),
-    };
-    let found = match call.read_on_leader(|| find(&call.app)).await? {
+    let found = match call.read_on_leader(|| find_lease(&call, &request)).await? {
         Served::Forwarded(response) => return Ok(Reply::Encoded(response)),
         Served::Local(found) => found,
     };
@@ -266,57 +244,75 @@ pub(super) async fn time_to_live(
         ttl: -1,
         ..LeaseTimeToLiveResponse::default()
     };
-    let Some(LeaseReport {
-        ttl,
-        remaining: left,
-        keys,
-        ..
-    }) = found
-    else {
+    let Some(lease) = found else {
         return Ok(Reply::new(missing));
     };
-    let key_bytes = keys
+
+    let key_bytes = lease
+        .keys
         .iter()
         .map(|key| size_of_val(key) + key.as_bytes().len())
         .sum();
     let _permit = call.budget.acquire(body::charged_bytes(key_bytes))?;
-    let keys = keys.iter().map(|key| key.as_bytes().to_vec()).collect();
-    let (ttl, granted_ttl) = (seconds(left), seconds(ttl));
     Ok(Reply::new(LeaseTimeToLiveResponse {
-        ttl,
-        granted_ttl,
-        keys,
+        ttl: seconds(lease.remaining),
+        granted_ttl: seconds(lease.ttl),
+        keys: lease
+            .keys
+            .iter()
+            .map(|key| key.as_bytes().to_vec())
+            .collect(),
         ..missing
     }))
+}
+
+/// The lease that the request names, as far as the client may see it. `None` if it does not exist.
+fn find_lease(call: &Call, request: &LeaseRequest) -> Result<Option<LeaseReport>, StoreError> {
+    let Some(id) = to_lease_id(request.id) else {
+        return Ok(None);
+    };
+    let keys_max = if request.keys { usize::MAX } else { 0 };
+    // The page begins with a later lease if there is none with this id.
+    let first = call
+        .app
+        .store
+        .leases(Some(id), 1, keys_max)?
+        .into_iter()
+        .next();
+    match first {
+        Some(lease) if lease.id == id => call.access.authorize_lease(lease).map(Some),
+        _ => Ok(None),
+    }
 }
 
 pub(super) async fn list(call: Call, _: Empty) -> Result<Reply<LeaseLeasesResponse>, Status> {
     if let Served::Forwarded(response) = call.read_on_leader(|| Ok(())).await? {
         return Ok(Reply::Encoded(response));
     }
-    let find = |store: &Store| {
-        let mut all = Vec::new();
-        let mut from = None;
-        loop {
-            let page = store.leases(from, LIST_PAGE_LEN, 0)?;
-            all.extend(page.iter().map(|one| LeaseStatus {
-                id: lease_number(one.id),
-            }));
-            from = page
-                .last()
-                .and_then(|last| LeaseId::new(last.id.get().wrapping_add(1)));
-            if page.len() < LIST_PAGE_LEN || from.is_none() {
-                return Ok::<_, StoreError>(all);
-            }
-        }
-    };
-    let leases = call
-        .app
-        .store
-        .run_blocking(&call.budget, call.deadline, find)
+    let store = &call.app.store;
+    let leases = store
+        .run_blocking(&call.budget, call.deadline, all_leases)
         .await??;
     Ok(Reply::new(LeaseLeasesResponse {
         header: Some(call.header()),
         leases,
     }))
+}
+
+/// Lists the ids of all leases, one page at a time.
+fn all_leases(store: &Store) -> Result<Vec<LeaseStatus>, StoreError> {
+    let mut all = Vec::new();
+    let mut from = None;
+    loop {
+        let page = store.leases(from, LIST_PAGE_LEN, 0)?;
+        all.extend(page.iter().map(|lease| LeaseStatus {
+            id: lease_number(lease.id),
+        }));
+        from = page
+            .last()
+            .and_then(|last| LeaseId::new(last.id.get().wrapping_add(1)));
+        if page.len() < LIST_PAGE_LEN || from.is_none() {
+            return Ok(all);
+        }
+    }
 }

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use super::call::{Call, header};
+use super::call::{Call, current_header};
 use super::errors::{NO_LEADER, SESSION_EXPIRED, STOPPED};
 use super::method::Method;
 use super::proto::{
@@ -51,16 +51,13 @@ pub(super) async fn lock(
     request: CampaignRequest,
 ) -> Result<Reply<LockResponse>, Status> {
     let app = call.app.clone();
-    let KeyValue { key, .. } = acquire(
-        call,
-        CampaignRequest {
-            value: Vec::new(),
-            ..request
-        },
-    )
-    .await?;
+    let request = CampaignRequest {
+        value: Vec::new(),
+        ..request
+    };
+    let KeyValue { key, .. } = acquire(call, request).await?;
     Ok(Reply::new(LockResponse {
-        header: Some(header(&app, app.store.revision())),
+        header: Some(current_header(&app)),
         key,
     }))
 }
@@ -107,6 +104,8 @@ pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<
         .unwrap_or_else(|_| Err(Status::from(STOPPED).with_outcome(WriteOutcome::Unknown)))
 }
 
+/// Joins the queue, waits for the lock, and sends the result to the caller. Leaves the queue again
+/// unless the caller has received the lock. A send fails only if the client has disconnected.
 async fn enqueue_and_wait(
     call: &Call,
     request: CampaignRequest,
@@ -114,31 +113,42 @@ async fn enqueue_and_wait(
 ) {
     let (waiter, put) = match Waiter::new(call, request).await {
         Ok(prepared) => prepared,
-        Err(error) => return drop(result.send(Err(error))),
+        Err(error) => {
+            let _ = result.send(Err(error));
+            return;
+        }
     };
     let (receipt, acquired) = match waiter.enqueue(put).await {
         Ok(receipt) => {
             let acquired = waiter.wait(receipt.position.index, result.closed()).await;
             (Some(receipt), acquired)
         }
+        // The key may be in the queue.
         Err(error) if error.write_outcome() == Some(WriteOutcome::Unknown) => {
             (None, Err(error.into()))
         }
-        Err(error) => return drop(result.send(Err(error.into()))),
+        Err(error) => {
+            let _ = result.send(Err(error.into()));
+            return;
+        }
     };
     let failure = match acquired {
-        Ok(own_key) => match result.send(Ok(own_key)) {
-            Ok(()) => return,
-            Err(_) => None,
-        },
+        Ok(own_key) => {
+            if result.send(Ok(own_key)).is_ok() {
+                return;
+            }
+            None
+        }
         Err(error) => Some((error, result)),
     };
+
+    // The client waits only for the first attempt to leave. If that fails, the outcome of its call
+    // is unknown, and further attempts follow.
     let dequeue = || Box::pin(waiter.dequeue(receipt.as_ref()));
     let outcome = dequeue().await.ok();
     if let Some((error, result)) = failure {
-        drop(result.send(Err(
-            error.with_outcome(outcome.unwrap_or(WriteOutcome::Unknown)),
-        )));
+        let error = error.with_outcome(outcome.unwrap_or(WriteOutcome::Unknown));
+        let _ = result.send(Err(error));
     }
     if outcome.is_none() {
         retry_cleanup(&call.app, dequeue).await;
@@ -156,31 +166,30 @@ struct Waiter<'a> {
 }
 
 impl<'a> Waiter<'a> {
-    /// Also returns the command that sets the key.
+    /// Returns the waiter, and the command that sets its key. Grants a lease if the client has
+    /// named none.
     async fn new(call: &'a Call, mut request: CampaignRequest) -> Result<(Self, Command), Status> {
         if request.lease == 0 {
             let grant = LeaseGrantRequest {
                 ttl: DEFAULT_TTL_S,
                 id: 0,
             };
-            request.lease = call
+            let granted = call
                 .invoke_handler(Method::LeaseGrant, leases::grant, grant)
-                .await?
-                .id;
+                .await?;
+            request.lease = granted.id;
         }
         let write_id = format!("lock-{}", call.app.store.new_lease_id());
         let write_id: WriteId = write_id.parse().map_err(ApiError::from)?;
         let (key, put) = request.enqueue_command().map_err(ApiError::from)?;
         let put = put.with_write_id(Some(write_id.clone()));
-        Ok((
-            Self {
-                call,
-                name: request.name,
-                key,
-                write_id,
-            },
-            put,
-        ))
+        let waiter = Self {
+            call,
+            name: request.name,
+            key,
+            write_id,
+        };
+        Ok((waiter, put))
     }
 
     async fn enqueue(&self, put: Command) -> Result<Receipt, ApiError> {
@@ -242,32 +251,30 @@ impl<'a> Waiter<'a> {
             .await
             .map(drop)
             .map_err(|_| STOPPED)?;
-        let entry = self
-            .entry()
-            .filter(|entry| entry.metadata().create_index <= set_at);
-        let (created, own_key) = entry
-            .map(|it| {
-                (
-                    it.metadata().create_index,
-                    range::without_value(&self.key, it.metadata()),
-                )
-            })
-            .ok_or(SESSION_EXPIRED)?;
-        let is_first = store.wait_until_first_in_queue(&self.name, created).await?;
+
+        // If the key is gone, or was created again later, its lease has expired.
+        let (created, own_key) = match self.entry().map(|entry| entry.metadata()) {
+            Some(metadata) if metadata.create_index <= set_at => (
+                metadata.create_index,
+                range::without_value(&self.key, metadata),
+            ),
+            _ => return Err(SESSION_EXPIRED.into()),
+        };
+        if !store.wait_until_first_in_queue(&self.name, created).await? {
+            return Err(SESSION_EXPIRED.into());
+        }
+
         // Other waiters must not keep the client from taking its turn.
         let mut call = self.call.clone();
         call.budget = call.budget.with_class(Class::Critical);
         // This node may be behind, and the key may have expired since.
-        let is_first = is_first
-            && call
-                .invoke_handler(Method::Txn, kv::txn, own_key.still_queued_txn())
-                .await?
-                .succeeded;
-        if is_first {
-            Ok(own_key)
-        } else {
-            Err(SESSION_EXPIRED.into())
+        let still_queued = call
+            .invoke_handler(Method::Txn, kv::txn, own_key.still_queued_txn())
+            .await?;
+        if !still_queued.succeeded {
+            return Err(SESSION_EXPIRED.into());
         }
+        Ok(own_key)
     }
 
     fn entry(&self) -> Option<IndexEntry> {
@@ -280,68 +287,63 @@ impl<'a> Waiter<'a> {
     /// Takes the key out of the queue. `put` is `None` if its outcome is unknown. Returns the
     /// outcome of the call: unknown if the key stays for an earlier call.
     async fn dequeue(&self, put: Option<&Receipt>) -> Result<WriteOutcome, ApiError> {
-        let Call {
-            app,
-            budget,
-            access,
-            head,
-            ..
-        } = self.call;
+        let app = &self.call.app;
         let deadline = cleanup_deadline(app);
         let Receipt {
             position, outcome, ..
         } = if let Some(put) = put {
             put.clone()
         } else {
+            // This prevents the put, or returns its result if it has been applied.
             let cancel = Command::Cancel {
                 id: self.write_id.clone(),
             };
-            propose_cleanup(
-                app,
-                budget,
-                &cancel,
-                CleanupAuthor::new(access, head),
-                deadline,
-            )
-            .await?
+            self.propose_cleanup(&cancel, deadline).await?
         };
         let Outcome::Put { previous } = outcome else {
             return Ok(WriteOutcome::NotApplied);
         };
+
         let set_at = position.index;
-        let mut seen = position.index;
+        let mut last_proposed = position.index;
         loop {
             // An earlier call may have the lock with this key, unless a client is ahead.
             let mut ahead = None;
             if previous.is_some() {
-                app.store.wait_until_applied(seen, deadline).await?;
-                if self
+                app.store
+                    .wait_until_applied(last_proposed, deadline)
+                    .await?;
+                let is_own_put = self
                     .entry()
-                    .is_none_or(|entry| entry.metadata().modify_index != set_at)
-                {
+                    .is_some_and(|entry| entry.metadata().modify_index == set_at);
+                if !is_own_put {
                     return Ok(WriteOutcome::NotApplied);
                 }
                 let queue = app.store.lock_queue(&self.name)?;
-                if !queue.iter().skip(1).any(|(key, _)| *key == self.key) {
+                let is_behind_another = queue.iter().skip(1).any(|(key, _)| *key == self.key);
+                if !is_behind_another {
                     return Ok(WriteOutcome::Unknown);
                 }
                 ahead = queue.into_iter().next();
             }
+
             let leave = dequeue_command(&self.key, set_at, ahead.as_ref());
-            seen = propose_cleanup(
-                app,
-                budget,
-                &leave,
-                CleanupAuthor::new(access, head),
-                deadline,
-            )
-            .await?
-            .position
-            .index;
-            // Otherwise the client that was ahead may have left meanwhile.
+            last_proposed = self.propose_cleanup(&leave, deadline).await?.position.index;
+            // If the removal depended on a client that was ahead, that client may have left
+            // meanwhile, so the next round checks whether the key is gone.
             if ahead.is_none() {
                 return Ok(WriteOutcome::NotApplied);
             }
         }
+    }
+
+    async fn propose_cleanup(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Receipt, ApiError> {
+        let call = self.call;
+        let author = CleanupAuthor::new(&call.access, &call.head);
+        propose_cleanup(&call.app, &call.budget, command, author, deadline).await
     }
 }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::budget;
-use super::call::{Call, header};
+use super::call::{Call, current_header, header};
 use super::encoding::Encoding;
 use super::errors::{AUTH_NOT_ENABLED, BAD_PASSWORD, NO_LEADER, UNKNOWN_OPTION, UNKNOWN_SERVICE};
 use super::method::Method;
@@ -60,7 +60,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>
     let leader = store
         .current_leader(&status)
         .map_or(0, |leader| leader.node.get());
-    let me = store.identity().node;
+    let own_id = store.identity().node;
     let usage = store.storage_usage();
     let size = to_i64(store.state_bytes() + usage.value_table_bytes + usage.history_table_bytes);
     Ok(Reply::new(StatusResponse {
@@ -77,7 +77,7 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>
             Vec::new()
         },
         db_size_in_use: size,
-        is_learner: status.member(me).is_some_and(|member| !member.is_voter),
+        is_learner: status.member(own_id).is_some_and(|member| !member.is_voter),
     }))
 }
 
@@ -95,16 +95,15 @@ pub(super) async fn alarm(
         return Err(ApiError::new(ErrorCode::RouteNotFound, detail).into());
     }
     let is_wanted = action == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
-    let alarm = AlarmMember {
-        member_id: store.identity().node.get(),
-        alarm: AlarmType::Nospace.into(),
-    };
-    let alarms = Some(alarm).filter(|_| is_wanted && is_full(store));
+    let mut alarms = Vec::new();
+    if is_wanted && is_full(store) {
+        alarms.push(AlarmMember {
+            member_id: store.identity().node.get(),
+            alarm: AlarmType::Nospace.into(),
+        });
+    }
     let header = Some(call.header());
-    Ok(Reply::new(AlarmResponse {
-        header,
-        alarms: alarms.into_iter().collect(),
-    }))
+    Ok(Reply::new(AlarmResponse { header, alarms }))
 }
 
 fn is_full(store: &Store) -> bool {
@@ -136,36 +135,51 @@ pub(super) async fn defragment(_: Call, _: Empty) -> Result<Reply<HeaderResponse
     Ok(Reply::new(HeaderResponse::default()))
 }
 
-/// Nodes have the same hash at the same revision. The response to `Hash` is a part of this one.
-/// It needs the right to read all keys: a client could guess a value from the hashes around it.
+/// `HashKV` and `Hash`, whose response is a part of this one. All nodes have the same hash at the
+/// same revision.
+///
+/// This needs the right to read all keys: a client could guess a value from the hashes around it.
 pub(super) async fn hash_kv(
     call: Call,
     request: HashKvRequest,
 ) -> Result<Reply<HashKvResponse>, Status> {
-    let hash = move |store: &Store| {
-        let view = store.state_view(Consistency::Stale).value;
-        let all = KeyRange::all();
-        let revision = budget::revision(&view);
-        let at = range::revision_index(request.revision).unwrap_or(revision);
-        let at = budget::check_revision(&view, at)?;
-        let sum = view
-            .range_at(at, &all)?
-            .fold_ok(0, |sum, (_, it)| it.digest().wrapping_add(sum))?;
-        Ok::<_, Status>((sum, revision, at))
-    };
-    let (hash, revision, at) = call
-        .app
-        .store
+    let store = &call.app.store;
+    let hash = move |store: &Store| hash_keys(store, request.revision);
+    let hash = store
         .run_blocking(&call.budget, call.deadline, hash)
         .await??;
     call.access.revalidate(&call.app)?;
-    let compacted = call.app.store.compacted_index();
+    let compacted = store.compacted_index();
     Ok(Reply::new(HashKvResponse {
-        header: Some(header(&call.app, revision)),
-        hash: u32::try_from(hash & u128::from(u32::MAX)).unwrap_or_default(),
+        header: Some(header(&call.app, hash.current_revision)),
+        hash: u32::try_from(hash.sum & u128::from(u32::MAX)).unwrap_or_default(),
         compact_revision: compacted.map_or(-1, |at| to_i64(at.get())),
-        hash_revision: to_i64(at.get()),
+        hash_revision: to_i64(hash.hashed_revision.get()),
     }))
+}
+
+struct KeysHash {
+    /// The sum of the digests of all keys.
+    sum: u128,
+    hashed_revision: Index,
+    current_revision: Index,
+}
+
+/// Hashes the keys at the requested revision, or at the current one if the request names none.
+fn hash_keys(store: &Store, requested_revision: i64) -> Result<KeysHash, Status> {
+    let view = store.state_view(Consistency::Stale).value;
+    let all = KeyRange::all();
+    let current_revision = budget::revision(&view);
+    let at = range::revision_index(requested_revision).unwrap_or(current_revision);
+    let hashed_revision = budget::check_revision(&view, at)?;
+    let sum = view
+        .range_at(hashed_revision, &all)?
+        .fold_ok(0, |sum, (_, entry)| entry.digest().wrapping_add(sum))?;
+    Ok(KeysHash {
+        sum,
+        hashed_revision,
+        current_revision,
+    })
 }
 
 /// Whether clients need a token. Tokens have no revision of their own.
@@ -191,38 +205,30 @@ pub(crate) async fn version() -> Response {
 /// `GET /health`. With `serializable=true`, the node needs no leader. With `exclude=NOSPACE`, it
 /// may be full. Like etcd, this ignores other parameters.
 pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
-    let has = |pair: &str| {
-        head.uri
-            .query()
-            .unwrap_or_default()
-            .split('&')
-            .any(|it| it == pair)
-    };
+    let query = head.uri.query().unwrap_or_default();
+    let has = |wanted: &str| query.split('&').any(|pair| pair == wanted);
     let ready = if has("serializable=true") {
         Ok(())
     } else {
         readiness::check(&app, &head)
     };
     let has_alarm = is_full(&app.store) && !has("exclude=NOSPACE");
-    let reason = ready
-        .as_ref()
-        .err()
-        .map(ApiError::detail)
-        .or(has_alarm.then_some("ALARM NOSPACE"));
-    match reason {
-        None => axum::Json(EtcdHealth {
-            health: "true",
-            reason: "",
-        })
-        .into_response(),
-        Some(reason) => {
-            let unhealthy = axum::Json(EtcdHealth {
-                health: "false",
-                reason,
-            });
-            (StatusCode::SERVICE_UNAVAILABLE, unhealthy).into_response()
+    let reason = match &ready {
+        Err(error) => error.detail(),
+        Ok(()) if has_alarm => "ALARM NOSPACE",
+        Ok(()) => {
+            let healthy = EtcdHealth {
+                health: "true",
+                reason: "",
+            };
+            return axum::Json(healthy).into_response();
         }
-    }
+    };
+    let unhealthy = EtcdHealth {
+        health: "false",
+        reason,
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, axum::Json(unhealthy)).into_response()
 }
 
 /// `POST /v3/auth/authenticate`: the password is a token.
@@ -237,6 +243,7 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
     let encoding = Encoding::from_headers(&head.headers);
     let AuthenticateRequest { password, .. } =
         encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;
+
     let presented =
         TokenText::parse(&password).map_err(|why| unauthenticated_error(&why.to_string()));
     match bearer::resolve_access(&app, Permission::Authenticated, presented.map(Some)).await {
@@ -244,11 +251,12 @@ pub(super) async fn authenticate(app: App, request: Request) -> Result<Response,
         Err(error) if error.code() == ErrorCode::Unauthenticated => return Err(BAD_PASSWORD.into()),
         Err(error) => return Err(error.into()),
     }
-    let header = Some(header(&app, app.store.revision()));
-    Reply::new(AuthenticateResponse {
+    let header = Some(current_header(&app));
+    let reply = Reply::new(AuthenticateResponse {
         header,
         token: password,
-    })
-    .into_response(&app, Method::Authenticate, encoding)
-    .await
+    });
+    reply
+        .into_response(&app, Method::Authenticate, encoding)
+        .await
 }

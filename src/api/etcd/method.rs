@@ -133,12 +133,6 @@ methods! {
         "v3electionpb.Election/Resign" "election/resign";
 }
 
-/// Words in the names of unsupported methods, and what to use instead.
-const ALTERNATIVES: [(&str, &str); 2] = [
-    ("auth/", "`bitacora token` manages who may do what"),
-    ("member", "`bitacora cluster` changes the members"),
-];
-
 impl Method {
     pub(super) fn from_grpc_name(name: &str) -> Option<Self> {
         Self::ALL
@@ -149,10 +143,10 @@ impl Method {
 
     pub(super) fn from_path(path: &str) -> Result<Self, ApiError> {
         // etcd serves some lease methods at both paths.
-        let path = path
-            .strip_prefix("kv/")
-            .filter(|it| it.starts_with("lease/"))
-            .unwrap_or(path);
+        let path = match path.strip_prefix("kv/") {
+            Some(rest) if rest.starts_with("lease/") => rest,
+            _ => path,
+        };
         let method = Self::ALL
             .iter()
             .copied()
@@ -161,10 +155,16 @@ impl Method {
     }
 }
 
+/// The error for a method that this API lacks, with advice on what to use instead.
 fn unsupported(name: &str) -> ApiError {
     let lower = name.to_ascii_lowercase();
-    let alternative = ALTERNATIVES.iter().find(|(word, _)| lower.contains(word));
-    let advice = alternative.map_or("EtcdCall in GET /openapi.json lists all calls", |it| it.1);
+    let advice = if lower.contains("auth/") {
+        "`bitacora token` manages who may do what"
+    } else if lower.contains("member") {
+        "`bitacora cluster` changes the members"
+    } else {
+        "EtcdCall in GET /openapi.json lists all calls"
+    };
     ApiError::new(
         ErrorCode::RouteNotFound,
         format!("there is no call {name:?}; {advice}"),

@@ -56,16 +56,16 @@ use crate::store::StoreError;
 pub(super) fn rewrite_beta_path(request: &mut Request) {
     let path = request.uri().path_and_query().map(PathAndQuery::as_str);
     if let Some(call) = path.and_then(|path| path.strip_prefix("/v3beta/")) {
+        // The rest comes from a valid URI, so the result is valid too.
         *request.uri_mut() = format!("{ETCD_PREFIX}{call}").parse().unwrap_or_default();
     }
 }
 
-/// The permission that the method at this path requires, and its priority.
+/// The permission that the method at this path requires, and its priority. `None` if there is no
+/// such method, which [`handle`] reports.
 pub(super) fn method_rules(uri: &Uri) -> Option<(Permission, Class)> {
-    find_method(uri)
-        .ok()
-        .map(Method::spec)
-        .map(|spec| (spec.permission, spec.class))
+    let spec = find_method(uri).ok()?.spec();
+    Some((spec.permission, spec.class))
 }
 
 fn find_method(uri: &Uri) -> Result<Method, ApiError> {
@@ -92,7 +92,8 @@ pub(super) fn handle(request: Request, app: App) -> BoxFuture<'static, Response>
 
 async fn refuse(app: App, request: Request, status: Status) -> Response {
     let encoding = Encoding::from_headers(request.headers());
-    // With an unread body, HTTP/2 resets the stream, and the client may lose the error.
+    // With an unread body, HTTP/2 resets the stream, and the client may lose the error. The request
+    // is refused anyway, so it does not matter whether the body is valid.
     let _ = Call::read_request::<proto::Empty>(app, BodyLimit::Small, request).await;
     status.into_response(encoding)
 }

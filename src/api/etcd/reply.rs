@@ -19,6 +19,7 @@ pub(super) enum Reply<T> {
     Local {
         message: T,
         headers: HeaderMap,
+        /// Holds the memory of a message with keys until it is encoded.
         budget: Option<ResponseBudget>,
     },
     /// In the encoding of the request: the leader's message or status, or a large range.
@@ -40,6 +41,7 @@ impl<T: Message> Reply<T> {
             Self::Local { message, .. } => Ok(message),
             Self::Encoded(response) if response.status().is_success() => {
                 let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+                // A body that cannot be read becomes empty, which is not a valid frame.
                 Ok(Encoding::Grpc.decode(&body.unwrap_or_default())?)
             }
             Self::Encoded(response) => Err(Status::from_trailers(response.headers())),
@@ -67,18 +69,18 @@ impl<T: Message> Reply<T> {
         };
         let body = match budget {
             Some(budget) if budget.estimated_bytes() > INLINE_MAX_BYTES => {
-                // Each thread keeps memory of its own. After a write, this must not fail.
+                // The permit limits the threads, each of which keeps memory of its own. A write
+                // must get its response, so after the deadline the message is encoded without it.
                 let deadline = Instant::now() + app.config.limits.request_timeout;
                 let _permit = Box::pin(budget.acquire_scan(deadline)).await;
                 // The budget ends with the message. Then the server charges the body.
-                let body = app
+                let task = app
                     .tasks
                     .spawn_blocking("etcd-encode", move || (encode(), budget));
-                body.await
-                    .map_err(|error| StoreError::Internal {
-                        reason: error.to_string(),
-                    })?
-                    .0
+                let (body, _) = task.await.map_err(|error| StoreError::Internal {
+                    reason: error.to_string(),
+                })?;
+                body
             }
             _ => encode(),
         };

@@ -13,11 +13,11 @@ use crate::api::common::json_schema::string_enum;
 pub(in crate::api) fn schemas(generator: &mut SchemaGenerator) -> Json {
     generator.subschema_for::<(StatusJson<'_>, EtcdVersion, EtcdHealth<'_>)>();
     let any = |description: &str| json!({"type": "object", "description": description});
-    // This one is an endpoint of its own.
+    // `Authenticate` is an endpoint of its own.
     let calls = Method::ALL
         .iter()
-        .filter(|it| **it != Method::Authenticate)
-        .map(|it| it.spec().path);
+        .filter(|method| **method != Method::Authenticate)
+        .map(|method| method.spec().path);
     json!({
         "EtcdCall": string_enum(&calls.collect::<Vec<_>>()),
         "EtcdRequest": {

@@ -25,31 +25,11 @@ use crate::store::{
 /// Maximum bytes of the file in one response.
 const BLOB_MAX_BYTES: usize = 256 << 10;
 
-/// Has every acknowledged write if this node has a leader. Otherwise it has this node's state,
-/// as in etcd: a snapshot is needed most when the cluster is lost. That fails if the node
-/// knows that it lacks data.
+/// Streams the state of this node as a snapshot file. See [`catch_up`] for how current it is.
 pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotResponse>, Status> {
     let Call { app, encoding, .. } = call.clone();
     let transfer = Transfer::admit(&app, &call.access, &call.budget).await?;
-    let deadline = call
-        .deadline
-        .min(Instant::now() + 2 * app.store.leader_lease());
-    let barrier = app
-        .store
-        .read_barrier(Consistency::Linearizable, deadline)
-        .await;
-    let is_current = barrier.is_ok();
-    if let Err(error) = barrier {
-        let is_leaderless = match error {
-            StoreError::NoLeader | StoreError::NoQuorum | StoreError::NotLeader => true,
-            StoreError::ReadTimeout { .. } => !app.store.is_fresh(Some(app.store.leader_lease())),
-            _ => false,
-        };
-        if !is_leaderless || lacks_data(&app.store) {
-            return Err(error.into());
-        }
-        tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
-    }
+    let is_current = catch_up(&call).await?;
     call.access.revalidate(&app)?;
     app.store.check_undisputed()?;
     // This fails on a node that has not received the data of its cluster yet.
@@ -63,9 +43,9 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
         .await?;
     let memory = call.budget.acquire(export.memory_bytes())?;
     let header = Some(call.header_at(export.revision()));
+
     let frames = transfer.start(applied, length, is_current, move |sender| {
         let _memory = memory;
-
         let written = export.write(|remaining_bytes| {
             let responses = Responses {
                 sender: &mut *sender,
@@ -75,10 +55,9 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
             };
             BufWriter::with_capacity(BLOB_MAX_BYTES, responses)
         });
-        if let Some(error) = written
-            .as_ref()
-            .err()
-            .filter(|it| it.kind() != io::ErrorKind::BrokenPipe)
+        // A broken pipe means that the client has disconnected or reads too slowly.
+        if let Err(error) = &written
+            && error.kind() != io::ErrorKind::BrokenPipe
         {
             tracing::error!(event = "backup_failed", %error, "{CORRUPT_BACKUP_ADVICE}");
         }
@@ -92,6 +71,32 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     Ok(Reply::Encoded(
         ([(CONTENT_TYPE, encoding.content_type())], body).into_response(),
     ))
+}
+
+/// Waits until this node has every acknowledged write, and returns true.
+///
+/// Without a leader it returns false, and the snapshot has this node's state, as in etcd: a
+/// snapshot is needed most when the cluster is lost. That fails if the node knows that it lacks
+/// data.
+async fn catch_up(call: &Call) -> Result<bool, StoreError> {
+    let store = &call.app.store;
+    let deadline = call.deadline.min(Instant::now() + 2 * store.leader_lease());
+    let Err(error) = store
+        .read_barrier(Consistency::Linearizable, deadline)
+        .await
+    else {
+        return Ok(true);
+    };
+    let is_leaderless = match error {
+        StoreError::NoLeader | StoreError::NoQuorum | StoreError::NotLeader => true,
+        StoreError::ReadTimeout { .. } => !store.is_fresh(Some(store.leader_lease())),
+        _ => false,
+    };
+    if !is_leaderless || lacks_data(store) {
+        return Err(error);
+    }
+    tracing::warn!(event = "stale_snapshot", %error, "a snapshot may lack newer writes");
+    Ok(false)
 }
 
 fn lacks_data(store: &Store) -> bool {
@@ -115,18 +120,16 @@ impl Write for Responses<'_> {
         let blob = bytes.get(..BLOB_MAX_BYTES).unwrap_or(bytes).to_vec();
         let length = blob.len();
         self.remaining_bytes = self.remaining_bytes.saturating_sub(length as u64);
-        let header = self.header.take();
-        let remaining_bytes = self.remaining_bytes;
         let response = SnapshotResponse {
-            header,
-            remaining_bytes,
+            header: self.header.take(),
+            remaining_bytes: self.remaining_bytes,
             blob,
         };
-        let sent = self
-            .sender
-            .send(Frame::data(self.encoding.encode_stream_item(&response)));
-        sent.map(|()| length)
-            .map_err(|Aborted| io::ErrorKind::BrokenPipe.into())
+        let frame = Frame::data(self.encoding.encode_stream_item(&response));
+        self.sender
+            .send(frame)
+            .map_err(|Aborted| io::ErrorKind::BrokenPipe)?;
+        Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -47,22 +47,7 @@ pub(super) struct Status {
 
 impl Status {
     fn new(code: Code, message: String, cause: ApiError) -> Self {
-        use ErrorCode::{
-            BodyTimeout, CrossOrigin, MethodNotAllowed, UnknownHost, UnsupportedEncoding,
-        };
-        let http_code = match (cause.code(), code) {
-            (
-                UnsupportedEncoding | BodyTimeout | CrossOrigin | MethodNotAllowed | UnknownHost,
-                _,
-            ) => error::http_status(cause.code()),
-            (_, Code::NotFound) => StatusCode::NOT_FOUND,
-            (_, Code::PermissionDenied) => StatusCode::FORBIDDEN,
-            (_, Code::ResourceExhausted) => StatusCode::TOO_MANY_REQUESTS,
-            (_, Code::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
-            (_, Code::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
-            (_, Code::Unauthenticated) => StatusCode::UNAUTHORIZED,
-            _ => StatusCode::BAD_REQUEST,
-        };
+        let http_code = http_status(code, cause.code());
         Self {
             code,
             message,
@@ -112,36 +97,30 @@ impl Status {
     pub(super) fn into_response(self, encoding: Encoding) -> Response {
         let mut response = match encoding {
             Encoding::Grpc => self.to_trailers().into_response(),
-            Encoding::Json => {
-                let ErrorInfo {
-                    reason,
-                    domain,
-                    metadata,
-                } = self.info();
-                let details = vec![EtcdErrorDetail {
-                    type_url: ERROR_INFO,
-                    domain,
-                    reason,
-                    metadata,
-                }];
-                let code = self.code as i32;
-                let message = &self.message;
-                Json(StatusJson {
-                    error: message,
-                    code,
-                    message,
-                    details,
-                })
-                .into_response()
-            }
+            Encoding::Json => Json(self.to_json()).into_response(),
         };
         *response.status_mut() = self.http_code;
-        response.headers_mut().extend(self.cause.headers());
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, encoding.content_type());
+        let headers = response.headers_mut();
+        headers.extend(self.cause.headers());
+        headers.insert(header::CONTENT_TYPE, encoding.content_type());
         response.extensions_mut().insert(EncodedError(self.cause));
         response
+    }
+
+    fn to_json(&self) -> StatusJson<'_> {
+        let info = self.info();
+        let detail = EtcdErrorDetail {
+            type_url: ERROR_INFO,
+            domain: info.domain,
+            reason: info.reason,
+            metadata: info.metadata,
+        };
+        StatusJson {
+            error: &self.message,
+            code: self.code as i32,
+            message: &self.message,
+            details: vec![detail],
+        }
     }
 
     /// The last frame of a stream that fails.
@@ -180,41 +159,44 @@ impl Status {
             ),
             (GRPC_DETAILS, STANDARD_NO_PAD.encode(status.encode_to_vec())),
         ];
+        // All three texts are printable ASCII, so none is left out.
         let header = |(name, text)| Some((name, HeaderValue::try_from(text).ok()?));
         trailers.into_iter().filter_map(header).collect()
     }
 
     /// Decodes the status that the leader has sent. An invalid one becomes an internal error.
     pub(super) fn from_trailers(trailers: &HeaderMap) -> Self {
-        let decode = || {
-            let bytes = STANDARD_NO_PAD.decode(trailers.get(GRPC_DETAILS)?).ok()?;
-            let mut status = rpc::Status::decode(&*bytes).ok()?;
-            let ErrorInfo {
-                reason, metadata, ..
-            } = status.details.pop()?.value?;
-            let code = ErrorCode::from_name(&reason)?;
-            let mut cause = ApiError::new(code, metadata.get("detail")?);
-            if let Some(outcome) = metadata.get("outcome") {
-                cause = cause.with_outcome(serde_json::from_value(outcome.as_str().into()).ok()?);
-            }
-            Some(Self::new(status.code(), status.message, cause))
-        };
-        let invalid = || ApiError::new(ErrorCode::Internal, "the response has no valid status");
-        decode().unwrap_or_else(|| invalid().into())
+        Self::decode_details(trailers).unwrap_or_else(|| {
+            ApiError::new(ErrorCode::Internal, "the response has no valid status").into()
+        })
     }
 
+    /// The inverse of [`Self::to_trailers`]. `None` if a part is missing or malformed.
+    fn decode_details(trailers: &HeaderMap) -> Option<Self> {
+        let bytes = STANDARD_NO_PAD.decode(trailers.get(GRPC_DETAILS)?).ok()?;
+        let mut status = rpc::Status::decode(&*bytes).ok()?;
+        let ErrorInfo {
+            reason, metadata, ..
+        } = status.details.pop()?.value?;
+        let code = ErrorCode::from_name(&reason)?;
+        let mut cause = ApiError::new(code, metadata.get("detail")?);
+        if let Some(outcome) = metadata.get("outcome") {
+            cause = cause.with_outcome(serde_json::from_value(outcome.as_str().into()).ok()?);
+        }
+        Some(Self::new(status.code(), status.message, cause))
+    }
+
+    /// The cause of the error, as the details of a gRPC status.
     fn info(&self) -> ErrorInfo {
-        let outcome = self
-            .cause
-            .write_outcome()
-            .map(|outcome| ("outcome", outcome.as_str()));
-        let metadata = outcome.into_iter().chain([("detail", self.cause.detail())]);
+        let mut metadata = BTreeMap::new();
+        metadata.insert("detail".to_owned(), self.cause.detail().to_owned());
+        if let Some(outcome) = self.cause.write_outcome() {
+            metadata.insert("outcome".to_owned(), outcome.as_str().to_owned());
+        }
         ErrorInfo {
             reason: self.cause.code().as_str().to_owned(),
             domain: "bitacora".to_owned(),
-            metadata: metadata
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .collect(),
+            metadata,
         }
     }
 }
@@ -248,13 +230,33 @@ pub(crate) fn to_etcd_error(mut response: Response, encoding: Encoding) -> Respo
     let mut converted = Status::from(error).into_response(encoding);
     response.headers_mut().remove(header::CONTENT_TYPE);
     response.headers_mut().remove(header::CONTENT_LENGTH);
-    converted
-        .headers_mut()
-        .extend(response.into_parts().0.headers);
+    let (head, _) = response.into_parts();
+    converted.headers_mut().extend(head.headers);
     converted
 }
 
-/// `None` if etcd has no such error.
+/// The HTTP status of an error in JSON. It follows from the gRPC code, except for errors of HTTP
+/// itself.
+fn http_status(code: Code, cause: ErrorCode) -> StatusCode {
+    use ErrorCode::{BodyTimeout, CrossOrigin, MethodNotAllowed, UnknownHost, UnsupportedEncoding};
+    if matches!(
+        cause,
+        UnsupportedEncoding | BodyTimeout | CrossOrigin | MethodNotAllowed | UnknownHost
+    ) {
+        return error::http_status(cause);
+    }
+    match code {
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        _ => StatusCode::BAD_REQUEST,
+    }
+}
+
+/// etcd's code and message for an error. `None` if etcd has no such error.
 fn etcd_equivalent(code: ErrorCode) -> Option<EtcdError> {
     use ErrorCode::{
         BodyTooLarge, Compacted, DiskFull, KeyNotFound, KeyTooLarge, LeaseNotFound, NoLeader,

@@ -41,6 +41,8 @@ use crate::store::{ErrorCode, StateHead, StateView, StoreError, Subscriber, Subs
 const WATCH_BYTES: usize = 1 << 10;
 /// The id in responses that are about no single watch.
 const NO_WATCH: i64 = -1;
+/// The id with which a client lets the node choose one.
+const AUTO_WATCH_ID: i64 = 0;
 
 pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
     let encoding = Encoding::from_headers(request.headers());
@@ -51,10 +53,8 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
         let (head, body) = request.into_parts();
         let access = Access::from_extensions(&app, &head.extensions);
         let messages = Some(MessageStream::new(body, &budget)?);
-        (
-            WatchStream::new(app.clone(), (access, budget.clone()), encoding, messages),
-            None,
-        )
+        let watches = WatchStream::new(app.clone(), access, budget.clone(), encoding, messages);
+        (watches, None)
     } else {
         let (call, WatchRequest { request }) =
             Call::read_request(app.clone(), Method::Watch.spec().body, request).await?;
@@ -62,7 +62,7 @@ pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status
             let detail = "a watch begins with create_request; to end it, close the connection";
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
-        let mut watches = WatchStream::new(app.clone(), (call.access, call.budget), encoding, None);
+        let mut watches = WatchStream::new(app.clone(), call.access, call.budget, encoding, None);
         let created = watches.create(request, &mut subscriber)?;
         (watches, Some(encoding.encode_stream_item(&created)))
     };
@@ -120,7 +120,8 @@ struct Watch {
 impl WatchStream {
     fn new(
         app: App,
-        (access, budget): (Access, Budget),
+        access: Access,
+        budget: Budget,
         encoding: Encoding,
         messages: Option<MessageStream>,
     ) -> Self {
@@ -165,7 +166,7 @@ impl WatchStream {
         }
     }
 
-    /// Handles a message.
+    /// Handles a message of the client, and returns the response if one is due now.
     fn serve(
         &mut self,
         request: Result<WatchRequest, Status>,
@@ -175,10 +176,10 @@ impl WatchStream {
             Some(CreateRequest(request)) => self.create(request, subscriber).map(Some),
             Some(CancelRequest(WatchCancelRequest { watch_id })) => {
                 subscriber.unsubscribe(watch_id);
-                Ok(self
-                    .watches
-                    .remove(&watch_id)
-                    .map(|_| self.canceled(watch_id, String::new())))
+                if self.watches.remove(&watch_id).is_none() {
+                    return Ok(None);
+                }
+                Ok(Some(self.canceled(watch_id, String::new())))
             }
             Some(ProgressRequest(_)) => {
                 self.wants_progress = true;
@@ -188,75 +189,41 @@ impl WatchStream {
         }
     }
 
+    /// Starts a watch. Returns the response that says whether it was created or refused.
     fn create(
         &mut self,
         mut request: WatchCreateRequest,
         subscriber: &mut Subscriber,
     ) -> Result<WatchResponse, Status> {
-        // Without a key, a range begins at the first one.
-        let key = if request.key.is_empty() {
-            &[0][..]
-        } else {
-            &request.key
-        };
-        let keys = range::key_range(key, &request.range_end)?
-            .validated()
-            .map_err(ApiError::from)?;
-        let keys = RequestedKeys(keys)
-            .authorize_read(&self.access)
-            .inspect_err(|error| {
-                let audit = &self.app.caches.audit;
-                audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
-            })?;
+        let keys = self.readable_keys(&request)?;
         let StateHead {
             revision,
-            next_index: now,
+            next_index,
         } = self.app.store.state_head();
-        let refuse = |error: EtcdError| Ok(self.refused(error.to_string()));
-        if request.start_revision < 0 {
-            return refuse(COMPACTED);
-        }
-        if request
-            .filters
-            .iter()
-            .any(|filter| Filter::try_from(*filter).is_err())
-        {
-            return refuse(UNKNOWN_OPTION);
-        }
-        if keys.end.as_ref().is_some_and(|end| *end <= keys.start) {
-            return refuse(EMPTY_RANGE);
-        }
-        let is_free = |id: &i64| !self.watches.contains_key(id);
-        if request.watch_id == 0 {
-            request.watch_id = (self.next_id..i64::MAX).find(is_free).unwrap_or(i64::MAX);
-            self.next_id = request.watch_id.saturating_add(1);
-        } else if !is_free(&request.watch_id) {
-            return refuse(DUPLICATE_WATCH);
-        }
-        // The watch, its topic and the tree of idle subscriptions each have the bounds.
-        let bounds = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
-        let WatchCreateRequest {
-            watch_id: id,
-            start_revision,
-            progress_notify,
-            ..
-        } = request;
-        let from = range::revision_index(start_revision).unwrap_or(now);
+        let id = check_options(&request, &keys).and_then(|()| self.assign_id(request.watch_id));
+        let id = match id {
+            Ok(id) => id,
+            Err(error) => return Ok(self.refused(error.to_string())),
+        };
+        request.watch_id = id;
+
+        let from = range::revision_index(request.start_revision).unwrap_or(next_index);
         let format = EventFormat::new(&request, self.encoding);
         let cache_key = format.cache_key(&keys);
+        // The watch, its topic and the tree of idle subscriptions each have the bounds.
+        let bounds_len = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
         let permit = self
             .budget
-            .acquire(WATCH_BYTES + 3 * bounds + cache_key.capacity())?;
+            .acquire(WATCH_BYTES + 3 * bounds_len + cache_key.capacity())?;
+
         subscriber.subscribe(id, keys.clone(), from);
-        let wants_bookmarks = progress_notify;
-        let is_behind = from < now;
         let watch = Watch {
             keys,
             format,
             cache_key,
-            start_revision,
-            wants_bookmarks,
-            is_behind,
+            start_revision: request.start_revision,
+            wants_bookmarks: request.progress_notify,
+            is_behind: from < next_index,
             _permit: permit,
         };
         self.watches.insert(id, watch);
@@ -266,6 +233,39 @@ impl WatchStream {
         })
     }
 
+    /// The keys to watch, if the client may read them.
+    fn readable_keys(&self, request: &WatchCreateRequest) -> Result<KeyRange, Status> {
+        // Without a key, a range begins at the first one.
+        let key = if request.key.is_empty() {
+            &[0][..]
+        } else {
+            &request.key
+        };
+        let keys = range::key_range(key, &request.range_end)?
+            .validated()
+            .map_err(ApiError::from)?;
+        let authorized = RequestedKeys(keys).authorize_read(&self.access);
+        if let Err(error) = &authorized {
+            let audit = &self.app.caches.audit;
+            audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
+        }
+        Ok(authorized?)
+    }
+
+    /// The id of a new watch: the one that the client has requested, or else the next free one.
+    fn assign_id(&mut self, requested: i64) -> Result<i64, EtcdError> {
+        let is_free = |id: &i64| !self.watches.contains_key(id);
+        if requested == AUTO_WATCH_ID {
+            let id = (self.next_id..i64::MAX).find(is_free).unwrap_or(i64::MAX);
+            self.next_id = id.saturating_add(1);
+            Ok(id)
+        } else if is_free(&requested) {
+            Ok(requested)
+        } else {
+            Err(DUPLICATE_WATCH)
+        }
+    }
+
     /// The next responses of a watch, and the index to continue at.
     async fn read_events(&mut self, id: i64, from: Index) -> Result<(Chunks, Index), StoreError> {
         let store = &self.app.store;
@@ -273,8 +273,14 @@ impl WatchStream {
             return Ok((feed::no_chunks(), from));
         };
         // A compaction stops only watches that begin before it.
-        let compacted = store.compacted_index().filter(|_| watch.is_behind);
-        if let Some(first) = compacted.filter(|first| from < *first) {
+        let compacted = if watch.is_behind {
+            store.compacted_index()
+        } else {
+            None
+        };
+        if let Some(first) = compacted
+            && from < first
+        {
             let first = first.max(store.with_state(StateView::history_start));
             return Err(StoreError::Compacted {
                 first,
@@ -284,10 +290,10 @@ impl WatchStream {
         let (page, _permit) = store.read_changes(&self.budget, from, &watch.keys).await?;
         let StateHead {
             revision,
-            next_index: now,
+            next_index,
         } = store.state_head();
         let batch_revision = watch.is_behind.then_some(revision);
-        watch.is_behind &= page.next < now;
+        watch.is_behind &= page.next < next_index;
         let events = Events {
             app: self.app.clone(),
             budget: self.budget.clone(),
@@ -322,11 +328,8 @@ impl WatchStream {
 
     /// The revision up to which all watches have sent their changes, if none has more.
     fn sent_revision(&self, subscriber: &Subscriber) -> Option<Index> {
-        Some(
-            self.app
-                .store
-                .revision_at(subscriber.caught_up_to()?.previous().unwrap_or_default()),
-        )
+        let last_read = subscriber.caught_up_to()?.previous().unwrap_or_default();
+        Some(self.app.store.revision_at(last_read))
     }
 
     /// The progress notification that the client has requested.
@@ -339,6 +342,21 @@ impl WatchStream {
             .all(|watch| watch.has_started(revision));
         (have_started && !self.watches.is_empty()).then(|| self.response(NO_WATCH, revision))
     }
+}
+
+/// Refuses a watch whose start, filters or range are invalid.
+fn check_options(request: &WatchCreateRequest, keys: &KeyRange) -> Result<(), EtcdError> {
+    if request.start_revision < 0 {
+        return Err(COMPACTED);
+    }
+    let is_unknown = |filter: &i32| Filter::try_from(*filter).is_err();
+    if request.filters.iter().any(is_unknown) {
+        return Err(UNKNOWN_OPTION);
+    }
+    if keys.end.as_ref().is_some_and(|end| *end <= keys.start) {
+        return Err(EMPTY_RANGE);
+    }
+    Ok(())
 }
 
 impl Watch {
@@ -374,8 +392,10 @@ impl Feed for WatchStream {
     }
 
     async fn wait_for_request(&mut self) {
-        let Some(messages) = self.messages.as_mut().filter(|_| self.request.is_none()) else {
-            return std::future::pending().await;
+        let messages = match &mut self.messages {
+            // The next message is read only after the previous one has been served.
+            Some(messages) if self.request.is_none() => messages,
+            _ => return std::future::pending().await,
         };
         match messages.next().await {
             Ok(Some(message)) => {
@@ -406,7 +426,8 @@ impl Feed for WatchStream {
                 Err(status) if status.cause.code() == ErrorCode::Overloaded => {
                     return Err(Exhausted(Resource::Memory).into());
                 }
-                served => served.unwrap_or_else(|status| Some(self.refused(status.message))),
+                Err(status) => Some(self.refused(status.message)),
+                Ok(response) => response,
             },
             None => self.progress(subscriber),
         };
@@ -419,22 +440,29 @@ impl Feed for WatchStream {
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         match self.read_events(id, from).await {
+            Ok((responses, next)) => Ok((responses, Some(next))),
             Err(StoreError::Compacted { first, .. }) => {
                 Ok((feed::single_chunk(self.cancel_compacted(id, first)), None))
             }
-            read => read.map(|(responses, next)| (responses, Some(next))),
+            Err(error) => Err(error),
         }
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
-        let revision = age.and_then(|_| self.sent_revision(subscriber))?;
-        let watches = self.watches.iter();
-        let watches = watches.filter(|(_, it)| it.wants_bookmarks && it.has_started(revision));
-        let lines = watches.map(|(id, _)| {
-            self.encoding
-                .encode_stream_item(&self.response(*id, revision))
-        });
-        Some(lines.collect::<Vec<_>>().concat().into()).filter(|lines: &Bytes| !lines.is_empty())
+        // Without an age, there is more to read.
+        age?;
+        let revision = self.sent_revision(subscriber)?;
+        let mut responses = Vec::new();
+        for (id, watch) in &self.watches {
+            if watch.wants_bookmarks && watch.has_started(revision) {
+                let response = self.response(*id, revision);
+                responses.push(self.encoding.encode_stream_item(&response));
+            }
+        }
+        if responses.is_empty() {
+            return None;
+        }
+        Some(responses.concat().into())
     }
 
     /// Some clients end all their watches after the error "no leader". So the node sends this error

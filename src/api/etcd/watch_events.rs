@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::call::header;
-use super::encoding::{Encoding, PREFIX_BYTES};
+use super::encoding::{Encoding, PREFIX_BYTES, frame_prefix};
 use super::large_message;
 use super::proto::event::EventType;
 use super::proto::watch_create_request::Filter;
@@ -29,6 +29,15 @@ use crate::store::{KeyChange, StoreError, into_batches};
 const FRAGMENT_BYTES: usize = 2 << 20;
 /// About what the names and numbers of an event take in JSON.
 const JSON_EVENT_BYTES: usize = 128;
+/// The number of the field `watch_id` of a `WatchResponse`.
+const WATCH_ID_FIELD: u32 = 2;
+
+/// Whether more events of the same response follow in another fragment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Continuation {
+    Last,
+    MoreFollow,
+}
 
 /// The options of a watch that shape its responses.
 #[derive(Debug, Clone, Copy)]
@@ -82,7 +91,8 @@ pub(super) struct Events {
     pub(super) format: EventFormat,
     /// The state before this compaction is gone, and Kubernetes expects that in `prev_kv` too.
     pub(super) compacted: Option<Index>,
-    /// With it, all changes are in one response, instead of one for each revision.
+    /// If set, all changes are in one response with this revision, instead of one response for each
+    /// revision.
     pub(super) batch_revision: Option<Index>,
 }
 
@@ -92,11 +102,13 @@ struct LargeRecord {
     keys: KeyRange,
     /// The keys whose previous value cannot be read.
     damaged: BTreeSet<Key>,
+    event_count: usize,
     /// The length of the events in protobuf.
     events_len: usize,
 }
 
 impl Events {
+    /// The responses for a page of changes.
     pub(super) async fn of_changes(self, changes: Vec<KeyChange>) -> Chunks {
         let mut changes = self.select(changes);
         for change in &mut changes {
@@ -104,63 +116,80 @@ impl Events {
                 change.before = None;
             }
         }
-        self.responses(changes, false)
+        self.responses(changes, Continuation::Last)
     }
 
-    /// Reads the record twice, because a gRPC message begins with its length.
+    /// The responses for a record that is too large for a page. Reads the record twice, because a
+    /// gRPC message begins with its length.
     pub(super) async fn of_large_record(
         self,
         index: Index,
         keys: KeyRange,
     ) -> Result<Chunks, StoreError> {
-        let mut damaged = BTreeSet::new();
-        let mut count = 0;
-        let mut events_len = 0;
-        let mut pieces = self.pieces(index, keys.clone());
-        while let Some(changes) = pieces.try_next().await? {
-            for mut change in changes {
-                if self.is_previous_damaged(&change).await {
-                    damaged.insert(change.key.clone());
-                    change.before = None;
-                }
-                count += 1;
-                events_len += event_len(&change);
-            }
-        }
-        if count == 0 {
+        let record = self.measure(index, keys).await?;
+        if record.event_count == 0 {
             return Ok(feed::no_chunks());
         }
-        let is_small = events_len <= FRAGMENT_BYTES;
-        let record = LargeRecord {
-            index,
-            keys,
-            damaged,
-            events_len,
-        };
+        let is_small = record.events_len <= FRAGMENT_BYTES;
         if self.format.has_fragments && !is_small {
-            let fragments = self.readable_pieces(record).map_ok(move |changes| {
-                count -= changes.len();
-                self.clone().responses(changes, count > 0)
-            });
-            return Ok(fragments.try_flatten().boxed());
+            return Ok(self.in_fragments(record));
         }
         if self.format.encoding == Encoding::Json && is_small {
-            return self.in_one_chunk(record, count).await;
+            return self.in_one_chunk(record).await;
         }
         Ok(self.in_one_response(record))
     }
 
-    /// For the clients of the JSON gateway: see [`Self::encode`].
-    async fn in_one_chunk(self, record: LargeRecord, count: usize) -> Result<Chunks, StoreError> {
+    /// The first pass over a large record.
+    async fn measure(&self, index: Index, keys: KeyRange) -> Result<LargeRecord, StoreError> {
+        let mut pieces = self.pieces(index, keys.clone());
+        let mut record = LargeRecord {
+            index,
+            keys,
+            damaged: BTreeSet::new(),
+            event_count: 0,
+            events_len: 0,
+        };
+        while let Some(changes) = pieces.try_next().await? {
+            for mut change in changes {
+                if self.is_previous_damaged(&change).await {
+                    record.damaged.insert(change.key.clone());
+                    change.before = None;
+                }
+                record.event_count += 1;
+                record.events_len += event_len(&change);
+            }
+        }
+        Ok(record)
+    }
+
+    fn in_fragments(self, record: LargeRecord) -> Chunks {
+        let mut events_left = record.event_count;
+        let fragments = self.readable_pieces(record).map_ok(move |changes| {
+            events_left -= changes.len();
+            let continuation = if events_left > 0 {
+                Continuation::MoreFollow
+            } else {
+                Continuation::Last
+            };
+            self.clone().responses(changes, continuation)
+        });
+        fragments.try_flatten().boxed()
+    }
+
+    /// One response in one chunk: some clients of the JSON gateway take each chunk for a response.
+    async fn in_one_chunk(self, record: LargeRecord) -> Result<Chunks, StoreError> {
         self.budget.wait_for_memory().await?;
-        let json_len = record.events_len / 3 * 4 + count * JSON_EVENT_BYTES;
+        // Keys and values are in base64.
+        let json_len = record.events_len / 3 * 4 + record.event_count * JSON_EVENT_BYTES;
         let _permit = self.budget.overdraw(json_len);
-        // Streams that waited for their pieces while they hold this memory could all wait for ever.
-        let mut chunks = Self {
+        // The pieces are read without a budget. If streams waited for memory while they hold this
+        // permit, they could all wait for ever.
+        let unlimited = Self {
             budget: Budget::default(),
             ..self
-        }
-        .in_one_response(record);
+        };
+        let mut chunks = unlimited.in_one_response(record);
         let mut json = Vec::with_capacity(json_len);
         while let Some(chunk) = chunks.try_next().await? {
             json.extend_from_slice(&chunk);
@@ -170,17 +199,16 @@ impl Events {
     }
 
     fn in_one_response(self, record: LargeRecord) -> Chunks {
-        let head = self.head(record.index, false);
+        let head = self.head(record.index, Continuation::Last);
         let encoding = self.format.encoding;
         let events_len = record.events_len;
         let batches = self.readable_pieces(record).map_ok(move |changes| {
             let hold = feed::hold_changes(&self.budget, &changes);
-            hold(
-                self.app
-                    .store
-                    .load_batches(&self.budget, into_batches(changes))
-                    .boxed(),
-            )
+            let batches = self
+                .app
+                .store
+                .load_batches(&self.budget, into_batches(changes));
+            hold(batches.boxed())
         });
         let batches = batches
             .try_flatten()
@@ -188,6 +216,7 @@ impl Events {
         large_message::chunks(encoding, &head, batches, events_len).boxed()
     }
 
+    /// Like [`Self::pieces`], without the previous values that the first pass has found damaged.
     fn readable_pieces(&self, record: LargeRecord) -> Output<Vec<KeyChange>> {
         let LargeRecord {
             index,
@@ -196,25 +225,23 @@ impl Events {
             ..
         } = record;
         let pieces = self.pieces(index, keys).map_ok(move |mut changes| {
-            let unreadable = changes
-                .iter_mut()
-                .filter(|change| damaged.contains(&change.key));
-            unreadable.for_each(|change| change.before = None);
+            for change in &mut changes {
+                if damaged.contains(&change.key) {
+                    change.before = None;
+                }
+            }
             changes
         });
         pieces.boxed()
     }
 
+    /// The changes of a large record that the watch sees, a few at a time.
     fn pieces(&self, index: Index, keys: KeyRange) -> Output<Vec<KeyChange>> {
         let is_wanted = move |item: &HistoryItem| item.is_within(&keys);
         let events = self.clone();
         let select = move |items: Vec<HistoryItem>| {
-            events.select(
-                items
-                    .into_iter()
-                    .filter_map(HistoryItem::into_change)
-                    .collect(),
-            )
+            let changes = items.into_iter().filter_map(HistoryItem::into_change);
+            events.select(changes.collect())
         };
         self.app
             .store
@@ -223,7 +250,7 @@ impl Events {
             .boxed()
     }
 
-    /// What the options of the watch leave of these changes.
+    /// Removes the changes that the watch filters out, and previous values that it must not get.
     fn select(&self, mut changes: Vec<KeyChange>) -> Vec<KeyChange> {
         let EventFormat {
             has_puts,
@@ -246,7 +273,8 @@ impl Events {
         changes
     }
 
-    /// `prev_kv` is optional. After an error, clients would resume at the same event for ever.
+    /// Whether the previous value cannot be read. The event then has no `prev_kv`, which is
+    /// optional: after an error, clients would resume at the same event for ever.
     async fn is_previous_damaged(&self, change: &KeyChange) -> bool {
         let Some(before) = &change.before else {
             return false;
@@ -257,42 +285,56 @@ impl Events {
             .await
     }
 
-    fn head(&self, revision: Index, is_fragment: bool) -> WatchResponse {
+    /// A response without its events.
+    fn head(&self, revision: Index, continuation: Continuation) -> WatchResponse {
         WatchResponse {
             header: Some(header(&self.app, self.batch_revision.unwrap_or(revision))),
             watch_id: self.format.watch_id,
-            fragment: is_fragment,
+            fragment: continuation == Continuation::MoreFollow,
             ..WatchResponse::default()
         }
     }
 
-    /// With `is_continued`, more changes of the last revision follow these.
-    fn responses(self, changes: Vec<KeyChange>, is_continued: bool) -> Chunks {
+    /// Splits changes into responses. `after_last` says whether more changes of the last revision
+    /// follow these.
+    fn responses(self, changes: Vec<KeyChange>, after_last: Continuation) -> Chunks {
         let hold = feed::hold_changes(&self.budget, &changes);
         let mut rest = VecDeque::from(changes);
-        let next_response = move || {
-            let first = rest.front()?;
-            let revision = first.index;
-            let mut bytes = event_len(first);
-            let mut count = 1;
-            let belongs = |it: &KeyChange| self.batch_revision.is_some() || it.index == revision;
-            let fits = |bytes| !self.format.has_fragments || bytes <= FRAGMENT_BYTES;
-            while let Some(change) = rest
-                .get(count)
-                .filter(|it| belongs(it) && fits(bytes + event_len(it)))
-            {
-                bytes += event_len(change);
-                count += 1;
+        let responses = std::iter::from_fn(move || self.next_response(&mut rest, after_last));
+        hold(stream::iter(responses).flatten().boxed())
+    }
+
+    /// Takes the changes of one response or fragment from the front of `rest`, and encodes them.
+    fn next_response(
+        &self,
+        rest: &mut VecDeque<KeyChange>,
+        after_last: Continuation,
+    ) -> Option<Chunks> {
+        let first = rest.front()?;
+        let revision = first.index;
+        let is_same_response =
+            |change: &KeyChange| self.batch_revision.is_some() || change.index == revision;
+
+        let mut events_len = event_len(first);
+        let mut count = 1;
+        while let Some(change) = rest.get(count)
+            && is_same_response(change)
+        {
+            let extended_len = events_len + event_len(change);
+            if self.format.has_fragments && extended_len > FRAGMENT_BYTES {
+                break;
             }
-            let part = rest.drain(..count).collect();
-            let head = self.head(revision, rest.front().map_or(is_continued, belongs));
-            Some(self.encode(head, part, bytes))
+            events_len = extended_len;
+            count += 1;
+        }
+
+        let changes = rest.drain(..count).collect();
+        let continuation = match rest.front() {
+            None => after_last,
+            Some(next) if is_same_response(next) => Continuation::MoreFollow,
+            Some(_) => Continuation::Last,
         };
-        hold(
-            stream::iter(std::iter::from_fn(next_response))
-                .flatten()
-                .boxed(),
-        )
+        Some(self.encode(self.head(revision, continuation), changes, events_len))
     }
 
     /// `events_len` is the length of these changes in protobuf.
@@ -323,7 +365,7 @@ impl Events {
     }
 }
 
-/// A deleted key has only the revision.
+/// The metadata of a key in the event of its deletion, which has only the revision.
 fn deleted_at(modify_index: Index) -> KeyMetadata {
     KeyMetadata {
         modify_index,
@@ -332,30 +374,32 @@ fn deleted_at(modify_index: Index) -> KeyMetadata {
 }
 
 /// The length of the field with [`event`] in protobuf.
-fn event_len(
-    KeyChange {
+fn event_len(change: &KeyChange) -> usize {
+    let KeyChange {
         index,
         key,
         before,
         after,
         ..
-    }: &KeyChange,
-) -> usize {
+    } = change;
     let length = |entry: &IndexEntry| key_value_len(key, entry.metadata(), entry.value_len());
-    // The type takes two bytes, unless it is a put.
-    let deletion = || 2 + key_value_len(key, deleted_at(*index), 0);
-    field_len(after.as_ref().map_or_else(deletion, length) + before.as_ref().map_or(0, length))
+    let current_len = match after {
+        Some(entry) => length(entry),
+        // The type takes two bytes, unless it is a put.
+        None => 2 + key_value_len(key, deleted_at(*index), 0),
+    };
+    let previous_len = before.as_ref().map_or(0, length);
+    field_len(current_len + previous_len)
 }
 
-fn event(
-    KeyChange {
+fn event(change: &KeyChange<KeyEntry>) -> Event {
+    let KeyChange {
         index,
         key,
         before,
         after,
         ..
-    }: &KeyChange<KeyEntry>,
-) -> Event {
+    } = change;
     let (kind, kv) = match after {
         Some(entry) => (EventType::Put, to_key_value(key, entry)),
         None => (EventType::Delete, without_value(key, deleted_at(*index))),
@@ -363,19 +407,18 @@ fn event(
     Event {
         r#type: kind.into(),
         kv: Some(kv),
-        prev_kv: before.as_ref().map(|it| to_key_value(key, it)),
+        prev_kv: before.as_ref().map(|entry| to_key_value(key, entry)),
     }
 }
 
-/// The gRPC frame of a response, for another watch. In protobuf, the last value of a field counts.
+/// Copies the gRPC frame of a response for another watch. This only appends the new id, because in
+/// protobuf the last value of a field counts.
 pub(super) fn with_watch_id(frame: &[u8], watch_id: i64) -> Bytes {
     let mut field = Vec::new();
-    prost::encoding::int64::encode(2, &watch_id, &mut field);
+    prost::encoding::int64::encode(WATCH_ID_FIELD, &watch_id, &mut field);
     let message = frame.get(PREFIX_BYTES..).unwrap_or_default();
-    let length = u32::try_from(message.len() + field.len()).unwrap_or(u32::MAX);
-    [&[0], &length.to_be_bytes()[..], message, &field]
-        .concat()
-        .into()
+    let prefix = frame_prefix(message.len() + field.len());
+    [&prefix[..], message, &field].concat().into()
 }
 
 #[cfg(test)]

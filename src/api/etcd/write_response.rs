@@ -18,10 +18,9 @@ use super::budget::ResponseBudget;
 use super::call::{Call, Written};
 use super::proto::{RangeRequest, RangeResponse};
 use super::reply::Reply;
-use super::scan::{INLINE_MAX_BYTES, InlineLimit, can_read_inline, check_rights, is_final};
+use super::scan::{INLINE_MAX_BYTES, InlineLimit, can_read_inline, check_rights, is_cache_miss};
 use super::status::Status;
 use super::translate::txn::RangeReader;
-
 use crate::store::{Consistency, Store};
 
 /// Ranges may grow while their write is on its way. Up to this factor, they are still read inline.
@@ -45,12 +44,13 @@ impl RangeReader for WriteReader {
         if let Some(keys) = scanned {
             return self.budget.read_snapshot(keys, range);
         }
-        // Those before it are in a branch that was not taken.
-        let mut rest = std::iter::from_fn(|| self.historical.pop_front());
-        Ok(rest
-            .find(|(request, _)| request == range)
-            .unwrap_or_default()
-            .1)
+        // The ranges before this one are in a branch that was not taken.
+        while let Some((request, response)) = self.historical.pop_front() {
+            if request == *range {
+                return Ok(response);
+            }
+        }
+        Ok(RangeResponse::default())
     }
 }
 
@@ -60,10 +60,29 @@ struct Reservation {
     _memory: ResponseBudget,
 }
 
+/// A key that a command may set.
+struct PutSize {
+    key: Key,
+    /// The length of the key and its value.
+    bytes: usize,
+}
+
+/// How the read after a write gets its permit for a blocking thread. It does not wait behind long
+/// reads: the snapshots would keep old entries in memory meanwhile.
+enum ScanPermit {
+    /// It was acquired before the write.
+    Reserved(Arc<WorkPermit>),
+    /// The read is short, and has only missed the cache. It waits with the highest priority.
+    Critical,
+    /// The ranges have grown during the write. The read fails unless a permit is free.
+    IfAvailable,
+}
+
 /// Proposes `command`, whose response may have `ranges`.
 pub(super) async fn propose<T: Send + 'static>(
     call: &Call,
-    (op, command): (WriteOp, &Command),
+    op: WriteOp,
+    command: &Command,
     ranges: Vec<RangeRequest>,
     format: impl Fn(&Written, &mut WriteReader) -> Result<T, Status> + Send + 'static,
 ) -> Result<Reply<T>, Status> {
@@ -78,39 +97,41 @@ pub(super) async fn propose<T: Send + 'static>(
     } else {
         put_sizes(command)
     };
-    let put_bytes = puts.iter().map(|(_, bytes)| bytes).sum::<usize>();
-    let is_small = ranges.is_empty()
-        || (put_bytes.saturating_mul(ranges.len()) <= INLINE_MAX_BYTES
-            && ranges.iter().all(|range| range.revision_index().is_none())
-            && call
-                .app
-                .store
-                .with_state(|state| can_read_inline(state, &ranges)));
-    if !is_small {
+    if !is_small(call, &ranges, &puts) {
         check_rights(call, &ranges)?;
         call.read_barrier().await?;
-        let prepared = Box::pin(prepare(call, (ranges, puts), reader)).await?;
-        reader = prepared.0;
-        reservation = Some(prepared.1);
+        let (prepared_reader, reserved) = Box::pin(prepare(call, ranges, puts, reader)).await?;
+        reader = prepared_reader;
+        reservation = Some(reserved);
     }
+
     let (written, headers) = call.write(op, command).await?;
     let scan = reservation.map(|reservation| reservation.scan);
-    // A second attempt would not find the ranges at old revisions.
+
+    // An attempt consumes the ranges at old revisions, so it could not be repeated with them.
     let is_short = is_inline(&written.result) && reader.historical.is_empty();
-    let message = if let Some(message) = is_short
-        .then(|| format(&written, &mut reader))
-        .filter(is_final)
-    {
-        message.map(|message| (message, reader))
-    } else {
-        if is_short {
-            reader.budget = ResponseBudget::new(call.budget.clone());
+    if is_short {
+        let message = format(&written, &mut reader);
+        if !is_cache_miss(&message) {
+            return Ok(Reply::Local {
+                message: message.map_err(Status::after_write)?,
+                headers,
+                budget: Some(reader.budget),
+            });
         }
-        let _waiter = reader.budget.cancel_on_drop(&call.app.store);
-        let read = move |_: &Store| Ok((format(&written, &mut reader)?, reader));
-        Box::pin(read_afterwards(call, scan, is_short, read)).await
+        reader.budget = ResponseBudget::new(call.budget.clone());
+    }
+
+    let permit = match scan {
+        Some(scan) => ScanPermit::Reserved(scan),
+        None if is_short => ScanPermit::Critical,
+        None => ScanPermit::IfAvailable,
     };
-    let (message, reader) = message.map_err(Status::after_write)?;
+    let _waiter = reader.budget.cancel_on_drop(&call.app.store);
+    let read = move |_: &Store| Ok((format(&written, &mut reader)?, reader));
+    let (message, reader) = Box::pin(read_afterwards(call, permit, read))
+        .await
+        .map_err(Status::after_write)?;
     Ok(Reply::Local {
         message,
         headers,
@@ -118,35 +139,54 @@ pub(super) async fn propose<T: Send + 'static>(
     })
 }
 
-/// The keys that a command may set, each with the bytes of its key and its value. The ranges of
-/// the same command may return them.
-fn put_sizes(command: &Command) -> Vec<(Key, usize)> {
-    fn of_txn(txn: &Txn) -> Vec<(Key, usize)> {
-        let sizes = txn
-            .then
-            .iter()
-            .chain(&txn.otherwise)
-            .flat_map(|op| match op {
-                TxnOp::Put { key, value, .. }
-                | TxnOp::Update {
-                    key,
-                    value: Some(value),
-                    ..
-                } => {
-                    vec![(key.clone(), key.as_bytes().len() + value.as_bytes().len())]
-                }
-                TxnOp::Txn(nested) | TxnOp::Branch(nested) => of_txn(nested),
-                _ => Vec::new(),
-            });
-        sizes.collect()
+/// Whether the response is expected to be so small that it needs no preparation.
+fn is_small(call: &Call, ranges: &[RangeRequest], puts: &[PutSize]) -> bool {
+    if ranges.is_empty() {
+        return true;
     }
+    let put_bytes: usize = puts.iter().map(|put| put.bytes).sum();
+    // Each range may return all keys that the command sets.
+    if put_bytes.saturating_mul(ranges.len()) > INLINE_MAX_BYTES {
+        return false;
+    }
+    if ranges.iter().any(|range| range.revision_index().is_some()) {
+        return false;
+    }
+    call.app
+        .store
+        .with_state(|state| can_read_inline(state, ranges))
+}
+
+/// The keys that a command may set. The ranges of the same command may return them.
+fn put_sizes(command: &Command) -> Vec<PutSize> {
+    let mut sizes = Vec::new();
     if let Command::Txn(txn) = command {
-        of_txn(txn)
-    } else {
-        Vec::new()
+        collect_put_sizes(txn, &mut sizes);
+    }
+    sizes
+}
+
+fn collect_put_sizes(txn: &Txn, sizes: &mut Vec<PutSize>) {
+    for op in txn.then.iter().chain(&txn.otherwise) {
+        match op {
+            TxnOp::Put { key, value, .. }
+            | TxnOp::Update {
+                key,
+                value: Some(value),
+                ..
+            } => {
+                sizes.push(PutSize {
+                    key: key.clone(),
+                    bytes: key.as_bytes().len() + value.as_bytes().len(),
+                });
+            }
+            TxnOp::Txn(nested) | TxnOp::Branch(nested) => collect_put_sizes(nested, sizes),
+            _ => {}
+        }
     }
 }
 
+/// Whether the snapshots of a result are small enough to be read on the runtime's thread.
 fn is_inline(result: &TxnResult) -> bool {
     let mut limit = InlineLimit::times(GROWTH_FACTOR_MAX);
     result
@@ -158,16 +198,15 @@ fn is_inline(result: &TxnResult) -> bool {
 /// Reads the ranges at old revisions, and reserves memory for the others.
 async fn prepare(
     call: &Call,
-    (ranges, puts): (Vec<RangeRequest>, Vec<(Key, usize)>),
+    ranges: Vec<RangeRequest>,
+    puts: Vec<PutSize>,
     mut reader: WriteReader,
 ) -> Result<(WriteReader, Reservation), Status> {
     let scan = Arc::new(call.budget.acquire_scan(call.deadline).await?);
     let store = &call.app.store;
     let mut memory = ResponseBudget::new(call.budget.clone());
-    let _waiters = (
-        reader.budget.cancel_on_drop(store),
-        memory.cancel_on_drop(store),
-    );
+    let _reader_waiter = reader.budget.cancel_on_drop(store);
+    let _memory_waiter = memory.cancel_on_drop(store);
     let read = move |store: &Store| {
         let view = store.state_view(Consistency::Linearizable).value;
         for range in ranges {
@@ -176,49 +215,36 @@ async fn prepare(
                 reader.historical.push_back((range, found));
             } else {
                 let keys = range.key_range()?;
-                let own = puts
-                    .iter()
-                    .filter(|(key, _)| keys.contains(key))
-                    .map(|(_, bytes)| bytes);
-                memory.reserve_for(&view, &range, own.sum())?;
+                let puts_in_range = puts.iter().filter(|put| keys.contains(&put.key));
+                let put_bytes = puts_in_range.map(|put| put.bytes).sum();
+                memory.reserve_for(&view, &range, put_bytes)?;
             }
         }
         reader.budget.return_to_runtime();
         Ok::<_, Status>((reader, memory))
     };
-    let (reader, memory) = call
-        .app
-        .store
-        .run_with_permit(&scan, call.deadline, read)
-        .await??;
-    Ok((
-        reader,
-        Reservation {
-            scan,
-            _memory: memory,
-        },
-    ))
+    let (reader, memory) = store.run_with_permit(&scan, call.deadline, read).await??;
+    let reservation = Reservation {
+        scan,
+        _memory: memory,
+    };
+    Ok((reader, reservation))
 }
 
-/// Does not wait behind long reads: the snapshots would keep old entries in memory meanwhile.
+/// Runs `read` on a blocking thread, after the write was applied.
 async fn read_afterwards<T: Send + 'static>(
     call: &Call,
-    scan: Option<Arc<WorkPermit>>,
-    is_short: bool,
+    permit: ScanPermit,
     read: impl FnOnce(&Store) -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
-    let scan = match scan {
-        Some(scan) => scan,
-        None if is_short => Arc::new(
-            call.budget
-                .with_class(Class::Critical)
-                .acquire_scan(call.deadline)
-                .await?,
-        ),
-        None => Arc::new(call.budget.acquire_scan(Instant::now()).await?),
+    let scan = match permit {
+        ScanPermit::Reserved(scan) => scan,
+        ScanPermit::Critical => {
+            let budget = call.budget.with_class(Class::Critical);
+            Arc::new(budget.acquire_scan(call.deadline).await?)
+        }
+        ScanPermit::IfAvailable => Arc::new(call.budget.acquire_scan(Instant::now()).await?),
     };
-    call.app
-        .store
-        .run_with_permit(&scan, call.deadline, read)
-        .await?
+    let store = &call.app.store;
+    store.run_with_permit(&scan, call.deadline, read).await?
 }
