@@ -51,11 +51,11 @@ impl Context {
     /// `timeout` applies unless the request has `timeout=`.
     pub(crate) fn new(app: &App, head: Parts, timeout: Duration) -> Result<Self, ApiError> {
         let mut params = Params::parse(&head.uri)?;
-        params.refuse_unknown(
-            head.extensions
-                .get()
-                .map_or(&[], |KnownParams(known)| known),
-        )?;
+        let known = head
+            .extensions
+            .get()
+            .map_or(&[][..], |KnownParams(known)| known);
+        params.refuse_unknown(known)?;
         Ok(Self {
             app: app.clone(),
             access: Access::from_extensions(app, &head.extensions),
@@ -71,7 +71,7 @@ impl Context {
         forward::Request::new(&self.head, body, self.deadline, self.may_forward)
     }
 
-    /// Takes `acks=`.
+    /// The options for a write of this client. Takes `acks=`.
     pub(crate) fn write_options(&mut self) -> Result<WriteOptions, ApiError> {
         Ok(WriteOptions {
             budget: self.budget.clone(),
@@ -89,7 +89,7 @@ impl Context {
         &self,
         read: impl Fn(&Store) -> Result<T, StoreError>,
     ) -> Result<Served<Json<T>>, ApiError> {
-        // A keep-alive may come twice.
+        // Reads may be repeated, and so may keep-alives, which take this path too.
         let request = forward::Request {
             is_idempotent: true,
             ..self.to_forward(Bytes::new())
@@ -105,16 +105,16 @@ impl FromRequest<App> for Context {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
-        Self::new(
-            app,
-            request.into_parts().0,
-            app.config.limits.request_timeout,
-        )
+        let (head, _) = request.into_parts();
+        Self::new(app, head, app.config.limits.request_timeout)
     }
 }
 
 /// A request and its whole body.
-pub(crate) struct WithBody(pub Context, pub Bytes);
+pub(crate) struct WithBody {
+    pub context: Context,
+    pub body: Bytes,
+}
 
 impl WithBody {
     pub(crate) async fn read(
@@ -125,7 +125,7 @@ impl WithBody {
         let (head, body) = request.into_parts();
         let context = Context::new(app, head, timeout)?;
         let body = body::read(body, &context.head, app, context.deadline).await?;
-        Ok(Self(context, body))
+        Ok(Self { context, body })
     }
 }
 
@@ -159,7 +159,7 @@ impl FromRequest<App> for WriteRequest {
         if read.is_err() {
             meter.set_result(&read);
         }
-        let WithBody(mut context, body) = read?;
+        let WithBody { mut context, body } = read?;
         Ok(Self {
             options: context.write_options()?,
             context,
@@ -189,11 +189,12 @@ impl WriteRequest {
         params::refuse_precondition(&head.headers)?;
         budget.check_process_memory()?;
         let command = Command::Txn(txn.clone());
-        let _elements = write::charge_elements(budget, &command)?;
+        let _elements_permit = write::charge_elements(budget, &command)?;
         read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
         let principal = self.options.principal.as_ref();
         app.store.check_rights(principal, &command)?;
-        let _results = budget.acquire(app.store.expected_result_bytes(principal, &command))?;
+        let _results_permit =
+            budget.acquire(app.store.expected_result_bytes(principal, &command))?;
         let receipt = app.store.read_txn(txn, &self.options).await?;
         Ok(Written {
             receipt,
@@ -202,7 +203,7 @@ impl WriteRequest {
         })
     }
 
-    /// For a request that turns out to be no write.
+    /// Keeps the request out of the metrics of writes, because it turns out to write nothing.
     pub(crate) fn skip_metrics(&mut self) {
         self.meter.skip();
     }
@@ -213,23 +214,19 @@ impl WriteRequest {
         command: Command,
         bytes: usize,
     ) -> Result<Written, ApiError> {
-        let Self {
-            context:
-                Context {
-                    app,
-                    head,
-                    may_forward,
-                    ..
-                },
-            options,
-            meter,
+        let Context {
+            app,
+            head,
+            may_forward,
             ..
-        } = self;
+        } = &self.context;
         if !matches!(command, Command::Put { .. } | Command::Delete { .. }) {
             params::refuse_precondition(&head.headers)?;
         }
         let command = command.with_write_id(params::idempotency_key(&head.headers)?);
         let redirect = (!*may_forward).then_some(&head.uri);
+        let options = &self.options;
+        let meter = &mut self.meter;
         let receipt = write::submit(app, &command, bytes, options, redirect, meter).await?;
         Ok(Written {
             receipt,
@@ -248,12 +245,10 @@ impl WriteRequest {
         self.context.may_forward = true;
         let written = self.submit(command).await?;
         let Context { app, deadline, .. } = &self.context;
-        // So that a stale read here shows it. The write has succeeded also if this is late.
-        drop(
-            app.store
-                .wait_until_applied(written.receipt.position.index, *deadline)
-                .await,
-        );
+        // Waits so that a stale read at this node shows the write. The write has succeeded even if
+        // the wait times out.
+        let index = written.receipt.position.index;
+        let _ = app.store.wait_until_applied(index, *deadline).await;
         Ok(written)
     }
 }
@@ -290,11 +285,10 @@ impl<T: FromStr<Err = ValidationError>> FromRequestParts<App> for PathParam<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(head: &mut Parts, app: &App) -> Result<Self, ApiError> {
-        let text = Path::<String>::from_request_parts(head, app).await;
-        Ok(Self(
-            text.map_err(|error| params::bad_parameter("path", error))?
-                .parse()?,
-        ))
+        let text = Path::<String>::from_request_parts(head, app)
+            .await
+            .map_err(|error| params::bad_parameter("path", error))?;
+        Ok(Self(text.parse()?))
     }
 }
 

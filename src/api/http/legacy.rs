@@ -55,10 +55,13 @@ impl FromRequestParts<App> for Leader {
                 .log_event(&Event::NotLeader(status.leader().map(Into::into)));
             // With `ES_LIDER` the body is exactly the legacy program's, and the terminal names the
             // leader.
-            let leader = status
-                .leader()
-                .filter(|_| app.config.telemetry.language == LogLanguage::English);
-            let lider = leader.map(|it| app.auth.client_url(&it.client_url));
+            let lider = if app.config.telemetry.language == LogLanguage::English {
+                status
+                    .leader()
+                    .map(|leader| app.auth.client_url(&leader.client_url))
+            } else {
+                None
+            };
             let body = Json(LegacyError {
                 error: NOT_LEADER_MESSAGE,
                 lider,
@@ -78,9 +81,8 @@ pub(crate) async fn write(
         write.options.acks = Some(Acks::Followers(followers.into()));
     }
     write.context.may_forward = false;
-    write
-        .submit(Command::put_all(parse_body(&write.body)?))
-        .await?;
+    let command = Command::put_all(parse_body(&write.body)?);
+    write.submit(command).await?;
     Ok(Json(LegacySuccess {
         success: "Datos escritos y replicados exitosamente.",
     }))
@@ -91,15 +93,15 @@ pub(crate) async fn replicate(
     follower: Follower,
     mut write: WriteRequest,
 ) -> Result<Json<LegacySuccess>, ApiError> {
-    write
-        .replicate(follower, Command::put_all(parse_body(&write.body)?))
-        .await?;
+    let command = Command::put_all(parse_body(&write.body)?);
+    write.replicate(follower, command).await?;
     Ok(Json(LegacySuccess {
         success: "Datos replicados exitosamente.",
     }))
 }
 
-/// The legacy program accepts any JSON.
+/// Parses the fields of a JSON object. The legacy program accepts any JSON, so other JSON becomes
+/// the value of [`BODY_KEY`].
 fn parse_body(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
     match put::parse_pairs(body) {
         Err(error) if error.code() == ErrorCode::NotAnObject => {
@@ -115,27 +117,25 @@ pub(crate) fn to_legacy_error(mut response: Response) -> Response {
     let Some(cause) = response.extensions_mut().remove::<ApiError>() else {
         return response;
     };
-    let error = message(cause.code());
-    let status = match error {
-        NO_QUORUM_MESSAGE => StatusCode::INTERNAL_SERVER_ERROR,
-        NOT_LEADER_MESSAGE => StatusCode::FORBIDDEN,
-        _ => response.status(),
+    let (status, error) = match cause.code() {
+        ErrorCode::Timeout
+        | ErrorCode::NoLeader
+        | ErrorCode::NoQuorum
+        | ErrorCode::NotReady
+        | ErrorCode::BadAcks
+        | ErrorCode::Overloaded => (StatusCode::INTERNAL_SERVER_ERROR, NO_QUORUM_MESSAGE),
+        ErrorCode::NotLeader => (StatusCode::FORBIDDEN, NOT_LEADER_MESSAGE),
+        code => (response.status(), message(code)),
     };
     let mut headers = std::mem::take(response.headers_mut());
     headers.remove(header::CONTENT_TYPE);
     (status, headers, Json(LegacyError { error, lider: None })).into_response()
 }
 
+/// The text of an error that keeps its status.
 const fn message(code: ErrorCode) -> &'static str {
     use ErrorCode as Code;
     match code {
-        Code::Timeout
-        | Code::NoLeader
-        | Code::NoQuorum
-        | Code::NotReady
-        | Code::BadAcks
-        | Code::Overloaded => NO_QUORUM_MESSAGE,
-        Code::NotLeader => NOT_LEADER_MESSAGE,
         Code::NotFollower => "Este nodo es el líder y no puede replicarse.",
         Code::BadJson => "El cuerpo no es JSON válido.",
         Code::BadKey | Code::KeyTooLarge => "Una clave está vacía o es demasiado larga.",

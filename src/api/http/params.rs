@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, Uri, header};
+use axum::http::header::{self, AsHeaderName};
+use axum::http::{HeaderMap, HeaderName, Uri};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Expiry, Precondition};
 use bitacora_types::{Index, Key, parse_duration, whole_ms};
@@ -143,11 +144,11 @@ impl Params {
             }
             return Ok(RequestedKeys(KeyRange::from(&Key::new(key_bytes)?)));
         }
-        let mut bytes = |name| self.bytes(name).unwrap_or_default();
-        let prefix = bytes("prefix");
-        let start = bytes("start");
+        let prefix = self.bytes("prefix").unwrap_or_default();
+        let start = self.bytes("start").unwrap_or_default();
+        let end = self.bytes("end");
         Ok(RequestedKeys(
-            KeyRange::prefix(prefix).intersect(start, self.bytes("end")),
+            KeyRange::prefix(prefix).intersect(start, end),
         ))
     }
 
@@ -174,14 +175,13 @@ impl Params {
         let Some(text) = self.text(name)? else {
             return Ok(None);
         };
-        let number = text
-            .parse::<u64>()
-            .ok()
-            .filter(|number| (min..=max).contains(number));
-        let expected = || format!("must be a whole number from {min} to {max}, found {text:?}");
-        number
-            .map(Some)
-            .ok_or_else(|| bad_parameter(name, expected()))
+        match text.parse() {
+            Ok(number) if (min..=max).contains(&number) => Ok(Some(number)),
+            _ => {
+                let reason = format!("must be a whole number from {min} to {max}, found {text:?}");
+                Err(bad_parameter(name, reason))
+            }
+        }
     }
 
     /// `limit=`: the maximum length of a page.
@@ -197,11 +197,11 @@ impl Params {
             .transpose()
     }
 
+    /// `lease=` or `ttl=`: when a key is removed.
     pub(crate) fn lease_or_ttl(&mut self) -> Result<Expiry, ApiError> {
-        match (
-            self.text("lease")?,
-            self.duration("ttl")?.map(check_ttl).transpose()?,
-        ) {
+        let lease = self.text("lease")?;
+        let ttl_ms = self.duration("ttl")?.map(check_ttl).transpose()?;
+        match (lease, ttl_ms) {
             (None, None) => Ok(Expiry::Never),
             (Some(lease), None) => Ok(Expiry::WithLease(lease.parse()?)),
             (None, Some(ttl_ms)) => Ok(Expiry::After { ttl_ms }),
@@ -209,19 +209,18 @@ impl Params {
         }
     }
 
+    /// `acks=`. `None` means a majority.
     pub(crate) fn acks(&mut self) -> Result<Option<Acks>, ApiError> {
         match self.text("acks")?.as_deref() {
             None | Some("quorum") => Ok(None),
             Some("all") => Ok(Some(Acks::All)),
-            Some(number) => number
-                .parse()
-                .map(|count| Some(Acks::Exactly(count)))
-                .map_err(|_| {
-                    bad_parameter(
-                        "acks",
-                        format!("must be quorum, all or a number, found {number:?}"),
-                    )
-                }),
+            Some(number) => {
+                let count = number.parse().map_err(|_| {
+                    let reason = format!("must be quorum, all or a number, found {number:?}");
+                    bad_parameter("acks", reason)
+                })?;
+                Ok(Some(Acks::Exactly(count)))
+            }
         }
     }
 
@@ -253,8 +252,9 @@ pub(crate) fn path_key(uri: &Uri) -> Result<RequestedKeys<Key>, ApiError> {
     let encoded = uri.path().splitn(4, '/').nth(3).unwrap_or_default();
     let bytes = Cow::from(percent_decode_str(encoded));
     let bad_key = |detail: &str| Err(ApiError::new(ErrorCode::BadKey, detail));
-    let is_hex = |tail: &str| tail.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    if !encoded.split('%').skip(1).all(is_hex) {
+    let begins_with_hex_pair =
+        |tail: &str| tail.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !encoded.split('%').skip(1).all(begins_with_hex_pair) {
         return bad_key(
             "a % in a path must be followed by two hexadecimal digits; write % itself as %25",
         );
@@ -280,17 +280,9 @@ pub(crate) fn refuse_precondition(headers: &HeaderMap) -> Result<(), ApiError> {
 
 /// `If-Match` and `If-None-Match`.
 pub(crate) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError> {
-    let text = |name: header::HeaderName| {
-        let mut all = headers.get_all(&name).iter();
-        let value = all.next().map(|value| value.to_str().map(str::trim));
-        if all.next().is_some() {
-            return Err(bad_parameter(name.as_str(), "given more than once"));
-        }
-        value
-            .transpose()
-            .map_err(|_| bad_parameter(name.as_str(), "must be text"))
-    };
-    match (text(header::IF_MATCH)?, text(header::IF_NONE_MATCH)?) {
+    let if_match = single_header(headers, &header::IF_MATCH)?;
+    let if_none_match = single_header(headers, &header::IF_NONE_MATCH)?;
+    match (if_match, if_none_match) {
         (None, None) => Ok(Precondition::None),
         (None, Some("*")) => Ok(Precondition::Absent),
         (None, Some(_)) => Err(bad_parameter("if-none-match", "must be *")),
@@ -305,18 +297,41 @@ pub(crate) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
     }
 }
 
+/// The trimmed text of a header that may be given only once.
+fn single_header<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> Result<Option<&'a str>, ApiError> {
+    let mut values = headers.get_all(name).iter();
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
+    if values.next().is_some() {
+        return Err(bad_parameter(name.as_str(), "given more than once"));
+    }
+    let text = value
+        .to_str()
+        .map_err(|_| bad_parameter(name.as_str(), "must be text"))?;
+    Ok(Some(text.trim()))
+}
+
+/// The trimmed elements of a header that is a list with commas, and may be given several times. A
+/// value that is not text is skipped, because a server may ignore these headers.
+fn list_header(headers: &HeaderMap, name: impl AsHeaderName) -> impl Iterator<Item = &str> {
+    headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|list| list.split(','))
+        .map(str::trim)
+}
+
 /// Whether `If-None-Match` names this version of a key, so that the client need not get it again.
 pub(crate) fn matches_if_none_match(headers: &HeaderMap, index: Index) -> bool {
-    let all = headers
-        .get_all(header::IF_NONE_MATCH)
-        .iter()
-        .filter_map(|tags| tags.to_str().ok());
-    all.flat_map(|tags| tags.split(','))
-        .map(str::trim)
-        .any(|tag| {
-            let tag = tag.strip_prefix("W/").unwrap_or(tag);
-            tag == "*" || tag.trim_matches('"') == index.to_string()
-        })
+    list_header(headers, header::IF_NONE_MATCH).any(|tag| {
+        let tag = tag.strip_prefix("W/").unwrap_or(tag);
+        tag == "*" || tag.trim_matches('"') == index.to_string()
+    })
 }
 
 /// The version of a key that `If-None-Match` names, if it is only one.
@@ -328,37 +343,32 @@ pub(crate) fn if_none_match_index(headers: &HeaderMap) -> Option<Index> {
     }
 }
 
-/// The condition that the text of `If-Match` asks for: `*`, or an
-/// index with or without the quotes of an `ETag`.
+/// The condition that the text of `If-Match` asks for: `*`, or an index with or without the quotes
+/// of an `ETag`.
 fn parse_if_match(text: &str) -> Option<Precondition> {
     if text == "*" {
         return Some(Precondition::Present);
     }
     let tag = text.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
     let index = tag.unwrap_or(text);
-    let is_number = index.bytes().all(|byte| byte.is_ascii_digit());
-    let index = index.parse().ok().filter(|_| is_number)?;
+    // `parse` alone would accept a plus sign.
+    if !index.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let index = index.parse().ok()?;
     Some(Precondition::ModifiedAt(Index::new(index)))
 }
 
 /// `Prefer: return=minimal`.
 pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
-    let all = headers
-        .get_all("prefer")
-        .iter()
-        .filter_map(|value| value.to_str().ok());
-    all.flat_map(|value| value.split(','))
-        .any(|w| w.trim().eq_ignore_ascii_case("return=minimal"))
+    list_header(headers, "prefer")
+        .any(|preference| preference.eq_ignore_ascii_case("return=minimal"))
 }
 
 /// Whether `Accept` names a media type.
 pub(crate) fn accepts(headers: &HeaderMap, media: &str) -> bool {
-    let all = headers
-        .get_all(header::ACCEPT)
-        .iter()
-        .filter_map(|value| value.to_str().ok());
-    let name = |range: &str| range.split(';').next().map(str::trim) == Some(media);
-    all.flat_map(|value| value.split(',')).any(name)
+    list_header(headers, header::ACCEPT)
+        .any(|range| range.split(';').next().map(str::trim) == Some(media))
 }
 
 #[cfg(test)]

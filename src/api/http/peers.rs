@@ -59,6 +59,7 @@ pub(crate) async fn handle_message(
     let (parts, incoming) = request.into_parts();
     require_node(peer_context.auth, &parts)?;
     let headers = &parts.headers;
+    // Each chunk that arrives counts as progress, and extends the deadline.
     let deadline = |received_bytes| {
         if received_bytes > 0 {
             peer_context.inbox.record_progress(rpc);
@@ -80,15 +81,14 @@ pub(crate) async fn handle_message(
     };
     let envelope = body::read_chunks(incoming, &parts, max_bytes, deadline).await?;
     drop(permit);
-    let body = peer_context
-        .inbox
-        .receive(Message {
-            rpc,
-            body: envelope,
-            trace: trace_context(&parts),
-        })
-        .await;
-    body.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
+
+    let message = Message {
+        rpc,
+        body: envelope,
+        trace: trace_context(&parts),
+    };
+    let response = peer_context.inbox.receive(message).await;
+    response.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
 }
 
 /// Refuses a request that does not come from a node of this cluster.

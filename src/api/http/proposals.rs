@@ -28,7 +28,7 @@ use crate::store::{ErrorCode, Receipt, WriteOptions};
 /// The memory of a write while it waits, without its command.
 const WRITE_BYTES: usize = 4 << 10;
 
-/// An error of the whole request means that no write was proposed.
+/// `POST /propose`. An error of the whole request means that no write was proposed.
 pub(crate) async fn receive(State(app): State<App>, request: Request) -> Result<Bytes, ApiError> {
     let (head, incoming) = request.into_parts();
     peers::require_node(&app.auth, &head)?;
@@ -43,30 +43,32 @@ pub(crate) async fn receive(State(app): State<App>, request: Request) -> Result<
         .filter(is_complete)
         .ok_or_else(malformed)?;
     let _permit = budget.acquire(writes.len() * WRITE_BYTES)?;
-    let results = writes.into_iter().map(|write| {
+
+    let proposals = writes.into_iter().map(|write| {
         let trace = write.traceparent.as_deref().and_then(TraceContext::parse);
-        // The node that the client contacted has decided whether the write is recorded.
-        let is_recorded = app.traces.is_enabled() && trace.is_some_and(|it| it.is_sampled);
-        let span = if is_recorded {
-            request_span("POST /propose", trace)
-        } else {
-            tracing::Span::none()
-        };
-        propose(&app, write, trace, (&budget, deadline)).instrument(span)
+        let span = write_span(&app, trace);
+        propose(&app, write, trace, &budget, deadline).instrument(span)
     });
-    let results: Vec<WriteResult> = join_all(results)
-        .await
-        .into_iter()
-        .map(Into::into)
-        .collect();
+    let receipts = join_all(proposals).await;
+    let results: Vec<WriteResult> = receipts.into_iter().map(Into::into).collect();
     Ok(messages::encode(&results))
+}
+
+/// The span of one write. The node that the client contacted has decided whether it is recorded.
+fn write_span(app: &App, trace: Option<TraceContext>) -> tracing::Span {
+    if app.traces.is_enabled() && trace.is_some_and(|trace| trace.is_sampled) {
+        request_span("POST /propose", trace)
+    } else {
+        tracing::Span::none()
+    }
 }
 
 async fn propose(
     app: &App,
     write: Write,
     trace: Option<TraceContext>,
-    (budget, deadline): (&Budget, Instant),
+    budget: &Budget,
+    deadline: Instant,
 ) -> Result<Receipt, ApiError> {
     let Proposal {
         command,

@@ -59,11 +59,8 @@ impl IntoResponse for Written {
             lease,
         } = &self;
         let mut response = if *is_minimal {
-            (
-                StatusCode::NO_CONTENT,
-                [("preference-applied", "return=minimal")],
-            )
-                .into_response()
+            let headers = [("preference-applied", "return=minimal")];
+            (StatusCode::NO_CONTENT, headers).into_response()
         } else {
             let lease = lease.map(|lease| lease.to_string());
             json_response(to_json(&bitacora_api::Receipt {

@@ -14,7 +14,7 @@ const INDEX_HTML: &str = include_str!("web_ui/index.html");
 const CSP: &str = include_str!("web_ui/policy.txt");
 
 /// The origins to which the web UI may fail over, and whose pages may send requests to this node.
-/// None if clients need tokens: a client without one may load the page, but not learn the members.
+/// Empty if clients need tokens: a client without one may load the page, but not learn the members.
 pub(crate) fn member_origins(app: &App) -> Vec<NodeUrl> {
     if app.auth.requires_auth() {
         return Vec::new();
@@ -29,6 +29,9 @@ pub(crate) fn member_origins(app: &App) -> Vec<NodeUrl> {
 
 /// The web UI, if the client is a browser. The page may also connect to `origins`.
 pub(crate) fn serve_if_browser(headers: &HeaderMap, origins: &[NodeUrl]) -> Option<Response> {
+    if !params::accepts(headers, "text/html") {
+        return None;
+    }
     let sources: Vec<_> = ["'self'"]
         .into_iter()
         .chain(origins.iter().map(NodeUrl::as_str))
@@ -41,5 +44,5 @@ pub(crate) fn serve_if_browser(headers: &HeaderMap, origins: &[NodeUrl]) -> Opti
         (header::CACHE_CONTROL, "no-store"),
         (header::VARY, "accept"),
     ];
-    params::accepts(headers, "text/html").then(|| (response_headers, INDEX_HTML).into_response())
+    Some((response_headers, INDEX_HTML).into_response())
 }

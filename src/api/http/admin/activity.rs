@@ -51,15 +51,14 @@ fn local_activity(app: &App) -> Activity {
     }
 }
 
-fn recent_write(
-    WriteTimeline {
+fn recent_write(timeline: &WriteTimeline) -> RecentWrite {
+    let WriteTimeline {
         position,
         phases,
         acks,
         quorum,
-    }: &WriteTimeline,
-) -> RecentWrite {
-    let after = |at: Duration| rounded_ms(at.saturating_sub(phases.proposed_at));
+    } = timeline;
+    let commit_time = phases.replicated_at.saturating_sub(phases.proposed_at);
     let ack = |(ack, sent): &(Ack, Option<Duration>)| api::Ack {
         sent_ms: sent.map(rounded_ms),
         ..api::Ack::from(&VoterAck::from(ack.clone()))
@@ -70,21 +69,15 @@ fn recent_write(
         at_ms: rounded_ms(phases.proposed_at),
         acks: acks.iter().map(ack).collect(),
         quorum: *quorum,
-        committed_ms: after(phases.replicated_at),
+        committed_ms: rounded_ms(commit_time),
     }
 }
 
-fn recent_sync(
-    LogSync {
-        first,
-        last,
-        elapsed,
-    }: &LogSync,
-) -> RecentSync {
+fn recent_sync(sync: &LogSync) -> RecentSync {
     RecentSync {
-        first_index: first.get(),
-        last_index: last.get(),
-        ms: rounded_ms(*elapsed),
+        first_index: sync.first.get(),
+        last_index: sync.last.get(),
+        ms: rounded_ms(sync.elapsed),
     }
 }
 
@@ -105,36 +98,39 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
         tokio::time::timeout(CACHE_LOCK_TIMEOUT, app.caches.activity.clone().lock_owned()).await;
     let what = "too many clients wait for the activity of the members";
     let mut cache = cache.map_err(|_| StoreError::Overloaded { what })?;
-    if let Some(cached) = cache
-        .as_ref()
-        .filter(|cached| cached.completed_at.elapsed() < CACHE_TTL)
+    if let Some(cached) = cache.as_ref()
+        && cached.completed_at.elapsed() < CACHE_TTL
     {
         return Ok(response::json_response(cached.json.clone()));
     }
+
     // In a task: if the client disconnects, the next one must not query all members again.
     let tasks = app.tasks.clone();
     let (sender, receiver) = oneshot::channel();
     tasks.spawn("activity", OnError::Log, async move {
-        let members = app.store.status().members;
-        let nodes = join_all(members.iter().map(|member| member_activity(&app, member))).await;
-        let text = Bytes::from(serde_json::to_vec(&Activities {
-            served_by: app.node_info.name.to_string(),
-            origins: web_ui::member_origins(&app)
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-            nodes,
-        })?);
+        let text = Bytes::from(serde_json::to_vec(&collect_activities(&app).await)?);
         *cache = Some(CachedActivity {
             completed_at: Instant::now(),
             json: text.clone(),
         });
+        // The client may have disconnected.
         let _ = sender.send(text);
         Ok::<(), serde_json::Error>(())
     });
-    Ok(response::json_response(
-        receiver.await.map_err(|_| StoreError::ShuttingDown)?,
-    ))
+    let text = receiver.await.map_err(|_| StoreError::ShuttingDown)?;
+    Ok(response::json_response(text))
+}
+
+/// Queries all members at the same time.
+async fn collect_activities(app: &App) -> Activities {
+    let members = app.store.status().members;
+    let nodes = join_all(members.iter().map(|member| member_activity(app, member))).await;
+    let origins = web_ui::member_origins(app);
+    Activities {
+        served_by: app.node_info.name.to_string(),
+        origins: origins.iter().map(ToString::to_string).collect(),
+        nodes,
+    }
 }
 
 async fn member_activity(app: &App, member: &Member) -> MemberActivity {

@@ -1,8 +1,8 @@
 //! `GET /v1/backup`: the state of this node at one index, as a file.
 //!
 //! Unless the client asks for `consistency=stale`, the backup has everything that was acknowledged
-//! before the request. It has the history only for an administrator, because the records show deleted
-//! values, tokens and members.
+//! before the request. It has the history only for an administrator, because the records show
+//! deleted values, tokens and members.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, header};
@@ -38,11 +38,12 @@ pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
         read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;
     }
     let is_admin = access.check(Permission::Admin).is_ok();
-    let backup = app.store.backup(if is_admin {
+    let content = if is_admin {
         Content::KeysAndHistory
     } else {
         Content::Keys
-    })?;
+    };
+    let backup = app.store.backup(content)?;
     let length = backup.encoded_len();
     let head = backup.header.clone();
     let chunks = transfer.start(
@@ -51,23 +52,26 @@ pub(crate) async fn backup(context: Context) -> Result<Response, ApiError> {
         head.current,
         move |sender| send_verified(backup.chunks(), |chunk| sender.send(chunk)),
     );
+
     let mut response = Body::from_stream(chunks).into_response();
     response.extensions_mut().insert(SlowReader);
     let headers = response.headers_mut();
     let media = HeaderValue::from_static("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, media);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.extend(length.map(|length| (header::CONTENT_LENGTH, length.into())));
+    if let Some(length) = length {
+        headers.insert(header::CONTENT_LENGTH, length.into());
+    }
     headers.insert(INDEX, head.index.into());
     let flag = |is_set| HeaderValue::from_static(if is_set { "true" } else { "false" });
     headers.insert("bitacora-current", flag(head.current));
     headers.insert("bitacora-history", flag(head.has_history()));
-    let name = format!(
+    let disposition = format!(
         "attachment; filename=\"{}-{}.bitacora\"",
         head.node, head.index
     );
-    if let Ok(name) = HeaderValue::from_str(&name) {
-        headers.insert(header::CONTENT_DISPOSITION, name);
+    if let Ok(disposition) = HeaderValue::from_str(&disposition) {
+        headers.insert(header::CONTENT_DISPOSITION, disposition);
     }
     Ok(response)
 }

@@ -44,7 +44,7 @@ pub(super) fn member_role(member: &Member) -> String {
     if member.is_voter { "voter" } else { "learner" }.to_owned()
 }
 
-/// What a new user tries first. The last one lists all routes.
+/// The routes that a new user tries first. `/openapi.json` lists all others.
 const ROOT_LINKS: [&str; 9] = [
     "/write",
     "/replicate",
@@ -57,8 +57,8 @@ const ROOT_LINKS: [&str; 9] = [
     "/openapi.json",
 ];
 
-/// `GET /`: this node's role, and links to the main routes. `None`: a client without a token gets
-/// only the links.
+/// `GET /`: this node's role, and links to the main routes. Without `app`, which is for a client
+/// without a token, the response has only the links.
 pub(crate) fn root(app: Option<&App>) -> axum::Json<Root> {
     let node = app.map(|app| {
         let status = app.store.status();
@@ -70,10 +70,8 @@ pub(crate) fn root(app: Option<&App>) -> axum::Json<Root> {
         }
     });
     let link = |path: &str| {
-        (
-            path.rsplit('/').next().unwrap_or(path).to_owned(),
-            path.into(),
-        )
+        let name = path.rsplit('/').next().unwrap_or(path);
+        (name.to_owned(), path.into())
     };
     axum::Json(Root {
         name: "bitacora",
@@ -119,8 +117,8 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
     })
 }
 
-/// `GET /v1/cluster`: all members as the leader sees them, or as this
-/// node sees them if no leader responds.
+/// `GET /v1/cluster`: all members as the leader sees them, or as this node sees them if no leader
+/// responds.
 pub(crate) async fn cluster(
     State(app): State<App>,
     head: Parts,
@@ -140,19 +138,27 @@ pub(crate) async fn cluster(
 /// The members as this node sees them.
 pub(super) fn local_view(app: &App) -> Cluster {
     let status = app.store.status();
-    let seen = app.store.member_statuses(&status, app.store.leader_lease());
+    let statuses = app.store.member_statuses(&status, app.store.leader_lease());
     // Only a leader with a majority has current data. The data of another node may be old.
-    let is_confirmed = seen.is_some() && app.store.readiness().is_ok();
-    let writable = is_confirmed && !app.store.is_state_full();
-    let health = seen
-        .as_ref()
-        .filter(|_| writable)
-        .map(|seen| ClusterHealth::from_members(seen));
-    let find_status = |member: &Member| seen.iter().flatten().find(|seen| seen.node == member.node);
-    let members: Vec<_> = status
+    let is_confirmed = statuses.is_some() && app.store.readiness().is_ok();
+    let health = match &statuses {
+        Some(statuses) if is_confirmed && !app.store.is_state_full() => {
+            Some(ClusterHealth::from_members(statuses))
+        }
+        _ => None,
+    };
+    let writable = is_confirmed.then(|| health.as_ref().is_some_and(ClusterHealth::accepts_writes));
+
+    let find_status = |member: &Member| {
+        statuses
+            .iter()
+            .flatten()
+            .find(|status| status.node == member.node)
+    };
+    let members = status
         .members
         .iter()
-        .map(|one| member(app, one, find_status(one)))
+        .map(|member| cluster_member(app, member, find_status(member)))
         .collect();
     Cluster {
         cluster_id: app.store.identity().cluster.to_string(),
@@ -160,21 +166,19 @@ pub(super) fn local_view(app: &App) -> Cluster {
         term: status.term.get(),
         served_by: app.node_info.name.to_string(),
         view: if is_confirmed { "leader" } else { "own" }.to_owned(),
-        writable: health
-            .as_ref()
-            .map(ClusterHealth::accepts_writes)
-            .or(is_confirmed.then_some(false)),
+        writable,
         fault_tolerance: health.map(|health| health.failure_tolerance()),
         members,
     }
 }
 
-fn member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterMember {
+fn cluster_member(app: &App, member: &Member, status: Option<&MemberStatus>) -> ClusterMember {
     // A node knows only its own faults. Other members show theirs in `GET /heartbeat`.
-    let injector = app
-        .fault_injector
-        .as_ref()
-        .filter(|_| member.name == app.node_info.name);
+    let injector = if member.name == app.node_info.name {
+        app.fault_injector.as_ref()
+    } else {
+        None
+    };
     ClusterMember {
         name: member.name.to_string(),
         raft_id: member.node.get(),

@@ -44,8 +44,8 @@ const ACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often the leader checks for these acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A duration in milliseconds, with three decimals.
 fn ms(duration: Duration) -> f64 {
-    // Three decimals of a millisecond.
     (duration.as_secs_f64() * 1e6).round() / 1e3
 }
 
@@ -88,24 +88,25 @@ pub(super) fn local_report(app: &App) -> Report {
         backup_interval_ms: backups
             .as_ref()
             .map(|_| whole_ms(app.config.backups.interval)),
-        backup_index: backups.as_ref().and_then(|it| it.saved).map(Index::get),
-        backup_lag_ms: backups.as_ref().and_then(|it| it.lag).map(whole_ms),
-        backup_warning: backups.as_ref().and_then(|it| it.warning.clone()),
-        backup_error: backups.and_then(|it| it.error),
+        backup_index: backups
+            .as_ref()
+            .and_then(|status| status.saved)
+            .map(Index::get),
+        backup_lag_ms: backups.as_ref().and_then(|status| status.lag).map(whole_ms),
+        backup_warning: backups.as_ref().and_then(|status| status.warning.clone()),
+        backup_error: backups.and_then(|status| status.error),
         memory_used_bytes: app.admission.process_memory().used_bytes(),
         memory_max_bytes: app.config.limits.memory_max_bytes,
-        history_age_ms: (app.store.with_state(StateView::history_start_unix_ms))
+        history_age_ms: app
+            .store
+            .with_state(StateView::history_start_unix_ms)
             .map(|start| app.store.wall_unix_ms().saturating_sub(start)),
         history_bytes: Some(app.store.storage_usage().history_bytes),
         history_full: app.store.with_state(StateView::is_history_full),
         largest_writer: app.store.largest_writer(),
         damaged_tables: app.store.storage_usage().damaged_tables,
         apply_blocked: app.store.blocked_apply().map(|why| why.to_string()),
-        shortage: app
-            .admission
-            .last_shortage()
-            .filter(|it| it.at.elapsed() < SHORTAGE_WINDOW)
-            .map(|it| format!("{} exceeds its share of the {}", it.tenant, it.resource)),
+        shortage: recent_shortage(app),
         snapshot: app.store.incoming_snapshot(),
         fsync_p50_ms: syncs.map(|stats| ms(stats.median)),
         fsync_max_ms: syncs.map(|stats| ms(stats.max)),
@@ -126,8 +127,21 @@ pub(super) fn local_report(app: &App) -> Report {
     }
 }
 
+/// The last shortage of a resource in words, unless it was long ago.
+fn recent_shortage(app: &App) -> Option<String> {
+    let shortage = app.admission.last_shortage()?;
+    if shortage.at.elapsed() >= SHORTAGE_WINDOW {
+        return None;
+    }
+    Some(format!(
+        "{} exceeds its share of the {}",
+        shortage.tenant, shortage.resource
+    ))
+}
+
 fn security(app: &App) -> Security {
-    let tls = app.auth.keyring().map(Keyring::current_tls);
+    let keyring = app.auth.keyring();
+    let tls = keyring.map(Keyring::current_tls);
     let keys = tls.as_ref().map_or(&[][..], |tls| tls.secret().keys());
     let expiring = app.store.expiring_tokens();
     let now_ms = app.store.wall_unix_ms();
@@ -138,19 +152,11 @@ fn security(app: &App) -> Security {
     let Expiries {
         tls_cert,
         client_ca,
-    } = app
-        .auth
-        .keyring()
-        .map(Keyring::expiries)
-        .unwrap_or_default();
+    } = keyring.map(Keyring::expiries).unwrap_or_default();
     Security {
         tls_cert_expires_unix_ms: tls_cert.map(whole_ms),
         client_ca_expires_unix_ms: client_ca.map(whole_ms),
-        reload_errors: app
-            .auth
-            .keyring()
-            .map(Keyring::reload_errors)
-            .unwrap_or_default(),
+        reload_errors: keyring.map(Keyring::reload_errors).unwrap_or_default(),
         credential_errors: app
             .store
             .credential_errors()
@@ -159,11 +165,9 @@ fn security(app: &App) -> Security {
             .collect(),
         insecure: app.config.security.insecure.as_str().to_owned(),
         keys: keys.iter().map(|key| key.id().to_string()).collect(),
-        retired_key: app
-            .auth
-            .keyring()
+        retired_key: keyring
             .and_then(Keyring::retired_key)
-            .map(|it| it.to_string()),
+            .map(|id| id.to_string()),
         expiring_tokens: expiring
             .iter()
             .take(TOKENS_REPORTED_MAX)
@@ -193,39 +197,40 @@ pub(crate) async fn doctor(
         return Ok(Served::Forwarded(view));
     }
     let remaining = deadline.saturating_duration_since(Instant::now());
-    Ok(Served::Local(axum::Json(
-        diagnose_cluster(&app, remaining).await,
-    )))
+    let diagnosis = diagnose_cluster(&app, remaining).await;
+    Ok(Served::Local(axum::Json(diagnosis)))
 }
 
 /// Queries all members. An unresponsive one takes at most three quarters of the time, so that the
 /// response still arrives.
 async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     let started = Instant::now();
-    let budget = remaining / 4 * 3;
-    let timeout = MEMBER_TIMEOUT.min(budget);
+    let max_wait = remaining / 4 * 3;
+    let timeout = MEMBER_TIMEOUT.min(max_wait);
     let members = app.store.status().members;
-    let mut reports = join_all(
-        members
-            .iter()
-            .map(|member| collect_report(app, member, timeout)),
-    )
-    .await;
-    let cluster = app.store.identity().cluster.to_string();
-    let responding = reports
+    let requests = members
         .iter()
-        .filter(|one| one.verified_report(&cluster).is_some());
-    let responding: Vec<_> = responding.map(|one| one.member.node).collect();
-    let seen = wait_for_acks(app, &responding, started, ACK_TIMEOUT.min(budget)).await;
-    for member_report in &mut reports {
-        let is_same_node = |seen: &&MemberStatus| seen.node == member_report.member.node;
-        member_report.leader_view = seen.iter().flatten().find(is_same_node).cloned();
+        .map(|member| collect_report(app, member, timeout));
+    let mut reports = join_all(requests).await;
+
+    let cluster = app.store.identity().cluster.to_string();
+    let responding: Vec<_> = reports
+        .iter()
+        .filter(|report| report.verified_report(&cluster).is_some())
+        .map(|report| report.member.node)
+        .collect();
+    let statuses = wait_for_acks(app, &responding, started, ACK_TIMEOUT.min(max_wait)).await;
+    for report in &mut reports {
+        let is_same_node = |status: &&MemberStatus| status.node == report.member.node;
+        report.leader_view = statuses.iter().flatten().find(is_same_node).cloned();
     }
+
     // The reports took time, so the current status is judged.
     let status = app.store.status();
-    let leader = status
-        .leader()
-        .filter(|_| app.store.check_in_sync().is_ok());
+    let leader = match status.leader() {
+        Some(leader) if app.store.check_in_sync().is_ok() => Some(leader),
+        _ => None,
+    };
     let found = match reports.as_slice() {
         [] => doctor::not_bootstrapped(&app.store.no_leader_reason()),
         reports => doctor::diagnose(&cluster, leader.map(|leader| &leader.name), reports),
@@ -241,7 +246,7 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
         findings: found.findings,
         nodes: reports
             .iter()
-            .map(|one| diagnosed_member(app, one, &cluster))
+            .map(|report| diagnosed_member(app, report, &cluster))
             .collect(),
     }
 }
@@ -256,14 +261,16 @@ async fn wait_for_acks(
     timeout: Duration,
 ) -> Option<Vec<MemberStatus>> {
     let deadline = started + timeout;
-    let has_acked = |seen: &MemberStatus| seen.is_alive() && seen.matched.is_some();
+    let has_acked = |status: &MemberStatus| status.is_alive() && status.matched.is_some();
     loop {
-        let seen = app
+        let statuses = app
             .store
             .member_statuses(&app.store.status(), started.elapsed())?;
-        let mut expected = seen.iter().filter(|seen| responding.contains(&seen.node));
+        let mut expected = statuses
+            .iter()
+            .filter(|status| responding.contains(&status.node));
         if expected.all(has_acked) || Instant::now() >= deadline {
-            return app.store.check_in_sync().is_ok().then_some(seen);
+            return app.store.check_in_sync().is_ok().then_some(statuses);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -275,38 +282,43 @@ async fn collect_report(app: &App, member: &Arc<Member>, timeout: Duration) -> M
     let report = if member.node == app.store.identity().node {
         Ok(local_report(app))
     } else {
-        report(app, &member.url, timeout).await
+        fetch_report(app, &member.url, timeout).await
     };
     let round_trip = sent_at.elapsed();
-    let ours = app.store.wall_unix_ms();
-    let half = u64::try_from(round_trip.as_millis() / 2).unwrap_or_default();
-    let theirs = report
-        .as_ref()
-        .ok()
-        .and_then(|received| received.clock_unix_ms);
-    let ahead = |theirs: u64| theirs.saturating_add(half).checked_signed_diff(ours);
-    let member = member.clone();
-    let clock_ahead_ms = theirs.and_then(ahead);
-    let is_foreign = |error: &String| {
-        [
-            bitacora_peer::SECRET_MISMATCH_MESSAGE,
-            bitacora_peer::NO_SECRET_MESSAGE,
-        ]
-        .iter()
-        .any(|it| error.contains(it))
+    let own_unix_ms = app.store.wall_unix_ms();
+    let clock_ahead_ms = match &report {
+        Ok(report) => clock_ahead_ms(report, own_unix_ms, round_trip),
+        Err(_) => None,
     };
-    let has_other_secret = report.as_ref().is_err_and(is_foreign);
+    let has_secret_mismatch = report
+        .as_ref()
+        .is_err_and(|error| is_secret_mismatch(error));
     MemberReport {
-        member,
+        member: member.clone(),
         leader_view: None,
         report,
         round_trip,
         clock_ahead_ms,
-        has_secret_mismatch: has_other_secret,
+        has_secret_mismatch,
     }
 }
 
-async fn report(app: &App, url: &NodeUrl, timeout: Duration) -> Result<Report, String> {
+/// How far the clock of a member is ahead of this node's. Assumes that the member has read its
+/// clock in the middle of the round trip.
+fn clock_ahead_ms(report: &Report, own_unix_ms: u64, round_trip: Duration) -> Option<i64> {
+    let one_way_ms = u64::try_from(round_trip.as_millis() / 2).unwrap_or_default();
+    let member_unix_ms = report.clock_unix_ms?.saturating_add(one_way_ms);
+    member_unix_ms.checked_signed_diff(own_unix_ms)
+}
+
+/// Whether the text of an error says that the member has another cluster secret, or none.
+fn is_secret_mismatch(error: &str) -> bool {
+    error.contains(bitacora_peer::SECRET_MISMATCH_MESSAGE)
+        || error.contains(bitacora_peer::NO_SECRET_MESSAGE)
+}
+
+/// Requests the report of another member. Falls back to its heartbeat if it has no report.
+async fn fetch_report(app: &App, url: &NodeUrl, timeout: Duration) -> Result<Report, String> {
     let response = http_get(app, url, "/v1/node", timeout).await?;
     // 404: its version does not have this route. 503: it belongs to no cluster.
     if response.status == 404 || response.status == 503 {
@@ -345,6 +357,7 @@ pub(crate) fn parse_member_response<T: DeserializeOwned>(
         return serde_json::from_slice(&response.body).map_err(|error| error.to_string());
     }
     let text = String::from_utf8_lossy(&response.body);
+    // A body that is not a problem document has no detail.
     let problem: Json = serde_json::from_str(&text).unwrap_or_default();
     let detail = problem
         .get("detail")
@@ -355,13 +368,15 @@ pub(crate) fn parse_member_response<T: DeserializeOwned>(
 
 fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> DiagnosedMember {
     let member = &member_report.member;
-    let seen = member_report.leader_view.as_ref();
+    let leader_view = member_report.leader_view.as_ref();
     let is_present = member_report.verified_report(cluster).is_some();
     // If another node, or a node that lost its disk, responds at this address, the leader's data is
     // not about that node.
-    let lag = seen
-        .filter(|_| is_present || member_report.report.is_err())
-        .and_then(MemberStatus::known_lag_entries);
+    let lag_entries = if is_present || member_report.report.is_err() {
+        leader_view.and_then(MemberStatus::known_lag_entries)
+    } else {
+        None
+    };
     let url = &member.client_url;
     DiagnosedMember {
         name: member.name.to_string(),
@@ -372,10 +387,12 @@ fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> D
         },
         role: member_role(member),
         reachable: is_present,
-        replicating: seen.map(MemberStatus::is_alive),
-        lag_entries: lag,
-        catch_up: seen.and_then(|seen| seen.catch_up),
-        last_ack_ms: seen.and_then(|seen| seen.since_last_contact).map(ms),
+        replicating: leader_view.map(MemberStatus::is_alive),
+        lag_entries,
+        catch_up: leader_view.and_then(|status| status.catch_up),
+        last_ack_ms: leader_view
+            .and_then(|status| status.since_last_contact)
+            .map(ms),
         round_trip_ms: ms(member_report.round_trip),
         clock_ahead_ms: member_report.clock_ahead_ms,
         report: member_report.report.as_ref().ok().cloned(),

@@ -91,7 +91,7 @@ impl FaultInjector {
         for kind in TimedFault::ALL {
             let is_on = active
                 .iter()
-                .any(|one| one.effect.kind().as_str() == kind.as_str());
+                .any(|fault| fault.effect.kind().as_str() == kind.as_str());
             self.metrics.active.set(*kind, u64::from(is_on));
         }
     }
@@ -106,7 +106,8 @@ fn injector(app: &App) -> Result<&FaultInjector, ApiError> {
     })
 }
 
-/// If the request names another member, returns the response of that member.
+/// If the request names another member, returns the response of that member. Fails if fault
+/// injection is disabled on this node.
 async fn forward_to_member(
     context: &mut Context,
     body: Bytes,
@@ -152,7 +153,7 @@ pub(crate) async fn list(mut context: Context) -> Result<Served<Json<FaultList>>
         return Ok(Served::Forwarded(response));
     }
     let app = &context.app;
-    let injector = injector(&context.app)?;
+    let injector = injector(app)?;
     let name = app.node_info.name.to_string();
     let active = injector.active_faults();
     Ok(Served::Local(Json(FaultList {
@@ -169,7 +170,7 @@ pub(crate) async fn heal(mut context: Context) -> Result<Served<Json<FaultList>>
         return Ok(Served::Forwarded(response));
     }
     let app = &context.app;
-    let injector = injector(&context.app)?;
+    let injector = injector(app)?;
     let healed: Vec<_> = injector.faults.clear().iter().map(to_fault_json).collect();
     tracing::warn!(event = "faults_ended", healed = %to_json(&healed), "injected faults have ended");
     let name = app.node_info.name.to_string();
@@ -183,13 +184,13 @@ pub(crate) async fn heal(mut context: Context) -> Result<Served<Json<FaultList>>
 
 /// `POST /v1/faults`: starts a fault.
 pub(crate) async fn inject(
-    WithBody(mut context, body): WithBody,
+    WithBody { mut context, body }: WithBody,
 ) -> Result<Served<Json<FaultList>>, ApiError> {
     if let Some(response) = forward_to_member(&mut context, body.clone()).await? {
         return Ok(Served::Forwarded(response));
     }
     let app = &context.app;
-    let injector = injector(&context.app)?;
+    let injector = injector(app)?;
     let body = parse_json_object(&body, r#"{"kind":"disconnect","for":"10s"}"#)?;
     let mut peers = app.store.status().members.to_vec();
     peers.retain(|member| member.name != app.node_info.name);
@@ -244,7 +245,12 @@ fn start_fault(app: &App, injector: &FaultInjector, effect: Effect, fault_durati
                 wait_for_end(&faults, number, &stop).await;
             }
         }
-        if !stop.is_requested() && faults.active().iter().all(|one| one.effect.kind() != kind) {
+        if !stop.is_requested()
+            && faults
+                .active()
+                .iter()
+                .all(|fault| fault.effect.kind() != kind)
+        {
             let kind = kind.as_str();
             tracing::info!(event = "fault_over", kind, "an injected fault has ended");
         }
@@ -259,7 +265,8 @@ async fn wait_for_end(faults: &Faults, number: u64, stop: &StopToken) {
     {}
 }
 
-/// Serves a request. An injected fault may delay or drop one that another node has forwarded.
+/// Serves a request. An injected fault may delay or drop one that another node has forwarded. If
+/// `may_panic`, an injected panic happens here.
 pub(crate) async fn serve_with_faults<F: Future<Output = Response>>(
     injector: &FaultInjector,
     may_panic: bool,
@@ -273,6 +280,7 @@ pub(crate) async fn serve_with_faults<F: Future<Output = Response>>(
     let Some(from) = request.headers().get(FORWARDED_BY) else {
         return handler(request).await;
     };
+    // A name that is not text is the name of no member.
     let from = from.to_str().unwrap_or_default().to_owned();
     let lost = || {
         ApiError::new(
@@ -303,26 +311,13 @@ fn to_fault_json(ActiveFault { effect, remaining }: &ActiveFault) -> Fault {
     }
 }
 
-/// The fault of a request, and its duration. `peers` are the other members.
+/// Parses the fault of a request, and its duration. `peers` are the other members.
 pub(crate) fn parse_fault(
     request: &NewFault,
     peers: &[Arc<Member>],
 ) -> Result<(Effect, Duration), ApiError> {
-    let kind = *one_of("kind", &request.kind, FaultKind::ALL, |it| it.as_str())?;
-    let peer = request
-        .peer
-        .as_ref()
-        .map(|name| one_of("peer", name, peers, |it| it.name.as_str()));
-    let peer = peer.transpose()?.map(|it| FaultPeer {
-        name: it.name.clone(),
-        node: it.node,
-        url: it.url.clone(),
-    });
-    let direction = request.direction.as_deref().unwrap_or("both");
-    let link = Link {
-        peer,
-        direction: *one_of("direction", direction, Direction::ALL, |it| it.as_str())?,
-    };
+    let kind = *one_of("kind", &request.kind, FaultKind::ALL, |kind| kind.as_str())?;
+    let link = parse_link(request, peers)?;
     let site = request.r#in.as_deref().unwrap_or("request");
     let delay = duration("delay", request.delay.as_deref(), &DELAY_RANGE)?.unwrap_or(DELAY_DEFAULT);
     let percent @ 1..=100 = request.percent.unwrap_or(PERCENT_DEFAULT) else {
@@ -338,85 +333,89 @@ pub(crate) fn parse_fault(
         FaultKind::SlowPeer => Effect::SlowPeer(link, delay),
         FaultKind::Drop => Effect::Drop(link, percent),
         FaultKind::Crash => Effect::Crash,
-        FaultKind::Panic => Effect::Panic(*one_of("in", site, PanicSite::ALL, |it| it.as_str())?),
+        FaultKind::Panic => {
+            Effect::Panic(*one_of("in", site, PanicSite::ALL, |site| site.as_str())?)
+        }
     };
     refuse_unused_fields(request, &effect)?;
-    Ok((
-        effect,
-        duration("for", request.r#for.as_deref(), &DURATION_RANGE)?.unwrap_or(DURATION_DEFAULT),
-    ))
+    let fault_duration = duration("for", request.r#for.as_deref(), &DURATION_RANGE)?;
+    Ok((effect, fault_duration.unwrap_or(DURATION_DEFAULT)))
 }
 
-fn refuse_unused_fields(request: &NewFault, effect: &Effect) -> Result<(), ApiError> {
-    for (field, is_unused) in [
-        ("delay", request.delay.is_some() && effect.delay().is_none()),
-        (
-            "percent",
-            request.percent.is_some() && effect.drop_percent().is_none(),
-        ),
-        ("peer", request.peer.is_some() && effect.link().is_none()),
-        (
-            "direction",
-            request.direction.is_some() && effect.link().is_none(),
-        ),
-        (
-            "in",
-            request.r#in.is_some() && effect.panic_site().is_none(),
-        ),
-    ] {
-        if is_unused {
-            return Err(bad_fault(
-                field,
-                &format!("not possible for {}", request.kind),
-            ));
+/// Parses `peer` and `direction`. The default is all peers, in both directions.
+fn parse_link(request: &NewFault, peers: &[Arc<Member>]) -> Result<Link, ApiError> {
+    let peer = match &request.peer {
+        Some(name) => {
+            let member = one_of("peer", name, peers, |member| member.name.as_str())?;
+            Some(FaultPeer {
+                name: member.name.clone(),
+                node: member.node,
+                url: member.url.clone(),
+            })
         }
-    }
-    Ok(())
+        None => None,
+    };
+    let direction = request.direction.as_deref().unwrap_or("both");
+    let direction = *one_of("direction", direction, Direction::ALL, |direction| {
+        direction.as_str()
+    })?;
+    Ok(Link { peer, direction })
+}
+
+/// Refuses a field that the kind of the fault does not have.
+fn refuse_unused_fields(request: &NewFault, effect: &Effect) -> Result<(), ApiError> {
+    let unused = if request.delay.is_some() && effect.delay().is_none() {
+        "delay"
+    } else if request.percent.is_some() && effect.drop_percent().is_none() {
+        "percent"
+    } else if request.peer.is_some() && effect.link().is_none() {
+        "peer"
+    } else if request.direction.is_some() && effect.link().is_none() {
+        "direction"
+    } else if request.r#in.is_some() && effect.panic_site().is_none() {
+        "in"
+    } else {
+        return Ok(());
+    };
+    let reason = format!("not possible for {}", request.kind);
+    Err(bad_fault(unused, &reason))
 }
 
 fn bad_fault(field: &str, reason: &str) -> ApiError {
     ApiError::new(ErrorCode::BadFault, format!("{field}: {reason}"))
 }
 
+/// The element of `all` whose name is `found`.
 fn one_of<'a, T>(
     field: &str,
     found: &str,
     all: &'a [T],
     name: fn(&T) -> &str,
 ) -> Result<&'a T, ApiError> {
+    if let Some(value) = all.iter().find(|value| name(value) == found) {
+        return Ok(value);
+    }
     let names: Vec<_> = all.iter().map(name).collect();
-    let unknown = || {
-        bad_fault(
-            field,
-            &format!("expected one of {names:?}, found {found:?}"),
-        )
-    };
-    all.iter()
-        .find(|value| name(value) == found)
-        .ok_or_else(unknown)
+    let reason = format!("expected one of {names:?}, found {found:?}");
+    Err(bad_fault(field, &reason))
 }
 
+/// Parses an optional duration that must be within `limits`.
 fn duration(
     field: &str,
     found: Option<&str>,
     limits: &RangeInclusive<Duration>,
 ) -> Result<Option<Duration>, ApiError> {
     let Some(found) = found else { return Ok(None) };
-    let invalid = || {
-        bad_fault(
-            field,
-            &format!(
-                "expected {:?} to {:?}, found {found:?}",
-                limits.start(),
-                limits.end()
-            ),
-        )
-    };
-    parse_duration(found)
-        .ok()
-        .filter(|it| limits.contains(it))
-        .map(Some)
-        .ok_or_else(invalid)
+    match parse_duration(found) {
+        Ok(duration) if limits.contains(&duration) => Ok(Some(duration)),
+        _ => {
+            let min = limits.start();
+            let max = limits.end();
+            let reason = format!("expected {min:?} to {max:?}, found {found:?}");
+            Err(bad_fault(field, &reason))
+        }
+    }
 }
 
 #[cfg(test)]

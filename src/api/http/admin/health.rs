@@ -6,7 +6,6 @@ use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_os::process;
 use bitacora_telemetry::Metrics;
-
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -26,7 +25,8 @@ pub(crate) async fn livez() -> &'static str {
 
 /// `GET /readyz`: succeeds when this node can serve clients.
 pub(crate) async fn readyz(State(app): State<App>, head: Parts) -> Result<&'static str, ApiError> {
-    readiness::check(&app, &head).map(|()| "ok\n")
+    readiness::check(&app, &head)?;
+    Ok("ok\n")
 }
 
 /// `GET /metrics`: Prometheus text, or OpenMetrics with exemplars if the client accepts it.
@@ -38,7 +38,6 @@ pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Respo
         injector.update_metrics();
     }
     let metrics = app.metrics.clone();
-    // Rendering takes milliseconds, which is too long for the runtime's thread.
     let (media, render): (_, fn(&Metrics) -> String) =
         if params::accepts(&head.headers, "application/openmetrics-text") {
             (OPEN_METRICS, Metrics::render_open_metrics)
@@ -47,6 +46,7 @@ pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Respo
         };
     let deadline = Instant::now() + app.config.limits.request_timeout;
     let budget = request_budget(&head.extensions);
+    // Rendering takes milliseconds, which is too long for the runtime's thread.
     let rendered = app
         .store
         .run_blocking(&budget, deadline, move |_| render(&metrics))

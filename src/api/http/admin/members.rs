@@ -52,7 +52,7 @@ impl FromRequest<App> for ChangeRequest {
         let why = "not possible for a change of the members or the leader. If a response is lost, \
                    GET /v1/cluster shows whether the change was made";
         params::refuse_idempotency_key(request.headers(), why)?;
-        let WithBody(mut context, body) = WithBody::read(request, app, CHANGE_TIMEOUT).await?;
+        let WithBody { mut context, body } = WithBody::read(request, app, CHANGE_TIMEOUT).await?;
         let mode = ChangeMode {
             is_dry_run: context.params.flag("dry_run", false)?,
             is_forced: context.params.flag("force", false)?,
@@ -101,22 +101,20 @@ pub(crate) async fn replace(
     request: ChangeRequest,
 ) -> Result<Served<Json<Plan>>, ApiError> {
     let Replacement { with } = parse_json_object(&request.body, r#"{"with":"node4"}"#)?;
-    request
-        .submit(MembershipChange::Replace {
-            old: name,
-            new: with.parse()?,
-        })
-        .await
+    let change = MembershipChange::Replace {
+        old: name,
+        new: with.parse()?,
+    };
+    request.submit(change).await
 }
 
 /// `POST /v1/cluster/transfer`.
-pub(crate) async fn transfer_leadership(
-    ChangeRequest {
+pub(crate) async fn transfer_leadership(request: ChangeRequest) -> Result<Response, ApiError> {
+    let ChangeRequest {
         context,
         body,
         mode,
-    }: ChangeRequest,
-) -> Result<Response, ApiError> {
+    } = request;
     let TransferRequest { to } = parse_optional_json(&body, r#"{"to":"node2"}"#)?;
     let to: Option<NodeName> = to.map(|name| name.parse()).transpose()?;
     let app = &context.app;
@@ -150,6 +148,7 @@ pub(crate) async fn transfer_leadership(
     Ok(Json(transfer).into_response())
 }
 
+/// The id of the voter with this name. A node that has lost its disk is a member twice.
 fn find_voter(status: &Status, to: &NodeName) -> Result<RaftId, ApiError> {
     let mut named = status
         .members
@@ -157,7 +156,11 @@ fn find_voter(status: &Status, to: &NodeName) -> Result<RaftId, ApiError> {
         .filter(|member| member.name == *to)
         .peekable();
     if named.peek().is_none() {
-        let names: Vec<_> = status.members.iter().map(|m| m.name.as_str()).collect();
+        let names: Vec<_> = status
+            .members
+            .iter()
+            .map(|member| member.name.as_str())
+            .collect();
         let names = names.join(", ");
         let detail = format!("there is no member called {to}; the members are {names}");
         return Err(ApiError::new(ErrorCode::MemberNotFound, detail));

@@ -22,7 +22,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::http::extract::{
     Context, PathParam, WithBody, parse_json_object, parse_optional_json,
 };
-use crate::api::http::params::{self};
+use crate::api::http::params;
 use crate::store::{ErrorCode, GRACE_DEFAULT, Store, StoreError, Token};
 
 /// The default lifetime of a token.
@@ -42,7 +42,7 @@ fn parse_prefix(prefix: TokenPrefix) -> Result<Prefix, ApiError> {
 
 /// `POST /v1/tokens`. Only the leader knows the time on which a majority agrees.
 pub(crate) async fn create(
-    WithBody(mut context, body): WithBody,
+    WithBody { mut context, body }: WithBody,
 ) -> Result<Served<Json<CreatedToken>>, ApiError> {
     let options = context.write_options()?;
     let Context { app, head, .. } = &context;
@@ -50,21 +50,20 @@ pub(crate) async fn create(
     let why = "not possible here: a token is shown only once. If the response is lost, revoke the \
                token and create it again";
     params::refuse_idempotency_key(&head.headers, why)?;
-    let (new, text) = build(app, &body)?;
+    let (new, text) = parse_new_token(app, &body)?;
     let command = Command::Token(TokenChange::Create(new.clone()));
     let write = || app.store.write(&command, &options);
-    forward::serve_or_forward(app, &context.to_forward(body), write)
-        .await?
-        .try_map(|done| {
-            let Outcome::Token(outcome) = done.outcome else {
-                return Err(ApiError::new(
-                    ErrorCode::Internal,
-                    "the token has an unexpected outcome",
-                ));
-            };
-            check_outcome(outcome, &new.name)?;
-            Ok(Json(created(&new, &text, done.position.index.get())))
-        })
+    let served = forward::serve_or_forward(app, &context.to_forward(body), write).await?;
+    served.try_map(|done| {
+        let Outcome::Token(outcome) = done.outcome else {
+            return Err(ApiError::new(
+                ErrorCode::Internal,
+                "the token has an unexpected outcome",
+            ));
+        };
+        check_outcome(outcome, &new.name)?;
+        Ok(Json(created_json(&new, &text, done.position.index.get())))
+    })
 }
 
 fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiError> {
@@ -83,7 +82,7 @@ fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiE
     }
 }
 
-fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
+fn created_json(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
     let details = token_json(new.name.as_str(), &new.rights, Some(new.expiry.unix_ms));
     CreatedToken {
         details,
@@ -92,7 +91,8 @@ fn created(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
     }
 }
 
-fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
+/// Parses the request for a new token, and generates its secret.
+fn parse_new_token(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
     let api::NewToken {
         name,
@@ -120,12 +120,9 @@ fn build(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
         return Err(ApiError::new(ErrorCode::BadParameter, detail));
     }
     let ttl_ms = parse_ttl_ms(ttl)?.unwrap_or(whole_ms(TTL_DEFAULT));
-    Ok(generate(
-        &app.store,
-        name.parse()?,
-        rights.validated()?,
-        ttl_ms,
-    )?)
+    let name = name.parse()?;
+    let rights = rights.validated()?;
+    Ok(generate(&app.store, name, rights, ttl_ms)?)
 }
 
 fn parse_ttl_ms(ttl: Option<String>) -> Result<Option<u64>, ApiError> {
@@ -143,19 +140,14 @@ fn generate(
     let text = TokenText::generate(id).map_err(|why| StoreError::Internal {
         reason: why.to_string(),
     })?;
-    let id = TokenId::new(id);
-    let hash = text.hash();
-    let expiry = store.token_expiry(ttl_ms);
-    Ok((
-        NewToken {
-            id,
-            name: name.into(),
-            hash,
-            rights,
-            expiry,
-        },
-        text,
-    ))
+    let token = NewToken {
+        id: TokenId::new(id),
+        name: name.into(),
+        hash: text.hash(),
+        rights,
+        expiry: store.token_expiry(ttl_ms),
+    };
+    Ok((token, text))
 }
 
 fn to_token_json(token: &Token) -> api::Token {
@@ -169,7 +161,11 @@ fn to_token_json(token: &Token) -> api::Token {
 pub(crate) async fn list(context: Context) -> Result<Served<Json<Tokens>>, ApiError> {
     let find = |store: &Store| {
         Ok(Tokens {
-            tokens: store.tokens().iter().map(|it| to_token_json(it)).collect(),
+            tokens: store
+                .tokens()
+                .iter()
+                .map(|token| to_token_json(token))
+                .collect(),
         })
     };
     context.read_on_leader(find).await
@@ -202,7 +198,7 @@ pub(crate) async fn revoke(
         Ok((TokenChange::Revoke { name: name.clone() }, ()))
     };
     let served = change(request, &name, plan).await?;
-    served.try_map(|((), index)| {
+    served.try_map(|Changed { index, .. }| {
         Ok(Json(RevokedToken {
             name: name.to_string(),
             index,
@@ -215,7 +211,7 @@ pub(crate) async fn renew(
     PathParam(name): PathParam<TokenName>,
     request: WithBody,
 ) -> Result<Served<Json<RenewedToken>>, ApiError> {
-    let Renewal { ttl } = parse_optional_json(&request.1, r#"{"ttl":"30d"}"#)?;
+    let Renewal { ttl } = parse_optional_json(&request.body, r#"{"ttl":"30d"}"#)?;
     let ttl_ms = parse_ttl_ms(ttl)?;
     let plan = |store: &Store| {
         let (id, token) = store.issued_token(&name)?;
@@ -227,7 +223,12 @@ pub(crate) async fn renew(
         Ok((TokenChange::Renew { id, expiry }, details))
     };
     let served = change(request, &name, plan).await?;
-    served.try_map(|(details, index)| Ok(Json(RenewedToken { details, index })))
+    served.try_map(|changed| {
+        Ok(Json(RenewedToken {
+            details: changed.planned,
+            index: changed.index,
+        }))
+    })
 }
 
 /// `POST /v1/tokens/{name}/rotate`.
@@ -235,7 +236,7 @@ pub(crate) async fn rotate(
     PathParam(name): PathParam<TokenName>,
     request: WithBody,
 ) -> Result<Served<Json<CreatedToken>>, ApiError> {
-    let Rotation { ttl, grace } = parse_optional_json(&request.1, r#"{"ttl":"30d"}"#)?;
+    let Rotation { ttl, grace } = parse_optional_json(&request.body, r#"{"ttl":"30d"}"#)?;
     let ttl_ms = parse_ttl_ms(ttl)?;
     let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace))?;
     let plan = |store: &Store| {
@@ -243,25 +244,34 @@ pub(crate) async fn rotate(
         let ttl_ms = ttl_ms.unwrap_or(token.expiry.ttl_ms);
         let (new, text) = generate(store, name.clone(), token.rights.clone(), ttl_ms)?;
         let old_expiry = store.token_expiry(whole_ms(grace));
-        Ok((
-            TokenChange::Rotate {
-                old,
-                old_expiry,
-                new: Box::new(new.clone()),
-            },
-            (new, text),
-        ))
+        let rotate = TokenChange::Rotate {
+            old,
+            old_expiry,
+            new: Box::new(new.clone()),
+        };
+        Ok((rotate, (new, text)))
     };
     let served = change(request, &name, plan).await?;
-    served.try_map(|((new, text), index)| Ok(Json(created(&new, &text, index))))
+    served.try_map(|changed| {
+        let (new, text) = changed.planned;
+        Ok(Json(created_json(&new, &text, changed.index)))
+    })
 }
 
-/// On the leader, proposes the change that `plan` returns. Returns its other result, and the index.
+/// A change of a token that was applied.
+struct Changed<T> {
+    /// What the plan has returned for the response.
+    planned: T,
+    /// The index of the entry.
+    index: u64,
+}
+
+/// On the leader, proposes the change that `plan` returns. Another node forwards the request.
 async fn change<T>(
-    WithBody(context, body): WithBody,
+    WithBody { context, body }: WithBody,
     name: &TokenName,
     plan: impl Fn(&Store) -> Result<(TokenChange, T), StoreError>,
-) -> Result<Served<(T, u64)>, ApiError> {
+) -> Result<Served<Changed<T>>, ApiError> {
     let why = "not possible here: if the response is lost, GET /v1/tokens shows whether the token \
                has changed";
     let Context {
@@ -284,6 +294,9 @@ async fn change<T>(
     let served = forward::serve_or_forward(app, &context.to_forward(body), propose).await?;
     served.try_map(|((index, outcome), planned)| {
         check_outcome(outcome, &name.clone().into())?;
-        Ok((planned, index.get()))
+        Ok(Changed {
+            planned,
+            index: index.get(),
+        })
     })
 }

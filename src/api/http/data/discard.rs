@@ -31,21 +31,16 @@ pub(crate) const DISCARD_PARAMS: &[Param] = &[
 
 /// `DELETE /v1/log`.
 pub(crate) async fn discard(mut write: WriteRequest) -> Result<Response, ApiError> {
-    let until = write
-        .context
-        .params
-        .number("until", 0, u64::MAX)?
-        .map(Index::new);
-    let until = until.ok_or_else(|| {
-        params::bad_parameter("until", "must be the index of the last record to discard")
-    })?;
-    let cutoff = cutoff_after(&write.context, until).await?;
-    Ok(write
-        .submit(Command::Discard(cutoff))
-        .await?
-        .into_response())
+    let Some(until) = write.context.params.number("until", 0, u64::MAX)? else {
+        let reason = "must be the index of the last record to discard";
+        return Err(params::bad_parameter("until", reason));
+    };
+    let cutoff = cutoff_after(&write.context, Index::new(until)).await?;
+    let written = write.submit(Command::Discard(cutoff)).await?;
+    Ok(written.into_response())
 }
 
+/// The cutoff that discards the records up to `last`, which this node may not have applied yet.
 async fn cutoff_after(context: &Context, last: Index) -> Result<Cutoff, StoreError> {
     let Context {
         app,
@@ -54,15 +49,17 @@ async fn cutoff_after(context: &Context, last: Index) -> Result<Cutoff, StoreErr
         deadline,
         ..
     } = context;
-    // On a full disk, applying may wait for this discard, and so would a barrier.
     if last >= app.store.next_index() {
+        // On a full disk, applying may wait for this discard, and so would a barrier.
         if let Some(BlockedApply::Flush(_)) = app.store.blocked_apply() {
             let is_committed = Some(last) <= app.store.status().committed;
-            let cutoff = is_committed.then(|| Cutoff {
+            if !is_committed {
+                return Err(StoreError::RecordNotFound(last));
+            }
+            return Ok(Cutoff {
                 index: last.next(),
                 unix_ms: 0,
             });
-            return cutoff.ok_or(StoreError::RecordNotFound(last));
         }
         read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
     }

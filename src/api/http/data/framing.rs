@@ -67,10 +67,8 @@ impl Framing {
     }
 
     pub(crate) fn error_frame(self, error: StoreError) -> Frame<Bytes> {
-        Frame::data(
-            self.event_frame("error", None, &ApiError::from(error).into_inline())
-                .into(),
-        )
+        let problem = ApiError::from(error).into_inline();
+        Frame::data(self.event_frame("error", None, &problem).into())
     }
 
     pub(crate) const fn content_type(self) -> HeaderValue {
@@ -84,10 +82,11 @@ impl Framing {
 /// The last index up to which the only subscription has no unread changes. `None` while this node
 /// is behind its client, which may have seen later entries at another node.
 pub(crate) fn read_upto(store: &Store, subscriber: &Subscriber) -> Option<Index> {
-    subscriber
-        .position(0)
-        .filter(|position| *position <= store.next_index())?
-        .previous()
+    let position = subscriber.position(0)?;
+    if position > store.next_index() {
+        return None;
+    }
+    position.previous()
 }
 
 /// Takes [`MAX_STALENESS`].
@@ -102,14 +101,9 @@ pub(crate) fn resume_index(headers: &HeaderMap) -> Result<Option<Index>, ApiErro
     let Some(last) = headers.get("last-event-id") else {
         return Ok(None);
     };
-    let index = last.to_str().ok().and_then(|last| last.parse().ok());
-    let invalid = || {
-        ApiError::new(
-            ErrorCode::BadParameter,
-            "Last-Event-ID must be the index of an entry",
-        )
+    let Some(index) = last.to_str().ok().and_then(|last| last.parse().ok()) else {
+        let detail = "Last-Event-ID must be the index of an entry";
+        return Err(ApiError::new(ErrorCode::BadParameter, detail));
     };
-    index
-        .map(|index| Some(Index::new(index).next()))
-        .ok_or_else(invalid)
+    Ok(Some(Index::new(index).next()))
 }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
 use bitacora_api::{Folder, Item, Page};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
-use bitacora_types::{ClusterId, Index, Key, Value};
+use bitacora_types::{ClusterId, Index, IndexEntry, Key, Value};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 
@@ -101,7 +101,7 @@ pub(crate) const LIST_PARAMS: &[Param] = &[
     TIMEOUT,
     FORWARD,
 ];
-// Constants, because a name as text is parsed and copied each time.
+/// A constant, because a name as text is parsed and copied each time.
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// A page with more bytes of keys and values than this is encoded on another thread.
@@ -163,7 +163,8 @@ pub(crate) async fn get(
     key: Result<RequestedKeys<Key>, ApiError>,
     context: Result<Context, ApiError>,
 ) -> Response {
-    let mut response = async { value(key?, context?).await }.await.into_response();
+    let result = async { read_value(key?, context?).await }.await;
+    let mut response = result.into_response();
     let headers = response.headers_mut();
     headers.insert(
         header::X_CONTENT_TYPE_OPTIONS,
@@ -177,38 +178,38 @@ pub(crate) async fn get(
     response
 }
 
-async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response, ApiError> {
+async fn read_value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response, ApiError> {
     let key = key.authorize_read(&context.access)?;
     let options = ReadOptions::take(&mut context)?;
-    if let Some(max_wait) = context.params.duration("wait")?.filter(|it| !it.is_zero()) {
+    if let Some(max_wait) = context.params.duration("wait")?
+        && !max_wait.is_zero()
+    {
         // Boxed: keeps the future of other reads small.
         let waited = Box::pin(long_poll(&context, &key, max_wait)).await?;
         context.deadline += waited;
     }
+
     let started = Instant::now();
     let Context { app, head, .. } = &context;
     let options = wait_until_fresh(&context, options).await?;
     let read = match options.at {
         None => app.store.get(&key, options.consistency),
-        at => {
-            let query = ListQuery {
-                keys: (&key).into(),
-                limit: 1,
-                folders_after: None,
-                at,
-            };
-            let read = Box::pin(read_page(&context, query, options.consistency)).await?;
-            read.map(|page| page.items.into_iter().next().map(|(_, entry)| entry))
+        Some(at) => {
+            // Boxed: keeps the future of other reads small.
+            Box::pin(get_at(&context, &key, at, options.consistency)).await?
         }
     };
-    let Some(entry) = &read.value else {
+    let record = |result| {
         record_read(
             app,
             options.consistency,
-            ReadResult::NotFound,
+            result,
             trace_context(head),
             started,
         );
+    };
+    let Some(entry) = &read.value else {
+        record(ReadResult::NotFound);
         let mut missing = ApiError::from(StoreError::KeyNotFound).into_response();
         set_freshness_headers(missing.headers_mut(), &read, options.consistency);
         return Ok(missing);
@@ -222,28 +223,30 @@ async fn value(key: RequestedKeys<Key>, mut context: Context) -> Result<Response
             .store
             .load(&context.budget, context.deadline, (key, entry.clone()))
             .await;
-        let failed = |_: &_| {
-            record_read(
-                app,
-                options.consistency,
-                ReadResult::Error,
-                trace_context(head),
-                started,
-            );
-        };
-        let (_, entry) = loaded.inspect_err(failed)?;
+        let (_, entry) = loaded.inspect_err(|_| record(ReadResult::Error))?;
         response::ok_response(entry.value().to_bytes(), content_type(entry.value()))
     };
-    record_read(
-        app,
-        options.consistency,
-        ReadResult::Ok,
-        trace_context(head),
-        started,
-    );
+    record(ReadResult::Ok);
     response::set_etag(response.headers_mut(), index.get());
     set_freshness_headers(response.headers_mut(), &read, options.consistency);
     Ok(response)
+}
+
+/// Reads a key as it was after the entry `at`.
+async fn get_at(
+    context: &Context,
+    key: &Key,
+    at: Index,
+    consistency: Consistency,
+) -> Result<ReadOutput<Option<IndexEntry>>, StoreError> {
+    let query = ListQuery {
+        keys: key.into(),
+        limit: 1,
+        folders_after: None,
+        at: Some(at),
+    };
+    let read = read_page(context, query, consistency).await?;
+    Ok(read.map(|page| page.items.into_iter().next().map(|(_, entry)| entry)))
 }
 
 fn content_type(value: &Value) -> HeaderValue {
@@ -254,16 +257,12 @@ fn content_type(value: &Value) -> HeaderValue {
     }
 }
 
-/// Waits until this node sees another version of the key than the one that `If-None-Match` names;
-/// without this header, until the key exists. At most for `wait=`. Returns how long that took. Then
-/// the key is read as always, so the response is as fresh as the client asks for.
-async fn long_poll(
-    Context {
+/// Waits at most `max_wait` until the key changes, and returns how long that took. The caller then
+/// reads the key as always, so the response is as fresh as the client asks for.
+async fn long_poll(context: &Context, key: &Key, max_wait: Duration) -> Result<Duration, ApiError> {
+    let Context {
         app, head, budget, ..
-    }: &Context,
-    key: &Key,
-    max_wait: Duration,
-) -> Result<Duration, ApiError> {
+    } = context;
     if max_wait > TIMEOUT_MAX {
         return Err(params::bad_parameter(
             "wait",
@@ -273,33 +272,8 @@ async fn long_poll(
     budget.with_class(Class::LongLived).admit()?;
     let _gauge = app.metrics.api.log_tails.increment_scoped();
     let started = Instant::now();
-    let known = params::if_none_match_index(&head.headers);
-    let store = &app.store;
     let stop = app.tasks.stop_token();
-    let is_new = || {
-        let read = store.get(key, Consistency::Linearizable).value;
-        let read = read.map(|entry| entry.metadata().modify_index);
-        match known {
-            Some(known) => read != Some(known),
-            None => read.is_some() || head.headers.contains_key(header::IF_NONE_MATCH),
-        }
-    };
-    let changed = async {
-        if let Some(known) = known {
-            // This node may not have the version yet that the client has read at another node.
-            store
-                .wait_until_applied(known, started + max_wait)
-                .await
-                .ok()?;
-        }
-        loop {
-            let subscriber = store.subscribe(KeyRange::from(key), store.next_index());
-            if is_new() {
-                return Some(());
-            }
-            subscriber.wait_until_ready().await;
-        }
-    };
+    let changed = wait_for_change(&app.store, key, &head.headers, started + max_wait);
     // All branches are cancel-safe.
     tokio::select! {
         _ = timeout(max_wait, changed) => {}
@@ -308,6 +282,34 @@ async fn long_poll(
         () = feed::wait_until_stale(app, feed::MAX_STALENESS_DEFAULT) => {}
     }
     Ok(started.elapsed())
+}
+
+/// Waits until this node sees another version of the key than the one that `If-None-Match` names;
+/// without this header, until the key exists. Also returns if this node has not applied the named
+/// version by `deadline`.
+async fn wait_for_change(store: &Store, key: &Key, headers: &HeaderMap, deadline: Instant) {
+    let known = params::if_none_match_index(headers);
+    // This node may not have the version yet that the client has read at another node.
+    if let Some(known) = known
+        && store.wait_until_applied(known, deadline).await.is_err()
+    {
+        return;
+    }
+    let has_changed = || {
+        let entry = store.get(key, Consistency::Linearizable).value;
+        let current = entry.map(|entry| entry.metadata().modify_index);
+        match known {
+            Some(known) => current != Some(known),
+            None => current.is_some() || headers.contains_key(header::IF_NONE_MATCH),
+        }
+    };
+    loop {
+        let subscriber = store.subscribe(KeyRange::from(key), store.next_index());
+        if has_changed() {
+            return;
+        }
+        subscriber.wait_until_ready().await;
+    }
 }
 
 /// `GET /v1/kv`.
@@ -329,6 +331,7 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
             .log_if_download("list", &context.access, &keys);
     }
     let is_ndjson = !has_folders && params::accepts(&head.headers, "application/x-ndjson");
+
     let ReadOptions {
         consistency, at, ..
     } = wait_until_fresh(&context, options).await?;
@@ -346,6 +349,7 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
         trace_context(head),
         started,
     );
+
     let read = Arc::new(read);
     let revision = read.value.revision;
     let is_unmodified =
@@ -360,38 +364,41 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
         };
         list_response(&context, read.clone(), format).await?
     };
+
+    let headers = response.headers_mut();
     // Weak, because the response also has the last applied index.
-    let tag = revision.and_then(|revision| HeaderValue::try_from(format!("W/\"{revision}\"")).ok());
-    response
-        .headers_mut()
-        .extend(tag.map(|tag| (header::ETAG, tag)));
+    if let Some(revision) = revision
+        && let Ok(tag) = HeaderValue::try_from(format!("W/\"{revision}\""))
+    {
+        headers.insert(header::ETAG, tag);
+    }
     // One URL has two forms, and caches must not mix them.
-    response
-        .headers_mut()
-        .insert(header::VARY, HeaderValue::from_static("accept"));
-    set_freshness_headers(response.headers_mut(), &read, consistency);
+    headers.insert(header::VARY, HeaderValue::from_static("accept"));
+    set_freshness_headers(headers, &read, consistency);
     Ok(response)
 }
 
+/// Loads the values of a page, and encodes it.
 async fn list_response(
-    Context {
+    context: &Context,
+    read: Arc<ReadOutput<ListPage>>,
+    format: PageFormat,
+) -> Result<Response, ApiError> {
+    let Context {
         app,
         budget,
         deadline,
         ..
-    }: &Context,
-    read: Arc<ReadOutput<ListPage>>,
-    format: PageFormat,
-) -> Result<Response, ApiError> {
-    let ndjson = format.is_ndjson;
+    } = context;
     let cluster = app.store.identity().cluster;
     let folders = read.value.folders.iter().map(|(prefix, _)| prefix.len());
     let bytes = read.value.items.content_bytes() + folders.sum::<usize>();
     let next = read.value.next.as_ref().map(fields::page_cursor);
+
     let page = read.clone();
-    let load = move |store: &Store| page_items(store, &page.value, format.keys_only);
+    let load = move |store: &Store| page_items(store, &page.value, format);
     let encode = move |items: Vec<Item>| {
-        if ndjson {
+        if format.is_ndjson {
             items.iter().map(|item| to_json(item) + "\n").collect()
         } else {
             encode_json(&read, items, format, cluster)
@@ -401,17 +408,15 @@ async fn list_response(
         let _permit = budget.acquire(bytes)?;
         read::encode_blocking(app, budget, *deadline, move |store, budget| {
             let items = load(store)?;
-            let values = items
-                .iter()
-                .filter_map(|it| it.value.as_ref().or(it.value_base64.as_ref()));
-            let _text = budget.acquire(values.map(|it| fields::json_len(it.as_bytes())).sum())?;
+            let _text_permit = budget.acquire(values_json_len(&items))?;
             Ok(encode(items))
         })
         .await?
     } else {
         encode(app.store.run_cached_first(budget, *deadline, load).await?).into()
     };
-    let media = if ndjson {
+
+    let media = if format.is_ndjson {
         "application/x-ndjson"
     } else {
         "application/json"
@@ -426,19 +431,25 @@ async fn list_response(
     Ok(response)
 }
 
-fn page_items(store: &Store, page: &ListPage, keys_only: bool) -> Result<Vec<Item>, ReadError> {
-    if keys_only {
-        return Ok(page
+/// The length of the values of these items in JSON.
+fn values_json_len(items: &[Item]) -> usize {
+    items
+        .iter()
+        .filter_map(|item| item.value.as_ref().or(item.value_base64.as_ref()))
+        .map(|value| fields::json_len(value.as_bytes()))
+        .sum()
+}
+
+fn page_items(store: &Store, page: &ListPage, format: PageFormat) -> Result<Vec<Item>, ReadError> {
+    if format.keys_only {
+        let items = page
             .items
             .iter()
-            .map(|(key, it)| fields::metadata_item(key, it.metadata()))
-            .collect());
+            .map(|(key, entry)| fields::metadata_item(key, entry.metadata()));
+        return Ok(items.collect());
     }
-    Ok(store
-        .try_load(&page.items)?
-        .iter()
-        .map(|(key, entry)| item(key, entry))
-        .collect())
+    let loaded = store.try_load(&page.items)?;
+    Ok(loaded.iter().map(|(key, entry)| item(key, entry)).collect())
 }
 
 fn encode_json(
@@ -486,7 +497,7 @@ pub(crate) async fn wait_until_fresh(
     options: ReadOptions,
 ) -> Result<ReadOptions, ApiError> {
     let app = &context.app;
-    // Also if the client disconnects.
+    // Counts the read as an error if it fails here, or if the client disconnects meanwhile.
     let failed = OnDrop::new(|| {
         app.metrics
             .api
@@ -509,21 +520,22 @@ pub(crate) async fn wait_until_fresh(
     })
 }
 
-/// A stale read becomes linearizable if the state is too old.
+/// Waits until the state is fresh enough, and returns the consistency of the read. A stale read
+/// becomes linearizable if the state is too old.
 async fn ensure_fresh(context: &Context, options: ReadOptions) -> Result<Consistency, ApiError> {
     let app = &context.app;
     let deadline = context.deadline;
     let mut consistency = options.consistency;
     if let Some(at) = options.at {
-        app.store
-            .wait_until_applied(at.max(options.min_index.unwrap_or_default()), deadline)
-            .await?;
+        let index = at.max(options.min_index.unwrap_or_default());
+        app.store.wait_until_applied(index, deadline).await?;
         return Ok(consistency);
     }
     if consistency == Consistency::Stale {
         let is_fresh = || app.store.is_fresh(options.max_staleness);
         if is_fresh() {
             wait_for_index(app, options, deadline).await?;
+            // The state may have become too old during the wait.
             if is_fresh() {
                 return Ok(consistency);
             }
@@ -551,15 +563,16 @@ async fn wait_for_index(
 
 /// Lists keys; on another thread if that may scan many more keys than it returns.
 async fn read_page(
-    Context {
+    context: &Context,
+    query: ListQuery,
+    consistency: Consistency,
+) -> Result<ReadOutput<ListPage>, StoreError> {
+    let Context {
         app,
         budget,
         deadline,
         ..
-    }: &Context,
-    query: ListQuery,
-    consistency: Consistency,
-) -> Result<ReadOutput<ListPage>, StoreError> {
+    } = context;
     let may_scan = query.at.is_some() || query.folders_after.is_some();
     let is_short = !may_scan || query.keys.single_key().is_some();
     let list = move |store: &Store| store.list(&query, consistency);

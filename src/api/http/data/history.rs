@@ -48,15 +48,17 @@ pub(crate) async fn history(
         .number("before", 0, u64::MAX)?
         .map(Index::new);
     get::wait_until_fresh(&context, options).await?;
-    let read = move |store: &Store, budget: &Budget| {
+
+    let encode = move |store: &Store, budget: &Budget| {
         let history = store.history(&key, before, limit)?;
         let changes = store.try_load(&history.changes)?;
         let values = changes
             .iter()
-            .flat_map(|it| it.before.iter().chain(&it.after));
-        let _permit = budget.acquire(values.map(|it| json_len(it.value().as_bytes())).sum())?;
+            .flat_map(|change| change.before.iter().chain(&change.after));
+        let values_len = values.map(|entry| json_len(entry.value().as_bytes())).sum();
+        let _permit = budget.acquire(values_len)?;
         Ok(to_json(&History {
-            changes: changes.iter().map(entry).collect(),
+            changes: changes.iter().map(change_with_header).collect(),
             next_before: history.next_before.map(Index::get),
             complete_from: history.complete_from.get(),
         }))
@@ -67,19 +69,16 @@ pub(crate) async fn history(
         deadline,
         ..
     } = context;
-    Ok(response::json_response(
-        read::encode_blocking(&app, &budget, deadline, read).await?,
-    ))
+    let text = read::encode_blocking(&app, &budget, deadline, encode).await?;
+    Ok(response::json_response(text))
 }
 
-fn entry(change: &KeyChange<KeyEntry>) -> api::KeyChange {
-    let index = Some(change.index.get());
-    let time_ms = Some(change.header.wall_unix_ms);
-    let author = Some(change.header.author.as_str().to_owned());
+/// A change with the index, the time and the author of its record.
+fn change_with_header(change: &KeyChange<KeyEntry>) -> api::KeyChange {
     api::KeyChange {
-        index,
-        time_ms,
-        author,
+        index: Some(change.index.get()),
+        time_ms: Some(change.header.wall_unix_ms),
+        author: Some(change.header.author.as_str().to_owned()),
         ..change_json(change, item)
     }
 }

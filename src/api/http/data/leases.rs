@@ -38,9 +38,8 @@ pub(crate) async fn grant(mut write: WriteRequest) -> Result<Written, ApiError> 
     let NewLease { ttl, lease } = parse_json_object(&write.body, r#"{"ttl":"10s"}"#)?;
     let ttl_ms = params::check_ttl(parse_duration(&ttl)?)?;
     let lease = lease.map(|lease| lease.parse()).transpose()?;
-    let written = write
-        .submit(Command::Txn(vec![TxnOp::Grant { lease, ttl_ms }].into()))
-        .await?;
+    let grant = TxnOp::Grant { lease, ttl_ms };
+    let written = write.submit(Command::Txn(vec![grant].into())).await?;
     let Some(&TxnOpResult::Granted { lease }) = only_result(&written) else {
         return Ok(written);
     };
@@ -60,15 +59,11 @@ pub(crate) async fn revoke(
     PathParam(lease): PathParam<LeaseId>,
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
-    let written = write
-        .submit(Command::Txn(
-            vec![TxnOp::Revoke {
-                lease,
-                granted: None,
-            }]
-            .into(),
-        ))
-        .await?;
+    let revoke = TxnOp::Revoke {
+        lease,
+        granted: None,
+    };
+    let written = write.submit(Command::Txn(vec![revoke].into())).await?;
     if let Some(TxnOpResult::Revoked { keys: None }) = only_result(&written) {
         return Err(StoreError::NoSuchLease(lease).into());
     }
@@ -78,6 +73,7 @@ pub(crate) async fn revoke(
     })
 }
 
+/// The result of a transaction that has one operation.
 fn only_result(written: &Written) -> Option<&TxnOpResult> {
     if let Outcome::Txn(txn) = &written.receipt.outcome {
         txn.results.first()
@@ -89,16 +85,13 @@ fn only_result(written: &Written) -> Option<&TxnOpResult> {
 /// Sends a keep-alive for the client of `context`. True if the leader says that the lease has
 /// ended.
 async fn has_ended(mut context: Context, lease: LeaseId) -> bool {
-    context.head.uri = format!("{LEASES_PREFIX}{lease}/keepalive")
-        .parse()
-        .unwrap_or_default();
+    let path = format!("{LEASES_PREFIX}{lease}/keepalive");
+    // The id of a lease is hexadecimal, so the path is valid.
+    context.head.uri = path.parse().unwrap_or_default();
     context.deadline = Instant::now() + context.app.config.limits.request_timeout;
     context.may_forward = true;
-    keep_alive(PathParam(lease), context)
-        .await
-        .into_response()
-        .status()
-        == StatusCode::NOT_FOUND
+    let response = keep_alive(PathParam(lease), context).await.into_response();
+    response.status() == StatusCode::NOT_FOUND
 }
 
 /// `POST /v1/leases/{id}/keepalive`.
@@ -118,14 +111,14 @@ pub(crate) async fn get(
     context: Context,
 ) -> Result<Served<Json<Lease>>, ApiError> {
     let find = |store: &Store| {
-        let found = store
-            .leases(Some(id), 1, LISTED_KEYS_MAX)?
-            .into_iter()
-            .next();
-        let found = found
-            .filter(|found| found.id == id)
-            .ok_or(StoreError::NoSuchLease(id))?;
-        Ok(to_lease_json(&context.access.authorize_lease(found)?))
+        // The page begins with a later lease if there is none with this id.
+        let page = store.leases(Some(id), 1, LISTED_KEYS_MAX)?;
+        match page.into_iter().next() {
+            Some(lease) if lease.id == id => {
+                Ok(to_lease_json(&context.access.authorize_lease(lease)?))
+            }
+            _ => Err(StoreError::NoSuchLease(id)),
+        }
     };
     context.read_on_leader(find).await
 }
@@ -139,16 +132,17 @@ pub(crate) async fn list(mut context: Context) -> Result<Served<Json<Leases>>, A
         .transpose()?;
     let limit = context.params.limit()?;
     let find = |store: &Store| {
+        // One more lease is read, which becomes the cursor of the next page.
         let mut found = store.leases(cursor, limit.saturating_add(1), 0)?;
-        let next = if found.len() > limit {
-            found.pop().map(|it| it.id.to_string())
+        let next_cursor = if found.len() > limit {
+            found.pop().map(|lease| lease.id.to_string())
         } else {
             None
         };
         let leases: Vec<_> = found.iter().map(to_lease_json).collect();
         Ok(Leases {
             leases,
-            next_cursor: next,
+            next_cursor,
         })
     };
     context.read_on_leader(find).await

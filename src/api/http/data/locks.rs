@@ -4,15 +4,13 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Json;
-use axum::http::Uri;
+use axum::http::{HeaderMap, Uri};
 use bitacora_admission::{Budget, Permit};
 use bitacora_api::{LockClient, LockQueue};
-use bitacora_state::command::Command;
-use bitacora_state::command::LOCK_VALUE_MAX_BYTES;
 use bitacora_state::command::txn::{KeyRange, TxnOp};
+use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES};
 use bitacora_tasks::{OnError, StopToken};
 use bitacora_types::{IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
-use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use tokio::sync::oneshot;
 use tracing::Instrument as _;
@@ -32,7 +30,7 @@ use crate::api::common::on_drop::OnDrop;
 use crate::api::common::paths::LOCKS_PREFIX;
 use crate::api::common::{read, route};
 use crate::api::http::extract::{Context, WithBody};
-use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::http::params::{self, Param, ParamKind, Params};
 use crate::store::{
     Consistency, ErrorCode, LockRequest, StoreError, WriteOptions, WriteOutcome, lock_key_range,
 };
@@ -69,10 +67,48 @@ pub(crate) const ACQUIRE_PARAMS: &[Param] = &[
     params::FORWARD,
 ];
 
+/// The parameters of a request for a lock.
+struct AcquireParams {
+    /// The client's own lease. Without it, this node chooses one.
+    lease: Option<LeaseId>,
+    /// The TTL of the lease, if it must be granted.
+    ttl_ms: Option<u64>,
+    slots: usize,
+}
+
+impl AcquireParams {
+    fn take(params: &mut Params, headers: &HeaderMap) -> Result<Self, ApiError> {
+        params::refuse_precondition(headers)?;
+        let lease = params
+            .text("lease")?
+            .map(|lease| lease.parse())
+            .transpose()?;
+        if lease.is_none() {
+            let why = "possible only with lease=, a lease of your own from POST /v1/leases: then \
+                       the same request keeps its position in the queue";
+            params::refuse_idempotency_key(headers, why)?;
+        }
+        let mut ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
+        let slots = params.number("slots", 1, SLOTS_MAX)?.unwrap_or(1);
+        // A forwarded request has both if the follower has chosen the lease.
+        if lease.is_some() && ttl_ms.is_some() && !headers.contains_key(FORWARDED_BY) {
+            return Err(params::bad_parameter("ttl", "use lease or ttl, not both"));
+        }
+        if lease.is_none() && ttl_ms.is_none() {
+            ttl_ms = Some(TTL_DEFAULT_MS);
+        }
+        Ok(Self {
+            lease,
+            ttl_ms,
+            slots: usize::try_from(slots).unwrap_or(usize::MAX),
+        })
+    }
+}
+
 /// `POST /v1/locks/{name}`.
 pub(crate) async fn acquire(
     name: RequestedKeys<Key>,
-    WithBody(mut context, body): WithBody,
+    WithBody { mut context, body }: WithBody,
 ) -> Result<Served<Json<LockClient>>, ApiError> {
     let (name, queue) = parse_name(name)?;
     let options = context.write_options()?;
@@ -86,38 +122,27 @@ pub(crate) async fn acquire(
         ..
     } = context;
     // The responses reveal the other clients in the queue.
-    [Right::Write, Right::Read]
-        .iter()
-        .try_for_each(|right| access.check_keys(*right, &queue))?;
-    params::refuse_precondition(&head.headers)?;
-    let lease = params
-        .text("lease")?
-        .map(|lease| lease.parse())
-        .transpose()?;
-    if lease.is_none() {
-        let why = "possible only with lease=, a lease of your own from POST /v1/leases: then the \
-                   same request keeps its position in the queue";
-        params::refuse_idempotency_key(&head.headers, why)?;
+    for right in [Right::Write, Right::Read] {
+        access.check_keys(right, &queue)?;
     }
-    let ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
-    let slots = params.number("slots", 1, SLOTS_MAX)?.unwrap_or(1);
-    if lease.is_some() && ttl_ms.is_some() && !head.headers.contains_key(FORWARDED_BY) {
-        return Err(params::bad_parameter("ttl", "use lease or ttl, not both"));
-    }
-    let body = check_value(body)?;
-    let ttl_ms = ttl_ms.or(lease.is_none().then_some(TTL_DEFAULT_MS));
+    let AcquireParams {
+        lease,
+        ttl_ms,
+        slots,
+    } = AcquireParams::take(&mut params, &head.headers)?;
+    check_value_len(&body)?;
     let lock_request = LockRequest {
         name,
         value: Value::with_content_type(&body, content_type(&head.headers)?)?,
         lease: lease.unwrap_or_else(|| app.store.new_lease_id()),
         ttl_ms,
-        slots: usize::try_from(slots).unwrap_or(usize::MAX),
+        slots,
         principal: access.principal(),
     };
     let permit = acquire_waiter_permit(&options.budget, body.len())?;
+
     // With the same lease, the next leader finds the client in the queue.
-    let with_lease = lease.is_none() && may_forward;
-    let uri = if with_lease {
+    let uri = if lease.is_none() && may_forward {
         uri_with_lease(&lock_request)
     } else {
         head.uri.clone()
@@ -146,7 +171,11 @@ pub(crate) async fn acquire(
         }
     });
     let response = wait(&app, &routed, &lock_request, &options).await?;
-    if !matches!(&response, Served::Forwarded(it) if !it.status().is_success()) {
+    let is_acquired = match &response {
+        Served::Local(_) => true,
+        Served::Forwarded(forwarded) => forwarded.status().is_success(),
+    };
+    if is_acquired {
         cleanup.disarm();
     }
     Ok(response)
@@ -183,6 +212,7 @@ async fn wait(
     match served {
         Ok(served) => served.try_map(|client| Ok(Json(lock_client(&client)))),
         Err(error) => Err(match error.code() {
+            // A client with its own lease stays in the queue.
             ErrorCode::LockHeld if lock_request.ttl_ms.is_none() => {
                 error.with_outcome(WriteOutcome::Applied)
             }
@@ -193,12 +223,12 @@ async fn wait(
     }
 }
 
-fn check_value(body: Bytes) -> Result<Bytes, ApiError> {
+fn check_value_len(body: &[u8]) -> Result<(), ApiError> {
     if body.len() > LOCK_VALUE_MAX_BYTES {
         let detail = format!("the body of a lock may have at most {LOCK_VALUE_MAX_BYTES} bytes");
         return Err(ApiError::new(ErrorCode::ValueTooLarge, detail));
     }
-    Ok(body)
+    Ok(())
 }
 
 /// Waits until a request for a lock must end because this node stops. If the node led, it has
@@ -242,13 +272,11 @@ async fn dequeue(
     author: CleanupAuthor,
     _permit: Permit,
 ) -> Result<(), Infallible> {
-    let revoke = Command::Txn(
-        vec![TxnOp::Revoke {
-            lease,
-            granted: None,
-        }]
-        .into(),
-    );
+    let revoke = TxnOp::Revoke {
+        lease,
+        granted: None,
+    };
+    let revoke = Command::Txn(vec![revoke].into());
     let attempt = || {
         propose_cleanup(
             &app,
@@ -276,13 +304,16 @@ fn uri_with_lease(lock_request: &LockRequest) -> Uri {
     let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
     let ttl_ms = ttl_ms.unwrap_or(TTL_DEFAULT_MS);
     let uri = format!("{LOCKS_PREFIX}{name}?lease={lease}&ttl={ttl_ms}ms&slots={slots}");
+    // The name is percent-encoded, so the URI is valid.
     uri.parse().unwrap_or_default()
 }
 
 /// `GET /v1/locks/{name}`.
 pub(crate) async fn get_queue(
     name: RequestedKeys<Key>,
-    Context {
+    context: Context,
+) -> Result<Json<LockQueue>, ApiError> {
+    let Context {
         app,
         head,
         access,
@@ -290,14 +321,14 @@ pub(crate) async fn get_queue(
         deadline,
         may_forward,
         ..
-    }: Context,
-) -> Result<Json<LockQueue>, ApiError> {
-    let (name, below) = parse_name(name)?;
-    access.check_keys(Right::Read, &below)?;
+    } = context;
+    let (name, queue_keys) = parse_name(name)?;
+    access.check_keys(Right::Read, &queue_keys)?;
     if !may_forward {
         route::require_leader(&app, &head.uri, deadline).await?;
     }
     read::barrier(&app, &access, Consistency::Linearizable, deadline).await?;
+
     let mut bytes = 0_usize;
     let fits = |(_, entry): &(Key, IndexEntry)| {
         bytes = bytes.saturating_add(entry.stored_len());
@@ -305,29 +336,19 @@ pub(crate) async fn get_queue(
     };
     let queue = app.store.lock_queue(name.as_bytes())?;
     let queue: Vec<_> = queue.into_iter().take_while(fits).collect();
-    let queue = app
-        .store
-        .load(&budget, deadline, queue)
-        .await?
-        .iter()
-        .map(lock_client)
-        .collect();
+    let loaded = app.store.load(&budget, deadline, queue).await?;
+    let queue = loaded.iter().map(lock_client).collect();
     Ok(Json(LockQueue { queue }))
 }
 
 /// The name of a lock, and the keys of the clients in its queue.
 fn parse_name(name: RequestedKeys<Key>) -> Result<(Key, KeyRange), ApiError> {
     let name = name.unchecked_for_command();
-    // Each client adds its lease.
-    Key::new(vec![
-        0;
-        name.as_bytes()
-            .len()
-            .saturating_add(SUFFIX_BYTES)
-            .max(1)
-    ])?;
-    let below = lock_key_range(name.as_bytes());
-    Ok((name, below))
+    // Each client appends its lease to the name, and the result must still be a valid key.
+    let client_key_len = name.as_bytes().len().saturating_add(SUFFIX_BYTES);
+    Key::new(vec![0; client_key_len])?;
+    let queue_keys = lock_key_range(name.as_bytes());
+    Ok((name, queue_keys))
 }
 
 fn lock_client((key, entry): &(Key, KeyEntry)) -> LockClient {

@@ -36,6 +36,7 @@ const FOLLOW_PAGE_LEN: usize = 256;
 /// Headers of a page.
 const NEXT_INDEX: &str = "bitacora-next-index";
 const HAS_MORE: &str = "bitacora-has-more";
+/// The end of a range of indexes that has no upper bound.
 const NO_END: Index = Index::new(u64::MAX);
 /// Parameters of `GET /v1/log`.
 pub(crate) const LOG_PARAMS: &[Param] = &[
@@ -98,90 +99,111 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
     params::TIMEOUT,
 ];
 
+/// The order of the records in a page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    OldestFirst,
+    NewestFirst,
+}
+
+/// The indexes that a request covers.
+#[derive(Clone, Copy)]
+struct Bounds {
+    /// The first index, if the request has a lower bound.
+    start: Option<Index>,
+    /// The index after the last one.
+    end: Index,
+}
+
 /// `GET /v1/log`.
 pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     let feed = LogFeed::new(&mut context)?;
     let params = &mut context.params;
     let limit = params.limit()?;
-    let is_reverse = params.flag("reverse", false)?;
+    let order = if params.flag("reverse", false)? {
+        Order::NewestFirst
+    } else {
+        Order::OldestFirst
+    };
     let follow = params.flag("follow", false)?;
     let max_staleness = framing::take_max_staleness(params)?;
-    if follow && (is_reverse || params.len_of("until") > 0) {
+    if follow && (order == Order::NewestFirst || params.len_of("until") > 0) {
         return Err(params::bad_parameter(
             "follow",
             "works neither with reverse nor with until",
         ));
     }
+
     let staleness = feed.app.store.staleness();
     let applied = feed.app.store.next_index().previous();
-    let (start, end) = take_bounds(&mut context, is_reverse).await?;
+    let mut bounds = take_bounds(&mut context, order).await?;
+    if order == Order::NewestFirst {
+        bounds.end = bounds
+            .end
+            .min(applied.map_or(Index::default(), Index::next));
+    }
     let Context {
         app,
         access,
         budget,
         ..
     } = context;
-    let (limit, end) = if follow {
-        (FOLLOW_PAGE_LEN, NO_END)
-    } else {
-        (limit, end)
-    };
-    let end = if is_reverse {
-        end.min(applied.map_or(Index::default(), Index::next))
-    } else {
-        end
-    };
-    let page = feed.first_page(start, end, is_reverse, limit).await?;
+
     let mut response = if follow {
+        bounds.end = NO_END;
+        // This page only finds the index at which the stream begins.
+        let page = feed.first_page(bounds, order, FOLLOW_PAGE_LEN).await?;
         let first = page.items.first().map(HistoryItem::index).or(page.large);
         let start = first.unwrap_or(page.rest.start);
         let subscriber = app.store.subscribe(Topic::log(), start);
         feed::stream_response(&app, budget, feed, None, subscriber, max_staleness, access)
     } else {
+        let page = feed.first_page(bounds, order, limit).await?;
         let rest = page.rest.clone();
         let mut response = feed.page_response(page).await?;
-        set_page_headers(response.headers_mut(), &rest, is_reverse);
+        set_page_headers(response.headers_mut(), &rest, order);
         response
     };
-    response
-        .headers_mut()
-        .extend(applied.map(|index| (INDEX, index.get().into())));
+    if let Some(applied) = applied {
+        response.headers_mut().insert(INDEX, applied.get().into());
+    }
     read::set_staleness_header(response.headers_mut(), staleness);
     Ok(response)
 }
 
-/// The first index, if the request has a lower bound, and the index after the last one.
-async fn take_bounds(
-    context: &mut Context,
-    is_reverse: bool,
-) -> Result<(Option<Index>, Index), ApiError> {
+/// Takes `since=`, `until=` and `from=`, and finds their indexes.
+async fn take_bounds(context: &mut Context, order: Order) -> Result<Bounds, ApiError> {
     let since = Moment::take_past(context, "since")?;
     let until = Moment::take(context, "until")?;
-    let take = if is_reverse {
-        Moment::take
-    } else {
-        Moment::take_past
+    let from = match order {
+        Order::OldestFirst => Moment::take_past(context, "from")?,
+        Order::NewestFirst => Moment::take(context, "from")?,
     };
-    let from = take(context, "from")?;
-    let resumed = framing::resume_index(&context.head.headers)?.filter(|_| !is_reverse);
-    let from = resumed.map(Moment::Index).or(from);
+    let resumed = framing::resume_index(&context.head.headers)?.map(Moment::Index);
+    // `from` bounds the side at which the page begins. A client resumes only forwards.
+    let (from_start, from_end) = match order {
+        Order::OldestFirst => (resumed.or(from), None),
+        Order::NewestFirst => (None, from),
+    };
+
     let mut start = None;
+    for moment in since.into_iter().chain(from_start) {
+        start = start.max(Some(moment.first_index(context).await?));
+    }
     let mut end = NO_END;
-    for bound in since.into_iter().chain(from.filter(|_| !is_reverse)) {
-        start = start.max(Some(bound.first_index(context).await?));
+    for moment in until.into_iter().chain(from_end) {
+        end = end.min(moment.index_after(context).await?);
     }
-    for bound in until.into_iter().chain(from.filter(|_| is_reverse)) {
-        end = end.min(bound.index_after(context).await?);
-    }
-    Ok((start, end))
+    Ok(Bounds { start, end })
 }
 
-fn set_page_headers(headers: &mut HeaderMap, rest: &Range<Index>, is_reverse: bool) {
+/// Tells the client where the next page begins. `rest` has the indexes that this page has not read.
+fn set_page_headers(headers: &mut HeaderMap, rest: &Range<Index>, order: Order) {
     let has_more = !rest.is_empty();
-    let next = if is_reverse {
-        rest.end.previous().filter(|_| has_more)
-    } else {
-        Some(rest.start)
+    let next = match order {
+        Order::OldestFirst => Some(rest.start),
+        Order::NewestFirst if has_more => rest.end.previous(),
+        Order::NewestFirst => None,
     };
     if let Some(next) = next {
         headers.insert(NEXT_INDEX, next.get().into());
@@ -195,14 +217,16 @@ fn set_page_headers(headers: &mut HeaderMap, rest: &Range<Index>, is_reverse: bo
 struct LogFeed {
     app: App,
     budget: Budget,
-    name: String,
-    /// Only if the client may read all of them. Otherwise the cursor of a page could reveal a key.
+    cache_key: String,
+    /// The keys whose records are searched, if the client may read all of them. Otherwise the
+    /// cursor of a page could reveal a key.
     searched_keys: Option<KeyRange>,
     filter: Arc<Filter>,
     framing: Framing,
     detail: Detail,
 }
 
+/// Decides which items of the history the client gets.
 struct Filter {
     access: Access,
     selection: Selection,
@@ -246,11 +270,16 @@ impl Selection {
     }
 
     fn accepts_header(&self, header: &RecordHeader) -> bool {
-        self.author
+        if self
+            .author
             .as_ref()
-            .is_none_or(|author| *author == header.author)
-            && (self.kinds.is_empty() || self.kinds.contains(&kind_name(&header.action)))
-            && (self.outcomes.is_empty() || self.outcomes.contains(&outcome_name(header.outcome)))
+            .is_some_and(|author| *author != header.author)
+        {
+            return false;
+        }
+        let accepts = |names: &[&str], name| names.is_empty() || names.contains(&name);
+        accepts(&self.kinds, kind_name(&header.action))
+            && accepts(&self.outcomes, outcome_name(header.outcome))
     }
 
     fn accepts_key(&self, item: &HistoryItem) -> bool {
@@ -264,38 +293,34 @@ impl Selection {
     }
 }
 
+/// Takes a repeatable parameter whose values must be among `known`.
 fn take_names(
     params: &mut Params,
     name: &str,
     known: &[&'static str],
 ) -> Result<Vec<&'static str>, ApiError> {
-    let find = |given: Vec<u8>| {
-        known
-            .iter()
-            .copied()
-            .find(|known| known.as_bytes() == given)
-            .ok_or_else(|| {
-                let given = String::from_utf8_lossy(&given);
-                params::bad_parameter(
-                    name,
-                    format!("must be one of {}, found {given:?}", known.join(", ")),
-                )
-            })
-    };
-    params.list(name).into_iter().map(find).collect()
+    let mut names = Vec::new();
+    for given in params.list(name) {
+        let Some(found) = known.iter().find(|known| known.as_bytes() == given) else {
+            let given = String::from_utf8_lossy(&given);
+            let reason = format!("must be one of {}, found {given:?}", known.join(", "));
+            return Err(params::bad_parameter(name, reason));
+        };
+        names.push(*found);
+    }
+    Ok(names)
 }
 
 impl LogFeed {
-    fn new(
-        Context {
+    fn new(context: &mut Context) -> Result<Self, ApiError> {
+        let Context {
             app,
             head,
             access,
             budget,
             params,
             ..
-        }: &mut Context,
-    ) -> Result<Self, ApiError> {
+        } = context;
         let selection = Selection::take(params, access)?;
         let framing = Framing::from_accept(&head.headers);
         let detail = if params.flag("summary", false)? {
@@ -303,7 +328,7 @@ impl LogFeed {
         } else {
             Detail::Bounded
         };
-        let name = format!(
+        let cache_key = format!(
             "log {selection:?} {framing:?} {detail:?} {}",
             access.cache_key()
         );
@@ -318,7 +343,7 @@ impl LogFeed {
         Ok(Self {
             app: app.clone(),
             budget: budget.clone(),
-            name,
+            cache_key,
             searched_keys,
             filter,
             framing,
@@ -329,12 +354,12 @@ impl LogFeed {
     async fn page(
         &self,
         indexes: Range<Index>,
-        is_reverse: bool,
+        order: Order,
         limit: usize,
     ) -> Result<RecordPage, StoreError> {
         let scan = RecordScan {
             indexes,
-            is_reverse,
+            is_reverse: order == Order::NewestFirst,
             keys: self.searched_keys.clone(),
             limit,
             detail: self.detail,
@@ -346,18 +371,18 @@ impl LogFeed {
             .await
     }
 
-    /// Without `start`, the page is bounded by the oldest record.
+    /// Reads the first page of a request. Without a lower bound, the oldest record is the bound.
     async fn first_page(
         &self,
-        start: Option<Index>,
-        end: Index,
-        is_reverse: bool,
+        bounds: Bounds,
+        order: Order,
         limit: usize,
     ) -> Result<RecordPage, StoreError> {
+        let Bounds { start, end } = bounds;
         let mut first =
             start.unwrap_or_else(|| self.app.store.with_state(StateView::records_start));
         loop {
-            match self.page(first..end, is_reverse, limit).await {
+            match self.page(first..end, order, limit).await {
                 // It was pruned meanwhile. The loop ends, because each turn begins later.
                 Err(StoreError::Compacted { first: oldest, .. })
                     if start.is_none() && first < oldest && oldest < end =>
@@ -395,7 +420,8 @@ impl LogFeed {
             .boxed()
     }
 
-    /// An error in the first chunk is still the response. A later one breaks the connection.
+    /// The response with one page. An error in its first two chunks becomes an error response. A
+    /// later one breaks the connection.
     async fn page_response(&self, page: RecordPage) -> Result<Response, StoreError> {
         let mut chunks = self.encode(page);
         let first = self
@@ -422,7 +448,7 @@ impl Feed for LogFeed {
     }
 
     fn cache_key(&self, _: SubscriptionId) -> Option<&str> {
-        Some(&self.name)
+        Some(&self.cache_key)
     }
 
     async fn read(
@@ -430,7 +456,9 @@ impl Feed for LogFeed {
         _: SubscriptionId,
         from: Index,
     ) -> Result<(Chunks, Option<Index>), StoreError> {
-        let page = self.page(from..NO_END, false, FOLLOW_PAGE_LEN).await?;
+        let page = self
+            .page(from..NO_END, Order::OldestFirst, FOLLOW_PAGE_LEN)
+            .await?;
         let next = page.rest.start;
         Ok((self.encode(page), Some(next)))
     }
@@ -441,10 +469,7 @@ impl Feed for LogFeed {
             index: upto.get(),
             staleness_ms: age.map(whole_ms),
         };
-        Some(
-            self.framing
-                .event_frame("bookmark", Some(upto), &mark)
-                .into(),
-        )
+        let frame = self.framing.event_frame("bookmark", Some(upto), &mark);
+        Some(frame.into())
     }
 }

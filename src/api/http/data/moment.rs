@@ -17,7 +17,10 @@ const DAY_MS: u64 = 86_400_000;
 pub(super) enum Moment {
     Index(Index),
     /// The first and the last millisecond since 1970 of a day in UTC, a second or a millisecond.
-    Time(u64, u64),
+    Time {
+        first_ms: u64,
+        last_ms: u64,
+    },
     Age(Duration),
     /// The day in UTC that has the moment of this age.
     Day(Duration),
@@ -32,27 +35,30 @@ impl Moment {
         if let Ok(index) = text.parse() {
             return Ok(Some(Self::Index(Index::new(index))));
         }
-        let relative = match text.as_str() {
+        let moment = match text.as_str() {
             "today" => Some(Self::Day(Duration::ZERO)),
             "yesterday" => Some(Self::Day(Duration::from_millis(DAY_MS))),
-            text => parse_age(text).map(Self::Age),
+            text => parse_age(text)
+                .map(Self::Age)
+                .or_else(|| Self::parse_time(text)),
         };
-        if relative.is_some() {
-            return Ok(relative);
-        }
-        Self::parse_time(&text).map(Some).ok_or_else(|| {
+        if moment.is_none() {
             let expected = "an index, an age like 1h30m, a date like 2026-12-31 or yesterday, or a \
                             time like 2026-12-31T23:59:00Z";
-            params::bad_parameter(name, format!("must be {expected}, found {text:?}"))
-        })
+            let reason = format!("must be {expected}, found {text:?}");
+            return Err(params::bad_parameter(name, reason));
+        }
+        Ok(moment)
     }
 
     /// Like [`Self::take`], but refuses a time in the future, which has no index yet.
     pub(super) fn take_past(context: &mut Context, name: &str) -> Result<Option<Self>, ApiError> {
         let now = context.app.store.wall_unix_ms();
         match Self::take(context, name)? {
-            Some(Self::Time(first, _)) if first > now.saturating_add(CLOCK_SKEW_MAX_MS) => {
-                let first = rfc3339(first);
+            Some(Self::Time { first_ms, .. })
+                if first_ms > now.saturating_add(CLOCK_SKEW_MAX_MS) =>
+            {
+                let first = rfc3339(first_ms);
                 let now = rfc3339(now);
                 Err(params::bad_parameter(
                     name,
@@ -63,11 +69,17 @@ impl Moment {
         }
     }
 
+    /// Parses a time or a date in RFC 3339. It lasts as long as its smallest unit.
     fn parse_time(text: &str) -> Option<Self> {
-        let lasting = |length_ms: u64| move |first: u64| Self::Time(first, first + (length_ms - 1));
-        parse_rfc3339(text)
-            .map(lasting(if text.contains('.') { 1 } else { 1000 }))
-            .or_else(|| parse_rfc3339(&format!("{text}T00:00:00Z")).map(lasting(DAY_MS)))
+        let (first_ms, length_ms) = match parse_rfc3339(text) {
+            Some(unix_ms) if text.contains('.') => (unix_ms, 1),
+            Some(unix_ms) => (unix_ms, 1000),
+            None => (parse_rfc3339(&format!("{text}T00:00:00Z"))?, DAY_MS),
+        };
+        Some(Self::Time {
+            first_ms,
+            last_ms: first_ms + (length_ms - 1),
+        })
     }
 
     /// An index at which the keys were as at the beginning of this moment.
@@ -98,7 +110,7 @@ impl Moment {
         let ago = |age| context.app.store.unix_ms_ago(age, context.deadline);
         Ok(match self {
             Self::Index(index) => Bounds::Index(index),
-            Self::Time(first_ms, last_ms) => Bounds::Times { first_ms, last_ms },
+            Self::Time { first_ms, last_ms } => Bounds::Times { first_ms, last_ms },
             Self::Age(age) => {
                 let unix_ms = ago(age).await?;
                 Bounds::Times {
@@ -123,35 +135,37 @@ enum Bounds {
     Times { first_ms: u64, last_ms: u64 },
 }
 
-/// A sum of durations, which may have weeks: `1w`, `1h30m`.
+/// Parses a sum of durations, which may have weeks: `1w`, `1h30m`.
 fn parse_age(text: &str) -> Option<Duration> {
+    if text.is_empty() {
+        return None;
+    }
+    // A part ends where a digit follows a unit.
     let parts = text
         .as_bytes()
-        .chunk_by(|one, next| one.is_ascii_digit() || !next.is_ascii_digit());
-    let mut durations = parts.map(|part| {
+        .chunk_by(|byte, next| byte.is_ascii_digit() || !next.is_ascii_digit());
+    let mut age = Duration::ZERO;
+    for part in parts {
         let part = str::from_utf8(part).ok()?;
-        match part.strip_suffix('w') {
-            Some(weeks) => parse_duration(&format!("{weeks}d")).ok()?.checked_mul(7),
-            None => parse_duration(part).ok(),
-        }
-    });
-    let first = durations.next()??;
-    durations.try_fold(first, |sum, duration| sum.checked_add(duration?))
+        let duration = match part.strip_suffix('w') {
+            Some(weeks) => parse_duration(&format!("{weeks}d")).ok()?.checked_mul(7)?,
+            None => parse_duration(part).ok()?,
+        };
+        age = age.checked_add(duration)?;
+    }
+    Some(age)
 }
 
+/// Finds the index for a time in the history, on a blocking thread.
 async fn search(
-    Context {
-        app,
-        budget,
-        deadline,
-        ..
-    }: &Context,
+    context: &Context,
     unix_ms: u64,
     find: fn(&Store, u64) -> Result<Index, ReadError>,
 ) -> Result<Index, StoreError> {
-    Ok(app
-        .store
-        .run_blocking(budget, *deadline, move |store| find(store, unix_ms))
+    let store = &context.app.store;
+    let find = move |store: &Store| find(store, unix_ms);
+    Ok(store
+        .run_blocking(&context.budget, context.deadline, find)
         .await??)
 }
 

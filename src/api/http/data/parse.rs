@@ -101,17 +101,18 @@ pub(super) fn json_to_text(json: &RawValue) -> serde_json::Result<Cow<'_, str>> 
 /// could change their digits.
 fn compact(json: &str) -> String {
     let mut in_string = false;
-    let mut escaped = false;
-    let keep = |c: &char| {
-        let keep = in_string || !c.is_ascii_whitespace();
-        match *c {
-            '"' if !escaped => in_string = !in_string,
-            _ => {}
+    let mut is_escaped = false;
+    let mut compacted = String::new();
+    for character in json.chars() {
+        if in_string || !character.is_ascii_whitespace() {
+            compacted.push(character);
         }
-        escaped = in_string && *c == '\\' && !escaped;
-        keep
-    };
-    json.chars().filter(keep).collect()
+        if character == '"' && !is_escaped {
+            in_string = !in_string;
+        }
+        is_escaped = in_string && character == '\\' && !is_escaped;
+    }
+    compacted
 }
 
 #[cfg(test)]

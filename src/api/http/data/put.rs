@@ -14,7 +14,7 @@ use super::parse::json_to_text;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Follower, WriteRequest};
-use crate::api::http::params::{self};
+use crate::api::http::params;
 use crate::api::http::response::Written;
 use crate::store::ErrorCode;
 use crate::store::valid_json::ValidJson;
@@ -24,9 +24,8 @@ const FIELDS_MAX: usize = 4096;
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) async fn put_json_fields(mut write: WriteRequest) -> Result<Written, ApiError> {
-    write
-        .submit(Command::put_all(parse_pairs(&write.body)?))
-        .await
+    let command = Command::put_all(parse_pairs(&write.body)?);
+    write.submit(command).await
 }
 
 /// `POST /replicate`: `POST /write` on a follower, which must have the write on its own disk.
@@ -34,9 +33,8 @@ pub(crate) async fn replicate(
     follower: Follower,
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
-    write
-        .replicate(follower, Command::put_all(parse_pairs(&write.body)?))
-        .await
+    let command = Command::put_all(parse_pairs(&write.body)?);
+    write.replicate(follower, command).await
 }
 
 /// `PUT /v1/kv/{key}`.
@@ -54,14 +52,13 @@ pub(crate) async fn put(
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     }
     let value = Value::with_content_type(&write.body, content_type(headers)?)?;
-    write
-        .submit(Command::Put {
-            key,
-            value,
-            precondition,
-            expiry,
-        })
-        .await
+    let command = Command::Put {
+        key,
+        value,
+        precondition,
+        expiry,
+    };
+    write.submit(command).await
 }
 
 /// The media type of the value. `curl --data` calls every body a form, so this type is ignored.
@@ -72,19 +69,15 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Result<&str, ApiError> {
     let content_type = content_type
         .to_str()
         .map_err(|_| ValidationError::ContentType)?;
-    let form = "application/x-www-form-urlencoded";
-    Ok(if content_type.eq_ignore_ascii_case(form) {
-        ""
-    } else {
-        content_type
-    })
+    if content_type.eq_ignore_ascii_case("application/x-www-form-urlencoded") {
+        return Ok("");
+    }
+    Ok(content_type)
 }
 
 /// Whether the client has sent a body, even an empty one.
 fn has_body(headers: &HeaderMap) -> bool {
-    [header::CONTENT_LENGTH, header::TRANSFER_ENCODING]
-        .iter()
-        .any(|it| headers.contains_key(it))
+    headers.contains_key(header::CONTENT_LENGTH) || headers.contains_key(header::TRANSFER_ENCODING)
 }
 
 /// `DELETE /v1/kv/{key}`.
@@ -93,18 +86,14 @@ pub(crate) async fn delete(
     mut write: WriteRequest,
 ) -> Result<Written, ApiError> {
     let precondition = params::precondition(&write.context.head.headers)?;
-    write
-        .submit(Command::Delete {
-            key: key.unchecked_for_command(),
-            precondition,
-        })
-        .await
+    let key = key.unchecked_for_command();
+    write.submit(Command::Delete { key, precondition }).await
 }
 
 /// Parses the fields of a JSON object.
 pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
-    let (fields, omitted) = match serde_json::from_slice(body) {
-        Ok(OrderedJsonObject(fields, omitted)) => (fields, omitted),
+    let OrderedJsonObject { fields, omitted } = match serde_json::from_slice(body) {
+        Ok(object) => object,
         Err(error) if error.is_data() => {
             let detail = "the body is JSON, but not an object; send an object like \
                           {\"key\":\"value\"}, in which each field becomes a key";
@@ -132,10 +121,8 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
 /// A string becomes its text. Any other value becomes compact JSON, and has that content type.
 pub(crate) fn parse_field_value(json: &RawValue) -> Result<Value, ApiError> {
     // Checks numbers and nesting, which a raw value does not.
-    let valid = serde_json::from_str::<ValidJson>(json.get());
-    let text = valid
-        .and_then(|_| json_to_text(json))
-        .map_err(|error| bad_json(&error))?;
+    serde_json::from_str::<ValidJson>(json.get()).map_err(|error| bad_json(&error))?;
+    let text = json_to_text(json).map_err(|error| bad_json(&error))?;
     let content_type = if json.get().starts_with('"') {
         ""
     } else {
@@ -150,10 +137,14 @@ pub(crate) fn bad_json(error: &serde_json::Error) -> ApiError {
     ApiError::new(ErrorCode::BadJson, detail)
 }
 
-/// A JSON object: its fields in their order, with their values as the client wrote them. If a name
-/// appears again, its last value takes the place of the first one. Fields beyond the limit of a
-/// write are only counted.
-struct OrderedJsonObject<'a>(Vec<(String, &'a RawValue)>, usize);
+/// A JSON object that keeps the order of its fields.
+struct OrderedJsonObject<'a> {
+    /// The names, with their values as the client wrote them. If a name appears again, its last
+    /// value takes the place of the first one.
+    fields: Vec<(String, &'a RawValue)>,
+    /// How many more fields followed after the object had exceeded [`FIELDS_MAX`].
+    omitted: usize,
+}
 
 impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
     fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
@@ -181,11 +172,11 @@ impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
                     let next = fields.len();
                     let position = *positions.entry(name.clone()).or_insert(next);
                     match fields.get_mut(position) {
-                        Some(field) => field.1 = value,
+                        Some((_, earlier)) => *earlier = value,
                         None => fields.push((name, value)),
                     }
                 }
-                Ok(OrderedJsonObject(fields, omitted))
+                Ok(OrderedJsonObject { fields, omitted })
             }
         }
 

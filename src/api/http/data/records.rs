@@ -48,7 +48,7 @@ fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
     }
 }
 
-/// With only the beginning of a long value.
+/// Like [`salvaged_item`], with only the beginning of a long value.
 fn summary_item(key: &Key, entry: &Salvaged) -> Item {
     let mut item = salvaged_item(key, entry);
     if let Salvaged::Intact(entry) = entry
@@ -62,12 +62,11 @@ fn summary_item(key: &Key, entry: &Salvaged) -> Item {
     item
 }
 
-pub(super) fn change_json<E>(
-    KeyChange {
+/// A change of a key, without the fields of its record. `item` converts an entry.
+pub(super) fn change_json<E>(change: &KeyChange<E>, item: fn(&Key, &E) -> Item) -> api::KeyChange {
+    let KeyChange {
         key, before, after, ..
-    }: &KeyChange<E>,
-    item: fn(&Key, &E) -> Item,
-) -> api::KeyChange {
+    } = change;
     let item = |entry| item(key, entry);
     api::KeyChange {
         item: after
@@ -213,19 +212,16 @@ impl View {
         }
     }
 
-    /// The client of a watch copies the new values, so it must not miss one.
+    /// Fails if a watch would get a damaged new value. Its client copies the new values, so it must
+    /// not miss one.
     fn check(self, item: &HistoryItem<Salvaged>) -> Result<(), ReadError> {
-        match (self, item.as_change()) {
-            (
-                Self::Watch,
-                Some(KeyChange {
-                    key,
-                    after: Some(Salvaged::Damaged(_)),
-                    ..
-                }),
-            ) => Err(ReadError::Damaged(Some(key.clone()))),
-            _ => Ok(()),
+        if let Self::Watch = self
+            && let Some(change) = item.as_change()
+            && let Some(Salvaged::Damaged(_)) = change.after
+        {
+            return Err(ReadError::Damaged(Some(change.key.clone())));
         }
+        Ok(())
     }
 }
 
@@ -246,7 +242,7 @@ impl Encoder {
         extras: BTreeMap<Index, RecordExtras>,
     ) -> Chunks {
         let lengths = items
-            .chunk_by(|one, next| one.index() == next.index())
+            .chunk_by(|item, next| item.index() == next.index())
             .map(<[_]>::len);
         let mut lines = self.start(lengths.rev().collect(), extras);
         self.load(items)
@@ -260,6 +256,7 @@ impl Encoder {
         pieces: Output<Vec<HistoryItem>>,
         extras: BTreeMap<Index, RecordExtras>,
     ) -> Chunks {
+        // The number of items is not known, so the line never ends by itself. `end` closes it.
         let mut lines = self.start(vec![usize::MAX], extras);
         let end = format!("]}}{}", lines.line_end());
         let encoder = self.clone();
@@ -276,28 +273,26 @@ impl Encoder {
         Lines {
             lengths,
             extras,
-            left: 0,
+            items_left: 0,
             framing: self.framing,
             view: self.view,
         }
     }
 
+    /// Loads the values of these items in batches, as the stream is polled.
     fn load(&self, items: Vec<HistoryItem>) -> Output<Vec<HistoryItem<Salvaged>>> {
         let hold = feed::hold_items(&self.budget, &items);
         let batches = into_batches(items.into_iter().map(Salvage).collect());
         let budget = self.budget.clone();
         let wait = move |batch| wait_to_encode(budget.clone(), batch);
-        hold(
-            self.store
-                .load_batches(&self.budget, batches)
-                .and_then(wait)
-                .boxed(),
-        )
+        let loaded = self.store.load_batches(&self.budget, batches);
+        hold(loaded.and_then(wait).boxed())
     }
 }
 
-/// A control character takes six bytes in JSON, but a reader was admitted for one. It waits at the
-/// highest limit: the readers that wait here hold memory, and may fill the lower ones.
+/// Waits for memory before a large batch is encoded: a control character takes six bytes in JSON,
+/// but the reader was admitted for one. This waits with the highest priority, because the readers
+/// that wait here hold memory, and may fill the limits of the lower ones.
 async fn wait_to_encode(
     budget: Budget,
     batch: Vec<HistoryItem<Salvaged>>,
@@ -310,12 +305,13 @@ async fn wait_to_encode(
     Ok(batch)
 }
 
+/// The state of the encoder between two batches, which may end within a line.
 struct Lines {
-    /// The number of items in each line that has not begun. The next one is last.
+    /// The number of items in each line that has not begun, in reverse order.
     lengths: Vec<usize>,
     extras: BTreeMap<Index, RecordExtras>,
     /// How many items the current line lacks.
-    left: usize,
+    items_left: usize,
     framing: Framing,
     view: View,
 }
@@ -338,12 +334,13 @@ impl Lines {
         }
     }
 
+    /// Appends an item, with the beginning or the end of its line if it is the first or the last.
     fn write_item(&mut self, text: &mut String, item: &HistoryItem<Salvaged>) {
         let to_item = match self.view {
             View::Summary => summary_item,
             View::Log | View::Watch => salvaged_item,
         };
-        let (list, json) = match item {
+        let (list_opening, json) = match item {
             HistoryItem::Change(change) => {
                 (",\"changes\":[", to_json(&change_json(change, to_item)))
             }
@@ -352,24 +349,30 @@ impl Lines {
             }
             HistoryItem::Unchanged(_, None) => ("", String::new()),
         };
-        let is_event = self.framing == Framing::ServerSentEvents;
-        if self.left > 0 {
-            text.push(',');
+
+        if self.items_left == 0 {
+            self.begin_line(text, item);
+            text.push_str(list_opening);
         } else {
-            self.left = self.lengths.pop().unwrap_or(1);
-            if is_event {
-                // Writing to a String cannot fail.
-                let _ = write!(text, "id: {}\ndata: ", item.index());
-            }
-            let extras = self.extras.remove(&item.index()).unwrap_or_default();
-            let header = self.view.header_json(item.header(), &extras);
-            text.extend([header.strip_suffix('}').unwrap_or_default(), list]);
+            text.push(',');
         }
         text.push_str(&json);
-        self.left -= 1;
-        if self.left == 0 {
-            text.push_str(if list.is_empty() { "}" } else { "]}" });
+        self.items_left -= 1;
+        if self.items_left == 0 {
+            text.push_str(if list_opening.is_empty() { "}" } else { "]}" });
             text.push_str(self.line_end());
         }
+    }
+
+    /// Appends the header of the record whose first item this is, and leaves its JSON object open.
+    fn begin_line(&mut self, text: &mut String, item: &HistoryItem<Salvaged>) {
+        self.items_left = self.lengths.pop().unwrap_or(1);
+        if self.framing == Framing::ServerSentEvents {
+            // Writing to a String cannot fail.
+            let _ = write!(text, "id: {}\ndata: ", item.index());
+        }
+        let extras = self.extras.remove(&item.index()).unwrap_or_default();
+        let header = self.view.header_json(item.header(), &extras);
+        text.push_str(header.strip_suffix('}').unwrap_or_default());
     }
 }

@@ -4,7 +4,7 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn, TxnOp,
 };
 use bitacora_state::command::{Command, Expiry};
-use bitacora_types::{Index, Key, LeaseId, parse_duration};
+use bitacora_types::{Index, Key, LeaseId, Value, parse_duration};
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -21,6 +21,8 @@ use crate::store::ErrorCode;
 const ELEMENTS_MAX: usize = 4096;
 /// Default and maximum of `limit`.
 const LIMIT_MAX: u32 = 1000;
+/// The `lease` of a key without one, in a condition or an `update`.
+const NO_LEASE: &str = "0";
 
 /// Parameters of `POST /v1/kv/{key}`.
 pub(crate) const ADD_PARAMS: &[Param] = &[
@@ -60,17 +62,19 @@ pub(crate) async fn increment(
         return Err(ApiError::new(ErrorCode::BadParameter, detail));
     }
     let key = key.unchecked_for_command();
-    let amount = match std::str::from_utf8(write.body.trim_ascii()) {
-        Ok("") => Some(1),
-        text => text.ok().and_then(|text| text.parse().ok()),
-    };
-    let Some(amount) = amount else {
+    let Some(amount) = parse_amount(&write.body) else {
         let detail = "the body must be a whole number from -2^63 to 2^63-1, like 1 or -5";
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     };
-    write
-        .submit(Command::Txn(vec![TxnOp::Add { key, amount }].into()))
-        .await
+    let add = TxnOp::Add { key, amount };
+    write.submit(Command::Txn(vec![add].into())).await
+}
+
+fn parse_amount(body: &[u8]) -> Option<i64> {
+    match std::str::from_utf8(body.trim_ascii()).ok()? {
+        "" => Some(1),
+        text => text.parse().ok(),
+    }
 }
 
 /// A transaction as JSON. Its parts are parsed one by one, after they were counted.
@@ -146,7 +150,8 @@ struct OpJson<'a> {
     txn: Option<&'a RawValue>,
 }
 
-/// An `update` changes only the fields that the client sends. `null` is an error.
+/// Deserializes a field that may be missing, but not `null`. An `update` changes only the fields
+/// that the client sends, so `null` would be taken for "unchanged".
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Option<T>, D::Error> {
@@ -201,20 +206,17 @@ fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Tx
     if json.trim_ascii_start().first() != Some(&b'{') {
         return Err(not_a_txn(&"it is not a JSON object"));
     }
-    let TxnJson::<IgnoredAny> {
-        conditions,
-        then,
-        otherwise,
-    } = serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
-    let parts = [conditions.len(), then.len(), otherwise.len()]
-        .into_iter()
-        .sum();
-    let Some(left) = elements_left.checked_sub(parts) else {
+
+    let counted: TxnJson<IgnoredAny> =
+        serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
+    let elements = counted.conditions.len() + counted.then.len() + counted.otherwise.len();
+    if elements > *elements_left {
         let detail =
             format!("a transaction can have at most {ELEMENTS_MAX} conditions and operations");
         return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
-    };
-    *elements_left = left;
+    }
+    *elements_left -= elements;
+
     let TxnJson::<&RawValue> {
         conditions,
         then,
@@ -236,99 +238,112 @@ fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Tx
 fn parse_each<'a, D: Deserialize<'a>, T>(
     list: &str,
     elements: &[&'a RawValue],
-    mut check: impl FnMut(D) -> Result<T, ApiError>,
+    mut convert: impl FnMut(D) -> Result<T, ApiError>,
 ) -> Result<Vec<T>, ApiError> {
-    let parse = |(at, element): (usize, &&'a RawValue)| {
-        let document =
-            serde_json::from_str(element.get()).map_err(|error| bad_json(error.to_string()));
-        document
-            .and_then(&mut check)
-            .map_err(|error| error.with_body_location(&format!("{list}[{at}]")))
-    };
-    elements.iter().enumerate().map(parse).collect()
+    let mut parsed = Vec::new();
+    for (position, element) in elements.iter().enumerate() {
+        let locate = |error: ApiError| error.with_body_location(&format!("{list}[{position}]"));
+        let document = serde_json::from_str(element.get())
+            .map_err(|error| locate(bad_json(error.to_string())))?;
+        parsed.push(convert(document).map_err(locate)?);
+    }
+    Ok(parsed)
 }
 
 impl KeySelector {
+    /// The key of an operation that needs exactly one.
+    fn key(self) -> Result<Key, ApiError> {
+        self.key.ok_or_else(|| bad_json("this op needs a \"key\""))
+    }
+
     fn range(self) -> Result<KeyRange, ApiError> {
-        match self {
-            KeySelector {
-                key: Some(key),
-                prefix: None,
-                start: None,
-                end: None,
-            } => Ok(KeyRange::from(&key)),
-            KeySelector {
-                key: None,
-                prefix: Some(prefix),
-                start: None,
-                end: None,
-            } => Ok(KeyRange::prefix(prefix).validated()?),
-            KeySelector {
-                key: None,
-                prefix: None,
-                start,
-                end,
-            } if start.is_some() || end.is_some() => Ok(KeyRange {
-                start: start.unwrap_or_default(),
-                end,
+        let Self {
+            key,
+            prefix,
+            start,
+            end,
+        } = self;
+        let has_bounds = start.is_some() || end.is_some();
+        match (key, prefix) {
+            (Some(key), None) if !has_bounds => Ok(KeyRange::from(&key)),
+            (None, Some(prefix)) if !has_bounds => Ok(KeyRange::prefix(prefix).validated()?),
+            (None, None) if has_bounds => {
+                let start = start.unwrap_or_default();
+                Ok(KeyRange { start, end }.validated()?)
             }
-            .validated()?),
             _ => Err(bad_json("give key, or prefix, or start and end")),
         }
     }
 }
 
-fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
-    let keys = KeySelector {
-        key: parse::parse_key(document.key, document.key_base64)?,
-        prefix: parse::parse_bytes_field("prefix", document.prefix, document.prefix_base64)?,
-        start: parse::parse_bytes_field("start", document.start, document.start_base64)?,
-        end: parse::parse_bytes_field("end", document.end, document.end_base64)?,
+impl ConditionJson<'_> {
+    fn take_keys(&mut self) -> Result<KeySelector, ApiError> {
+        Ok(KeySelector {
+            key: parse::parse_key(self.key.take(), self.key_base64.take())?,
+            prefix: parse::parse_bytes_field(
+                "prefix",
+                self.prefix.take(),
+                self.prefix_base64.take(),
+            )?,
+            start: parse::parse_bytes_field("start", self.start.take(), self.start_base64.take())?,
+            end: parse::parse_bytes_field("end", self.end.take(), self.end_base64.take())?,
+        })
     }
-    .range()?;
-    let ConditionJson {
-        op,
-        exists,
-        value_base64,
-        ..
-    } = document;
-    let relation = match op.as_deref() {
-        None => Relation::Equal,
-        Some(op) => *Relation::ALL
+
+    fn relation(&self) -> Result<Relation, ApiError> {
+        let Some(op) = self.op.as_deref() else {
+            return Ok(Relation::Equal);
+        };
+        Relation::ALL
             .iter()
-            .find(|one| one.as_str() == op)
-            .ok_or_else(|| bad_json(format!("op must be =, !=, < or >, found {op:?}")))?,
-    };
-    // No lease is written as 0.
-    let lease = match document.lease.as_deref() {
-        None => None,
-        Some("0") => Some(0),
-        Some(lease) => Some(lease.parse::<LeaseId>()?.get()),
-    };
-    let numbers = [
-        (Field::Lease, lease),
-        (Field::Version, document.version),
-        (Field::CreateIndex, document.create_index),
-        (Field::ModifyIndex, document.modify_index),
-    ];
-    let numbers = numbers.into_iter();
-    let numbers = numbers.filter_map(|(field, number)| Some(Operand::Number(field, number?)));
-    let mut numbers = numbers.chain(document.number.map(Operand::Integer));
-    let has_value = document.value.is_some() || value_base64.is_some();
-    let (relation, operand) = match (exists, has_value, numbers.next(), numbers.next()) {
-        (Some(exists), false, None, _) if op.is_none() => {
-            let relation = if exists {
+            .copied()
+            .find(|relation| relation.as_str() == op)
+            .ok_or_else(|| bad_json(format!("op must be =, !=, < or >, found {op:?}")))
+    }
+
+    /// An operand for each numeric field that is given.
+    fn numeric_operands(&self) -> Result<impl Iterator<Item = Operand> + use<>, ApiError> {
+        let lease = match self.lease.as_deref() {
+            None => None,
+            Some(NO_LEASE) => Some(0),
+            Some(lease) => Some(lease.parse::<LeaseId>()?.get()),
+        };
+        let fields = [
+            (Field::Lease, lease),
+            (Field::Version, self.version),
+            (Field::CreateIndex, self.create_index),
+            (Field::ModifyIndex, self.modify_index),
+        ];
+        let operands = fields
+            .into_iter()
+            .filter_map(|(field, number)| Some(Operand::Number(field, number?)));
+        Ok(operands.chain(self.number.map(Operand::Integer)))
+    }
+}
+
+fn parse_condition(mut document: ConditionJson<'_>) -> Result<Condition, ApiError> {
+    let keys = document.take_keys()?.range()?;
+    let mut relation = document.relation()?;
+    let mut numbers = document.numeric_operands()?;
+    let number = numbers.next();
+    let has_value = document.value.is_some() || document.value_base64.is_some();
+
+    let operand = match (document.exists, number) {
+        (Some(exists), None) if !has_value && document.op.is_none() => {
+            // A key exists if its version is greater than 0.
+            relation = if exists {
                 Relation::Greater
             } else {
                 Relation::Equal
             };
-            (relation, Operand::Number(Field::Version, 0))
+            Operand::Number(Field::Version, 0)
         }
-        (None, true, None, _) => (
-            relation,
-            Operand::Value(parse::parse_value(document.value, value_base64, None)?),
-        ),
-        (None, false, Some(operand), None) => (relation, operand),
+        (None, None) if has_value => Operand::Value(parse::parse_value(
+            document.value,
+            document.value_base64,
+            None,
+        )?),
+        (None, Some(number)) if !has_value && numbers.next().is_none() => number,
         _ => {
             return Err(bad_json(
                 "a condition has one of exists, value, value_base64, number, version, \
@@ -343,61 +358,80 @@ fn parse_condition(document: ConditionJson<'_>) -> Result<Condition, ApiError> {
     })
 }
 
-/// Refuses fields that the kind of the operation does not have.
-fn check_fields(document: &OpJson<'_>) -> Result<(), ApiError> {
-    let with_keys = [Op::Put, Op::Update, Op::Add, Op::Delete, Op::Get, Op::List];
-    let given = [
-        ("key", document.key.is_some(), &with_keys[..]),
-        ("key_base64", document.key_base64.is_some(), &with_keys),
-        ("prefix", document.prefix.is_some(), &[Op::Delete, Op::List]),
-        (
-            "prefix_base64",
-            document.prefix_base64.is_some(),
-            &[Op::Delete, Op::List],
-        ),
-        ("start", document.start.is_some(), &[Op::Delete, Op::List]),
-        (
-            "start_base64",
-            document.start_base64.is_some(),
-            &[Op::Delete, Op::List],
-        ),
-        ("end", document.end.is_some(), &[Op::Delete, Op::List]),
-        (
-            "end_base64",
-            document.end_base64.is_some(),
-            &[Op::Delete, Op::List],
-        ),
-        ("value", document.value.is_some(), &[Op::Put, Op::Update]),
-        (
-            "value_base64",
-            document.value_base64.is_some(),
-            &[Op::Put, Op::Update],
-        ),
-        (
-            "content_type",
-            document.content_type.is_some(),
-            &[Op::Put, Op::Update],
-        ),
-        ("amount", document.amount.is_some(), &[Op::Add]),
-        ("limit", document.limit.is_some(), &[Op::List]),
-        ("cursor", document.cursor.is_some(), &[Op::List]),
-        ("txn", document.txn.is_some(), &[Op::Txn]),
-        (
-            "lease",
-            document.lease.is_some(),
-            &[Op::Put, Op::Update, Op::Grant, Op::Revoke],
-        ),
-        ("index", document.index.is_some(), &[Op::Compact]),
-        ("ttl", document.ttl.is_some(), &[Op::Put, Op::Grant]),
-    ];
-    match given
-        .iter()
-        .find(|(_, is_given, ops)| *is_given && !ops.contains(&document.op))
-    {
-        None => Ok(()),
-        Some((name, ..)) => Err(bad_json(format!(
-            "this op has no {name:?}; remove it, or correct op"
-        ))),
+impl OpJson<'_> {
+    /// Refuses fields that the kind of the operation does not have.
+    fn check_fields(&self) -> Result<(), ApiError> {
+        const ON_KEYS: &[Op] = &[Op::Put, Op::Update, Op::Add, Op::Delete, Op::Get, Op::List];
+        const ON_RANGES: &[Op] = &[Op::Delete, Op::List];
+        const WITH_VALUE: &[Op] = &[Op::Put, Op::Update];
+        const WITH_LEASE: &[Op] = &[Op::Put, Op::Update, Op::Grant, Op::Revoke];
+
+        let check = |name: &str, is_given: bool, ops: &[Op]| {
+            if is_given && !ops.contains(&self.op) {
+                let detail = format!("this op has no {name:?}; remove it, or correct op");
+                return Err(bad_json(detail));
+            }
+            Ok(())
+        };
+        check("key", self.key.is_some(), ON_KEYS)?;
+        check("key_base64", self.key_base64.is_some(), ON_KEYS)?;
+        check("prefix", self.prefix.is_some(), ON_RANGES)?;
+        check("prefix_base64", self.prefix_base64.is_some(), ON_RANGES)?;
+        check("start", self.start.is_some(), ON_RANGES)?;
+        check("start_base64", self.start_base64.is_some(), ON_RANGES)?;
+        check("end", self.end.is_some(), ON_RANGES)?;
+        check("end_base64", self.end_base64.is_some(), ON_RANGES)?;
+        check("value", self.value.is_some(), WITH_VALUE)?;
+        check("value_base64", self.value_base64.is_some(), WITH_VALUE)?;
+        check("content_type", self.content_type.is_some(), WITH_VALUE)?;
+        check("amount", self.amount.is_some(), &[Op::Add])?;
+        check("limit", self.limit.is_some(), &[Op::List])?;
+        check("cursor", self.cursor.is_some(), &[Op::List])?;
+        check("txn", self.txn.is_some(), &[Op::Txn])?;
+        check("lease", self.lease.is_some(), WITH_LEASE)?;
+        check("index", self.index.is_some(), &[Op::Compact])?;
+        check("ttl", self.ttl.is_some(), &[Op::Put, Op::Grant])
+    }
+
+    fn lease(&self) -> Result<Option<LeaseId>, ApiError> {
+        match self.lease.as_deref() {
+            None => Ok(None),
+            // An `update` can take a key out of its lease.
+            Some(NO_LEASE) if self.op == Op::Update => Ok(None),
+            Some(lease) => Ok(Some(lease.parse()?)),
+        }
+    }
+
+    fn take_keys(&mut self) -> Result<KeySelector, ApiError> {
+        Ok(KeySelector {
+            key: parse::parse_key(self.key.take(), self.key_base64.take())?,
+            prefix: parse::parse_bytes_field(
+                "prefix",
+                self.prefix.take(),
+                self.prefix_base64.take(),
+            )?,
+            start: parse::parse_bytes_field("start", self.start.take(), self.start_base64.take())?,
+            end: parse::parse_bytes_field("end", self.end.take(), self.end_base64.take())?,
+        })
+    }
+
+    fn take_value(&mut self) -> Result<Value, ApiError> {
+        parse::parse_value(
+            self.value,
+            self.value_base64.take(),
+            self.content_type.as_deref(),
+        )
+    }
+
+    /// The value of an `update`, which may leave the value as it is.
+    fn take_optional_value(&mut self) -> Result<Option<Value>, ApiError> {
+        if self.value.is_some() || self.value_base64.is_some() {
+            return self.take_value().map(Some);
+        }
+        if self.content_type.is_some() {
+            return Err(bad_json("a content type needs its value"));
+        }
+        Ok(None)
     }
 }
 
@@ -411,58 +445,30 @@ fn expiry(lease: Option<LeaseId>, ttl: Option<String>) -> Result<Expiry, ApiErro
     }
 }
 
+/// Parses an operation of a transaction that is inside `depth` others.
 fn parse_op(
-    document: OpJson<'_>,
+    mut document: OpJson<'_>,
     depth: u32,
     elements_left: &mut usize,
 ) -> Result<TxnOp, ApiError> {
-    check_fields(&document)?;
-    let op = document.op;
-    // `update` takes a key out of its lease with 0.
-    let has_lease = document.lease.is_some();
-    let lease = document
-        .lease
-        .filter(|lease| op != Op::Update || lease != "0");
-    let lease = lease.map(|lease| lease.parse::<LeaseId>()).transpose()?;
-    let keys = KeySelector {
-        key: parse::parse_key(document.key, document.key_base64)?,
-        prefix: parse::parse_bytes_field("prefix", document.prefix, document.prefix_base64)?,
-        start: parse::parse_bytes_field("start", document.start, document.start_base64)?,
-        end: parse::parse_bytes_field("end", document.end, document.end_base64)?,
-    };
-    let require_key = |key: Option<Key>| key.ok_or_else(|| bad_json("this op needs a \"key\""));
-    Ok(match op {
+    document.check_fields()?;
+    let lease = document.lease()?;
+    let keys = document.take_keys()?;
+    let op = match document.op {
         Op::Put => {
-            let OpJson {
-                value,
-                value_base64,
-                content_type,
-                ..
-            } = document;
-            let value = parse::parse_value(value, value_base64, content_type.as_deref())?;
+            let value = document.take_value()?;
             TxnOp::Put {
-                key: require_key(keys.key)?,
+                key: keys.key()?,
                 value,
                 expiry: expiry(lease, document.ttl)?,
             }
         }
         Op::Update => {
-            let OpJson {
-                value,
-                value_base64,
-                content_type,
-                ..
-            } = document;
-            let has_value = value.is_some() || value_base64.is_some();
-            if content_type.is_some() && !has_value {
-                return Err(bad_json("a content type needs its value"));
-            }
-            let value = || parse::parse_value(value, value_base64, content_type.as_deref());
-            let value = if has_value { Some(value()?) } else { None };
+            let value = document.take_optional_value()?;
             TxnOp::Update {
-                key: require_key(keys.key)?,
+                key: keys.key()?,
                 value,
-                lease: if has_lease {
+                lease: if document.lease.is_some() {
                     LeaseUpdate::replace_with(lease)
                 } else {
                     LeaseUpdate::Keep
@@ -478,29 +484,14 @@ fn parse_op(
             }
         }
         Op::Add => TxnOp::Add {
-            key: require_key(keys.key)?,
+            key: keys.key()?,
             amount: document.amount.unwrap_or(1),
         },
-        Op::Get => TxnOp::Get {
-            key: require_key(keys.key)?,
-        },
+        Op::Get => TxnOp::Get { key: keys.key()? },
         Op::Delete => TxnOp::Delete {
             keys: keys.range()?,
         },
-        Op::List => {
-            let limit = document.limit.unwrap_or(LIMIT_MAX);
-            if !(1..=LIMIT_MAX).contains(&limit) {
-                return Err(bad_json(format!(
-                    "limit must be from 1 to {LIMIT_MAX}, found {limit}"
-                )));
-            }
-            let cursor = document.cursor.unwrap_or_default().into_bytes();
-            let keys = keys.range()?.intersect(parse::decode_cursor(cursor)?, None);
-            TxnOp::List {
-                keys: keys.validated()?,
-                limit,
-            }
-        }
+        Op::List => list_op(keys, document.limit, document.cursor)?,
         Op::Grant => {
             let ttl = document
                 .ttl
@@ -510,23 +501,35 @@ fn parse_op(
                 ttl_ms: params::check_ttl(parse_duration(&ttl)?)?,
             }
         }
-        Op::Revoke => {
-            let lease = lease.ok_or_else(|| bad_json("this op needs a \"lease\""))?;
-            TxnOp::Revoke {
-                lease,
-                granted: None,
-            }
-        }
-        Op::Txn => match document.txn {
-            Some(txn) => {
-                let json = txn.get().as_bytes();
-                TxnOp::Txn(parse_nested(json, depth.saturating_add(1), elements_left)?)
-            }
-            None => {
-                return Err(bad_json(
-                    "this op needs a \"txn\" with then, and perhaps if and else",
-                ));
-            }
+        Op::Revoke => TxnOp::Revoke {
+            lease: lease.ok_or_else(|| bad_json("this op needs a \"lease\""))?,
+            granted: None,
         },
+        Op::Txn => {
+            let txn = document.txn.ok_or_else(|| {
+                bad_json("this op needs a \"txn\" with then, and perhaps if and else")
+            })?;
+            let json = txn.get().as_bytes();
+            TxnOp::Txn(parse_nested(json, depth.saturating_add(1), elements_left)?)
+        }
+    };
+    Ok(op)
+}
+
+fn list_op(
+    keys: KeySelector,
+    limit: Option<u32>,
+    cursor: Option<String>,
+) -> Result<TxnOp, ApiError> {
+    let limit = limit.unwrap_or(LIMIT_MAX);
+    if !(1..=LIMIT_MAX).contains(&limit) {
+        let detail = format!("limit must be from 1 to {LIMIT_MAX}, found {limit}");
+        return Err(bad_json(detail));
+    }
+    let keys = keys.range()?;
+    let first_key = parse::decode_cursor(cursor.unwrap_or_default().into_bytes())?;
+    Ok(TxnOp::List {
+        keys: keys.intersect(first_key, None).validated()?,
+        limit,
     })
 }

@@ -9,6 +9,7 @@ use bitacora_api::{self as api, UndoPlan};
 use bitacora_state::HistoryItem;
 use bitacora_types::{Index, Key, KeyEntry, Right};
 
+use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, key_item, to_json, with_value};
 use crate::api::common::read;
@@ -40,6 +41,7 @@ pub(crate) async fn undo(
         write.skip_metrics();
         return dry_run(&write.context, index).await;
     }
+
     let has_id = params::idempotency_key(&write.context.head.headers)?.is_some();
     let (undo, refusal) = match plan(&write.context, index).await {
         Ok(undo) => (undo, None),
@@ -51,10 +53,10 @@ pub(crate) async fn undo(
         }
         Err(error) => return Err(error),
     };
-    match write
+    let written = write
         .submit_with_len(undo.command(), undo.content_bytes())
-        .await
-    {
+        .await;
+    match written {
         Err(error) if error.code() == ErrorCode::PreconditionFailed => Err(match refusal {
             Some(refusal) => refusal,
             None => explain_rejection(&write.context, index).await,
@@ -63,13 +65,26 @@ pub(crate) async fn undo(
     }
 }
 
-/// Another write has come between the plan and its entry.
+/// The error for an undo that was rejected, because another write came between its plan and its
+/// entry. A new plan may say why.
 async fn explain_rejection(context: &Context, index: Index) -> ApiError {
-    let refusal = plan(context, index)
-        .await
-        .err()
-        .filter(|it| it.code() == ErrorCode::UndoRefused);
-    refusal.unwrap_or_else(|| StoreError::Undo(index, UndoError::Rejected).into())
+    match plan(context, index).await {
+        Err(refusal) if refusal.code() == ErrorCode::UndoRefused => refusal,
+        _ => StoreError::Undo(index, UndoError::Rejected).into(),
+    }
+}
+
+/// The client's right on an item of a record. `None` if it may not even see the item.
+fn right_on(access: &Access, item: &HistoryItem) -> Option<Right> {
+    if !access.may_see(item) {
+        return None;
+    }
+    let may_write = |key: &Key| access.check_keys(Right::Write, &key.into()).is_ok();
+    if item.key().is_none_or(may_write) {
+        Some(Right::Write)
+    } else {
+        Some(Right::Read)
+    }
 }
 
 async fn plan(context: &Context, index: Index) -> Result<Undo, ApiError> {
@@ -82,17 +97,7 @@ async fn plan(context: &Context, index: Index) -> Result<Undo, ApiError> {
     } = context;
     read::barrier(app, access, Consistency::Linearizable, *deadline).await?;
     let access = access.clone();
-    let right = move |item: &HistoryItem| {
-        let may_write = |key: &Key| access.check_keys(Right::Write, &key.into()).is_ok();
-        let is_writable = || item.key().is_none_or(may_write);
-        access.may_see(item).then(|| {
-            if is_writable() {
-                Right::Write
-            } else {
-                Right::Read
-            }
-        })
-    };
+    let right = move |item: &HistoryItem| right_on(&access, item);
     Ok(app
         .store
         .plan_undo(
@@ -120,7 +125,7 @@ async fn dry_run(context: &Context, index: Index) -> Result<Response, ApiError> 
     let changes = undo
         .reverts
         .iter()
-        .map(|it| change_json(it, current.get(&it.key)))
+        .map(|revert| change_json(revert, current.get(&revert.key)))
         .collect();
     Ok(response::json_response(to_json(&UndoPlan {
         undoes: index.get(),
@@ -128,21 +133,21 @@ async fn dry_run(context: &Context, index: Index) -> Result<Response, ApiError> 
     })))
 }
 
-/// The new entry has no metadata yet, except for its expiry.
+/// The change that a revert would make. The new entry has no metadata yet, except for its expiry.
 fn change_json(revert: &Revert, current: Option<&KeyEntry>) -> api::KeyChange {
     let item = with_value(key_item(revert.key.as_bytes()), revert.value());
+    let op = if revert.value().is_some() {
+        "put"
+    } else {
+        "delete"
+    };
     api::KeyChange {
         item: api::Item {
             lease: revert.lease().map(|lease| lease.to_string()),
             ..item
         },
         ttl_ms: revert.ttl_ms(),
-        op: if revert.value().is_some() {
-            "put"
-        } else {
-            "delete"
-        }
-        .to_owned(),
+        op: op.to_owned(),
         prev: current.map(|entry| fields::item(&revert.key, entry)),
         ..api::KeyChange::default()
     }

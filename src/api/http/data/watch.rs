@@ -74,13 +74,12 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
         ));
     }
     // A browser reconnects with the same URL, and sends its last event id.
-    let from = match framing::resume_index(&context.head.headers)?
-        .map(Moment::Index)
-        .or(from)
-    {
+    let resumed = framing::resume_index(&context.head.headers)?.map(Moment::Index);
+    let from = match resumed.or(from) {
         Some(from) => Some(from.first_index(&context).await?),
         None => None,
     };
+
     let Context {
         app,
         head,
@@ -93,17 +92,17 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
     }
     let framing = Framing::from_accept(&head.headers);
     let staleness = app.store.staleness();
-    let name = format!("{keys:?} {with_prev} {framing:?}");
+    let cache_key = format!("{keys:?} {with_prev} {framing:?}");
     let next = from.unwrap_or_else(|| app.store.next_index());
-    let state = (with_state && from.is_none()).then(|| (keys.clone(), next));
+    let unsent_state = (with_state && from.is_none()).then(|| keys.clone());
     let feed = WatchFeed {
         app: app.clone(),
         budget: budget.clone(),
-        name,
+        cache_key,
         keys,
         with_prev,
         framing,
-        state,
+        unsent_state,
         start: next,
     };
     app.store
@@ -119,12 +118,12 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
 struct WatchFeed {
     app: App,
     budget: Budget,
-    name: String,
+    cache_key: String,
     keys: KeyRange,
     with_prev: bool,
     framing: Framing,
-    /// The keys of the first state that were not sent yet, and the entry after that state.
-    state: Option<(KeyRange, Index)>,
+    /// The keys of the first state that were not sent yet. It is the state just before `start`.
+    unsent_state: Option<KeyRange>,
     /// The first index that the client asked for.
     start: Index,
 }
@@ -139,24 +138,23 @@ impl Feed for WatchFeed {
     }
 
     fn cache_key(&self, _: SubscriptionId) -> Option<&str> {
-        Some(&self.name)
+        Some(&self.cache_key)
     }
 
     fn has_request(&self, _: &Subscriber) -> bool {
-        self.state.is_some()
+        self.unsent_state.is_some()
     }
 
     /// Sends a page of the first state. It comes from the history: a view would keep all old values
     /// for as long as the client reads.
     async fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
-        let Some((keys, after)) = self.state.clone() else {
+        let Some(keys) = self.unsent_state.clone() else {
             return Ok(None);
         };
-        let at = after.previous().unwrap_or_default();
-        let range = keys.clone();
+        let at = self.start.previous().unwrap_or_default();
         let deadline = Instant::now() + STREAM_READ_TIMEOUT;
         let query = ListQuery {
-            keys: range,
+            keys: keys.clone(),
             limit: STATE_LINE_KEYS,
             folders_after: None,
             at: Some(at),
@@ -174,7 +172,8 @@ impl Feed for WatchFeed {
             // Other streams have taken it during the read. The page is read again later.
             return Ok(None);
         }
-        self.state = next.map(|next| (keys.intersect(next.as_bytes().to_vec(), None), after));
+
+        self.unsent_state = next.map(|next| keys.intersect(next.as_bytes().to_vec(), None));
         let items = items.iter().map(|(key, entry)| item(key, entry));
         let state = WatchEvent {
             state: Some(items.collect()),
@@ -214,10 +213,8 @@ impl Feed for WatchFeed {
                     .map(to_item)
                     .collect()
             });
-            return Ok((
-                encoder.large_line(pieces.boxed(), BTreeMap::new()),
-                Some(page.next),
-            ));
+            let line = encoder.large_line(pieces.boxed(), BTreeMap::new());
+            return Ok((line, Some(page.next)));
         }
         let mut changes = page.changes;
         changes
@@ -228,8 +225,10 @@ impl Feed for WatchFeed {
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
         // Until the current state is sent, a client cannot continue at an index.
-        let upto =
-            framing::read_upto(&self.app.store, subscriber).filter(|_| self.state.is_none())?;
+        if self.unsent_state.is_some() {
+            return None;
+        }
+        let upto = framing::read_upto(&self.app.store, subscriber)?;
         if upto < self.start && subscriber.caught_up_to().is_none() {
             // The first bookmark follows the first read, so that a short connection makes progress.
             return None;
@@ -241,10 +240,7 @@ impl Feed for WatchFeed {
             staleness_ms,
             ..WatchEvent::default()
         };
-        Some(
-            self.framing
-                .event_frame("bookmark", Some(upto), &mark)
-                .into(),
-        )
+        let frame = self.framing.event_frame("bookmark", Some(upto), &mark);
+        Some(frame.into())
     }
 }

@@ -52,6 +52,7 @@ pub(crate) async fn get_status(
     if let Some((position, outcome)) = app.store.find_write(owner, &id) {
         return Ok(respond(app, access, position, outcome));
     }
+
     let permit = context.budget.acquire_scan(context.deadline).await?;
     let is_pending = app.store.is_write_in_flight(owner, &id).await;
     drop(permit);
@@ -90,7 +91,8 @@ pub(crate) async fn cancel(
     Ok(respond(&app, &access, receipt.position, receipt.outcome))
 }
 
-/// For a cancellation that came too late: only the leader knows which nodes have the write.
+/// Asks the leader for the status of a write whose cancellation came too late. Only the leader
+/// knows which nodes have the write.
 async fn status_from_leader(app: &App, mut head: Parts) -> Option<Response> {
     head.uri = head.uri.path().strip_suffix("/cancel")?.parse().ok()?;
     forward::get_from_leader(app, &head, Instant::now() + app.store.leader_lease(), true).await
@@ -103,24 +105,27 @@ fn respond(
     mut outcome: Outcome,
 ) -> Served<Json<WriteStatus>> {
     // The results of a transaction have values, and a new token of this name may have fewer rights.
-    if let (Outcome::Txn(done), Err(_)) = (&mut outcome, access.check(Permission::ReadAllKeys)) {
+    if let Outcome::Txn(done) = &mut outcome
+        && access.check(Permission::ReadAllKeys).is_err()
+    {
         done.results = vec![TxnOpResult::Evicted];
     }
-    let (state, acks, error) = match rejection_error(&outcome) {
-        _ if outcome == Outcome::Cancelled => ("cancelled", None, None),
-        None => ("applied", acks(app, position.index), None),
-        Some(error) => ("rejected", None, Some(ApiError::from(error).into_inline())),
-    };
-    let index = Some(position.index.get());
-    let term = Some(position.term.get());
-    Served::Local(Json(WriteStatus {
+    let mut status = WriteStatus {
         effect: receipt::effect(&outcome),
-        acks,
-        error,
-        state: state.to_owned(),
-        index,
-        term,
-    }))
+        index: Some(position.index.get()),
+        term: Some(position.term.get()),
+        ..WriteStatus::default()
+    };
+    status.state = if outcome == Outcome::Cancelled {
+        "cancelled".to_owned()
+    } else if let Some(error) = rejection_error(&outcome) {
+        status.error = Some(ApiError::from(error).into_inline());
+        "rejected".to_owned()
+    } else {
+        status.acks = acks(app, position.index);
+        "applied".to_owned()
+    };
+    Served::Local(Json(status))
 }
 
 /// Which voters have an applied write on disk, as in its receipt. `None` if this node does not
