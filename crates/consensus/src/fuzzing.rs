@@ -50,15 +50,30 @@ pub fn fuzz_messages(bytes: &[u8]) {
                 |q| json(q).unwrap_or_default().into(),
             );
         }
-        12 => {
-            let parse = |body: Bytes| serde_json::from_slice::<control::ControlResponse>(&body);
-            check_round_trip(&body, false, parse, |response| {
-                control::encode_response(response).unwrap_or_default()
-            });
-        }
+        12 => check_control_responses(&body),
         13 => raft::check_snapshot_receive(input),
         _ => check_envelope(&body),
     }
+}
+
+fn check_control_responses(body: &Bytes) {
+    fn check<R: control::Request>(body: &Bytes) {
+        let decode = |body: Bytes| serde_json::from_slice::<control::Response<R::Response>>(&body);
+        check_round_trip(body, false, decode, |response| {
+            serde_json::to_vec(response).unwrap_or_default().into()
+        });
+    }
+
+    check::<control::Hello>(body);
+    check::<control::Admit>(body);
+    check::<control::Promote>(body);
+    check::<control::CheckMembership>(body);
+    check::<control::Poll>(body);
+    check::<control::RemainingLeases>(body);
+    check::<control::ExchangeDurability>(body);
+    check::<control::StateHash>(body);
+    check::<control::ReserveRejoin>(body);
+    check::<control::CheckRejoin>(body);
 }
 
 fn check_envelope(body: &Bytes) {

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use crate::context::RemainingLease;
-use crate::control::{ControlRequest, LeaseRecord, send_control_request};
+use crate::control::{LeaseRecord, RemainingLeases, send_control_request};
 use crate::raft::Raft;
 use crate::status::Member;
 
@@ -46,13 +46,13 @@ impl Raft {
             loop {
                 let cluster_id = context.me.cluster.to_string();
                 let term = term.get().checked_sub(1)?;
-                let request = ControlRequest::RemainingLeases {
+                let request = RemainingLeases {
                     cluster_id,
                     term,
                     from,
                 };
                 let response = send_control_request(&*context.transport, &member.url, &request);
-                let page = response.await.ok()?.leases;
+                let page = response.await.ok()?.body.leases;
                 inherit(&page.iter().filter_map(from_record).collect::<Vec<_>>());
                 let last = page.get(PAGE_LEN - 1).filter(|last| last.0 >= from)?;
                 from = last.0.checked_add(1)?;

@@ -31,8 +31,8 @@ pub use self::tracker::WriteCapacity;
 
 use self::clocks::PolledClock;
 use self::tracker::{SpaceTracker, quorum_space};
-use super::control::{ControlRequest, ControlResponse, send_control_request};
-use super::followers::{DiskSpace, HistoryLimits, LeaderClock, SpaceLevel};
+use super::control::{Poll, PollReport, send_control_request};
+use super::followers::{DiskSpace, HistoryLimits, SpaceLevel};
 use super::raft::error::StartError;
 use super::raft::{BlockedApply, Entry, Raft, is_write};
 use super::status::Role;
@@ -92,25 +92,19 @@ impl DiskSpaceMonitor {
         *lock(&self.history_limits) = Some(limits);
     }
 
-    /// Responds to a leader that knows this committed cutoff.
-    pub(crate) fn handle_poll(
-        &self,
-        cutoff: Index,
-        clock: Option<LeaderClock>,
-        base: ControlResponse,
-    ) -> ControlResponse {
+    /// Responds to the poll of a leader.
+    pub(crate) fn handle_poll(&self, poll: &Poll) -> PollReport {
         let received = self.raft.context().os.clock.monotonic();
-        *lock(&self.polled_clock) = clock.map(|clock| PolledClock { clock, received });
+        *lock(&self.polled_clock) = poll.clock.map(|clock| PolledClock { clock, received });
         let space = self.local_space();
         // This node may have no space for the entries up to the one that has set the cutoff.
         if space.level != SpaceLevel::Enough || self.is_apply_waiting_for_space() {
-            self.raft.storage().raise_cutoff(cutoff);
+            self.raft.storage().raise_cutoff(Index::new(poll.cutoff));
         }
-        ControlResponse {
-            disk: Some(space),
+        PollReport {
+            disk: space,
             history_limits: *lock(&self.history_limits),
             wall_unix_ms: Some(self.raft.context().os.clock.wall_unix_ms()),
-            ..base
         }
     }
 
@@ -353,7 +347,7 @@ impl DiskSpaceMonitor {
         let cluster_id = self.raft.context().me.cluster.to_string();
         let cutoff = self.raft.storage().cutoff().get();
         let clock = Some(self.leader_clock(&status));
-        let request = ControlRequest::DiskSpace {
+        let request = Poll {
             cluster_id,
             cutoff,
             clock,
@@ -366,18 +360,18 @@ impl DiskSpaceMonitor {
             // Another node may have this address by now.
             let response = response
                 .ok()
-                .filter(|it| it.raft_id == Some(other.node.get()));
-            let format = response.as_ref().map(ControlResponse::format);
-            let theirs = response.as_ref().and_then(|it| it.wall_unix_ms);
+                .filter(|it| it.responder.is_member(other.node));
+            let format = response.as_ref().map(|it| it.responder.format());
+            let theirs = response.as_ref().and_then(|it| it.body.wall_unix_ms);
             let now_ms = whole_ms(self.raft.context().os.clock.monotonic());
             let clock = theirs.map(|theirs| theirs.saturating_sub(now_ms));
             self.raft.followers().set_clock_origin(other.node, clock);
-            if let Some(limits) = response.as_ref().and_then(|it| it.history_limits) {
+            if let Some(limits) = response.as_ref().and_then(|it| it.body.history_limits) {
                 self.raft.followers().set_history_limits(other.node, limits);
             }
             self.raft.followers().record_space_and_format(
                 other.node,
-                response.and_then(|it| it.disk),
+                response.map(|it| it.body.disk),
                 format,
             );
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bitacora_tasks::OnError;
 
 use super::Leadership;
-use crate::control::{ControlRequest, send_control_request};
+use crate::control::{TransferLeadership, granted, send_control_request};
 use crate::status::{Member, Role, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -93,12 +93,10 @@ impl Leadership {
         let context = self.raft.context();
         let cluster_id = context.me.cluster.to_string();
         let raft_id = context.me.node.get();
-        let request = ControlRequest::TransferLeadership {
+        let request = TransferLeadership {
             cluster_id,
             raft_id,
         };
-        send_control_request(&*context.transport, &leader.url, &request)
-            .await
-            .is_ok_and(|it| it.retry_reason.is_none())
+        granted(send_control_request(&*context.transport, &leader.url, &request).await).is_ok()
     }
 }

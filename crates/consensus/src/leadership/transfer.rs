@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::Leadership;
-use crate::control::{ControlRequest, ControlResponse, send_control_request};
+use crate::control::{Hello, send_control_request};
 use crate::followers::{MemberStatus, SpaceLevel};
 use crate::status::{Role, Status};
 use crate::transcript::Event;
@@ -194,20 +194,14 @@ impl Leadership {
     ) -> Vec<(RaftId, bool)> {
         let probe = |node: RaftId| async move {
             let member = status.member(node)?;
-            let request = send_control_request(
-                &*self.raft.context().transport,
-                &member.url,
-                &ControlRequest::Hello,
-            );
+            let request =
+                send_control_request(&*self.raft.context().transport, &member.url, &Hello {});
             let response = timeout(wait_max, request).await;
-            let runs = !matches!(
-                response,
-                Ok(Err(PeerError::Unreachable(_))
-                    | Ok(ControlResponse {
-                        is_fenced: true,
-                        ..
-                    }))
-            );
+            let runs = match &response {
+                Ok(Ok(response)) => !response.body.is_fenced,
+                Ok(Err(PeerError::Unreachable(_))) => false,
+                Ok(Err(_)) | Err(_) => true,
+            };
             runs.then_some((node, !matches!(response, Ok(Ok(_)))))
         };
         join_all(eligible.into_iter().map(probe))

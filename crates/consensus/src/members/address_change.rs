@@ -27,7 +27,8 @@ use super::change::AUTOMATIC_CHANGE_TIMEOUT;
 use super::reconcile::Reconciler;
 use super::recovery::rejoin::is_superseded_by_rejoin;
 use crate::control::{
-    ControlRequest, ControlResponse, MembershipStatus, ReportedAddress, send_control_request,
+    CheckMembership, Hello, MembershipReport, MembershipStatus, ReportedAddress, Responder,
+    Response, send_control_request,
 };
 use crate::raft::{ChangeMembers, MemberAddress, MemberNode, position};
 use crate::status::{Role, Status};
@@ -103,14 +104,13 @@ impl Cluster {
             && recorded != self.effective_address(reconciler).await
     }
 
-    pub(crate) async fn identify_peer(&self, url: &NodeUrl) -> Result<ControlResponse, PeerError> {
-        let pending = send_control_request(
-            &*self.inner.raft.context().transport,
-            url,
-            &ControlRequest::Hello,
-        );
-        let response = tokio::time::timeout(PROBE_TIMEOUT, pending).await;
-        response.unwrap_or(Err(PeerError::Timeout(PROBE_TIMEOUT)))
+    /// Asks which node responds at `url`.
+    pub(crate) async fn identify_peer(&self, url: &NodeUrl) -> Result<Responder, PeerError> {
+        let pending = send_control_request(&*self.inner.raft.context().transport, url, &Hello {});
+        match tokio::time::timeout(PROBE_TIMEOUT, pending).await {
+            Ok(response) => Ok(response?.responder),
+            Err(_elapsed) => Err(PeerError::Timeout(PROBE_TIMEOUT)),
+        }
     }
 
     /// The addresses at which this node looks for the other members. A leader uses only the
@@ -150,7 +150,7 @@ impl Cluster {
     ) {
         let identity = &self.inner.identity;
         let address = self.effective_address(reconciler).await;
-        let request = ControlRequest::CheckMembership {
+        let request = CheckMembership {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
             joined_at: identity.joined.map_or(0, |joined| joined.at.get()),
@@ -175,29 +175,32 @@ impl Cluster {
         let mut objections = Vec::new();
         let mut silent = BTreeMap::new();
         while let Some((url, response)) = pending.next().await {
-            let response = match response {
+            let Response {
+                responder,
+                body: report,
+            } = match response {
                 Ok(response) => response,
                 Err(error) => {
                     silent.insert(url, error);
                     continue;
                 }
             };
-            let node = response
+            let node = responder
                 .raft_id
                 .map(RaftId::new)
                 .filter(|node| *node != identity.node);
-            if let Some(removal_reason) = self.removal_reason(url, &response, &address) {
+            if let Some(removal_reason) = self.removal_reason(url, &report, &address) {
                 self.inner.removal.send_replace(Some(removal_reason));
                 return;
             }
             let Some(node) = node else { continue };
             found.entry(node).or_default().push(url);
-            match response.retry_reason {
-                Some(why) => objections.push(format!("{} says: {why}", response.node)),
-                None if response.membership == Some(MembershipStatus::Member) => confirmations += 1,
+            match report.objection {
+                Some(why) => objections.push(format!("{} says: {why}", responder.name)),
+                None if report.membership == MembershipStatus::Member => confirmations += 1,
                 None => {}
             }
-            let gossiped = response
+            let gossiped = report
                 .members
                 .iter()
                 .filter_map(|member| member.url.parse::<NodeUrl>().ok());
@@ -325,28 +328,26 @@ impl Cluster {
     fn removal_reason(
         &self,
         url: &NodeUrl,
-        response: &ControlResponse,
+        report: &MembershipReport,
         address: &MemberAddress,
     ) -> Option<RemovalReason> {
-        let wait = || response.retry_reason.clone().unwrap_or_default();
-        match response.membership? {
+        match report.membership {
             MembershipStatus::Removed
-                if is_superseded_by_rejoin(
-                    &self.inner.identity,
-                    &response.members,
-                    &address.url,
-                ) =>
+                if is_superseded_by_rejoin(&self.inner.identity, &report.members, &address.url) =>
             {
                 let why = "this is an older copy of its data: since then the node has joined under \
                            another raft id";
-                Some(self.plan_rejoin(why.to_owned(), &response.members))
+                Some(self.plan_rejoin(why.to_owned(), &report.members))
             }
             MembershipStatus::Removed => {
                 let cluster = format!("{} (as {url} says)", self.inner.identity.cluster);
                 Some(RemovalReason::Removed { cluster })
             }
             MembershipStatus::Duplicate => Some(RemovalReason::DuplicateIdentity {
-                at: format!("{} (as {url} says)", wait()),
+                at: format!(
+                    "{} (as {url} says)",
+                    report.objection.as_deref().unwrap_or_default()
+                ),
             }),
             MembershipStatus::Member | MembershipStatus::Unknown => None,
         }
@@ -401,38 +402,32 @@ impl Cluster {
     /// Tells a member whether it is still one, and checks the address that it has reported.
     pub(super) async fn handle_membership_check(
         &self,
-        node: RaftId,
-        joined_at: Index,
-        at: Option<ReportedAddress>,
-        known: ControlResponse,
-    ) -> ControlResponse {
-        let membership = self.membership_status(node, joined_at);
-        let known = ControlResponse {
-            membership: Some(membership),
+        request: CheckMembership,
+    ) -> MembershipReport {
+        let node = RaftId::new(request.raft_id);
+        let mut report = MembershipReport {
+            membership: self.membership_status(node, Index::new(request.joined_at)),
             members: self.member_records(),
-            ..known
+            objection: None,
         };
         // In the newest membership: without a leader, a node may not know which one is committed.
         let is_member = self.inner.raft.status().member(node).is_some();
-        let Some(at) = at.filter(|_| is_member && membership != MembershipStatus::Removed) else {
-            return known;
-        };
-        match self.verify_reported_address(node, &at).await {
-            Ok(()) => ControlResponse {
-                membership: Some(MembershipStatus::Member),
-                ..known
-            },
-            Err(AddressRejection::Unreachable(why)) => ControlResponse {
-                membership: Some(MembershipStatus::Member),
-                retry_reason: Some(why),
-                ..known
-            },
-            Err(AddressRejection::DuplicateIdentity(url)) => ControlResponse {
-                membership: Some(MembershipStatus::Duplicate),
-                retry_reason: Some(url.to_string()),
-                ..known
-            },
+        if !is_member || report.membership == MembershipStatus::Removed {
+            return report;
         }
+        let Some(address) = request.address else {
+            return report;
+        };
+        report.membership = MembershipStatus::Member;
+        match self.verify_reported_address(node, &address).await {
+            Ok(()) => {}
+            Err(AddressRejection::Unreachable(why)) => report.objection = Some(why),
+            Err(AddressRejection::DuplicateIdentity(url)) => {
+                report.membership = MembershipStatus::Duplicate;
+                report.objection = Some(url.to_string());
+            }
+        }
+        report
     }
 
     async fn verify_reported_address(
@@ -466,12 +461,9 @@ impl Cluster {
         };
         let (there, previous) = tokio::join!(self.identify_peer(&url), probe_previous);
         let cluster = self.inner.identity.cluster.to_string();
-        let is_expected = |response: &ControlResponse| {
-            response.raft_id == Some(node.get()) && response.cluster_id.as_ref() == Some(&cluster)
-        };
-        let is_other = |response: &ControlResponse| {
-            is_expected(response) && response.instance != Some(at.instance)
-        };
+        let is_expected =
+            |peer: &Responder| peer.is_member(node) && peer.cluster_id.as_ref() == Some(&cluster);
+        let is_other = |peer: &Responder| is_expected(peer) && peer.instance != Some(at.instance);
         if let Some(before) = before.filter(|_| previous.as_ref().is_some_and(is_other)) {
             return Err(AddressRejection::DuplicateIdentity(before));
         }
@@ -489,7 +481,7 @@ impl Cluster {
             }
             Ok(there) => Err(AddressRejection::Unreachable(format!(
                 "{} responds at {url}",
-                there.node
+                there.name
             ))),
             Err(error) => Err(AddressRejection::Unreachable(format!("{url}: {error}"))),
         }

@@ -1,7 +1,7 @@
 //! Handles control requests from other nodes: identification, admission, promotion and membership
 //! checks.
 
-use std::sync::Arc;
+use std::fmt;
 
 use bitacora_peer::{Refusal, RefusalReason};
 use bitacora_state::command::Format;
@@ -11,14 +11,38 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::bootstrap::new_cluster;
-use super::change::{AUTOMATIC_CHANGE_TIMEOUT, ChangeError};
+use super::change::AUTOMATIC_CHANGE_TIMEOUT;
 use super::plan::MembershipChange;
-use crate::control::{self, ControlRequest, ControlResponse, MembershipStatus};
+use crate::control::{
+    self, Admission, Admit, CheckMembership, CheckRejoin, ControlRequest, Done, DurabilityResponse,
+    ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage, MembershipStatus, Poll,
+    Promote, RemainingLeases, ReserveRejoin, Responder, Retry, StateHash, TransferLeadership,
+};
 use crate::identity::{InitialMember, MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
 use crate::lease_handover::remaining_leases;
 use crate::raft::{MemberNode, POLL_INTERVAL};
-use crate::status::Member;
+
+/// A node that asks to be admitted.
+struct Joiner {
+    node: RaftId,
+    name: NodeName,
+    url: NodeUrl,
+}
+
+impl Joiner {
+    fn parse(request: &Admit) -> Result<Self, Refusal> {
+        let malformed = |why| Refusal::new(RefusalReason::Malformed, why);
+        let name = request.node.parse().map_err(malformed)?;
+        let url = request.url.parse().map_err(malformed)?;
+        if request.raft_id < RANDOM_ID_MIN {
+            let why = format!("{} is not an id for a node that joins", request.raft_id);
+            return Err(Refusal::new(RefusalReason::Malformed, why));
+        }
+        let node = RaftId::new(request.raft_id);
+        Ok(Self { node, name, url })
+    }
+}
 
 impl Cluster {
     /// Whether `node` is a member, as far as this node knows. `joined_at` is the index of a
@@ -35,196 +59,149 @@ impl Cluster {
     }
 
     /// Handles a control request. These have no envelope.
+    ///
+    /// # Errors
+    /// Refuses a request that is malformed or belongs to another cluster.
     pub(crate) async fn handle_control_request(&self, body: Bytes) -> Result<Bytes, Refusal> {
-        let identity = &self.inner.identity;
-        let base = self.base_response();
-        let cluster = identity.cluster.to_string();
         let request = control::decode_request(&body)?;
-        if let Some(other) = request.required_cluster().filter(|id| *id != cluster) {
-            let why = format!("this node belongs to cluster {cluster}, not {other}");
-            return Err(Refusal::new(RefusalReason::WrongCluster, why));
-        }
-        let response = match request {
-            ControlRequest::Hello => ControlResponse {
+        self.check_cluster(&request)?;
+        let me = self.responder();
+        match request {
+            ControlRequest::Hello(_) => me.respond::<Hello>(Introduction {
                 members: self.member_records(),
-                ..base
-            },
-            ControlRequest::Join { cluster_id, .. } => {
-                new_cluster::handle_repeated_join(identity, &cluster_id)?
+                is_fenced: self.inner.raft.divergence().is_fenced(),
+                ..Introduction::default()
+            }),
+            ControlRequest::Join(request) => {
+                new_cluster::check_repeated_join(&self.inner.identity, &request)?;
+                me.respond::<Join>(Done {})
             }
-            ControlRequest::Admit {
-                raft_id, node, url, ..
-            } => {
-                let malformed = |why| Refusal::new(RefusalReason::Malformed, why);
-                let name: NodeName = node.parse().map_err(malformed)?;
-                let url: NodeUrl = url.parse().map_err(malformed)?;
-                if raft_id < RANDOM_ID_MIN {
-                    let why = format!("{raft_id} is not an id for a node that joins");
-                    return Err(Refusal::new(RefusalReason::Malformed, why));
-                }
-                self.handle_admit(RaftId::new(raft_id), &name, &url, base)
-                    .await
+            ControlRequest::Admit(request) => {
+                let joiner = Joiner::parse(&request)?;
+                me.respond::<Admit>(self.handle_admit(joiner).await.into())
             }
-            ControlRequest::Promote { raft_id, .. } => {
-                self.handle_promote(RaftId::new(raft_id), base).await
+            ControlRequest::Promote(request) => {
+                let promoted = self.handle_promote(RaftId::new(request.raft_id)).await;
+                me.respond::<Promote>(promoted.into())
             }
-            ControlRequest::TransferLeadership { raft_id, .. } => {
-                self.handle_transfer(RaftId::new(raft_id), base).await
+            ControlRequest::TransferLeadership(request) => {
+                let attempted = self.handle_transfer(RaftId::new(request.raft_id)).await;
+                me.respond::<TransferLeadership>(attempted.into())
             }
-            ControlRequest::CheckMembership {
-                raft_id,
-                joined_at,
-                address: at,
-                ..
-            } => {
-                let node = RaftId::new(raft_id);
-                let joined_at = Index::new(joined_at);
-                self.handle_membership_check(node, joined_at, at, base)
-                    .await
+            ControlRequest::CheckMembership(request) => {
+                me.respond::<CheckMembership>(self.handle_membership_check(request).await)
             }
-            ControlRequest::DiskSpace { cutoff, clock, .. } => {
-                self.inner
-                    .disks
-                    .handle_poll(Index::new(cutoff), clock, base)
+            ControlRequest::Poll(request) => {
+                me.respond::<Poll>(self.inner.disks.handle_poll(&request))
             }
-            ControlRequest::RemainingLeases { term, from, .. } => ControlResponse {
-                leases: remaining_leases(&self.inner.raft, term, from),
-                ..base
-            },
-            ControlRequest::Acknowledged {
-                durability: report, ..
-            } => {
-                self.handle_durability_report(&report).await;
-                ControlResponse {
-                    durability: Some(self.durability_report()),
-                    ..base
-                }
+            ControlRequest::RemainingLeases(request) => {
+                let leases = remaining_leases(&self.inner.raft, request.term, request.from);
+                me.respond::<RemainingLeases>(LeasePage { leases })
             }
-            ControlRequest::StateHash { index, .. } => ControlResponse {
-                replica: self.replica_hash(Index::new(index)).await,
-                ..base
-            },
-            ControlRequest::ReserveRejoin { raft_id, build, .. } => {
-                let retry_reason = self
-                    .reserve_rejoin(RaftId::new(raft_id), &build)
-                    .await
-                    .err();
-                ControlResponse {
-                    retry_reason,
-                    ..base
-                }
+            ControlRequest::ExchangeDurability(request) => {
+                self.handle_durability_report(&request.durability).await;
+                let durability = self.durability_report();
+                me.respond::<ExchangeDurability>(DurabilityResponse { durability })
             }
-            ControlRequest::CheckRejoin {
-                raft_id,
-                term,
-                index,
-                ..
-            } => {
-                let node = RaftId::new(raft_id);
-                ControlResponse {
-                    retry_reason: self
-                        .check_quorum_without_node(node, term, index)
-                        .await
-                        .err(),
-                    leader: self.remote_leader_url(),
-                    membership: Some(self.membership_status(node, Index::default())),
-                    durability: Some(self.durability_report()),
-                    members: self.member_records(),
-                    ..base
-                }
+            ControlRequest::StateHash(request) => {
+                let replica = self.replica_hash(Index::new(request.index)).await;
+                me.respond::<StateHash>(HashReport { replica })
             }
-        };
-        control::encode_response(&response)
+            ControlRequest::ReserveRejoin(request) => {
+                me.respond::<ReserveRejoin>(self.reserve_rejoin(&request).await.into())
+            }
+            ControlRequest::CheckRejoin(request) => {
+                me.respond::<CheckRejoin>(self.handle_rejoin_check(&request).await.into())
+            }
+        }
     }
 
-    /// The fields that every response of this node has.
-    fn base_response(&self) -> ControlResponse {
+    fn check_cluster(&self, request: &ControlRequest) -> Result<(), Refusal> {
+        let cluster = self.inner.identity.cluster.to_string();
+        match request.required_cluster() {
+            Some(other) if other != cluster => {
+                let why = format!("this node belongs to cluster {cluster}, not {other}");
+                Err(Refusal::new(RefusalReason::WrongCluster, why))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// This node, as it describes itself in every response.
+    fn responder(&self) -> Responder {
         // From the log itself: the status is empty until openraft's first report.
         let bounds = self.inner.raft.wal().bounds();
-        let begun = bounds.last.or(bounds.purged).is_some();
         let identity = &self.inner.identity;
-        let cluster = identity.cluster.to_string();
-        ControlResponse {
+        Responder {
+            cluster_id: Some(identity.cluster.to_string()),
+            is_initialized: bounds.last.or(bounds.purged).is_some(),
             raft_id: Some(identity.node.get()),
-            is_fenced: self.inner.raft.divergence().is_fenced(),
             instance: Some(self.inner.advertised.instance.get()),
-            ..ControlResponse::new(&identity.name, Some(cluster), begun)
+            ..Responder::new(&identity.name)
         }
     }
 
-    async fn handle_admit(
-        &self,
-        node: RaftId,
-        name: &NodeName,
-        url: &NodeUrl,
-        base: ControlResponse,
-    ) -> ControlResponse {
+    async fn handle_admit(&self, joiner: Joiner) -> Result<Admission, Retry> {
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
-        if self.membership_status(node, Index::new(u64::MAX)) != MembershipStatus::Member {
-            if let Some(wait) = self.loopback_conflict(url) {
-                return ControlResponse {
-                    retry_reason: Some(wait),
-                    ..base
-                };
-            }
-            let format = match self.probe_joining_node(name, url).await {
-                Ok(format) => format,
-                Err(wait) => {
-                    return ControlResponse {
-                        retry_reason: Some(wait),
-                        ..base
-                    };
-                }
-            };
-            let is_taken = |m: &&Arc<Member>| m.url == *url && m.name != *name;
-            if let Some(other) = self.inner.raft.members().iter().find(is_taken) {
-                let url = &other.url;
-                let name = &other.name;
-                let wait = Some(format!(
-                    "{url} is the address of {name}; remove {name} first"
-                ));
-                return ControlResponse {
-                    retry_reason: wait,
-                    ..base
-                };
-            }
-            let member = MemberNode::new(name.clone(), url.clone());
-            if let Err(error) = self.admit_learner(node, member, format, deadline).await {
-                return self.retry_response(&error, base);
-            }
+        let Joiner { node, name, url } = joiner;
+        if self.admitted_at(node).is_none() {
+            let format = self
+                .check_joiner(&name, &url)
+                .await
+                .map_err(Retry::because)?;
+            self.admit_learner(node, MemberNode::new(name, url), format, deadline)
+                .await
+                .map_err(|error| self.retry_at_leader(&error))?;
         }
         // The leader has committed the admission, but this node may not have applied it yet.
-        while self.membership_status(node, Index::new(u64::MAX)) != MembershipStatus::Member {
+        loop {
+            if let Some(joined_at) = self.admitted_at(node) {
+                let members = self.member_records();
+                return Ok(Admission { joined_at, members });
+            }
             if Instant::now() >= deadline {
-                return ControlResponse {
-                    retry_reason: Some("the admission is not applied yet".to_owned()),
-                    ..base
-                };
+                return Err(Retry::because("the admission is not applied yet"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let joined_at = self
-            .inner
-            .raft
-            .committed_membership()
-            .log_id()
-            .map(|at| at.index);
-        ControlResponse {
-            joined_at,
-            members: self.member_records(),
-            ..base
+    }
+
+    /// The index of the committed membership, if it contains `node`.
+    fn admitted_at(&self, node: RaftId) -> Option<u64> {
+        let committed = self.inner.raft.committed_membership();
+        committed.membership().get_node(&node.get())?;
+        committed.log_id().map(|log_id| log_id.index)
+    }
+
+    /// Checks the address of a node that wants to join. Returns the newest format that the node
+    /// knows, or why it cannot be admitted.
+    async fn check_joiner(&self, name: &NodeName, url: &NodeUrl) -> Result<Format, String> {
+        if let Some(conflict) = self.loopback_conflict(url) {
+            return Err(conflict);
         }
+        let format = self.probe_joining_node(name, url).await?;
+        let members = self.inner.raft.members();
+        let occupant = members
+            .iter()
+            .find(|member| member.url == *url && member.name != *name);
+        if let Some(occupant) = occupant {
+            let other = &occupant.name;
+            return Err(format!(
+                "{url} is the address of {other}; remove {other} first"
+            ));
+        }
+        Ok(format)
     }
 
     /// Why a node at `url` could not reach all members: one advertises a loopback address.
     fn loopback_conflict(&self, url: &NodeUrl) -> Option<String> {
+        if url.is_loopback() {
+            return None;
+        }
         let members = self.inner.raft.members();
-        let loopback = members.iter().find(|member| member.url.is_loopback());
-        let Member {
-            name,
-            url: member_url,
-            ..
-        } = &**loopback.filter(|_| !url.is_loopback())?;
+        let loopback = members.iter().find(|member| member.url.is_loopback())?;
+        let name = &loopback.name;
+        let member_url = &loopback.url;
         Some(format!(
             "the other members know {name} as {member_url}, which leads to their own machine; \
              start {name} again with --advertise and a URL that all nodes reach"
@@ -238,28 +215,26 @@ impl Cluster {
             "start {name} with --advertise and a URL at which the other nodes reach it, not {url}"
         );
         match self.identify_peer(url).await {
-            Ok(there) if there.node == name.as_str() && there.cluster_id.is_none() => {
-                Ok(there.format())
+            Ok(peer) if peer.name == name.as_str() && peer.cluster_id.is_none() => {
+                Ok(peer.format())
             }
-            Ok(there) => Err(format!(
+            Ok(peer) => Err(format!(
                 "{} responds at {url}, not {name}; {next}",
-                there.node
+                peer.name
             )),
             Err(error) => Err(format!("no response from {url}: {error}; {next}")),
         }
     }
 
-    async fn handle_promote(&self, node: RaftId, base: ControlResponse) -> ControlResponse {
+    async fn handle_promote(&self, node: RaftId) -> Result<Done, Retry> {
         let status = self.inner.raft.status();
         let Some(member) = status.member(node) else {
-            let wait = Some("the leader does not know this node as a member".to_owned());
-            return ControlResponse {
-                retry_reason: wait,
-                ..base
-            };
+            return Err(Retry::because(
+                "the leader does not know this node as a member",
+            ));
         };
         if member.is_voter {
-            return base;
+            return Ok(Done {});
         }
         let change = MembershipChange::Promote {
             name: member.name.clone(),
@@ -268,42 +243,30 @@ impl Cluster {
             .change_membership(&change, false, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
             .await
         {
-            Ok(_) => base,
-            Err(error) => self.retry_response(&error, base),
+            Ok(_) => Ok(Done {}),
+            Err(error) => Err(self.retry_at_leader(&error)),
         }
     }
 
-    /// Sets `wait` only if the attempt has not disturbed any client, so that it may be repeated.
-    async fn handle_transfer(&self, to: RaftId, base: ControlResponse) -> ControlResponse {
-        match self
-            .inner
-            .leadership
-            .transfer(Some(to), Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
-            .await
-        {
-            Ok(_) | Err(TransferError::Timeout | TransferError::Reelected) => base,
-            Err(error) => ControlResponse {
-                retry_reason: Some(error.to_string()),
-                ..base
-            },
+    async fn handle_transfer(&self, to: RaftId) -> Result<Done, Retry> {
+        let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
+        match self.inner.leadership.transfer(Some(to), deadline).await {
+            // These attempts have disturbed clients, so the requester must not repeat them.
+            Ok(_) | Err(TransferError::Timeout | TransferError::Reelected) => Ok(Done {}),
+            Err(error) => Err(Retry::because(error.to_string())),
         }
     }
 
-    fn retry_response(&self, error: &ChangeError, base: ControlResponse) -> ControlResponse {
-        ControlResponse {
-            leader: self.remote_leader_url(),
-            retry_reason: Some(error.to_string()),
-            ..base
-        }
-    }
-
-    /// The leader's URL, if another node leads.
-    fn remote_leader_url(&self) -> Option<String> {
+    /// Declines a request, and names the leader if that is another node.
+    pub(super) fn retry_at_leader(&self, reason: &dyn fmt::Display) -> Retry {
         let status = self.inner.raft.status();
         let leader = status
             .leader()
             .filter(|leader| leader.node != self.inner.identity.node);
-        leader.map(|leader| leader.url.to_string())
+        Retry {
+            reason: reason.to_string(),
+            leader: leader.map(|leader| leader.url.to_string()),
+        }
     }
 
     pub(super) fn member_records(&self) -> Vec<MemberRecord> {

@@ -9,8 +9,7 @@ use bitacora_tasks::OnError;
 use bitacora_types::NodeUrl;
 
 use super::Cluster;
-use super::bootstrap::join::retry_reason;
-use crate::control::{ControlRequest, ControlResponse, send_control_request};
+use crate::control::{Done, Promote, granted, send_control_request};
 use crate::followers::PROMOTION_LAG_MAX;
 use crate::raft::MemberAddress;
 use crate::raft::error::StartError;
@@ -151,21 +150,17 @@ impl Cluster {
         if !wants || reconciler.is_promoted || has < target.max(1) {
             return;
         }
-        let request = ControlRequest::Promote {
+        let request = Promote {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
         };
-        match send_control_request(&*self.inner.raft.context().transport, &leader.url, &request)
-            .await
-        {
-            Ok(ControlResponse {
-                retry_reason: None, ..
-            }) => {
+        let transport = &*self.inner.raft.context().transport;
+        match granted(send_control_request(transport, &leader.url, &request).await) {
+            Ok(Done {}) => {
                 reconciler.is_promoted = true;
                 tracing::info!(event = "promoted", "this node votes from now on");
             }
-            response => {
-                let why = retry_reason(&response);
+            Err(why) => {
                 let is_news = |(last, at): &(String, Duration)| *last != why && is_old(*at);
                 if reconciler.last_refusal.as_ref().is_none_or(is_news) {
                     tracing::info!(event = "not_promoted", %why, "this node does not vote yet");

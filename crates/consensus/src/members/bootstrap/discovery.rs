@@ -8,7 +8,7 @@ use bitacora_config::{Bootstrap, Peer};
 use bitacora_peer::PeerError;
 use bitacora_types::{InstanceId, NodeName, NodeUrl};
 
-use crate::control::{BootstrapMode, ControlResponse};
+use crate::control::{BootstrapMode, Introduction, Response};
 use crate::identity::MemberRecord;
 
 /// Continues a sentence, before the advice to correct an option.
@@ -156,7 +156,7 @@ impl DiscoveryRound {
         &mut self,
         me: &LocalNode,
         other: &ExpectedPeer,
-        response: Result<ControlResponse, PeerError>,
+        response: Result<Response<Introduction>, PeerError>,
     ) {
         let url = &other.url;
         self.uses_dns |= url.has_host_name();
@@ -167,17 +167,18 @@ impl DiscoveryRound {
                 return self.absent.push(format!("{url} ({error})"));
             }
         };
-        let is_me = response.instance == Some(me.instance.get());
+        let peer = &response.responder;
+        let is_me = peer.instance == Some(me.instance.get());
         // Another node may have this address now, maybe one of another cluster.
         if let Some(name) = other
             .name
             .as_ref()
-            .filter(|name| name.as_str() != response.node)
+            .filter(|name| name.as_str() != peer.name)
         {
             let found = if is_me {
                 "this node itself"
             } else {
-                &response.node
+                &peer.name
             };
             return self
                 .absent
@@ -186,8 +187,8 @@ impl DiscoveryRound {
         if is_me {
             return self.own_urls.push(url.clone());
         }
-        match (&response.cluster_id, response.node.parse()) {
-            (Some(cluster), _) if response.is_initialized => {
+        match (&peer.cluster_id, peer.name.parse()) {
+            (Some(cluster), _) if peer.is_initialized => {
                 self.initialized.push((url.clone(), cluster.clone()));
             }
             (Some(cluster), _) => self.orphan = Some((url.clone(), cluster.clone())),
@@ -201,15 +202,16 @@ impl DiscoveryRound {
         me: &LocalNode,
         name: NodeName,
         url: &NodeUrl,
-        response: &ControlResponse,
+        response: &Response<Introduction>,
     ) {
-        if let Some(mode) = &response.bootstrap_mode {
+        let instance = response.responder.instance;
+        if let Some(mode) = &response.body.bootstrap_mode {
             if let Some(why) = me.mode.conflict_with(mode) {
                 return self.misconfigured.push(format!("{name} at {url} {why}"));
             }
             // The node would refuse this bootstrap node, because it does not find it at the address
             // that it knows.
-            if me.is_bootstrap_node && response.bootstrap_node != Some(me.instance.get()) {
+            if me.is_bootstrap_node && response.body.bootstrap_node != Some(me.instance.get()) {
                 let at = match mode {
                     BootstrapMode::Follow(url) => format!("its URL_LIDER, {url}"),
                     _ => format!("the URL of {} in its peers", me.name),
@@ -221,13 +223,12 @@ impl DiscoveryRound {
             }
         }
         // Several addresses may lead to the same node.
-        let is_same =
-            |other: &ReadyPeer| other.instance.is_some() && other.instance == response.instance;
+        let is_same = |other: &ReadyPeer| other.instance.is_some() && other.instance == instance;
         if !self.ready.iter().any(is_same) {
             self.ready.push(ReadyPeer {
                 name,
                 url: url.clone(),
-                instance: response.instance,
+                instance,
             });
         }
     }
@@ -239,19 +240,17 @@ impl DiscoveryRound {
     pub(super) fn record_optional_peer(
         &mut self,
         url: &NodeUrl,
-        response: Result<ControlResponse, PeerError>,
+        response: Result<Response<Introduction>, PeerError>,
         others: &[ExpectedPeer],
         me: &LocalNode,
     ) {
-        let Ok(ControlResponse {
-            is_initialized: true,
-            cluster_id: Some(cluster),
-            members,
-            ..
-        }) = response
-        else {
+        let Ok(Response { responder, body }) = response else {
             return;
         };
+        let Some(cluster) = responder.initialized_cluster() else {
+            return;
+        };
+        let members = body.members;
         let initial_members = others.iter().map(|other| (other.name.as_ref(), &other.url));
         let mut initial_members = initial_members.chain([(Some(&me.name), &me.url)]);
         let knows = |(name, at): (Option<&NodeName>, &NodeUrl)| {
@@ -262,7 +261,7 @@ impl DiscoveryRound {
                 .any(|member| is_name(member) || member.url == at.as_str())
         };
         if initial_members.any(knows) {
-            return self.initialized.push((url.clone(), cluster));
+            return self.initialized.push((url.clone(), cluster.to_owned()));
         }
         let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
         self.foreign_cluster = Some(match names.as_slice() {
@@ -320,6 +319,7 @@ impl DiscoveryRound {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::Responder;
 
     fn url(node: u16) -> NodeUrl {
         format!("http://localhost:{}", 5000 + node).parse().unwrap()
@@ -339,9 +339,22 @@ mod tests {
         ExpectedPeer::from(&url(node))
     }
 
-    fn response(cluster: Option<&str>, begun: bool) -> ControlResponse {
-        let cluster_id = cluster.map(str::to_owned);
-        ControlResponse::new(&"node1".parse().unwrap(), cluster_id, begun)
+    fn response(cluster: Option<&str>, is_initialized: bool) -> Response<Introduction> {
+        let responder = Responder {
+            cluster_id: cluster.map(str::to_owned),
+            is_initialized,
+            ..Responder::new(&"node1".parse().unwrap())
+        };
+        Response {
+            responder,
+            body: Introduction::default(),
+        }
+    }
+
+    fn response_of_instance(instance: u64) -> Response<Introduction> {
+        let mut response = response(None, false);
+        response.responder.instance = Some(instance);
+        response
     }
 
     #[test]
@@ -370,11 +383,8 @@ mod tests {
             name: (*name).to_owned(),
             url: "http://localhost:7000".to_owned(),
         };
-        let members = members.iter().map(member).collect();
-        let response = ControlResponse {
-            members,
-            ..response(Some(cluster), true)
-        };
+        let mut response = response(Some(cluster), true);
+        response.body.members = members.iter().map(member).collect();
         round.record_optional_peer(&url(5), Ok(response), &[other(1)], &me());
     }
 
@@ -412,10 +422,7 @@ mod tests {
             "{:?}",
             round.absent
         );
-        let itself = ControlResponse {
-            instance: Some(2),
-            ..response(None, false)
-        };
+        let itself = response_of_instance(2);
         round.record_response(&me(), &expected, Ok(itself));
         assert!(
             round.absent[1].contains("it is this node itself"),
@@ -428,15 +435,8 @@ mod tests {
     fn two_addresses_of_one_node_are_one_node() {
         let mut round = DiscoveryRound::default();
         for at in [1, 3, 4] {
-            let instance = Some(if at == 4 { 4 } else { 1 });
-            round.record_response(
-                &me(),
-                &other(at),
-                Ok(ControlResponse {
-                    instance,
-                    ..response(None, false)
-                }),
-            );
+            let instance = if at == 4 { 4 } else { 1 };
+            round.record_response(&me(), &other(at), Ok(response_of_instance(instance)));
         }
         assert_eq!(round.ready.len(), 2);
     }

@@ -13,7 +13,10 @@ use bitacora_types::{ClusterId, Index, NodeUrl};
 use futures_util::future::join_all;
 
 use super::new_cluster::{BootstrapError, Bootstrapper, RETRY_DELAY};
-use crate::control::{ControlRequest, ControlResponse, send_control_request};
+use crate::control::{
+    Admission, Admit, Decision, Hello, Introduction, Request, Responder, Response, granted,
+    send_control_request,
+};
 use crate::identity::{Identity, InitialMember, JoinInfo};
 
 impl Bootstrapper {
@@ -28,24 +31,26 @@ impl Bootstrapper {
             let mut reasons = Vec::new();
             let mut own = Vec::new();
             for (url, response) in urls.iter().zip(self.probe_all(urls).await) {
-                match response {
-                    Ok(response) if self.is_me(&response) => own.push(url.clone()),
-                    Ok(ControlResponse {
-                        is_initialized: true,
-                        cluster_id: Some(cluster),
-                        ..
-                    }) => match self
-                        .previous_cluster
-                        .filter(|mine| mine.to_string() != cluster)
-                    {
-                        None => return self.join(&cluster, urls).await,
-                        Some(mine) => {
-                            reasons
-                                .push(format!("{url} belongs to cluster {cluster}, not to {mine}"));
-                        }
-                    },
-                    Ok(response) => reasons.push(format!("{} is waiting too", response.node)),
-                    Err(error) => reasons.push(format!("{url}: {error}")),
+                let peer = match response {
+                    Ok(response) => response.responder,
+                    Err(error) => {
+                        reasons.push(format!("{url}: {error}"));
+                        continue;
+                    }
+                };
+                if self.is_me(&peer) {
+                    own.push(url.clone());
+                    continue;
+                }
+                let Some(cluster) = peer.initialized_cluster() else {
+                    reasons.push(format!("{} is waiting too", peer.name));
+                    continue;
+                };
+                match self.previous_cluster {
+                    Some(mine) if mine.to_string() != cluster => {
+                        reasons.push(format!("{url} belongs to cluster {cluster}, not to {mine}"));
+                    }
+                    _ => return self.join(cluster, urls).await,
                 }
             }
             if !own.is_empty() && own.len() == urls.len() {
@@ -74,7 +79,7 @@ impl Bootstrapper {
             raft_id = node.get(),
             "this disk is empty and the cluster exists: joining it under a new id"
         );
-        let request = ControlRequest::Admit {
+        let request = Admit {
             cluster_id: cluster.to_owned(),
             raft_id: node.get(),
             node: self.config.name.to_string(),
@@ -86,17 +91,15 @@ impl Bootstrapper {
             let mut any_responded = false;
             for url in &others {
                 let response = self.send_to_leader(url, &request).await;
-                let admitted = match &response {
-                    Ok(response) => response.joined_at.map(|at| (Index::new(at), response)),
-                    Err(_) => None,
-                };
-                if let Some((at, response)) = admitted {
-                    let identity = self.joined_identity(cluster, response, at)?;
-                    self.persist_identity(&identity)?;
-                    return Ok(Some(identity));
-                }
                 any_responded |= response.is_ok();
-                reasons.push(retry_reason(&response));
+                match granted(response) {
+                    Ok(admission) => {
+                        let identity = self.joined_identity(cluster, admission)?;
+                        self.persist_identity(&identity)?;
+                        return Ok(Some(identity));
+                    }
+                    Err(reason) => reasons.push(reason),
+                }
             }
             if !any_responded {
                 let responses = self.probe_all(urls).await;
@@ -117,16 +120,16 @@ impl Bootstrapper {
     }
 
     /// Whether this node has asked itself.
-    fn is_me(&self, response: &ControlResponse) -> bool {
-        response.instance == Some(self.me.instance.get())
+    fn is_me(&self, peer: &Responder) -> bool {
+        peer.instance == Some(self.me.instance.get())
     }
 
     /// Asks all nodes at the same time who they are, so that a silent one does not delay the
     /// others.
-    async fn probe_all(&self, urls: &[NodeUrl]) -> Vec<Result<ControlResponse, PeerError>> {
+    async fn probe_all(&self, urls: &[NodeUrl]) -> Vec<Result<Response<Introduction>, PeerError>> {
         join_all(
             urls.iter()
-                .map(|url| send_control_request(&*self.transport, url, &ControlRequest::Hello)),
+                .map(|url| send_control_request(&*self.transport, url, &Hello {})),
         )
         .await
     }
@@ -139,13 +142,13 @@ impl Bootstrapper {
     fn select_peer_urls(
         &self,
         urls: &[NodeUrl],
-        responses: &[Result<ControlResponse, PeerError>],
+        responses: &[Result<Response<Introduction>, PeerError>],
     ) -> Vec<NodeUrl> {
         let mut there = Vec::new();
         let mut silent = Vec::new();
         for (url, response) in urls.iter().zip(responses) {
             match response {
-                Ok(response) if self.is_me(response) => {}
+                Ok(response) if self.is_me(&response.responder) => {}
                 Ok(_) => there.push(url.clone()),
                 Err(_) => silent.push(url.clone()),
             }
@@ -154,36 +157,29 @@ impl Bootstrapper {
     }
 
     /// Asks a member, and then the leader if the member has named it.
-    pub(crate) async fn send_to_leader(
+    pub(crate) async fn send_to_leader<T>(
         &self,
         url: &NodeUrl,
-        request: &ControlRequest,
-    ) -> Result<ControlResponse, PeerError> {
+        request: &impl Request<Response = Decision<T>>,
+    ) -> Result<Response<Decision<T>>, PeerError> {
         let response = send_control_request(&*self.transport, url, request).await?;
-        match response
-            .leader
-            .as_ref()
-            .and_then(|leader| leader.parse::<NodeUrl>().ok())
+        if let Decision::Declined(retry) = &response.body
+            && let Some(Ok(leader)) = retry.leader.as_deref().map(str::parse::<NodeUrl>)
         {
-            Some(leader) => send_control_request(&*self.transport, &leader, request).await,
-            None => Ok(response),
+            return send_control_request(&*self.transport, &leader, request).await;
         }
+        Ok(response)
     }
 
     fn joined_identity(
         &self,
         cluster: &str,
-        response: &ControlResponse,
-        at: Index,
+        admission: Admission,
     ) -> Result<Identity, BootstrapError> {
         let invalid = |_| BootstrapError::InvalidResponse {
             cluster: cluster.to_owned(),
         };
-        let members = response
-            .members
-            .iter()
-            .cloned()
-            .map(InitialMember::try_from);
+        let members = admission.members.into_iter().map(InitialMember::try_from);
         Ok(Identity {
             cluster: cluster.parse::<ClusterId>().map_err(invalid)?,
             name: self.config.name.clone(),
@@ -191,7 +187,7 @@ impl Bootstrapper {
             is_bootstrap_node: false,
             has_log: false,
             joined: Some(JoinInfo {
-                at,
+                at: Index::new(admission.joined_at),
                 join_as: self.config.join_as,
             }),
             members: members.collect::<Result<_, _>>().map_err(invalid)?,
@@ -200,19 +196,11 @@ impl Bootstrapper {
 }
 
 /// Whether all nodes have responded, and none of them belongs to the cluster any more.
-fn is_cluster_gone(cluster: &str, responses: &[Result<ControlResponse, PeerError>]) -> bool {
-    let has_left = |response: &ControlResponse| response.cluster_id.as_deref() != Some(cluster);
+fn is_cluster_gone(cluster: &str, responses: &[Result<Response<Introduction>, PeerError>]) -> bool {
+    let has_left = |response: &Response<Introduction>| {
+        response.responder.cluster_id.as_deref() != Some(cluster)
+    };
     responses
         .iter()
         .all(|response| response.as_ref().is_ok_and(has_left))
-}
-
-pub(crate) fn retry_reason(response: &Result<ControlResponse, PeerError>) -> String {
-    match response {
-        Ok(response) => response
-            .retry_reason
-            .clone()
-            .unwrap_or_else(|| "it has no leader now".to_owned()),
-        Err(error) => error.to_string(),
-    }
 }

@@ -28,7 +28,10 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::discovery::{DiscoveryRound, ExpectedPeer, LocalNode, ReadyPeer};
-use crate::control::{self, BootstrapMode, ControlRequest, ControlResponse, send_control_request};
+use crate::control::{
+    self, BootstrapMode, ControlRequest, Done, Hello, Introduction, Join, Responder,
+    send_control_request,
+};
 use crate::identity::{self, Identity, IdentityError, InitialMember, MemberRecord, random_raft_id};
 
 /// Pause before absent members are asked again.
@@ -443,7 +446,7 @@ impl Bootstrapper {
     ) -> DiscoveryRound {
         self.transport
             .refresh_addresses(&all_peer_urls(others, optional_peers));
-        let hello = |url| send_control_request(&*self.transport, url, &ControlRequest::Hello);
+        let hello = |url| send_control_request(&*self.transport, url, &Hello {});
         let (responses, optional_responses) = tokio::join!(
             join_all(others.iter().map(|other| hello(&other.url))),
             join_all(optional_peers.iter().map(hello)),
@@ -454,7 +457,7 @@ impl Bootstrapper {
                 let bootstrap_node = response
                     .as_ref()
                     .ok()
-                    .and_then(|response| response.instance);
+                    .and_then(|response| response.responder.instance);
                 *lock(&self.bootstrap_instance) = bootstrap_node;
             }
             round.record_response(&self.me, other, response);
@@ -539,49 +542,41 @@ impl Bootstrapper {
             .send_if_modified(|said| std::mem::replace(said, what.to_owned()) != what)
     }
 
-    async fn handle_request(&self, request: &Bytes) -> Result<ControlResponse, Refusal> {
-        let request = control::decode_request(request)?;
-        let response = ControlResponse {
+    async fn handle_request(&self, request: &Bytes) -> Result<Bytes, Refusal> {
+        let me = Responder {
             instance: Some(self.me.instance.get()),
-            bootstrap_mode: Some(self.me.mode.clone()),
-            bootstrap_node: *lock(&self.bootstrap_instance),
-            ..ControlResponse::new(&self.config.name, None, false)
+            ..Responder::new(&self.config.name)
         };
-        let (cluster_id, members, you) = match request {
-            ControlRequest::Hello => return Ok(response),
-            ControlRequest::Join {
-                cluster_id,
-                members,
-                assigned_id: you,
-                ..
-            } => (cluster_id, members, you),
-            ControlRequest::Admit { .. }
-            | ControlRequest::Promote { .. }
-            | ControlRequest::TransferLeadership { .. }
-            | ControlRequest::CheckMembership { .. }
-            | ControlRequest::DiskSpace { .. }
-            | ControlRequest::RemainingLeases { .. }
-            | ControlRequest::Acknowledged { .. }
-            | ControlRequest::StateHash { .. }
-            | ControlRequest::ReserveRejoin { .. }
-            | ControlRequest::CheckRejoin { .. } => {
-                let why = "this node belongs to no cluster yet";
-                return Err(Refusal::new(RefusalReason::NotReady, why));
+        match control::decode_request(request)? {
+            ControlRequest::Hello(_) => me.respond::<Hello>(Introduction {
+                bootstrap_mode: Some(self.me.mode.clone()),
+                bootstrap_node: *lock(&self.bootstrap_instance),
+                ..Introduction::default()
+            }),
+            ControlRequest::Join(request) => {
+                let cluster_id = Some(request.cluster_id.clone());
+                self.accept_identity(request).await?;
+                Responder { cluster_id, ..me }.respond::<Join>(Done {})
             }
-        };
+            _ => {
+                let why = "this node belongs to no cluster yet";
+                Err(Refusal::new(RefusalReason::NotReady, why))
+            }
+        }
+    }
+
+    /// Writes the identity that a bootstrap node offers to this node's disk. Idempotent.
+    async fn accept_identity(&self, offer: Join) -> Result<(), Refusal> {
         if let Some(identity) = &*self.joined.borrow() {
-            return handle_repeated_join(identity, &cluster_id);
+            return check_repeated_join(identity, &offer);
         }
         let identity = self
-            .validate_offered_identity(&cluster_id, members, you)
+            .validate_offered_identity(&offer.cluster_id, offer.members, offer.assigned_id)
             .await?;
         self.persist_identity(&identity)
-            .map_err(|e| Refusal::new(RefusalReason::NotReady, e))?;
+            .map_err(|error| Refusal::new(RefusalReason::NotReady, error))?;
         self.joined.send_replace(Some(identity));
-        Ok(ControlResponse {
-            cluster_id: Some(cluster_id),
-            ..response
-        })
+        Ok(())
     }
 
     /// Checks the identity that a bootstrap node offers against this node's options.
@@ -624,14 +619,13 @@ impl Bootstrapper {
         }
         // The bootstrap node's address may be written in several ways. What counts is that its
         // cluster responds at the address that this node knows.
-        let response =
-            send_control_request(&*self.transport, bootstrap_node, &ControlRequest::Hello).await;
+        let response = send_control_request(&*self.transport, bootstrap_node, &Hello {}).await;
         let response = response.map_err(|error| {
             let why = format!("this node expects its bootstrap node at {bootstrap_node}: {error}");
             Refusal::new(RefusalReason::NotReady, why)
         })?;
-        if response.cluster_id.as_deref() != Some(cluster) {
-            let there = response.cluster_id.as_deref().unwrap_or("none");
+        if response.responder.cluster_id.as_deref() != Some(cluster) {
+            let there = response.responder.cluster_id.as_deref().unwrap_or("none");
             return Err(wrong_cluster(format!(
                 "this node expects its bootstrap node at {bootstrap_node}, but the cluster there \
                  is {there}"
@@ -681,21 +675,21 @@ impl Handler for BootstrapHandler {
 
     fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
         let this = self.0.clone();
-        Box::pin(async move { control::encode_response(&this.handle_request(&body).await?) })
+        Box::pin(async move { this.handle_request(&body).await })
     }
 }
 
-/// The response of a node that already has an identity to the bootstrap node.
-pub(crate) fn handle_repeated_join(
-    identity: &Identity,
-    offered: &str,
-) -> Result<ControlResponse, Refusal> {
+/// Checks the offer of a bootstrap node to a node that already has an identity.
+///
+/// # Errors
+/// [`RefusalReason::WrongCluster`] unless it is for the same cluster.
+pub(crate) fn check_repeated_join(identity: &Identity, offer: &Join) -> Result<(), Refusal> {
     let cluster = identity.cluster.to_string();
-    if cluster != offered {
+    if cluster != offer.cluster_id {
         let why = format!("this node belongs to cluster {cluster} already");
         return Err(Refusal::new(RefusalReason::WrongCluster, why));
     }
-    Ok(ControlResponse::new(&identity.name, Some(cluster), false))
+    Ok(())
 }
 
 #[cfg(test)]
@@ -813,19 +807,17 @@ mod tests {
         fn handle_control(&self, body: Bytes) -> BoxFuture<Result<Bytes, Refusal>> {
             let Self(identity, instance) = self;
             let request = control::decode_request(&body).unwrap();
-            let response = if let ControlRequest::Join { cluster_id, .. } = request {
-                handle_repeated_join(identity, &cluster_id)
-            } else {
-                let cluster = Some(identity.cluster.to_string());
-                let known = ControlResponse::new(&identity.name, cluster, false);
-                Ok(ControlResponse {
-                    instance: Some(instance.get()),
-                    ..known
-                })
+            let me = Responder {
+                cluster_id: Some(identity.cluster.to_string()),
+                instance: Some(instance.get()),
+                ..Responder::new(&identity.name)
             };
-            Box::pin(std::future::ready(
-                response.and_then(|response| control::encode_response(&response)),
-            ))
+            let response = if let ControlRequest::Join(offer) = request {
+                check_repeated_join(identity, &offer).and_then(|()| me.respond::<Join>(Done {}))
+            } else {
+                me.respond::<Hello>(Introduction::default())
+            };
+            Box::pin(std::future::ready(response))
         }
     }
 
@@ -1004,13 +996,15 @@ mod tests {
             name: name.to_owned(),
             url: url(id).to_string(),
         };
-        let request = ControlRequest::Join {
+        let request = Join {
             cluster_id: cluster.to_string(),
             bootstrap_node: url(1).to_string(),
             members: vec![member(1, names[0]), member(2, names[1])],
             assigned_id: you,
         };
-        serde_json::to_vec(&request).unwrap().into()
+        serde_json::to_vec(&ControlRequest::Join(request))
+            .unwrap()
+            .into()
     }
 
     const NAMES: [&str; 2] = ["node1", "node2"];

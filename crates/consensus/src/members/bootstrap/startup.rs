@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::new_cluster::RETRY_DELAY;
-use crate::control::{ControlRequest, send_control_request};
+use crate::control::{Hello, Join, send_control_request};
 use crate::identity::{Identity, MemberRecord};
 use crate::members::Cluster;
 use crate::raft::error::StartError;
@@ -44,7 +44,7 @@ impl Cluster {
                         send_control_request(
                             &*this.inner.raft.context().transport,
                             &url,
-                            &ControlRequest::Hello,
+                            &Hello {},
                         )
                         .await,
                         url,
@@ -57,7 +57,9 @@ impl Cluster {
                 () = stop.wait_until_requested() => return Ok::<(), StartError>(()),
             };
             for (response, url) in responses {
-                let other = response.ok().and_then(|response| response.cluster_id);
+                let other = response
+                    .ok()
+                    .and_then(|response| response.responder.cluster_id);
                 if let Some(other) = other.filter(|other| *other != cluster.to_string()) {
                     tracing::warn!(
                         event = "join_elsewhere",
@@ -206,7 +208,7 @@ pub(super) async fn distribute_identities(
             .iter()
             .filter(|member| member.node != identity.node)
         {
-            let request = ControlRequest::Join {
+            let request = Join {
                 cluster_id: identity.cluster.to_string(),
                 bootstrap_node: bootstrap_node.clone(),
                 members: identity.members.iter().map(MemberRecord::from).collect(),

@@ -31,8 +31,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::disk_state::{DiskIntegrity, LostEntries, VoterSets};
 use crate::control::{
-    Acknowledgement, ControlRequest, ControlResponse, DurabilityReport, TermLeader,
-    send_control_request,
+    Acknowledgement, DurabilityReport, ExchangeDurability, TermLeader, send_control_request,
 };
 use crate::members::Cluster;
 use crate::members::addresses::RemovalReason;
@@ -183,7 +182,7 @@ impl Cluster {
     async fn exchange_reports(&self, round_timeout: Duration) {
         let cluster_id = self.inner.identity.cluster.to_string();
         let known = self.durability_report();
-        let request = &ControlRequest::Acknowledged {
+        let request = &ExchangeDurability {
             cluster_id,
             durability: known,
         };
@@ -193,12 +192,9 @@ impl Cluster {
         let mut responses: FuturesUnordered<_> = self.peer_urls().into_iter().map(ask).collect();
         let deadline = Instant::now() + round_timeout;
         while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
-            if let Ok(ControlResponse {
-                durability: Some(known),
-                ..
-            }) = response
-            {
-                self.handle_durability_report(&known).await;
+            if let Ok(response) = response {
+                self.handle_durability_report(&response.body.durability)
+                    .await;
             }
         }
     }

@@ -11,17 +11,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bitacora_config::JoinAs;
-use bitacora_types::{NodeUrl, Position, RaftId};
+use bitacora_types::{Index, NodeUrl, Position, RaftId};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use super::disk_state::DATA_CORRUPT_MESSAGE;
-use crate::control::{ControlRequest, ControlResponse, MembershipStatus, send_control_request};
+use crate::control::{
+    CheckRejoin, MembershipStatus, RejoinPermit, Retry, granted, send_control_request,
+};
 use crate::identity::{Identity, MemberRecord};
 use crate::members::Cluster;
 use crate::members::addresses::{RejoinPlan, RemovalReason, configured_peer_urls};
-use crate::members::bootstrap::join::retry_reason;
 use crate::members::bootstrap::new_cluster::Bootstrapper;
 use crate::raft::checked_position;
 use crate::status::Role;
@@ -58,49 +59,64 @@ impl Bootstrapper {
             loop {
                 let mut reasons = Vec::new();
                 for url in self.probe_peer_urls(&urls).await {
-                    let response = self.send_to_leader(&url, &request).await;
-                    let reason = match &response {
-                    Ok(ControlResponse {
-                        retry_reason: None,
-                        membership: Some(standing),
-                        durability: known,
-                        members,
-                        ..
-                    }) => {
-                        let has_rejoined =
-                            is_superseded_by_rejoin(identity, members, &self.config.advertise);
-                        if *standing == MembershipStatus::Removed && !has_rejoined {
-                            let cluster = format!("{} (as {url} says)", identity.cluster);
-                            return Some(RemovalReason::Removed { cluster });
+                    match self.request_rejoin_permit(&url, &request).await {
+                        Ok(permit) => {
+                            return Some(self.use_permit(identity, corruption, &url, &permit));
                         }
-                        let id = identity.node.get();
-                        let voters = known.iter().flat_map(|known| &known.voters);
-                        let is_voter = voters.into_iter().any(|voters| voters.contains(&id));
-                        return Some(plan_rejoin(
-                            identity,
-                            corruption.to_owned(),
-                            members,
-                            is_voter,
-                        ));
+                        Err(reason) => reasons.push(format!("{url}: {reason}")),
                     }
-                    Ok(ControlResponse { is_initialized: false, .. }) => {
-                        "it has no entry of the cluster. If the cluster has never begun, move the \
-                         data directory of this node away"
-                            .to_owned()
-                    }
-                    response => retry_reason(response),
-                };
-                    reasons.push(format!("{url}: {reason}"));
                 }
                 self.report_progress(&format!(
                     "{DATA_CORRUPT_MESSAGE}. It joins again by itself with an empty disk when the \
-                 cluster works without it: {}",
+                     cluster works without it: {}",
                     reasons.join("; ")
                 ));
                 tokio::time::sleep(pause).await;
                 pause = pause.saturating_mul(2).min(BACKOFF_MAX);
             }
         })
+    }
+
+    /// Asks the leader, through the member at `url`. The error says why there is no permit.
+    async fn request_rejoin_permit(
+        &self,
+        url: &NodeUrl,
+        request: &CheckRejoin,
+    ) -> Result<RejoinPermit, String> {
+        let response = self.send_to_leader(url, request).await;
+        let is_uninitialized = response
+            .as_ref()
+            .is_ok_and(|response| !response.responder.is_initialized);
+        match granted(response) {
+            Err(_) if is_uninitialized => Err(
+                "it has no entry of the cluster. If the cluster has never begun, move the data \
+                 directory of this node away"
+                    .to_owned(),
+            ),
+            decision => decision,
+        }
+    }
+
+    /// Decides between a rejoin and an exit. `url` is the member that has sent the permit.
+    fn use_permit(
+        &self,
+        identity: &Identity,
+        corruption: &str,
+        url: &NodeUrl,
+        permit: &RejoinPermit,
+    ) -> RemovalReason {
+        let has_rejoined =
+            is_superseded_by_rejoin(identity, &permit.members, &self.config.advertise);
+        if permit.membership == MembershipStatus::Removed && !has_rejoined {
+            let cluster = format!("{} (as {url} says)", identity.cluster);
+            return RemovalReason::Removed { cluster };
+        }
+        plan_rejoin(
+            identity,
+            corruption.to_owned(),
+            &permit.members,
+            permit.is_voter,
+        )
     }
 }
 
@@ -119,18 +135,13 @@ impl Cluster {
             })
             .collect();
         while let Some(response) = responses.next().await {
-            let Ok(ControlResponse {
-                retry_reason: None,
-                membership: standing,
-                members,
-                ..
-            }) = response
-            else {
+            // Only the leader grants this, and the caller asks again.
+            let Ok(permit) = granted(response) else {
                 continue;
             };
             // A node that was removed learns this from `address_change`.
-            if standing != Some(MembershipStatus::Removed) {
-                let reason = self.plan_rejoin(why.to_owned(), &members);
+            if permit.membership != MembershipStatus::Removed {
+                let reason = self.plan_rejoin(why.to_owned(), &permit.members);
                 self.inner.removal.send_replace(Some(reason));
                 return;
             }
@@ -145,9 +156,27 @@ impl Cluster {
         plan_rejoin(identity, why, members, is_voter)
     }
 
+    /// On the leader: permits a member to rejoin if the cluster works without it.
+    pub(crate) async fn handle_rejoin_check(
+        &self,
+        request: &CheckRejoin,
+    ) -> Result<RejoinPermit, Retry> {
+        let node = RaftId::new(request.raft_id);
+        self.check_quorum_without_node(node, request.term, request.index)
+            .await
+            .map_err(|reason| self.retry_at_leader(&reason))?;
+        let voter_sets = self.inner.raft.voter_sets();
+        Ok(RejoinPermit {
+            granted_to: request.raft_id,
+            membership: self.membership_status(node, Index::default()),
+            is_voter: voter_sets.iter().any(|voters| voters.contains(&node)),
+            members: self.member_records(),
+        })
+    }
+
     /// On the leader: whether a majority without `requester` follows this leader and has all
     /// committed entries, among them the one at `(term, index)`, which `requester` has lost.
-    pub(crate) async fn check_quorum_without_node(
+    async fn check_quorum_without_node(
         &self,
         requester: RaftId,
         term: u64,
@@ -187,8 +216,8 @@ impl Cluster {
 
 /// Does the cluster work without this member? `upto`: the last entry that the member had
 /// acknowledged, if that is known.
-fn rejoin_request(identity: &Identity, upto: Option<Position>) -> ControlRequest {
-    ControlRequest::CheckRejoin {
+fn rejoin_request(identity: &Identity, upto: Option<Position>) -> CheckRejoin {
+    CheckRejoin {
         cluster_id: identity.cluster.to_string(),
         raft_id: identity.node.get(),
         term: upto.map_or(0, |upto| upto.term.get()),

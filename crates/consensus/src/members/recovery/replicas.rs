@@ -23,9 +23,10 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::disk_state::DiskIntegrity;
-use crate::control::{ControlRequest, ControlResponse, ReplicaHash, send_control_request};
+use crate::control::{
+    RejoinReservation, ReplicaHash, ReserveRejoin, Retry, StateHash, granted, send_control_request,
+};
 use crate::members::Cluster;
-use crate::members::bootstrap::join::retry_reason;
 use crate::members::change::AUTOMATIC_CHANGE_TIMEOUT;
 use crate::status::{Member, Role};
 
@@ -170,7 +171,7 @@ impl Cluster {
             return self.replica_hash(index).await;
         }
         let cluster_id = context.me.cluster.to_string();
-        let request = ControlRequest::StateHash {
+        let request = StateHash {
             cluster_id,
             index: index.get(),
         };
@@ -178,9 +179,10 @@ impl Cluster {
             .await
             .ok()?;
         // Another node may have this address by now.
-        response
-            .replica
-            .filter(|_| response.raft_id == Some(member.node.get()))
+        if !response.responder.is_member(member.node) {
+            return None;
+        }
+        response.body.replica
     }
 
     async fn voter_hashes(&self, index: Index) -> Hashes {
@@ -242,17 +244,13 @@ impl Cluster {
         let me = raft.context().me;
         let cluster_id = me.cluster.to_string();
         let raft_id = me.node.get();
-        let request = ControlRequest::ReserveRejoin {
+        let request = ReserveRejoin {
             cluster_id,
             raft_id,
             build: build(),
         };
-        match send_control_request(&*raft.context().transport, &leader.url, &request).await {
-            Ok(ControlResponse {
-                retry_reason: None, ..
-            }) => self.withdraw_and_rejoin().await,
-            response => Err(retry_reason(&response)),
-        }
+        granted(send_control_request(&*raft.context().transport, &leader.url, &request).await)?;
+        self.withdraw_and_rejoin().await
     }
 
     /// While this node acknowledges entries, the leader cannot know that a majority has all of them
@@ -286,23 +284,25 @@ impl Cluster {
         })
     }
 
-    /// On the leader: lets `requester`, and no other fenced node, rejoin.
+    /// On the leader: lets the requesting node, and no other fenced node, rejoin.
     pub(crate) async fn reserve_rejoin(
         &self,
-        requester: RaftId,
-        build: &str,
-    ) -> Result<(), String> {
+        request: &ReserveRejoin,
+    ) -> Result<RejoinReservation, Retry> {
+        let requester = RaftId::new(request.raft_id);
         let raft = &self.inner.raft;
         let hashes = self.voter_hashes(self.applied_index()).await;
-        if hashes.values().any(|it| it.build != build) {
-            return Err("the nodes run different builds".to_owned());
+        if hashes.values().any(|it| it.build != request.build) {
+            return Err(Retry::because("the nodes run different builds"));
         }
         let status = raft.status();
         let own = hashes
             .get(&self.inner.identity.node)
             .filter(|_| status.role == Role::Leader);
         if own.is_none() || !raft.is_quorum(|node| node != requester && hashes.get(&node) == own) {
-            return Err("no majority of the voters agrees on the state without it".to_owned());
+            return Err(Retry::because(
+                "no majority of the voters agrees on the state without it",
+            ));
         }
         // A node that rejoins has two ids until it votes again.
         let names: BTreeSet<_> = status.members.iter().map(|it| &it.name).collect();
@@ -311,10 +311,12 @@ impl Cluster {
             node != requester && status.member(node).is_some() && at.elapsed() < RESERVATION_TIMEOUT
         });
         if is_reserved || names.len() < status.members.len() {
-            return Err("another node is rejoining".to_owned());
+            return Err(Retry::because("another node is rejoining"));
         }
         *rejoining = Some((requester, Instant::now()));
-        Ok(())
+        Ok(RejoinReservation {
+            granted_to: request.raft_id,
+        })
     }
 }
 
