@@ -636,7 +636,7 @@ impl Node {
             metrics: self.metrics.clone(),
             spans,
             memory: self.admission.process_memory().clone(),
-            health: self.health.clone(),
+            disk_health: self.health.clone(),
         };
         Ok(Consensus::start(parts).await?)
     }

@@ -18,10 +18,10 @@ mod security;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_api::{Finding, Report, Severity};
+use bitacora_api::{Finding, HealthProblem, Report, Severity};
 use bitacora_types::NodeName;
 
-use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress, SpaceLevel};
+use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress};
 
 /// A member: as the membership has it, as the leader sees it, and as it reports itself.
 #[derive(Debug, Clone)]
@@ -55,9 +55,10 @@ impl MemberReport {
         let mut seen = self.leader_view.clone()?;
         match self.verified_report(cluster) {
             None => seen.liveness = Liveness::Dead,
-            Some(report) if report.disk_full => {
-                seen.space_level = seen.space_level.min(SpaceLevel::Deletes);
-            }
+            Some(Report {
+                problems: Some(health),
+                ..
+            }) => seen.health = health.clone(),
             Some(_) => {}
         }
         Some(seen)
@@ -189,17 +190,10 @@ fn availability(
     let Some(leader) = leader else {
         return no_leader(cluster, members, [all, responding, quorum]);
     };
-    let is_fenced = |it: &MemberReport| it.verified_report(cluster).is_some_and(|it| it.fenced);
-    if members
-        .iter()
-        .any(|it| it.member.name == *leader && is_fenced(it))
-    {
-        let what = format!("no reads or writes: {leader} leads, and its state has diverged");
-        return Severity::Critical.finding(
-            "not_writable",
-            what,
-            "follow the finding for that node",
-        );
+    if let Some(problem) = leader_problem(cluster, leader, members) {
+        let what = format!("no reads or writes: the leader {leader} {problem}");
+        let next = "follow the finding for that node; a fitter voter takes over automatically";
+        return Severity::Critical.finding("not_writable", what, next);
     }
     let is_full = |report: &Report| report.state_full && report.role == "leader";
     if members
@@ -224,6 +218,20 @@ fn availability(
         Some(health) if !health.accepts_writes() => no_writes(leader, health),
         Some(health) => fault_tolerance(health),
     }
+}
+
+/// Why the leader cannot lead, if it reports that.
+fn leader_problem(
+    cluster: &str,
+    leader: &NodeName,
+    members: &[MemberReport],
+) -> Option<HealthProblem> {
+    members
+        .iter()
+        .filter(|member_report| member_report.member.name == *leader)
+        .filter_map(|member_report| member_report.verified_report(cluster)?.problems.as_ref())
+        .find(|health| !health.can_lead())?
+        .worst_problem()
 }
 
 /// A majority responds, but no node leads. There are `all` voters.
@@ -300,11 +308,11 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
 /// A majority responds, but the cluster accepts no writes.
 fn no_writes(leader: &NodeName, health: &ClusterHealth) -> Finding {
     let ClusterHealth {
-        healthy_voters: well,
+        writable_voters: well,
         quorum,
         ..
     } = health;
-    let what = if health.healthy_voters < health.quorum {
+    let what = if health.writable_voters < health.quorum {
         let all = health.voters.len();
         format!(
             "no writes: {well} of {all} voters acknowledge writes, are up to date and have disk \
@@ -347,7 +355,7 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
                 "the cluster cannot tolerate a failure: {well} of {all} voters are healthy, and a \
                  majority is {quorum}"
             ),
-            "do not restart a healthy node; first repair the node that is missing or behind",
+            "do not restart a healthy node; first repair the node that is missing, behind or unwell",
         ),
         fault_tolerance => Severity::Ok.finding(
             "fault_tolerance",
@@ -397,7 +405,7 @@ fn versions(input: &DiagnosisInput<'_>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::Options;
+    use bitacora_api::{NodeHealth, Options};
     use bitacora_consensus::followers::VOTER_LAG_MAX_ENTRIES;
     use bitacora_types::RaftId;
 
@@ -433,7 +441,7 @@ mod tests {
             is_leader: node.get() == 1,
             liveness: Liveness::Alive,
             since_last_contact: Some(Duration::ZERO),
-            space_level: SpaceLevel::Enough,
+            health: NodeHealth::default(),
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
@@ -847,11 +855,35 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_cannot_apply_leaves_no_fault_tolerance_and_stops_writes_only_as_the_leader() {
+        let blocked = |at: usize| {
+            let mut members = three();
+            let report = members[at].report.as_mut().unwrap();
+            report.problems = Some(NodeHealth::from_iter([HealthProblem::ApplyNeedsRepair]));
+            diagnosis(&members)
+        };
+        let follower = blocked(2);
+        assert_eq!(
+            (follower.accepts_writes, follower.fault_tolerance),
+            (true, Some(0))
+        );
+        let leader = blocked(0);
+        assert!(!leader.accepts_writes);
+        assert!(
+            leader.findings[0]
+                .message
+                .contains("the leader n1 cannot apply")
+        );
+    }
+
+    #[test]
     fn a_full_disk_is_unhealthy_and_two_or_the_leaders_own_stop_writes() {
         let full = |at: &[usize]| {
             let mut members = three();
             for at in at {
-                members[*at].report.as_mut().unwrap().disk_full = true;
+                let report = members[*at].report.as_mut().unwrap();
+                report.disk_full = true;
+                report.problems = Some(NodeHealth::from_iter([HealthProblem::DiskLow]));
             }
             diagnosis(&members)
         };

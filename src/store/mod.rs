@@ -30,6 +30,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bitacora_api::{Fitness, HealthProblem, NodeHealth};
 use bitacora_backups::Schedule;
 use bitacora_config::{Config, TimingConfig};
 use bitacora_consensus::archive::StateCopy;
@@ -193,9 +194,9 @@ impl Store {
                 .member(leader)
                 .map(|leader| Route::Forward(leader.clone()));
         }
-        let is_intact =
-            self.inner.consensus.cluster.lost_entries().is_none() && !self.divergence().is_fenced();
-        (is_intact && status.is_leader_with_quorum(self.leader_lease())).then_some(Route::Local)
+        // A leader that cannot apply still gets requests: a discard may be what frees its disk.
+        let may_propose = self.health().fitness() >= Fitness::CannotApply;
+        (may_propose && status.is_leader_with_quorum(self.leader_lease())).then_some(Route::Local)
     }
 
     /// This node's monotonic clock.
@@ -357,16 +358,37 @@ impl Store {
         self.inner.consensus.raft.leader_lease()
     }
 
-    /// Whether this node can serve clients: it is in sync, is not fenced, and can call its leader.
+    /// The problems that this node has now.
+    pub fn health(&self) -> NodeHealth {
+        self.inner.consensus.health()
+    }
+
+    /// Whether this node can serve clients: its health allows that, and it is in sync.
     ///
     /// # Errors
     /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
-        self.check_not_fenced().map_err(|error| error.to_string())?;
-        self.blocked_apply()
-            .map_or(Ok(()), |why| Err(format!("{why}; run bitacora doctor")))?;
-        self.check_in_sync()?;
-        self.leader_call_error().map_or(Ok(()), Err)
+        let health = self.health();
+        match health.serving_problem() {
+            Some(problem) => Err(self.describe_problem(problem)),
+            None => self.check_in_sync(),
+        }
+    }
+
+    /// A problem of this node as a sentence, with its details if it has any.
+    fn describe_problem(&self, problem: HealthProblem) -> String {
+        let details = match problem {
+            HealthProblem::EntriesLost => self.describe_lost_entries(),
+            HealthProblem::Rejoining | HealthProblem::StateDiverged => {
+                Some(StoreError::Diverged.to_string())
+            }
+            HealthProblem::ApplyNeedsRepair | HealthProblem::ApplyNeedsSpace => self
+                .blocked_apply()
+                .map(|why| format!("{why}; run bitacora doctor")),
+            HealthProblem::LeaderUnreachable => self.leader_call_error(),
+            _ => None,
+        };
+        details.unwrap_or_else(|| format!("this node {problem}; run bitacora doctor"))
     }
 
     /// What is wrong with the state of this node.
@@ -395,7 +417,7 @@ impl Store {
 
     /// Why this node cannot call its leader, although heartbeats arrive.
     pub fn leader_call_error(&self) -> Option<String> {
-        self.inner.consensus.raft.call_error(self.status().leader?)
+        self.inner.consensus.raft.leader_call_error()
     }
 
     /// How long the oldest entry that is not on this node's disk has been waiting for it.

@@ -68,6 +68,8 @@ pub struct ClusterMember {
     pub role: String,
     pub reachable: Option<bool>,
     pub healthy: Option<bool>,
+    /// The problems that it has last reported to the leader.
+    pub problems: Option<crate::NodeHealth>,
     pub match_index: Option<u64>,
     pub lag_entries: Option<u64>,
     pub catch_up: Option<CatchUp>,

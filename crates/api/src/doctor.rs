@@ -108,6 +108,9 @@ pub struct Report {
     pub node: String,
     /// Its cluster; null if it belongs to none.
     pub cluster_id: Option<String>,
+    /// Its problems. Other fields have their details. 0.2.0 does not report them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problems: Option<crate::NodeHealth>,
     /// What its disk has lost, as a sentence. Then it takes no part in the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<String>,

@@ -16,6 +16,7 @@ use bitacora_types::{Index, LeaseId, NodeName, Term};
 use tokio::sync::watch;
 
 use super::divergence::Divergence;
+use super::integrity::DiskIntegrity;
 use super::spans::ReplicationSpans;
 use super::transcript::Transcript;
 
@@ -48,7 +49,9 @@ pub(crate) struct Context {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) spans: ReplicationSpans,
     pub(crate) transcript: Transcript,
-    pub(crate) health: DiskHealth,
+    pub(crate) disk_health: DiskHealth,
+    /// Only `members::recovery` changes it.
+    pub(crate) disk_integrity: watch::Sender<DiskIntegrity>,
     pub(crate) divergence: Divergence,
     pub(crate) lease_source: OnceLock<LeaseSource>,
     /// The last term in which this node has asked for the leases of the leader before.
@@ -136,7 +139,8 @@ pub(crate) mod tests {
             metrics: Arc::new(Metrics::new()),
             spans: ReplicationSpans::new(Traces::disabled()),
             transcript: Transcript::new(bitacora_config::LogLanguage::English),
-            health: DiskHealth::default(),
+            disk_health: DiskHealth::default(),
+            disk_integrity: watch::Sender::new(DiskIntegrity::Intact),
         }
     }
 }

@@ -16,9 +16,11 @@
 //! | `status` | the role of a node, its log, the members |
 //! | `spans` | the spans of replication in traces |
 //! | `divergence` | whether this node's state can be trusted |
+//! | `integrity` | whether this node's disk has all that the node acknowledged |
 //! | `context` | clock, disk, transport, tasks and metrics, for all directories |
 //! | `control` | RPCs between nodes outside of raft |
 //! | `lease_handover` | the remaining TTLs of leases, from one leader to the next |
+//! | `health` | one value for all that is wrong with this node |
 //! | `upgrade` | newer formats of entries, once all members know them |
 //! | `monitor` | metrics, log lines about the leader, and when a snapshot is due |
 //! | `repair` | scrubs the tables, and repairs them from other members |
@@ -36,7 +38,9 @@ mod control;
 pub mod disk_space;
 mod divergence;
 pub mod followers;
+mod health;
 pub mod identity;
+mod integrity;
 pub mod leadership;
 mod lease_handover;
 pub mod members;
@@ -55,6 +59,7 @@ pub mod fuzzing;
 use std::sync::{Arc, OnceLock};
 
 use bitacora_admission::ProcessMemory;
+use bitacora_api::NodeHealth;
 use bitacora_config::Config;
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;
@@ -79,6 +84,7 @@ use self::context::Context;
 use self::disk_space::DiskSpaceMonitor;
 use self::error::{ProposeError, StartError};
 use self::identity::Identity;
+use self::integrity::DiskIntegrity;
 use self::leadership::Leadership;
 use self::members::Cluster;
 use self::members::addresses::AdvertisedAddresses;
@@ -127,7 +133,7 @@ pub struct ConsensusParts {
     pub spans: ReplicationSpans,
     pub memory: Arc<ProcessMemory>,
     /// The state of the disk.
-    pub health: DiskHealth,
+    pub disk_health: DiskHealth,
 }
 
 impl Consensus {
@@ -160,7 +166,8 @@ impl Consensus {
                 metrics: parts.metrics,
                 spans: parts.spans,
                 transcript: Transcript::new(config.telemetry.language),
-                health: parts.health,
+                disk_health: parts.disk_health,
+                disk_integrity: watch::Sender::new(DiskIntegrity::at_start(&identity)),
                 divergence: Divergence::default(),
                 lease_source: OnceLock::new(),
                 leases_inherited: watch::Sender::default(),
@@ -193,8 +200,7 @@ impl Consensus {
             // and this node can respond to them only after `start` has returned.
             consensus.cluster.spawn_tasks();
             consensus.spawn_retention_task(data_dir);
-            consensus.leadership.spawn_disk_monitor();
-            consensus.leadership.spawn_link_monitor();
+            consensus.leadership.spawn_supervisor();
             if config.is_preferred_leader {
                 consensus.leadership.spawn_preferred_leader_task();
             }
@@ -208,6 +214,11 @@ impl Consensus {
     /// Returns an error if openraft has stopped or refuses the initial membership.
     pub async fn initialize(&self) -> Result<(), StartError> {
         self.cluster.initialize().await
+    }
+
+    /// The problems that this node has now.
+    pub fn health(&self) -> NodeHealth {
+        health::local_health(&self.raft, &self.disks)
     }
 
     /// Puts a proposal into the log and waits until it is applied on this node. `trace` is the span

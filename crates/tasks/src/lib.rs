@@ -136,6 +136,23 @@ impl Tasks {
         );
     }
 
+    /// Starts a task that the node needs, and drops its future when shutdown is requested. So the
+    /// future must be cancel-safe.
+    pub fn spawn_until_stopped(
+        &self,
+        name: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let stop = self.stop_token();
+        self.spawn(name, OnError::StopNode, async move {
+            tokio::select! {
+                () = future => {}
+                () = stop.wait_until_requested() => {}
+            }
+            Ok::<(), std::convert::Infallible>(())
+        });
+    }
+
     /// Like [`Self::spawn`], but on another thread. Objects that belong to a runtime, such as
     /// sockets, must be created inside the task.
     pub fn spawn_on<F, E>(&self, worker: &Worker, name: &'static str, on_error: OnError, future: F)

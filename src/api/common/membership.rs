@@ -126,6 +126,7 @@ pub(crate) async fn transfer_leadership(
         Err(
             why @ (TransferError::NotAVoter(_)
             | TransferError::NoEligibleVoter
+            | TransferError::Unfit { .. }
             | TransferError::InProgress
             | TransferError::Reelected),
         ) => Err(ApiError::new(

@@ -1,6 +1,6 @@
 //! `bitacora cluster ok-to-stop` and `ok-to-scale`: checks whose exit code guards a deployment step.
 
-use bitacora_api::{Cluster, ClusterMember};
+use bitacora_api::{Cluster, ClusterMember, NodeHealth};
 use bitacora_client::{Method, Request};
 use bitacora_types::NodeName;
 use futures_util::future::join_all;
@@ -81,7 +81,10 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
     // If full disks have stopped the writes already, only the majority is left to protect.
     let counts = |voter: &&ClusterMember| match cluster.writable {
         Some(true) => voter.healthy == Some(true),
-        _ => voter.reachable == Some(true) && voter.catch_up.is_none(),
+        _ => {
+            let can_lead = voter.problems.as_ref().is_none_or(NodeHealth::can_lead);
+            voter.reachable == Some(true) && voter.catch_up.is_none() && can_lead
+        }
     };
     let others = voters(cluster)
         .filter(counts)
@@ -183,6 +186,15 @@ mod tests {
             }),
             [false; 4]
         );
+    }
+
+    #[test]
+    fn a_voter_that_cannot_lead_does_not_count_while_the_store_is_full() {
+        let mut cluster = cluster(false, &[(true, false); 3]);
+        let blocked = NodeHealth::from_iter([bitacora_api::HealthProblem::ApplyNeedsRepair]);
+        cluster.members[2].problems = Some(blocked);
+        assert!(check_stop(&cluster, Some("n0")).is_err());
+        assert!(check_stop(&cluster, Some("n2")).is_ok());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bitacora_api::NodeHealth;
 use serde::{Deserialize, Serialize};
 
 use crate::followers::{DiskSpace, HistoryLimits, LeaderClock};
@@ -24,9 +25,6 @@ pub(crate) struct Introduction {
     /// node's URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bootstrap_node: Option<u64>,
-    /// Whether the node must not use its state.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_fenced: bool,
 }
 
 /// From a bootstrap node: gives an identity to a node that has none.
@@ -117,6 +115,9 @@ pub(crate) struct Poll {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct PollReport {
     pub(crate) disk: DiskSpace,
+    /// 0.2.0 reports only its disk.
+    #[serde(default)]
+    pub(crate) health: NodeHealth,
     /// How much history the member wants to keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history_limits: Option<HistoryLimits>,

@@ -18,9 +18,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bitacora_api::NodeHealth;
 use bitacora_config::LogConfig;
 use bitacora_os::lock;
-use bitacora_peer::{Refusal, RefusalReason};
+use bitacora_peer::{PeerError, Refusal, RefusalReason};
 use bitacora_state::command::Command;
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, RaftId, whole_ms};
@@ -32,10 +33,10 @@ pub use self::tracker::WriteCapacity;
 use self::clocks::PolledClock;
 use self::tracker::{SpaceTracker, quorum_space};
 use super::control::{Poll, PollReport, send_control_request};
-use super::followers::{DiskSpace, HistoryLimits, SpaceLevel};
+use super::followers::{DiskSpace, HistoryLimits, PollResult, SpaceLevel};
 use super::raft::error::StartError;
 use super::raft::{BlockedApply, Entry, Raft, is_write};
-use super::status::Role;
+use super::status::{Member, Role, Status};
 
 /// Interval between two checks of this node's disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -68,7 +69,7 @@ impl DiskSpaceMonitor {
             context.os.disk.clone(),
             data_dir,
             log,
-            context.health.clone(),
+            context.disk_health.clone(),
         );
         Self {
             raft,
@@ -93,7 +94,7 @@ impl DiskSpaceMonitor {
     }
 
     /// Responds to the poll of a leader.
-    pub(crate) fn handle_poll(&self, poll: &Poll) -> PollReport {
+    pub(crate) fn handle_poll(&self, poll: &Poll, health: NodeHealth) -> PollReport {
         let received = self.raft.context().os.clock.monotonic();
         *lock(&self.polled_clock) = poll.clock.map(|clock| PolledClock { clock, received });
         let space = self.local_space();
@@ -103,6 +104,7 @@ impl DiskSpaceMonitor {
         }
         PollReport {
             disk: space,
+            health,
             history_limits: *lock(&self.history_limits),
             wall_unix_ms: Some(self.raft.context().os.clock.wall_unix_ms()),
         }
@@ -129,7 +131,7 @@ impl DiskSpaceMonitor {
     }
 
     /// The space on a member's disk. `None`: not reported to this leader yet.
-    pub(super) fn member_space(&self, node: RaftId) -> Option<DiskSpace> {
+    fn member_space(&self, node: RaftId) -> Option<DiskSpace> {
         let is_me = node == self.raft.context().me.node;
         if is_me {
             Some(self.local_space())
@@ -329,8 +331,6 @@ impl DiskSpaceMonitor {
             .spawn("disk-space-others", OnError::StopNode, task);
     }
 
-    /// If a member does not respond, its last reported disk space still counts: a hung node's disk
-    /// has not grown. But it may restart with an older binary.
     async fn poll_peers(&self) {
         let status = self.raft.status();
         if status.role != Role::Leader {
@@ -338,43 +338,57 @@ impl DiskSpaceMonitor {
             return;
         }
         let me = self.raft.context().me.node;
-        let others: Vec<_> = status
-            .members
-            .iter()
-            .filter(|m| m.node != me)
-            .cloned()
-            .collect();
-        let cluster_id = self.raft.context().me.cluster.to_string();
-        let cutoff = self.raft.storage().cutoff().get();
-        let clock = Some(self.leader_clock(&status));
-        let request = Poll {
-            cluster_id,
-            cutoff,
-            clock,
+        let others = status.members.iter().filter(|member| member.node != me);
+        // A member that does not respond shows in the metrics of heartbeats.
+        join_all(others.map(|member| self.poll_member(&status, member))).await;
+    }
+
+    /// Asks a member for its health, disk space, format and clock, and records the result.
+    ///
+    /// # Errors
+    /// Why the member has not responded. [`PeerError::Unreachable`] also if another node has.
+    pub(crate) async fn poll_member(
+        &self,
+        status: &Status,
+        member: &Member,
+    ) -> Result<(), PeerError> {
+        let (result, outcome) = match self.request_report(status, member).await {
+            Ok(result) => (Some(result), Ok(())),
+            Err(error) => (None, Err(error)),
         };
-        let responses = others.iter().map(|other| {
-            send_control_request(&*self.raft.context().transport, &other.url, &request)
-        });
-        let responses = join_all(responses).await;
-        for (other, response) in others.iter().zip(responses) {
-            // Another node may have this address by now.
-            let response = response
-                .ok()
-                .filter(|it| it.responder.is_member(other.node));
-            let format = response.as_ref().map(|it| it.responder.format());
-            let theirs = response.as_ref().and_then(|it| it.body.wall_unix_ms);
-            let now_ms = whole_ms(self.raft.context().os.clock.monotonic());
-            let clock = theirs.map(|theirs| theirs.saturating_sub(now_ms));
-            self.raft.followers().set_clock_origin(other.node, clock);
-            if let Some(limits) = response.as_ref().and_then(|it| it.body.history_limits) {
-                self.raft.followers().set_history_limits(other.node, limits);
-            }
-            self.raft.followers().record_space_and_format(
-                other.node,
-                response.map(|it| it.body.disk),
-                format,
-            );
+        self.raft.followers().record_poll(member.node, result);
+        outcome
+    }
+
+    async fn request_report(
+        &self,
+        status: &Status,
+        member: &Member,
+    ) -> Result<PollResult, PeerError> {
+        let context = self.raft.context();
+        let request = Poll {
+            cluster_id: context.me.cluster.to_string(),
+            cutoff: self.raft.storage().cutoff().get(),
+            clock: Some(self.leader_clock(status)),
+        };
+        let response = send_control_request(&*context.transport, &member.url, &request).await?;
+        if !response.responder.is_member(member.node) {
+            return Err(PeerError::Unreachable(
+                "another node has its address".to_owned(),
+            ));
         }
+        let mut report = response.body;
+        report.health.extend(report.disk.level.problem());
+        let now_ms = whole_ms(context.os.clock.monotonic());
+        Ok(PollResult {
+            health: report.health,
+            disk: report.disk,
+            format: response.responder.format(),
+            history_limits: report.history_limits,
+            clock_origin_unix_ms: report
+                .wall_unix_ms
+                .map(|theirs| theirs.saturating_sub(now_ms)),
+        })
     }
 
     /// Recomputes the write capacity from the space on all disks.

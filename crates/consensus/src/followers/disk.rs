@@ -1,5 +1,6 @@
 //! The space on a member's disk.
 
+use bitacora_api::HealthProblem;
 use serde::{Deserialize, Serialize};
 
 /// What a disk has space for, in ascending order.
@@ -12,6 +13,17 @@ pub enum SpaceLevel {
     Deletes,
     /// For all writes.
     Enough,
+}
+
+impl SpaceLevel {
+    /// This level as a problem of the node.
+    pub(crate) const fn problem(self) -> Option<HealthProblem> {
+        match self {
+            Self::Reserve => Some(HealthProblem::DiskFull),
+            Self::Deletes => Some(HealthProblem::DiskLow),
+            Self::Enough => None,
+        }
+    }
 }
 
 /// The space on the disk of a node.

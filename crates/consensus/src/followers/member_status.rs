@@ -4,14 +4,13 @@
 //! and dashboards all use this one rule.
 //!
 //! # Invariants
-//! - A voter counts only if it responds, has space on its disk, and is nearly up to date.
+//! - A voter counts for writes only if it responds, has space on its disk, and is nearly up to date.
+//!   It counts for the failure tolerance only if it could also lead.
 
 use std::time::Duration;
 
+use bitacora_api::{CatchUp, Fitness, HealthProblem, NodeHealth};
 use bitacora_types::{Index, NodeName, RaftId};
-
-use super::disk::SpaceLevel;
-use bitacora_api::CatchUp;
 
 /// A voter that lacks more entries than this cannot acknowledge a new one soon.
 pub const VOTER_LAG_MAX_ENTRIES: u64 = 10_000;
@@ -48,8 +47,8 @@ pub struct MemberStatus {
     /// Time since this leader sent the newest message that it has acknowledged. `None`: it has not
     /// responded to this leader yet.
     pub since_last_contact: Option<Duration>,
-    /// What its disk has space for.
-    pub space_level: SpaceLevel,
+    /// The problems that it has last reported; none until its first report.
+    pub health: NodeHealth,
     /// The last index that it is known to have.
     pub matched: Option<Index>,
     /// Number of entries that it is not known to have.
@@ -86,7 +85,7 @@ impl MemberStatus {
 
     /// Whether its disk accepts entries.
     pub fn has_space(&self) -> bool {
-        self.space_level != SpaceLevel::Reserve
+        !self.health.has(HealthProblem::DiskFull)
     }
 
     /// Whether it is nearly up to date.
@@ -109,8 +108,13 @@ impl MemberStatus {
 
     /// Whether writes can count on it. A leader refuses writes if no majority has space for
     /// them.
+    fn stores_writes(&self) -> bool {
+        self.is_active_voter() && self.health.has_space_for_writes()
+    }
+
+    /// Whether it stores writes, and could lead if the leader failed.
     pub fn is_healthy(&self) -> bool {
-        self.is_active_voter() && self.space_level == SpaceLevel::Enough
+        self.stores_writes() && self.health.fitness() == Fitness::Fit
     }
 }
 
@@ -126,8 +130,10 @@ pub struct ClusterHealth {
     /// Number of voters that respond, accept entries and lack at most [`VOTER_LAG_MAX_ENTRIES`].
     pub active_voters: usize,
     /// How many of these also have space for writes.
+    pub writable_voters: usize,
+    /// How many of those could also lead.
     pub healthy_voters: usize,
-    /// Whether the leader is one of them. If not, it refuses writes until another node leads.
+    /// Whether the leader is one of them. If not, no write succeeds until another node leads.
     pub is_leader_healthy: bool,
 }
 
@@ -153,6 +159,10 @@ impl ClusterHealth {
                 .iter()
                 .filter(|member| member.is_active_voter())
                 .count(),
+            writable_voters: members
+                .iter()
+                .filter(|member| member.stores_writes())
+                .count(),
             healthy_voters: members.iter().filter(|member| member.is_healthy()).count(),
             is_leader_healthy: members
                 .iter()
@@ -167,7 +177,7 @@ impl ClusterHealth {
 
     /// Whether the cluster accepts and commits writes.
     pub fn accepts_writes(&self) -> bool {
-        self.is_leader_healthy && self.healthy_voters >= self.quorum
+        self.is_leader_healthy && self.writable_voters >= self.quorum
     }
 }
 
@@ -187,7 +197,7 @@ impl MemberStatus {
                 _ => Liveness::Alive,
             },
             since_last_contact: None,
-            space_level: SpaceLevel::Enough,
+            health: NodeHealth::default(),
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,
@@ -204,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unresponsive_lagging_or_low_space_voter_does_not_count() {
+    fn unresponsive_or_lagging_voter_does_not_count() {
         let failure_tolerance =
             |members: &[MemberStatus]| ClusterHealth::from_members(members).failure_tolerance();
         let three = || MemberStatus::parse_shorthand_list("n1* n2 n3");
@@ -233,10 +243,26 @@ mod tests {
             0,
             "its disk hangs"
         );
-        for space_level in [SpaceLevel::Deletes, SpaceLevel::Reserve] {
-            let mut members = three();
-            members[2].space_level = space_level;
-            assert_eq!(failure_tolerance(&members), 0, "{space_level:?}");
+    }
+
+    #[test]
+    fn unwell_followers_leave_no_tolerance_and_stop_writes_only_if_they_lack_space() {
+        for (problem, tolerance, accepts_writes) in [
+            (HealthProblem::StateDiverged, 0, true),
+            (HealthProblem::ApplyNeedsRepair, 0, true),
+            (HealthProblem::DiskFull, 0, false),
+            (HealthProblem::DiskLow, 0, false),
+            (HealthProblem::MemoryHigh, 1, true),
+        ] {
+            let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3");
+            members[2].health.extend([problem]);
+            let with_one = ClusterHealth::from_members(&members);
+            assert_eq!(with_one.failure_tolerance(), tolerance, "{problem:?}");
+            assert!(with_one.accepts_writes(), "{problem:?}");
+
+            members[1].health.extend([problem]);
+            let with_both = ClusterHealth::from_members(&members);
+            assert_eq!(with_both.accepts_writes(), accepts_writes, "{problem:?}");
         }
     }
 
@@ -269,7 +295,7 @@ mod tests {
             "n1* n2! n3!"
         )));
         let mut short = MemberStatus::parse_shorthand_list("n1* n2 n3");
-        short[0].space_level = SpaceLevel::Deletes;
+        short[0].health.extend([HealthProblem::DiskLow]);
         assert!(!accepts_writes(&short), "this leader refuses writes");
     }
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use bitacora_api::{CatchUp, CatchUpPhase};
+use bitacora_api::{CatchUp, CatchUpPhase, NodeHealth};
 use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::Format;
 use bitacora_types::{Index, Position, RaftId, Term};
@@ -55,6 +55,17 @@ pub struct LogSync {
     pub last: Index,
     /// From their arrival until they were on the disk.
     pub elapsed: Duration,
+}
+
+/// What a member has reported to this leader.
+pub(crate) struct PollResult {
+    pub(crate) health: NodeHealth,
+    pub(crate) disk: DiskSpace,
+    /// The newest format that it knows.
+    pub(crate) format: Format,
+    pub(crate) history_limits: Option<HistoryLimits>,
+    /// See [`ProgressTracker::clock_origin_unix_ms`].
+    pub(crate) clock_origin_unix_ms: Option<u64>,
 }
 
 /// What this node knows about each member, itself included.
@@ -95,16 +106,10 @@ struct FollowerProgress {
     sync_latencies: VecDeque<(Duration, Duration)>,
     /// The newest committed entry that is known to be on its disk, whoever led then.
     acknowledged: Option<Position>,
-    /// How full its disk was when this leader last asked.
-    disk: Option<DiskSpace>,
-    /// The format in its last response to this leader, however long ago that was.
-    last_format: Option<Format>,
-    /// What it has last reported to this leader.
-    history_limits: Option<HistoryLimits>,
-    /// The newest format that it knows, as it said when this leader last asked.
-    format: Option<Format>,
-    /// See [`ProgressTracker::clock_origin_unix_ms`].
-    clock: Option<u64>,
+    /// Its last response to a poll of this leader, however long ago that was.
+    last_poll: Option<PollResult>,
+    /// Whether it has not responded to the newest poll.
+    has_missed_poll: bool,
     /// The snapshot that this leader is sending to it.
     snapshot: Option<SnapshotProgress>,
     /// The last index of the newest snapshot that it was sent, until it has caught up.
@@ -113,6 +118,14 @@ struct FollowerProgress {
 }
 
 impl FollowerProgress {
+    /// Its response to the newest poll.
+    fn current_poll(&self) -> Option<&PollResult> {
+        if self.has_missed_poll {
+            return None;
+        }
+        self.last_poll.as_ref()
+    }
+
     /// How long the entries took that were acknowledged at `at`.
     fn sync_latency_at(&self, at: Duration) -> Option<Duration> {
         self.sync_latencies
@@ -323,9 +336,7 @@ impl ProgressTracker {
         table.members.retain(|node, follower| {
             if !is_member(*node) {
                 follower.acknowledged = None;
-                follower.disk = None;
-                follower.format = None;
-                follower.clock = None;
+                follower.last_poll = None;
             }
             // Receipts may still name a member that was just removed.
             is_member(*node) || !follower.ack_times.0.is_empty() || follower.snapshot.is_some()
@@ -415,61 +426,75 @@ impl ProgressTracker {
 
     /// How full the disk of `node` was when this leader last asked.
     pub(crate) fn disk_space(&self, node: RaftId) -> Option<DiskSpace> {
-        self.table().members.get(&node)?.disk
+        Some(self.table().members.get(&node)?.last_poll.as_ref()?.disk)
     }
 
-    /// The newest format that `node` knows. `None`: it has not responded to this leader yet.
+    /// The health that `node` has last reported to this leader.
+    pub(crate) fn health(&self, node: RaftId) -> Option<NodeHealth> {
+        Some(
+            self.table()
+                .members
+                .get(&node)?
+                .last_poll
+                .as_ref()?
+                .health
+                .clone(),
+        )
+    }
+
+    /// The newest format that `node` knows. `None` if it has missed the newest poll: it may
+    /// restart with an older binary.
     pub(crate) fn supported_format(&self, node: RaftId) -> Option<Format> {
-        self.table().members.get(&node)?.format
+        Some(self.table().members.get(&node)?.current_poll()?.format)
     }
 
     /// The wall-clock time of `node` at which this leader's monotonic clock was 0, in Unix
     /// milliseconds. `None`: not reported.
     pub(crate) fn clock_origin_unix_ms(&self, node: RaftId) -> Option<u64> {
-        self.table().members.get(&node)?.clock
+        self.table()
+            .members
+            .get(&node)?
+            .current_poll()?
+            .clock_origin_unix_ms
     }
 
-    /// Records the clock origin of `node`. `None`: no response.
-    pub(crate) fn set_clock_origin(&self, node: RaftId, clock: Option<u64>) {
-        self.table().members.entry(node).or_default().clock = clock;
-    }
-
-    /// Records the disk space and format that `node` reported. `None`: no response.
-    pub(crate) fn record_space_and_format(
-        &self,
-        node: RaftId,
-        disk: Option<DiskSpace>,
-        format: Option<Format>,
-    ) {
+    /// Records the response of `node` to a poll. Without one, its last health and disk space still
+    /// count: the disk of a node that hangs has not grown.
+    pub(crate) fn record_poll(&self, node: RaftId, result: Option<PollResult>) {
         let mut table = self.table();
         let follower = table.members.entry(node).or_default();
-        follower.disk = disk.or(follower.disk);
-        follower.format = format;
-        follower.last_format = format.or(follower.last_format);
+        follower.has_missed_poll = result.is_none();
+        let Some(mut result) = result else {
+            return;
+        };
+        // A node that has just started does not know its limits yet.
+        let known_limits = follower
+            .last_poll
+            .as_ref()
+            .and_then(|poll| poll.history_limits);
+        result.history_limits = result.history_limits.or(known_limits);
+        follower.last_poll = Some(result);
     }
 
     /// The format that `node` has last reported to this leader, also if it no longer responds.
     pub(crate) fn last_format(&self, node: RaftId) -> Option<Format> {
-        self.table().members.get(&node)?.last_format
+        Some(self.table().members.get(&node)?.last_poll.as_ref()?.format)
     }
 
     /// The limits that `node` has last reported to this leader.
     pub(crate) fn history_limits(&self, node: RaftId) -> Option<HistoryLimits> {
-        self.table().members.get(&node)?.history_limits
-    }
-
-    pub(crate) fn set_history_limits(&self, node: RaftId, limits: HistoryLimits) {
-        self.table().members.entry(node).or_default().history_limits = Some(limits);
+        self.table()
+            .members
+            .get(&node)?
+            .last_poll
+            .as_ref()?
+            .history_limits
     }
 
     /// Clears the polled values: only a leader polls.
     pub(crate) fn clear_poll_results(&self) {
         for follower in self.table().members.values_mut() {
-            follower.disk = None;
-            follower.format = None;
-            follower.clock = None;
-            follower.last_format = None;
-            follower.history_limits = None;
+            follower.last_poll = None;
         }
     }
 

@@ -76,7 +76,7 @@ impl Leadership {
         }
     }
 
-    /// The leader, if this node is a voter that follows it and has caught up.
+    /// The leader, if this node is a voter that follows it, has caught up, and can lead.
     fn leader_if_caught_up<'a>(&self, status: &'a Status) -> Option<&'a Arc<Member>> {
         let is_fresh = self
             .raft
@@ -85,7 +85,7 @@ impl Leadership {
         let is_ready = status.role == Role::Follower && self.raft.can_campaign() && is_fresh;
         self.raft
             .active_leader(status)
-            .filter(|_| is_ready && !self.raft.divergence().is_fenced())
+            .filter(|_| is_ready && self.health().can_lead())
     }
 
     /// Whether the leader has tried to transfer leadership.

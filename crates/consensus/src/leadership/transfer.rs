@@ -8,20 +8,21 @@
 //! - A proposal that was accepted before the gate closed still gets its outcome. A proposal that
 //!   was refused is not in the log.
 //! - The gate stays closed as long as openraft refuses proposals: until another node leads.
+//! - A leader that can lead never transfers leadership to a voter that has reported that it cannot.
 //! - A transfer ends with a response, at the latest at its deadline.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use bitacora_api::{HealthProblem, NodeHealth};
 use bitacora_peer::PeerError;
 use bitacora_telemetry::metrics::OkOrError;
-use bitacora_types::RaftId;
+use bitacora_types::{NodeName, RaftId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::Leadership;
-use crate::control::{Hello, send_control_request};
-use crate::followers::{MemberStatus, SpaceLevel};
+use crate::followers::MemberStatus;
 use crate::status::{Role, Status};
 use crate::transcript::Event;
 
@@ -49,6 +50,14 @@ pub enum TransferError {
          behind"
     )]
     NoEligibleVoter,
+    /// The best voter that responds would serve less than this leader.
+    #[error("{name} {problem}, so it cannot lead; run bitacora doctor")]
+    Unfit {
+        /// That voter.
+        name: NodeName,
+        /// Its worst problem.
+        problem: HealthProblem,
+    },
     /// Another transfer is in progress.
     #[error("leadership is already being transferred")]
     InProgress,
@@ -60,22 +69,66 @@ pub enum TransferError {
     Reelected,
 }
 
-/// The voters that can lead next, the best one first. They respond and are nearly up to date.
-/// `tolerance`: how much longer than another one a voter may be silent.
-fn rank_successors(mut voters: Vec<MemberStatus>, tolerance: Duration) -> Vec<RaftId> {
-    voters.retain(|it| it.is_alive() && it.is_caught_up());
+/// How a voter has responded to the poll before a transfer, the better case first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Probe {
+    Responded,
+    /// Its process may be slow, or may still be starting.
+    Late,
+}
+
+/// The voters other than the leader that respond and are nearly up to date, the best successor
+/// first. `tolerance` is how much longer than another one a voter may be silent.
+fn rank_successors(mut members: Vec<MemberStatus>, tolerance: Duration) -> Vec<MemberStatus> {
+    members.retain(|member| {
+        member.is_voter && !member.is_leader && member.is_alive() && member.is_caught_up()
+    });
     // Compared with the newest response, not with the clock: if this node was suspended, all
     // responses seem to be late.
-    let freshest = voters.iter().filter_map(|it| it.since_last_contact).min();
+    let freshest = members
+        .iter()
+        .filter_map(|voter| voter.since_last_contact)
+        .min();
     let latest = freshest.unwrap_or_default().saturating_add(tolerance);
-    voters.sort_by_key(|it| {
+    members.sort_by_key(|voter| {
         (
-            it.space_level != SpaceLevel::Enough,
-            it.since_last_contact > Some(latest),
-            Reverse(it.matched),
+            Reverse(voter.health.fitness()),
+            voter.since_last_contact > Some(latest),
+            voter.health.worst_problem().is_some(),
+            Reverse(voter.matched),
         )
     });
-    voters.into_iter().map(|it| it.node).collect()
+    members
+}
+
+/// Those of the ranked `voters` that may take over from a leader with this health. A voter that
+/// cannot lead may do so only if it votes, and the leader is no fitter.
+///
+/// # Errors
+/// Why none may.
+fn fit_successors(
+    voters: &[MemberStatus],
+    leader: &NodeHealth,
+) -> Result<Vec<RaftId>, TransferError> {
+    let may_take_over = |voter: &&MemberStatus| {
+        let health = &voter.health;
+        health.can_lead() || (health.can_vote() && health.fitness() >= leader.fitness())
+    };
+    let fit: Vec<_> = voters
+        .iter()
+        .filter(may_take_over)
+        .map(|voter| voter.node)
+        .collect();
+    if !fit.is_empty() {
+        return Ok(fit);
+    }
+    let unfit = voters.first().and_then(|best| {
+        Some(TransferError::Unfit {
+            name: best.name.clone(),
+            problem: best.health.worst_problem()?,
+        })
+    });
+    Err(unfit.unwrap_or(TransferError::NoEligibleVoter))
 }
 
 impl Leadership {
@@ -102,19 +155,7 @@ impl Leadership {
         if status.role != Role::Leader {
             return Err(TransferError::NotLeader);
         }
-        let eligible = self.ranked_successors(&status, to)?;
-        // This leader keeps serving while it waits for the responses.
-        let half = deadline.saturating_duration_since(Instant::now()) / 2;
-        let wait_max = if to.is_some() {
-            half
-        } else {
-            PROBE_TIMEOUT.min(half)
-        };
-        let mut running = self.probe_successors(&status, eligible, wait_max).await;
-        // If the caller names no successor, a slow one is better than none.
-        running.retain(|(_, is_late)| to.is_none() || !is_late);
-        running.sort_by_key(|(_, is_late)| *is_late);
-        let successors: Vec<RaftId> = running.into_iter().map(|(node, _)| node).collect();
+        let successors = self.choose_successors(&status, to, deadline).await?;
         let Some(first) = successors.first() else {
             return Err(TransferError::NoEligibleVoter);
         };
@@ -155,60 +196,80 @@ impl Leadership {
         if self.raft.proposal_gate().successor().is_some() {
             return Err(TransferError::InProgress);
         }
-        let eligible = self.ranked_successors(&status, to)?;
-        eligible
+        let candidates = self.candidates(&status, to)?;
+        let successors = fit_successors(&candidates, &self.health())?;
+        successors
             .first()
             .copied()
             .ok_or(TransferError::NoEligibleVoter)
     }
 
-    /// The voters that can lead next, the best one first: they respond and are nearly up to date.
-    /// Voters that have not responded just now come later, and voters that are low on space come
-    /// last.
-    pub(super) fn ranked_successors(
+    /// See [`rank_successors`].
+    pub(super) fn rank_successors(&self, members: Vec<MemberStatus>) -> Vec<MemberStatus> {
+        let heartbeat_interval = self.raft.timing().heartbeat_interval;
+        rank_successors(
+            members,
+            heartbeat_interval.saturating_mul(MISSED_HEARTBEATS_MAX),
+        )
+    }
+
+    /// The ranked successors, whatever their health. With `to`, only that one.
+    fn candidates(
         &self,
         status: &Status,
         to: Option<RaftId>,
-    ) -> Result<Vec<RaftId>, TransferError> {
-        let mut voters = self.member_statuses(status, self.raft.leader_lease());
-        voters.retain(|it| it.is_voter && !it.is_leader && to.is_none_or(|to| it.node == to));
-        if let Some(to) = to.filter(|_| voters.is_empty()) {
-            return Err(TransferError::NotAVoter(to));
+    ) -> Result<Vec<MemberStatus>, TransferError> {
+        let mut members = self.member_statuses(status, self.raft.leader_lease());
+        if let Some(to) = to {
+            members.retain(|member| member.node == to && member.is_voter && !member.is_leader);
+            if members.is_empty() {
+                return Err(TransferError::NotAVoter(to));
+            }
         }
-        let tolerance = self
-            .raft
-            .context()
-            .timing
-            .heartbeat_interval
-            .saturating_mul(MISSED_HEARTBEATS_MAX);
-        Ok(rank_successors(voters, tolerance))
+        Ok(self.rank_successors(members))
     }
 
-    /// Probes each eligible voter. Returns the voters that run and are not fenced, and for each
-    /// one whether its response was late. A slow voter can still lead.
-    async fn probe_successors(
+    /// Polls the candidates, because their last reports may be a second old. Returns those that
+    /// may take over, in the order in which to ask them. This leader keeps serving meanwhile.
+    async fn choose_successors(
         &self,
         status: &Status,
-        eligible: Vec<RaftId>,
-        wait_max: Duration,
-    ) -> Vec<(RaftId, bool)> {
-        let probe = |node: RaftId| async move {
-            let member = status.member(node)?;
-            let request =
-                send_control_request(&*self.raft.context().transport, &member.url, &Hello {});
-            let response = timeout(wait_max, request).await;
-            let runs = match &response {
-                Ok(Ok(response)) => !response.body.is_fenced,
-                Ok(Err(PeerError::Unreachable(_))) => false,
-                Ok(Err(_)) | Err(_) => true,
-            };
-            runs.then_some((node, !matches!(response, Ok(Ok(_)))))
+        to: Option<RaftId>,
+        deadline: Instant,
+    ) -> Result<Vec<RaftId>, TransferError> {
+        let candidates = self.candidates(status, to)?;
+        let half = deadline.saturating_duration_since(Instant::now()) / 2;
+        let wait_max = match to {
+            Some(_) => half,
+            None => PROBE_TIMEOUT.min(half),
         };
-        join_all(eligible.into_iter().map(probe))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+        let probes = candidates
+            .iter()
+            .map(|voter| self.probe(status, voter.node, wait_max));
+        let probes = join_all(probes).await;
+
+        let mut running = Vec::new();
+        for (mut voter, probe) in candidates.into_iter().zip(probes) {
+            let Some(probe) = probe else { continue };
+            // If the caller names no successor, a slow one is better than none.
+            if probe == Probe::Responded || to.is_none() {
+                voter.health = self.raft.followers().health(voter.node).unwrap_or_default();
+                running.push((voter, probe));
+            }
+        }
+        running.sort_by_key(|(voter, probe)| (*probe, Reverse(voter.health.fitness())));
+        let running: Vec<_> = running.into_iter().map(|(voter, _)| voter).collect();
+        fit_successors(&running, &self.health())
+    }
+
+    /// Polls a voter. `None` if its process certainly does not run.
+    async fn probe(&self, status: &Status, node: RaftId, wait_max: Duration) -> Option<Probe> {
+        let poll = self.disks.poll_member(status, status.member(node)?);
+        match timeout(wait_max, poll).await {
+            Ok(Ok(())) => Some(Probe::Responded),
+            Ok(Err(PeerError::Unreachable(_))) => None,
+            Ok(Err(_)) | Err(_) => Some(Probe::Late),
+        }
     }
 
     async fn run_transfer(
@@ -291,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn successors_are_ranked_by_space_liveness_and_log() {
+    fn successors_are_ranked_by_health_liveness_and_log() {
         let voter = |node, silence, lag_entries: u64| MemberStatus {
             node: RaftId::new(node),
             since_last_contact: Some(ms(silence)),
@@ -301,7 +362,9 @@ mod tests {
         };
         let rank_successors = |voters: &[&MemberStatus]| {
             let best = rank_successors(voters.iter().copied().cloned().collect(), ms(300));
-            best.into_iter().map(RaftId::get).collect::<Vec<_>>()
+            best.iter()
+                .map(|voter| voter.node.get())
+                .collect::<Vec<_>>()
         };
         let behind = voter(2, 10, 1000);
         let caught_up = voter(3, 200, 0);
@@ -309,7 +372,7 @@ mod tests {
         let late = voter(4, 900, 0);
         assert_eq!(rank_successors(&[&late, &behind]), [2, 4]);
         let short = MemberStatus {
-            space_level: SpaceLevel::Deletes,
+            health: NodeHealth::from_iter([HealthProblem::DiskLow]),
             ..voter(5, 0, 0)
         };
         assert_eq!(rank_successors(&[&short, &late, &behind]), [2, 4, 5]);
@@ -329,6 +392,64 @@ mod tests {
         assert_eq!(
             rank_successors(&[&silent, &voter(6, 10, 10_001), &stuck]),
             [0; 0]
+        );
+    }
+
+    /// The leader `n1` stops. `n2` has this problem, and the longest log.
+    fn successors_at_a_restart(
+        n1: &[HealthProblem],
+        n2: HealthProblem,
+        n3: &[HealthProblem],
+    ) -> Vec<u64> {
+        let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3");
+        members[1].health.extend([n2]);
+        members[1].matched = Some(Index::new(2));
+        members[2].health.extend(n3.iter().copied());
+        members[2].matched = Some(Index::new(1));
+        let leader = n1.iter().copied().collect();
+        let successors = fit_successors(&rank_successors(members, ms(300)), &leader);
+        successors
+            .unwrap_or_default()
+            .into_iter()
+            .map(RaftId::get)
+            .collect()
+    }
+
+    #[test]
+    fn a_leader_that_restarts_prefers_a_well_voter_and_never_one_that_serves_less() {
+        use HealthProblem::*;
+        // The successors if only n2 has the problem, if both followers have it, and if all do.
+        let table: [(HealthProblem, [&[u64]; 3]); 11] = [
+            (DiskFailed, [&[3], &[], &[]]),
+            (EntriesLost, [&[3], &[], &[]]),
+            (Rejoining, [&[3], &[], &[]]),
+            (DiskUnconfirmed, [&[3], &[], &[]]),
+            (StateDiverged, [&[3], &[], &[2, 3]]),
+            (ApplyNeedsRepair, [&[3], &[], &[2, 3]]),
+            (ApplyNeedsSpace, [&[3], &[], &[2, 3]]),
+            (DiskFull, [&[3, 2], &[2, 3], &[2, 3]]),
+            (DiskLow, [&[3, 2], &[2, 3], &[2, 3]]),
+            (LeaderUnreachable, [&[3, 2], &[2, 3], &[2, 3]]),
+            (MemoryHigh, [&[3, 2], &[2, 3], &[2, 3]]),
+        ];
+        for (problem, expected) in table {
+            let found = [
+                successors_at_a_restart(&[], problem, &[]),
+                successors_at_a_restart(&[], problem, &[problem]),
+                successors_at_a_restart(&[problem], problem, &[problem]),
+            ];
+            assert_eq!(found, expected, "{problem:?}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_voter_and_its_problem() {
+        let mut voters = MemberStatus::parse_shorthand_list("n2");
+        voters[0].health.extend([HealthProblem::EntriesLost]);
+        let refusal = fit_successors(&voters, &NodeHealth::default()).unwrap_err();
+        assert_eq!(
+            refusal.to_string(),
+            "n2 has lost entries, so it cannot lead; run bitacora doctor"
         );
     }
 }

@@ -2,6 +2,7 @@
 //! checks.
 
 use std::fmt;
+use std::time::Duration;
 
 use bitacora_peer::{Refusal, RefusalReason};
 use bitacora_state::command::Format;
@@ -16,12 +17,17 @@ use super::plan::MembershipChange;
 use crate::control::{
     self, Admission, Admit, CheckMembership, CheckRejoin, ControlRequest, Done, DurabilityResponse,
     ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage, MembershipStatus, Poll,
-    Promote, RemainingLeases, ReserveRejoin, Responder, Retry, StateHash, TransferLeadership,
+    PollReport, Promote, RemainingLeases, ReserveRejoin, Responder, Retry, StateHash,
+    TransferLeadership,
 };
+use crate::health::local_health;
 use crate::identity::{InitialMember, MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
 use crate::lease_handover::remaining_leases;
 use crate::raft::{MemberNode, POLL_INTERVAL};
+
+/// How long the response to a poll waits until this node's disk is confirmed.
+const CONFIRMATION_GRACE: Duration = Duration::from_millis(250);
 
 /// A node that asks to be admitted.
 struct Joiner {
@@ -69,7 +75,6 @@ impl Cluster {
         match request {
             ControlRequest::Hello(_) => me.respond::<Hello>(Introduction {
                 members: self.member_records(),
-                is_fenced: self.inner.raft.divergence().is_fenced(),
                 ..Introduction::default()
             }),
             ControlRequest::Join(request) => {
@@ -91,9 +96,7 @@ impl Cluster {
             ControlRequest::CheckMembership(request) => {
                 me.respond::<CheckMembership>(self.handle_membership_check(request).await)
             }
-            ControlRequest::Poll(request) => {
-                me.respond::<Poll>(self.inner.disks.handle_poll(&request))
-            }
+            ControlRequest::Poll(request) => me.respond::<Poll>(self.handle_poll(&request).await),
             ControlRequest::RemainingLeases(request) => {
                 let leases = remaining_leases(&self.inner.raft, request.term, request.from);
                 me.respond::<RemainingLeases>(LeasePage { leases })
@@ -139,6 +142,15 @@ impl Cluster {
             instance: Some(self.inner.advertised.instance.get()),
             ..Responder::new(&identity.name)
         }
+    }
+
+    async fn handle_poll(&self, poll: &Poll) -> PollReport {
+        // Otherwise the leader would count a node that has just started as unwell until its next
+        // poll.
+        self.wait_until_disk_confirmed(Instant::now() + CONFIRMATION_GRACE)
+            .await;
+        let health = local_health(&self.inner.raft, &self.inner.disks);
+        self.inner.disks.handle_poll(poll, health)
     }
 
     async fn handle_admit(&self, joiner: Joiner) -> Result<Admission, Retry> {

@@ -16,12 +16,12 @@ use bitacora_types::RaftId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use self::recovery::disk_state::{DATA_CORRUPT_MESSAGE, LostEntries};
+pub use crate::integrity::{DATA_CORRUPT_MESSAGE, LostEntries};
 
 use self::addresses::{AdvertisedAddresses, RemovalReason};
-use self::recovery::disk_state::DiskIntegrity;
 use super::disk_space::DiskSpaceMonitor;
 use super::identity::Identity;
+use super::integrity::DiskIntegrity;
 use super::leadership::Leadership;
 use super::raft::Raft;
 
@@ -37,7 +37,6 @@ struct Inner {
     leadership: Leadership,
     identity: Identity,
     advertised: AdvertisedAddresses,
-    disk_integrity: watch::Sender<DiskIntegrity>,
     /// False as soon as this process has known another voter.
     may_be_single_voter: AtomicBool,
     /// Held while the members change: one change at a time.
@@ -59,7 +58,6 @@ impl Cluster {
         advertised: AdvertisedAddresses,
     ) -> Self {
         let inner = Inner {
-            disk_integrity: watch::Sender::new(DiskIntegrity::at_start(&identity)),
             may_be_single_voter: AtomicBool::new(identity.has_log),
             change_lock: tokio::sync::Mutex::new(()),
             wait_reason: watch::Sender::new("the other members are being asked".to_owned()),
@@ -80,6 +78,10 @@ impl Cluster {
     pub(super) fn spawn_tasks(&self) {
         self.spawn_integrity_checker();
         self.spawn_reconciler();
+    }
+
+    fn disk_integrity(&self) -> &watch::Sender<DiskIntegrity> {
+        &self.inner.raft.context().disk_integrity
     }
 
     /// This node's identity.

@@ -10,9 +10,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bitacora_api::NodeHealth;
 use bitacora_types::{NodeName, RaftId};
 
-use crate::followers::{ClusterHealth, Liveness, MemberStatus, SpaceLevel};
+use crate::followers::{ClusterHealth, Liveness, MemberStatus};
 
 /// A membership change. Members are given by their names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -367,7 +368,7 @@ fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
         is_leader: false,
         liveness: Liveness::Alive,
         since_last_contact: None,
-        space_level: SpaceLevel::Enough,
+        health: NodeHealth::default(),
         matched: None,
         lag_entries: 0,
         lag: Duration::ZERO,
@@ -379,6 +380,8 @@ fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
 
 #[cfg(test)]
 mod tests {
+    use bitacora_api::HealthProblem;
+
     use super::*;
     use crate::followers::VOTER_LAG_MAX_ENTRIES;
 
@@ -511,7 +514,7 @@ mod tests {
         assert!(!plan(&change, &statuses).unwrap().is_allowed(false));
         statuses[2].lag_entries -= 1;
         assert!(plan(&change, &statuses).unwrap().is_allowed(false));
-        statuses[2].space_level = SpaceLevel::Reserve;
+        statuses[2].health.extend([HealthProblem::DiskFull]);
         assert!(
             !plan(&change, &statuses).unwrap().is_allowed(false),
             "its disk is full"
@@ -523,7 +526,7 @@ mod tests {
         let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3 +n4");
         let promote = MembershipChange::Promote { name: name("n4") };
         assert!(plan(&promote, &statuses).unwrap().is_allowed(false));
-        statuses[3].space_level = SpaceLevel::Reserve;
+        statuses[3].health.extend([HealthProblem::DiskFull]);
         assert!(!plan(&promote, &statuses).unwrap().is_allowed(false));
     }
 

@@ -465,6 +465,12 @@ impl Raft {
             .map(|it| it.1)
     }
 
+    /// Why requests to the current leader fail, if they do.
+    pub fn leader_call_error(&self) -> Option<String> {
+        let (leader, reason) = lock(&self.inner.leader.call_error).clone()?;
+        (self.status().leader == Some(leader)).then_some(reason)
+    }
+
     /// How long the oldest entry that is not on this node's disk has been waiting for it.
     pub fn sync_pending(&self) -> Option<Duration> {
         let since = self
@@ -561,7 +567,7 @@ impl Raft {
             Err(error) if can_retry(&error) => Ok(None),
             written => written
                 .map(Some)
-                .inspect_err(|error| self.context().health.report_failure(error)),
+                .inspect_err(|error| self.context().disk_health.report_failure(error)),
         }
     }
 

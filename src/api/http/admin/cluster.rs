@@ -187,6 +187,7 @@ fn cluster_member(app: &App, member: &Member, status: Option<&MemberStatus>) -> 
         role: member_role(member),
         reachable: status.map(MemberStatus::is_alive),
         healthy: status.map(MemberStatus::is_healthy),
+        problems: status.map(|status| status.health.clone()),
         match_index: status.and_then(|status| status.matched).map(Index::get),
         lag_entries: status.and_then(MemberStatus::known_lag_entries),
         catch_up: status.and_then(|status| status.catch_up),

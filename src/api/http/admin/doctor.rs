@@ -66,6 +66,7 @@ pub(super) fn local_report(app: &App) -> Report {
     Report {
         node: app.node_info.name.to_string(),
         cluster_id: Some(app.store.identity().cluster.to_string()),
+        problems: Some(app.store.health()),
         lost_entries: app.store.describe_lost_entries(),
         quarantined_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
         divergence: app.store.divergence().describe(),

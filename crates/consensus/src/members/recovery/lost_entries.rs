@@ -29,10 +29,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::disk_state::{DiskIntegrity, LostEntries, VoterSets};
 use crate::control::{
     Acknowledgement, DurabilityReport, ExchangeDurability, TermLeader, send_control_request,
 };
+use crate::integrity::{DiskIntegrity, LostEntries, VoterSets};
 use crate::members::Cluster;
 use crate::members::addresses::RemovalReason;
 use crate::raft::error::StartError;
@@ -53,7 +53,7 @@ const RPC_HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 impl Cluster {
     /// What this node's disk has lost, if anything.
     pub fn lost_entries(&self) -> Option<LostEntries> {
-        match &*self.inner.disk_integrity.borrow() {
+        match &*self.disk_integrity().borrow() {
             DiskIntegrity::Lost(lost) => Some(*lost),
             DiskIntegrity::Unconfirmed(_) | DiskIntegrity::Intact | DiskIntegrity::Withdrawn => {
                 None
@@ -63,7 +63,7 @@ impl Cluster {
 
     /// Waits until the disk's integrity is known, or `deadline`. True if nothing is lost.
     pub(crate) async fn wait_until_disk_confirmed(&self, deadline: Instant) -> bool {
-        let mut disk = self.inner.disk_integrity.subscribe();
+        let mut disk = self.disk_integrity().subscribe();
         let is_known = |disk: &DiskIntegrity| !matches!(disk, DiskIntegrity::Unconfirmed(_));
         let known = timeout_at(deadline, disk.wait_for(is_known)).await;
         matches!(known, Ok(Ok(disk)) if *disk == DiskIntegrity::Intact)
@@ -97,10 +97,10 @@ impl Cluster {
                 .may_be_single_voter
                 .store(false, Ordering::Relaxed);
         }
-        if self.inner.disk_integrity.borrow().allows_rpc(from, rpc) {
+        if self.disk_integrity().borrow().allows_rpc(from, rpc) {
             return Ok(());
         }
-        let mut disk = self.inner.disk_integrity.subscribe();
+        let mut disk = self.disk_integrity().subscribe();
         let is_decided = |disk: &DiskIntegrity| {
             disk.allows_rpc(from, rpc) || !matches!(disk, DiskIntegrity::Unconfirmed(_))
         };
@@ -120,7 +120,7 @@ impl Cluster {
         let context = self.inner.raft.context();
         let this = self.clone();
         let stop = context.tasks.stop_token();
-        let mut disk = self.inner.disk_integrity.subscribe();
+        let mut disk = self.disk_integrity().subscribe();
         context.metrics.wal.lost_entries.set(0);
         let watch = async move {
             let mut pause = BACKOFF_MIN;
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     async fn check_disk_integrity(&self, round_timeout: Duration) {
-        let disk = self.inner.disk_integrity.borrow().clone();
+        let disk = self.disk_integrity().borrow().clone();
         let raft = &self.inner.raft;
         let status = raft.status();
         // Without a leader that tells it, a member would not learn that its disk is an old copy.
@@ -200,16 +200,14 @@ impl Cluster {
     }
 
     fn record_reporter(&self, node: RaftId, voters: VoterSets) {
-        self.inner
-            .disk_integrity
-            .send_if_modified(|disk| match disk {
-                DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
-                DiskIntegrity::Intact => {
-                    lock(&self.inner.raft.followers().suspended).remove(&node);
-                    false
-                }
-                DiskIntegrity::Withdrawn | DiskIntegrity::Lost(_) => false,
-            });
+        self.disk_integrity().send_if_modified(|disk| match disk {
+            DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
+            DiskIntegrity::Intact => {
+                lock(&self.inner.raft.followers().suspended).remove(&node);
+                false
+            }
+            DiskIntegrity::Withdrawn | DiskIntegrity::Lost(_) => false,
+        });
     }
 
     fn has_suspended_members(&self) -> bool {
@@ -298,7 +296,7 @@ impl Cluster {
         if let Some(leader) = report.leader
             && let Some(newest) = checked_position(leader.term, 0)
             && matches!(
-                &*self.inner.disk_integrity.borrow(),
+                &*self.disk_integrity().borrow(),
                 DiskIntegrity::Unconfirmed(_)
             )
         {
@@ -356,7 +354,7 @@ impl Cluster {
             sets.push(members.collect());
         }
         let me = self.inner.identity.node;
-        self.inner.disk_integrity.send_if_modified(|disk| {
+        self.disk_integrity().send_if_modified(|disk| {
             let DiskIntegrity::Unconfirmed(reports) = disk else {
                 return false;
             };
@@ -399,7 +397,7 @@ impl Cluster {
                 .or(raft.view().applied().map(|at| at.index)),
         };
         let membership = raft.effective_membership();
-        let is_new = self.inner.disk_integrity.send_if_modified(|disk| {
+        let is_new = self.disk_integrity().send_if_modified(|disk| {
             if let DiskIntegrity::Lost(known) = disk {
                 known.acknowledged = known.acknowledged.max(upto);
                 return false;

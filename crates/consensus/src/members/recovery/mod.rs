@@ -1,6 +1,5 @@
 //! Detects that a disk has lost acknowledged entries, and lets its node rejoin.
 
-pub(crate) mod disk_state;
 mod lost_entries;
 pub(crate) mod rejoin;
 mod replicas;

@@ -16,11 +16,11 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
-use super::disk_state::DATA_CORRUPT_MESSAGE;
 use crate::control::{
     CheckRejoin, MembershipStatus, RejoinPermit, Retry, granted, send_control_request,
 };
 use crate::identity::{Identity, MemberRecord};
+use crate::integrity::DATA_CORRUPT_MESSAGE;
 use crate::members::Cluster;
 use crate::members::addresses::{RejoinPlan, RemovalReason, configured_peer_urls};
 use crate::members::bootstrap::new_cluster::Bootstrapper;

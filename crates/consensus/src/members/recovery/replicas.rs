@@ -22,13 +22,13 @@ use bitacora_types::{Index, RaftId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::disk_state::DiskIntegrity;
 use crate::control::{
     RejoinReservation, ReplicaHash, ReserveRejoin, Retry, StateHash, granted, send_control_request,
 };
+use crate::integrity::DiskIntegrity;
 use crate::members::Cluster;
 use crate::members::change::AUTOMATIC_CHANGE_TIMEOUT;
-use crate::status::{Member, Role};
+use crate::status::{Member, Role, Status};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Keys and values that are checked in each interval.
@@ -147,7 +147,7 @@ impl Cluster {
             )
             .await,
         );
-        let is_intact = *self.inner.disk_integrity.borrow() == DiskIntegrity::Intact;
+        let is_intact = *self.disk_integrity().borrow() == DiskIntegrity::Intact;
         let hash = raft
             .hash_at(index)
             .filter(|_| is_intact && !raft.divergence().is_fenced())?;
@@ -229,13 +229,12 @@ impl Cluster {
     /// Takes the next step of a fenced node. The error says why it does not rejoin.
     async fn heal(&self, is_repeat: bool) -> Result<(), String> {
         let raft = &self.inner.raft;
-        let status = self.inner.raft.status();
+        // A fenced leader transfers leadership by itself (`leadership::policy`).
+        let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
+        let follows = |status: &Status| status.role != Role::Leader && status.leader.is_some();
+        let status = raft.wait_for_leader(deadline, follows).await;
         if status.role == Role::Leader {
-            let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
-            let transferred = self.inner.leadership.transfer(None, deadline).await;
-            return transferred
-                .map(drop)
-                .map_err(|_| "no intact voter has taken over".to_owned());
+            return Err("no intact voter has taken over".to_owned());
         }
         if is_repeat {
             return Err("it has data in quarantine/ already".to_owned());
@@ -274,7 +273,7 @@ impl Cluster {
     }
 
     fn change_integrity(&self, from: &DiskIntegrity, to: DiskIntegrity) -> bool {
-        self.inner.disk_integrity.send_if_modified(|disk| {
+        self.disk_integrity().send_if_modified(|disk| {
             let is_expected = disk == from;
             if is_expected {
                 self.inner.raft.allow_elections(to == DiskIntegrity::Intact);

@@ -42,6 +42,11 @@ impl Raft {
         self.inner.leader.can_campaign.load(Ordering::Relaxed)
     }
 
+    /// Starts no election for `delay`, unless a leader is elected meanwhile or asks for it.
+    pub(crate) fn delay_campaign(&self, delay: Duration) {
+        self.inner.log.backoff.extend(self.now() + delay);
+    }
+
     /// Asks `to` to campaign, and all others to vote for it although this leader is
     /// alive. This node does not campaign for `pause`, unless a leader is elected.
     pub(crate) async fn transfer_leadership(
@@ -49,7 +54,7 @@ impl Raft {
         to: RaftId,
         pause: Duration,
     ) -> Result<(), RaftStopped> {
-        self.inner.log.backoff.extend(self.now() + pause);
+        self.delay_campaign(pause);
         self.inner
             .openraft
             .trigger()

@@ -53,7 +53,7 @@ impl LogStorage {
         read.map_err(|error| {
             // openraft stops at this error and reports only its own text. So the cause is recorded
             // here.
-            let health = &self.context.health;
+            let health = &self.context.disk_health;
             match &error {
                 ReadLogError::Wal(failure @ WalError::Io { .. }) => health.report_failure(failure),
                 ReadLogError::Wal(corruption @ WalError::Corrupt { index, .. }) => {

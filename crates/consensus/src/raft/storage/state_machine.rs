@@ -185,7 +185,7 @@ impl Shared {
     /// Records why the node will exit: openraft stops at this error and reports only its own text.
     fn report_failure(&self, error: &io::Error) {
         self.context
-            .health
+            .disk_health
             .report_failure(&format_args!("the state cannot be stored: {error}"));
     }
 

@@ -1,4 +1,4 @@
-//! Whether this node's disk still has what the node acknowledged.
+//! Whether this node's disk still has what the node acknowledged. `members::recovery` finds out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,7 +12,7 @@ use crate::identity::Identity;
 pub const DATA_CORRUPT_MESSAGE: &str = "the data of this node is corrupt";
 
 /// One set of voters, or two while the membership changes.
-pub(super) type VoterSets = Vec<BTreeSet<RaftId>>;
+pub(crate) type VoterSets = Vec<BTreeSet<RaftId>>;
 
 /// What a node knows about its own disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl DiskIntegrity {
 
     /// Whether the node may handle an RPC now. Until its disk is confirmed it grants no votes, and
     /// accepts entries only from a leader that has sent its durability report.
-    pub(super) fn allows_rpc(&self, from: RaftId, rpc: Rpc) -> bool {
+    pub(crate) fn allows_rpc(&self, from: RaftId, rpc: Rpc) -> bool {
         match self {
             Self::Intact => true,
             Self::Withdrawn | Self::Lost(_) => false,
