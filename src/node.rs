@@ -6,6 +6,7 @@ mod error;
 mod leader_probe;
 mod observer;
 pub mod quarantine;
+mod restart;
 mod restore;
 mod sampler;
 mod shared_directory;
@@ -39,6 +40,7 @@ use bitacora_peer::proxy::Proxy;
 use bitacora_peer::{Handler, NotReadyHandler, Transport};
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::{OnError, Tasks, Worker};
+use bitacora_telemetry::metrics::RestartReason;
 use bitacora_telemetry::{Metrics, Telemetry, Traces};
 use bitacora_types::InstanceId;
 use tokio::sync::watch;
@@ -46,6 +48,7 @@ use tokio::sync::watch;
 use self::environment::{Environment, Listener};
 pub use self::error::NodeError;
 use self::quarantine::Tables;
+use self::shutdown::Handover;
 use crate::api::server::bootstrap_routes::BootstrapState;
 use crate::api::server::listener::Server;
 use crate::api::server::threads::Threads;
@@ -120,72 +123,80 @@ enum ExitReason {
     Restart,
 }
 
+/// What has ended the run of a node.
+enum Interruption {
+    ShutdownRequested,
+    MemoryExhausted,
+    Removed(RemovalReason),
+    Failed(NodeError),
+}
+
+/// How the start of a node has ended.
+enum Started {
+    Running(RunningNode),
+    /// Its data is corrupt, and the next start quarantines it.
+    MustRestart(RestartReason),
+}
+
 /// Completes when the node must stop.
 type ShutdownSignal<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send)>;
 
 async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason, NodeError> {
-    let tasks = node.tasks.clone();
     // `start` is safe to cancel: the node has not promised anything yet.
-    let running = tokio::select! {
+    let exit = tokio::select! {
         started = node.start() => match started {
-            Ok(Some(running)) => running,
-            Ok(None) => {
-                tasks.shutdown(LEADER_TRANSFER_TIMEOUT).await;
-                return Ok(ExitReason::Restart);
-            }
-            Err(error) => {
-                tasks.shutdown(LEADER_TRANSFER_TIMEOUT).await;
-                return Err(node.root_cause(error));
-            }
+            Ok(Started::Running(running)) => return run_until_interrupted(&node, running, stop).await,
+            Ok(Started::MustRestart(reason)) => Ok(node.restart(reason)),
+            Err(error) => Err(error),
         },
-        () = &mut stop => {
-            tasks.shutdown(LEADER_TRANSFER_TIMEOUT).await;
-            return Ok(ExitReason::ShutdownRequested);
-        }
+        () = &mut stop => Ok(ExitReason::ShutdownRequested),
     };
+    node.tasks.shutdown(LEADER_TRANSFER_TIMEOUT).await;
+    exit.map_err(|error| node.root_cause(error))
+}
+
+async fn run_until_interrupted(
+    node: &Node,
+    running: RunningNode,
+    stop: ShutdownSignal<'_>,
+) -> Result<ExitReason, NodeError> {
     let raft = &running.consensus.raft;
     let is_follower = || raft.status().role != Role::Leader;
-    let exit = tokio::select! {
-        () = stop => Ok(ExitReason::ShutdownRequested),
-        reason = raft.wait_for_failure() => Err(NodeError::Consensus(reason)),
-        reason = running.consensus.cluster.wait_for_removal() => {
-            let tables = if raft.divergence().is_suspect() { Tables::Suspect } else { Tables::Reused };
-            node.handle_removal(reason, tables)
-        }
-        failure = tasks.wait_for_failure() => Err(NodeError::Task(failure)),
-        () = node.admission.process_memory().wait_until_exhausted(is_follower) => {
-            let exit = restart_for_memory("refusing requests has not freed enough memory");
-            running.stop_within_memory(&node).await;
-            return Ok(exit);
-        }
+    let memory = node.admission.process_memory();
+    // All branches only wait, so they are cancel-safe.
+    let interruption = tokio::select! {
+        () = stop => Interruption::ShutdownRequested,
+        reason = raft.wait_for_failure() => Interruption::Failed(NodeError::Consensus(reason)),
+        reason = running.consensus.cluster.wait_for_removal() => Interruption::Removed(reason),
+        failure = node.tasks.wait_for_failure() => Interruption::Failed(NodeError::Task(failure)),
+        () = memory.wait_until_exhausted(is_follower) => Interruption::MemoryExhausted,
     };
     // Decided before the stop. The stop may also fail because of the disk, but that did not stop
     // the node.
-    let exit = exit.or_else(|error| match error {
-        NodeError::Consensus(_) | NodeError::Task(_) => node.handle_failure(raft, error),
-        error => Err(error),
-    });
-    let drain_max = if matches!(exit, Ok(ExitReason::Restart)) {
+    let restart = match interruption {
+        Interruption::ShutdownRequested => {
+            running.stop(node, Handover::Transfer, Duration::MAX).await;
+            return Ok(ExitReason::ShutdownRequested);
+        }
+        Interruption::MemoryExhausted => {
+            let exit = node.restart(RestartReason::MemoryExhausted);
+            running.stop_within_memory(node).await;
+            return Ok(exit);
+        }
+        Interruption::Removed(reason) if raft.divergence().is_suspect() => {
+            node.handle_removal(reason, Tables::Suspect)
+        }
+        Interruption::Removed(reason) => node.handle_removal(reason, Tables::Reused),
+        Interruption::Failed(error) => node.handle_failure(raft, error),
+    };
+    let exit = restart.map(|reason| node.restart(reason));
+    let drain_max = if exit.is_ok() {
         RESTART_DRAIN_MAX
     } else {
         Duration::MAX
     };
-    running
-        .stop(
-            &node,
-            matches!(exit, Ok(ExitReason::ShutdownRequested)),
-            drain_max,
-        )
-        .await;
+    running.stop(node, Handover::None, drain_max).await;
     exit
-}
-
-fn restart_for_memory(reason: &str) -> ExitReason {
-    tracing::warn!(
-        event = "memory_restart",
-        "{reason}, so the node restarts from its disk. If this repeats, raise its memory limit"
-    );
-    ExitReason::Restart
 }
 
 struct Node {
@@ -263,37 +274,32 @@ impl Node {
         }
     }
 
-    /// openraft stops at an entry that it cannot read. If the snapshot covers that entry, the next
-    /// start purges it.
-    fn handle_failure(&self, raft: &Raft, error: NodeError) -> Result<ExitReason, NodeError> {
+    /// Reports a restart, before the node stops for it.
+    fn restart(&self, reason: RestartReason) -> ExitReason {
+        restart::report(reason, &self.metrics);
+        ExitReason::Restart
+    }
+
+    /// The reason to restart, if a restart repairs this failure. Otherwise its cause.
+    fn handle_failure(&self, raft: &Raft, error: NodeError) -> Result<RestartReason, NodeError> {
         match self.health.failure() {
+            // openraft stops at an entry that it cannot read. If the snapshot covers that entry, the
+            // next start purges it.
             Some(Failure::Corruption(error, entry @ Some(_))) if *entry <= self.covered_index() => {
-                tracing::warn!(
-                    event = "log_damaged",
-                    error,
-                    "the node restarts from its snapshot"
-                );
-                Ok(ExitReason::Restart)
+                tracing::warn!(event = "log_damaged", error, "the log has a damaged entry");
+                Ok(RestartReason::LogDamaged)
             }
-            None if raft.is_unblocked_by_restart() => {
-                tracing::warn!(
-                    event = "apply_restart",
-                    "applying is blocked: the node restarts from its newest snapshot"
-                );
-                Ok(ExitReason::Restart)
-            }
-            None if raft.has_unloaded_snapshot() => Ok(restart_for_memory(
-                "the leader's snapshot does not fit beside the old state",
-            )),
-            _ => Err(self.root_cause(error)),
+            Some(_) => Err(self.root_cause(error)),
+            None => raft.requested_restart().ok_or(error),
         }
     }
 
+    /// The reason to restart, if the node stays in its cluster. Otherwise why it exits.
     fn handle_removal(
         &self,
         reason: RemovalReason,
         tables: Tables,
-    ) -> Result<ExitReason, NodeError> {
+    ) -> Result<RestartReason, NodeError> {
         let dir = self.config.node.data_dir.display().to_string();
         match reason {
             RemovalReason::Removed { cluster } => Err(NodeError::Removed { cluster, dir }),
@@ -302,8 +308,8 @@ impl Node {
             }
             RemovalReason::Rejoin(plan) => self
                 .schedule_quarantine(&plan, tables)
-                .map(|()| ExitReason::Restart),
-            RemovalReason::ElectedWithLostEntries => Ok(ExitReason::Restart),
+                .map(|()| RestartReason::Rejoin),
+            RemovalReason::ElectedWithLostEntries => Ok(RestartReason::ElectedWithLostEntries),
         }
     }
 
@@ -333,8 +339,7 @@ impl Node {
         }
     }
 
-    /// `None` if the node's data is corrupt and must be quarantined.
-    async fn start(&self) -> Result<Option<RunningNode>, NodeError> {
+    async fn start(&self) -> Result<Started, NodeError> {
         let disk = &*self.os.disk;
         let mut node_config = self.config.node.clone();
         let cluster =
@@ -414,7 +419,7 @@ impl Node {
             started = consensus.initialize() => started?,
             reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
         }
-        Ok(Some(RunningNode {
+        Ok(Started::Running(RunningNode {
             consensus,
             store: store.clone(),
             log: driver,
@@ -520,14 +525,16 @@ impl Node {
         bootstrapper: &Bootstrapper,
         identity: &Identity,
         corruption: NodeError,
-    ) -> Result<Option<RunningNode>, NodeError> {
+    ) -> Result<Started, NodeError> {
         self.metrics.wal.lost_entries.set(1);
         match bootstrapper
             .wait_for_rejoin(identity, &corruption.to_string())
             .await
         {
             None => Err(corruption),
-            Some(reason) => self.handle_removal(reason, Tables::Reused).map(|_| None),
+            Some(reason) => self
+                .handle_removal(reason, Tables::Reused)
+                .map(Started::MustRestart),
         }
     }
 

@@ -7,11 +7,20 @@ use tokio::time::Instant;
 
 use super::{LEADER_TRANSFER_TIMEOUT, Node, RESTART_DRAIN_MAX, Role, RunningNode};
 
+/// What a node that stops does with its leadership.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handover {
+    /// It transfers leadership, and saves its last entries to the backup.
+    Transfer,
+    /// It refuses new writes, and the others elect a leader.
+    None,
+}
+
 impl RunningNode {
     /// Like [`Self::stop`], but ends consensus early if there is no memory for more entries.
     pub(super) async fn stop_within_memory(self, node: &Node) {
         let raft = self.consensus.raft.clone();
-        let mut stopped = std::pin::pin!(self.stop(node, true, RESTART_DRAIN_MAX));
+        let mut stopped = std::pin::pin!(self.stop(node, Handover::Transfer, RESTART_DRAIN_MAX));
         // Cancel-safe: `stopped` is polled again.
         tokio::select! {
             () = &mut stopped => {}
@@ -23,10 +32,10 @@ impl RunningNode {
 
     /// Stops in order: transfers leadership, drains the connections, saves the last entries, stops
     /// consensus, closes the log.
-    pub(super) async fn stop(self, node: &Node, transfer_leadership: bool, drain_max: Duration) {
+    pub(super) async fn stop(self, node: &Node, handover: Handover, drain_max: Duration) {
         tracing::info!(event = "shutdown", "the node is stopping");
         let has_led = self.consensus.raft.status().role == Role::Leader;
-        let transfer_error = if transfer_leadership {
+        let transfer_error = if handover == Handover::Transfer {
             // Meanwhile, requests wait for the new leader and are forwarded to it.
             self.consensus
                 .leadership
@@ -56,7 +65,7 @@ impl RunningNode {
         if let Some(error) = transfer_error.filter(has_failed) {
             tracing::warn!(event = "transfer_failed", %error, "the node stops while it leads");
         }
-        if transfer_leadership && (has_led || status.role == Role::Leader) {
+        if handover == Handover::Transfer && (has_led || status.role == Role::Leader) {
             self.store.save_last_entries().await;
         }
         // A write that waits for disk space would keep consensus from stopping.

@@ -15,6 +15,7 @@ import json
 import logging
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -67,6 +68,11 @@ class SoakCluster(LimitedCluster):
         logs = {node: self.directory / f"{node.name}.log" for node in self.nodes}
         return {node: log.read_text().count('"event":"started"') for node, log in logs.items()}
 
+    def restart_reasons(self, node: Node) -> list[str]:
+        """Why the node has restarted within its process, the oldest reason first."""
+        log = (self.directory / f"{node.name}.log").read_text()
+        return re.findall(r'"event":"restart".*?"reason":"(\w+)"', log)
+
 
 class Operator:
     """Disturbs the cluster. No node may exit unless the operator stops it, or restart by itself
@@ -111,8 +117,12 @@ class Operator:
 
     def check_starts(self) -> None:
         starts = self.cluster.count_starts()
-        for node in set(starts) - self.faulty:
-            assert starts[node] == self.expected_starts[node], f"{node.name} has restarted itself"
+        for node, count in starts.items():
+            if count == self.expected_starts[node]:
+                continue
+            reasons = self.cluster.restart_reasons(node)
+            logging.info("%s has restarted itself; all its reasons: %s", node.name, reasons)
+            assert node in self.faulty, f"{node.name} has restarted itself: {reasons}"
         self.expected_starts = starts
         self.faulty.clear()
 

@@ -171,8 +171,10 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
             .then_some(())
     });
     cluster.nodes[damaged].resume();
-    wait_for_log(&cluster.nodes[damaged], "apply_restart");
+    wait_for_log(&cluster.nodes[damaged], r#""event":"restart""#);
     cluster.wait_until_ready();
+    let restarts = cluster.nodes[damaged].metric("bitacora_restarts_total", "apply_blocked");
+    assert_eq!(restarts as u64, 1);
     cluster.wait_all_caught_up();
     assert_eq!(cluster.nodes[damaged].send(&get("/v1/kv/n")).text(), "1");
     assert!(!cluster.nodes[damaged].data_dir.join("quarantine").exists());

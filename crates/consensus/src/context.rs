@@ -1,5 +1,6 @@
 //! What all parts of consensus use: identity, clock, disk, transport, tasks and metrics.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use bitacora_peer::envelope::NodeIdentity;
 
 use bitacora_tasks::Tasks;
 use bitacora_telemetry::Metrics;
+use bitacora_telemetry::metrics::{Label as _, RestartReason};
 use bitacora_types::{Index, LeaseId, NodeName, Term};
 use tokio::sync::watch;
 
@@ -56,11 +58,20 @@ pub(crate) struct Context {
     pub(crate) lease_source: OnceLock<LeaseSource>,
     /// The last term in which this node has asked for the leases of the leader before.
     pub(crate) leases_inherited: watch::Sender<Term>,
+    /// Why the state machine has stopped openraft on purpose, if it has.
+    pub(crate) requested_restart: OnceLock<RestartReason>,
     /// Whether openraft has stopped.
     pub(crate) has_stopped: watch::Sender<bool>,
 }
 
 impl Context {
+    /// Records why the node must restart. Returns the error that makes openraft stop, which keeps
+    /// only its text.
+    pub(crate) fn request_restart(&self, reason: RestartReason) -> io::Error {
+        let reason = self.requested_restart.get_or_init(|| reason);
+        io::Error::other(format!("the node restarts: {}", reason.as_str()))
+    }
+
     /// How long a message to another node may make no progress.
     pub(crate) fn stall_timeout(&self) -> Duration {
         self.timing
@@ -129,6 +140,7 @@ pub(crate) mod tests {
             divergence: Divergence::default(),
             lease_source: OnceLock::new(),
             leases_inherited: watch::Sender::default(),
+            requested_restart: OnceLock::new(),
             has_stopped: watch::Sender::default(),
             log: LogConfig::default(),
             state_max_bytes: 1 << 30,

@@ -171,6 +171,7 @@ impl Consensus {
                 divergence: Divergence::default(),
                 lease_source: OnceLock::new(),
                 leases_inherited: watch::Sender::default(),
+                requested_restart: OnceLock::new(),
                 has_stopped: watch::Sender::default(),
             };
             // The disk of a node with a log may have lost votes. Such a node campaigns only

@@ -79,6 +79,12 @@ label! { /// Why a heartbeat failed.
 } }
 label! { /// An operation on a snapshot.
 "op" SnapshotOp { Create = "create", Send = "send", Install = "install", } }
+label! { /// Why a node restarts within its process.
+"reason" RestartReason {
+    MemoryExhausted = "memory_exhausted", SnapshotExceedsMemory = "snapshot_exceeds_memory",
+    ApplyBlocked = "apply_blocked", LogPurge = "log_purge", LogDamaged = "log_damaged",
+    Rejoin = "rejoin", ElectedWithLostEntries = "elected_with_lost_entries",
+} }
 label! { /// Success or failure.
 "result" OkOrError { Ok = "ok", Error = "error", } }
 label! { /// The consistency of a read.

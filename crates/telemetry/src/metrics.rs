@@ -347,6 +347,9 @@ table! {
             "Resident memory of the process without the page cache; 0 on systems other than Linux.";
         memory_max: Gauge [] = "bitacora_memory_max_bytes"
             "`memory_max_bytes`. From 80 % of it on, the node refuses new requests except deletes.";
+        restarts: Counter [RestartReason] = "bitacora_restarts_total"
+            "Restarts of the node within its process, by reason. They do not change \
+             `process_start_time_seconds`.";
         insecure: Gauge [] = "bitacora_config_insecure"
             "Who may use this node without authentication: 0 nobody, 1 clients, 2 clients and \
              nodes. A node that only its own machine can reach has 0.";

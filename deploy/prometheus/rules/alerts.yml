@@ -160,12 +160,13 @@ groups:
       - alert: BitacoraNodeRestarting
         expr: |
           changes(process_start_time_seconds{job="bitacora"}[15m]) > 2
+          or round(sum without (reason) (increase(bitacora_restarts_total{job="bitacora"}[15m]))) > 2
         for: 0s
         labels:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} restarted {{ $value }} times in 15 minutes."
-          description: "Unless you restarted it, the process is crash looping. First read the last error in the node's log."
+          description: "Unless you restarted it, the node is crash looping. First read the last error, or the last event restart, in its log."
           runbook: docs/runbooks/BitacoraNodeRestarting.md
 
   - name: bitacora-replication

@@ -480,6 +480,18 @@ tests:
         expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
         exp_samples: [{labels: '{alertname="BitacoraNodeRestarting",instance="node1",severity="warning"}', value: 1}]
 
+  - name: a node keeps restarting within its process
+    interval: 15s
+    input_series:
+      - {series: 'up{job="bitacora",cluster="another",instance="node1"}', values: 1x450}
+      - {series: 'bitacora_restarts_total{job="bitacora",cluster="c",instance="node1",reason="memory_exhausted"}', values: 0x10 1x10 2x40}
+      - {series: 'bitacora_restarts_total{job="bitacora",cluster="c",instance="node1",reason="log_purge"}', values: 0x30 1x30}
+      - {series: 'bitacora_restarts_total{job="bitacora",cluster="c",instance="node2",reason="log_purge"}', values: 0x10 1x10 2x40}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: max without (alertstate, job, cluster) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="BitacoraNodeRestarting",instance="node1",severity="warning"}', value: 1}]
+
   - name: everything is down for hours, and the quorum size series has expired
     interval: 1m
     input_series:

@@ -17,6 +17,7 @@ use bitacora_state::command::Outcome;
 use bitacora_state::{StateHash, StateView};
 use bitacora_storage::Storage;
 use bitacora_telemetry::TraceContext;
+use bitacora_telemetry::metrics::RestartReason;
 use bitacora_types::{Index, Position, RaftId, Term};
 use bitacora_wal::LogEnd;
 use bytes::Bytes;
@@ -586,15 +587,10 @@ impl Raft {
         self.inner.machine.is_snapshot_due(space)
     }
 
-    /// After a failure: whether a received snapshot was stored without loading it, because it does
-    /// not fit in memory beside the state. The next start loads it.
-    pub fn has_unloaded_snapshot(&self) -> bool {
-        self.inner.machine.has_unloaded_snapshot()
-    }
-
-    /// After a failure: whether a start from the newest snapshot gets past the blocked entry.
-    pub fn is_unblocked_by_restart(&self) -> bool {
-        self.inner.machine.is_unblocked_by_restart()
+    /// After [`Raft::wait_for_failure`]: why the node must restart, if that is why consensus has
+    /// stopped.
+    pub fn requested_restart(&self) -> Option<RestartReason> {
+        self.inner.context.requested_restart.get().copied()
     }
 
     /// Starts a snapshot.

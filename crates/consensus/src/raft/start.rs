@@ -27,7 +27,7 @@ use super::read_barrier::ReadBarriers;
 use super::snapshot::files;
 use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
-use super::storage::state_machine::StateMachine;
+use super::storage::state_machine::{StateMachine, is_replay_blocked};
 use super::types::SnapshotMeta;
 use super::write_phases::RecentWrites;
 use crate::context::Context;
@@ -58,7 +58,7 @@ impl Raft {
             log.purge(covered).await?;
         }
         match replay(log.clone(), machine.replaying()).await {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => log.hides_commit_hint = true,
+            Err(error) if is_replay_blocked(&error) => log.hides_commit_hint = true,
             replayed => replayed.map_err(|error| StartError::Raft(error.to_string()))?,
         }
         machine.spawn_flusher();

@@ -31,7 +31,7 @@ use bitacora_state::command::{Command, Outcome};
 use bitacora_state::snapshot::{self, Form};
 use bitacora_state::{EntryContent, ReadError, State, StateHash, StateView};
 use bitacora_storage::Storage;
-use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
+use bitacora_telemetry::metrics::{OkOrError, RestartReason, SnapshotOp};
 use bitacora_types::Index;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -40,7 +40,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 pub use self::blocking::BlockedApply;
-pub(crate) use self::blocking::can_retry;
+use self::blocking::StateSuspect;
+pub(crate) use self::blocking::{can_retry, is_replay_blocked};
 use super::hashes::RecentHashes;
 use super::outcome_capture::OutcomeCaptures;
 use crate::context::Context;
@@ -72,7 +73,8 @@ type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFiles>;
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     shared: Arc<Shared>,
-    /// Whether an entry that must wait for a repair or for disk space fails with `WouldBlock`.
+    /// Whether an entry that must wait for a repair or for disk space fails instead; see
+    /// [`is_replay_blocked`].
     is_replaying: bool,
 }
 
@@ -198,10 +200,7 @@ impl Shared {
             divergence.fence_for_corruption(&corruption);
         }
         if divergence.is_suspect() {
-            return Err(io::Error::new(
-                io::ErrorKind::WouldBlock,
-                "the state has diverged",
-            ));
+            return Err(io::Error::other(StateSuspect));
         }
         Ok(self
             .storage
@@ -364,16 +363,6 @@ impl StateMachine {
                 .shared
                 .storage
                 .is_checkpoint_due(self.with_state(StateView::cutoff).index)
-    }
-
-    /// Whether the newest snapshot is ahead of the state.
-    pub(crate) fn has_unloaded_snapshot(&self) -> bool {
-        let meta = self
-            .shared
-            .storage
-            .snapshot()
-            .and_then(|it| snapshot_meta(&it).ok());
-        meta.is_some_and(|it| it.last_log_id > self.last().log_id)
     }
 
     fn last(&self) -> LockGuard<'_, AppliedMeta> {
@@ -542,8 +531,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         );
         let state = installed.inspect_err(|error| shared.report_failure(error))?;
         // For openraft, this is like a crash just after the commit.
-        let state =
-            state.ok_or_else(|| io::Error::other("the node restarts to load a snapshot"))?;
+        let state = state.ok_or_else(|| {
+            shared
+                .context
+                .request_restart(RestartReason::SnapshotExceedsMemory)
+        })?;
         shared
             .has_unreported_checkpoint
             .store(false, Ordering::Relaxed);

@@ -11,6 +11,7 @@ use bitacora_os::{disk, lock};
 use bitacora_state::command::Outcome;
 use bitacora_state::{ReadError, StateView};
 use bitacora_tasks::OnError;
+use bitacora_telemetry::metrics::RestartReason;
 use bitacora_types::Index;
 use tokio::time::{Instant, timeout};
 
@@ -37,14 +38,34 @@ pub enum BlockedApply {
     Snapshot { needed_bytes: u64 },
 }
 
+/// The state must not be written, because it is fenced or disputed.
+#[derive(Debug, thiserror::Error)]
+#[error("the state has diverged")]
+pub(super) struct StateSuspect;
+
+/// The replay at a start has reached an entry that must wait for a repair or for disk space.
+#[derive(Debug, thiserror::Error)]
+#[error("the replay of the log is blocked")]
+struct ReplayBlocked;
+
+fn is_caused_by<E: std::error::Error + 'static>(error: &io::Error) -> bool {
+    error
+        .get_ref()
+        .is_some_and(<dyn std::error::Error + Send + Sync>::is::<E>)
+}
+
+/// Whether a replay has ended early. openraft then applies the rest, and waits where it must.
+pub(crate) fn is_replay_blocked(error: &io::Error) -> bool {
+    is_caused_by::<ReplayBlocked>(error)
+}
+
 /// Whether a write may succeed when there is space, when the system allows another thread, or when
 /// the state is confirmed. Any other error is final.
 pub(crate) fn can_retry(error: &io::Error) -> bool {
-    disk::is_full(error)
-        || matches!(
-            error.kind(),
-            io::ErrorKind::FileTooLarge | io::ErrorKind::WouldBlock
-        )
+    let lacks_space = disk::is_full(error) || error.kind() == io::ErrorKind::FileTooLarge;
+    // A closed storage has this error too. Then the node is stopping, which ends the retries.
+    let lacks_thread = error.kind() == io::ErrorKind::WouldBlock;
+    lacks_space || lacks_thread || is_caused_by::<StateSuspect>(error)
 }
 
 impl Shared {
@@ -55,7 +76,7 @@ impl Shared {
                 return error;
             };
             self.context.divergence.fence_for_corruption(corruption);
-            io::Error::new(io::ErrorKind::WouldBlock, error)
+            io::Error::other(StateSuspect)
         })
     }
 }
@@ -89,7 +110,10 @@ impl StateMachine {
             storage.install(&snapshot.files, None)
         });
         match install.await.map_err(io::Error::other).flatten() {
-            Ok(()) => Err(io::Error::other("the node restarts to load a snapshot")),
+            Ok(()) => Err(self
+                .shared
+                .context
+                .request_restart(RestartReason::ApplyBlocked)),
             Err(error) if can_retry(&error) => Ok(()),
             failed => failed.inspect_err(|error| self.shared.report_failure(error)),
         }
@@ -188,20 +212,11 @@ impl StateMachine {
                 Ok(())
             }
             Err(error) if disk::is_full(&error) && is_unreported.load(Ordering::Relaxed) => {
-                Err(io::Error::other("the node restarts to purge its log"))
+                Err(self.shared.context.request_restart(RestartReason::LogPurge))
             }
             Err(error) if can_retry(&error) => Ok(()),
             Err(error) => Err(error),
         }
-    }
-
-    /// After a failure: whether applying is blocked, and openraft does not know the newest snapshot.
-    pub(crate) fn is_unblocked_by_restart(&self) -> bool {
-        let is_unreported = self
-            .shared
-            .has_unreported_checkpoint
-            .load(Ordering::Relaxed);
-        self.blocked().is_some() && (is_unreported || self.has_unloaded_snapshot())
     }
 
     /// Applies an entry to a clone, until all its reads succeed. No other entry changes the state
@@ -247,7 +262,7 @@ impl StateMachine {
     async fn block(&self, why: BlockedApply, error: io::Error) -> io::Result<()> {
         self.publish();
         if self.is_replaying {
-            return Err(io::ErrorKind::WouldBlock.into());
+            return Err(io::Error::other(ReplayBlocked));
         }
         if lock(&self.shared.blocked).replace(why).is_none() {
             tracing::error!(event = "apply_blocked", %error, "{why}; run bitacora doctor");
