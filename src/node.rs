@@ -428,7 +428,7 @@ impl Node {
 
     /// Reports the state of this node from now on. Returns the cell for its store.
     fn notify_systemd(&self, bootstrapper: &Bootstrapper, has_data: bool) -> Arc<OnceLock<Store>> {
-        let progress = bootstrapper.progress_text();
+        let progress = bootstrapper.progress();
         let store = Arc::<OnceLock<_>>::default();
         if self.environment.is_supervised() {
             systemd::Notifier {
@@ -575,7 +575,7 @@ impl Node {
         Routes::from(api::server::bootstrap_routes::router(BootstrapState {
             waits_for_absent_members: Arc::new(move || waiting.waits_for_absent_members()),
             inbox: Inbox::new(None, handler),
-            progress: bootstrapper.progress_text(),
+            progress: bootstrapper.progress(),
             node_info: self.me.clone(),
             metrics: self.metrics.clone(),
             auth: auth_policy,

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bitacora_consensus::members::bootstrap::new_cluster::StartupProgress;
 use bitacora_tasks::{OnError, Tasks};
 use sd_notify::NotifyState;
 use tokio::sync::watch;
@@ -21,7 +22,7 @@ const WAIT_FOR_OTHERS_MAX: Duration = Duration::from_secs(10);
 /// What the state of a node is derived from.
 pub(super) struct Notifier {
     /// What the node does until it has a store.
-    pub(super) progress: watch::Receiver<String>,
+    pub(super) progress: watch::Receiver<StartupProgress>,
     /// Whether it has data, which it reads until then. Otherwise it waits for its cluster.
     pub(super) has_data: bool,
     pub(super) store: Arc<OnceLock<Store>>,
@@ -67,7 +68,7 @@ impl Notifier {
             } else {
                 Phase::WaitingForOthers
             };
-            return (phase, self.progress.borrow().replace('\n', " "));
+            return (phase, self.progress.borrow().text.replace('\n', " "));
         };
         let status = store.status();
         match store.readiness() {

@@ -31,16 +31,29 @@ pub struct MemberReport {
     /// What the leader knows of it; `None` if the diagnosing node does not lead.
     pub leader_view: Option<MemberStatus>,
     /// Its report, or why there is none.
-    pub report: Result<Report, String>,
+    pub report: Result<Report, NoReport>,
     /// How long its response took.
     pub round_trip: Duration,
     /// How far its clock is ahead of the clock of the diagnosing node; negative if it is behind.
     pub clock_ahead_ms: Option<i64>,
-    /// There is no report, because the two nodes do not have the same cluster secret.
-    pub has_secret_mismatch: bool,
+}
+
+/// Why a member has given no report, as a sentence.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum NoReport {
+    /// It does not have the same cluster secret as the diagnosing node.
+    #[error("{0}")]
+    SecretMismatch(String),
+    /// It has not responded, or its response is an error or is not valid.
+    #[error("{0}")]
+    Failed(String),
 }
 
 impl MemberReport {
+    fn has_secret_mismatch(&self) -> bool {
+        matches!(self.report, Err(NoReport::SecretMismatch(_)))
+    }
+
     /// Its report, if the right node has responded.
     pub fn verified_report(&self, cluster: &str) -> Option<&Report> {
         let report = self.report.as_ref().ok()?;
@@ -170,7 +183,7 @@ fn availability(
     let responding = voters()
         .filter(|voter| voter.verified_report(cluster).is_some())
         .count();
-    if responding < quorum && voters().any(|voter| voter.has_secret_mismatch) {
+    if responding < quorum && voters().any(MemberReport::has_secret_mismatch) {
         // The other nodes may be healthy, so nobody must restore a backup now.
         return security::secret_mismatch(members);
     }
@@ -405,7 +418,7 @@ fn versions(input: &DiagnosisInput<'_>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::{NodeHealth, Options};
+    use bitacora_api::{NodeHealth, Options, StartupPhase};
     use bitacora_consensus::followers::VOTER_LAG_MAX_ENTRIES;
     use bitacora_types::RaftId;
 
@@ -461,7 +474,6 @@ mod tests {
             report: Ok(report),
             round_trip: Duration::from_millis(2),
             clock_ahead_ms: Some(0),
-            has_secret_mismatch: false,
         }
     }
 
@@ -469,8 +481,8 @@ mod tests {
         ["n1", "n2", "n3"].map(member_report).to_vec()
     }
 
-    fn silent() -> Result<Report, String> {
-        Err("cannot connect".to_owned())
+    fn silent() -> Result<Report, NoReport> {
+        Err(NoReport::Failed("cannot connect".to_owned()))
     }
 
     fn diagnosis(members: &[MemberReport]) -> Diagnosis {
@@ -708,19 +720,32 @@ mod tests {
 
     #[test]
     fn an_empty_or_starting_voter_is_missing_but_not_a_wrong_node() {
-        let waits = |why: &'static str| {
+        let waits = |phase| {
             with_report(|report| {
                 report.cluster_id = None;
                 report.raft_id = None;
-                report.waiting_for = Some(why.to_owned());
+                report.waiting_for = Some("a sentence".to_owned());
+                report.startup_phase = phase;
             })
         };
         let warning = Severity::Warning;
         assert_eq!(
-            waits("waiting for a cluster"),
+            waits(Some(StartupPhase::FindingCluster)),
             [UNSAFE_NOW, ("empty_disk", warning)]
         );
-        assert_eq!(waits("starting"), [UNSAFE_NOW, ("starting", warning)]);
+        assert_eq!(
+            waits(Some(StartupPhase::Loading)),
+            [UNSAFE_NOW, ("starting", warning)]
+        );
+        assert_eq!(
+            waits(Some(StartupPhase::DataCorrupt)),
+            [UNSAFE_NOW, ("data_corrupt", warning)]
+        );
+        assert_eq!(
+            waits(None),
+            [UNSAFE_NOW, ("starting", warning)],
+            "an older release"
+        );
     }
 
     #[test]
@@ -744,8 +769,7 @@ mod tests {
     fn a_secret_mismatch_is_reported_without_suggesting_a_restore() {
         let mut members = three();
         for member_report in &mut members[..2] {
-            member_report.report = silent();
-            member_report.has_secret_mismatch = true;
+            member_report.report = Err(NoReport::SecretMismatch("another secret".to_owned()));
         }
         let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(found[0].code, "secret_mismatch");

@@ -62,6 +62,7 @@ pub use bitacora_backups::{Backup, BackupStatus, CORRUPT_BACKUP_ADVICE, Content,
 pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
+pub use bitacora_consensus::members::bootstrap::new_cluster::StartupProgress;
 pub use bitacora_consensus::raft::{Ack, Activity, BlockedApply, OutcomeCapture, WriteTimeline};
 pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};

@@ -480,7 +480,7 @@ impl Net {
                 headers,
                 body,
             }),
-            Err(ConnectionError::Refused) => Err(PeerError::Unreachable("refused".to_owned())),
+            Err(ConnectionError::Refused) => Err(PeerError::unreachable("refused")),
             Err(ConnectionError::Reset) => Err(PeerError::Broken("reset".to_owned())),
         }
     }
@@ -553,7 +553,7 @@ impl Transport for SimTransport {
         let me = self.me;
         let to = self.net.find_host(to);
         let Some(to) = to else {
-            let unknown = Err(PeerError::Unreachable("no such host".to_owned()));
+            let unknown = Err(PeerError::unreachable("no such host"));
             return Box::pin(std::future::ready(unknown));
         };
         let may_duplicate = message.rpc != Rpc::Control;
@@ -610,7 +610,7 @@ impl Forwarder for SimTransport {
         let me = self.me;
         let to = self.net.find_host(leader);
         Box::pin(async move {
-            let to = to.ok_or_else(|| PeerError::Unreachable("no such host".to_owned()))?;
+            let to = to.ok_or_else(|| PeerError::unreachable("no such host"))?;
             net.count_many(
                 "forwarded",
                 (request.path_and_query != Rpc::Control.path()).into(),

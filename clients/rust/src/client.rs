@@ -113,15 +113,16 @@ impl RawResponse {
 
 impl TransportError {
     fn from_reqwest(error: &reqwest::Error) -> Self {
-        let reason = if error.is_timeout() {
-            "no response in time".to_owned()
-        } else {
-            describe_tls_error(error).unwrap_or_else(|| root_cause(error))
-        };
-        // A request with an invalid header is never sent.
+        let tls_error = describe_tls_error(error);
         Self {
+            // A request with an invalid header is never sent.
             sent: !error.is_connect() && !error.is_builder(),
-            reason,
+            is_tls_failure: tls_error.is_some(),
+            reason: match tls_error {
+                Some(reason) => reason,
+                None if error.is_timeout() => "no response in time".to_owned(),
+                None => root_cause(error),
+            },
         }
     }
 }
@@ -482,10 +483,7 @@ impl Client {
         let request = &request.with_remaining_time(self.timeout);
         let try_node = async |url: String| {
             let started = timeout_at(deadline, self.send_http(request, &url, None)).await;
-            started.map_err(|_elapsed| TransportError {
-                sent: true,
-                reason: "no response in time".to_owned(),
-            })?
+            started.map_err(|_elapsed| TransportError::no_response("no response in time"))?
         };
         let is_acceptable = |response: &reqwest::Response| response.status().as_u16() < 500;
         let first = hedge::first_good_response(&self.urls, deadline, try_node, is_acceptable).await;
@@ -544,15 +542,10 @@ impl Client {
         if is_denied(status.as_u16()) {
             // Access is denied even if the body is not a problem document.
             let Problem { code, detail, .. } = serde_json::from_slice(&body).unwrap_or_default();
-            return Err(TransportError {
-                sent: true,
-                reason: format!("{code}: {detail}"),
-            });
+            return Err(TransportError::no_response(format!("{code}: {detail}")));
         }
-        serde_json::from_slice(&body).map_err(|error| TransportError {
-            sent: true,
-            reason: format!("not a heartbeat: {error}"),
-        })
+        serde_json::from_slice(&body)
+            .map_err(|error| TransportError::no_response(format!("not a heartbeat: {error}")))
     }
 
     /// The heartbeat at each URL of this client, in their order.
@@ -650,7 +643,7 @@ impl Client {
         // A proxy may have sent the request to a node, unless it says that the request is wrong.
         Err(TransportError {
             sent: !status.is_client_error(),
-            reason,
+            ..TransportError::not_sent(reason)
         })
     }
 }

@@ -12,7 +12,7 @@ use rustls::{CertificateError, ClientConfig, InvalidMessage, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::ca_verifier::CaVerifier;
-use crate::error::{Error, TLS_FAILED};
+use crate::error::Error;
 
 /// The token that a client sends, and the CA with which it verifies the nodes.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -138,7 +138,7 @@ pub(crate) fn describe_tls_error(error: &(dyn StdError + 'static)) -> Option<Str
             .to_owned(),
         other => other.to_string(),
     };
-    Some(format!("{TLS_FAILED}{reason}"))
+    Some(format!("TLS error: {reason}"))
 }
 
 /// Searches the source chain for a TLS error.

@@ -37,8 +37,30 @@ impl RequestKind {
 pub struct TransportError {
     /// Whether a node may have received the request.
     pub sent: bool,
+    /// Whether TLS has failed. Then something listens there, without TLS or with the wrong
+    /// certificate.
+    pub is_tls_failure: bool,
     /// The cause.
     pub reason: String,
+}
+
+impl TransportError {
+    /// A failure before any node has received the request.
+    pub fn not_sent(reason: impl Into<String>) -> Self {
+        Self {
+            sent: false,
+            is_tls_failure: false,
+            reason: reason.into(),
+        }
+    }
+
+    /// A failure after a node may have received the request.
+    pub fn no_response(reason: impl Into<String>) -> Self {
+        Self {
+            sent: true,
+            ..Self::not_sent(reason)
+        }
+    }
 }
 
 /// Why a request failed. The message has a hint; [`Error::outcome`] returns the outcome of a write.
@@ -114,6 +136,15 @@ impl Error {
             Self::Unreachable { .. } | Self::ConnectionLost { .. } => true,
             Self::InvalidResponse { .. } | Self::NotSent(_) | Self::LockLost(_) => false,
         }
+    }
+
+    /// Whether a node was reached, but TLS has failed: for example, the client does not trust its
+    /// certificate.
+    pub fn is_tls_failure(&self) -> bool {
+        let Self::Unreachable { attempts, .. } = self else {
+            return false;
+        };
+        attempts.iter().any(|(_, cause)| cause.is_tls_failure)
     }
 
     /// The error in one line, for a list that already names the node: no URL and no advice.
@@ -219,10 +250,9 @@ fn format_unreachable(attempts: &[(String, TransportError)], kind: RequestKind) 
         };
         lines.push(format!("{failure} {urls}: {}", cause.reason));
     }
-    // A TLS error shows that something listens there, without TLS or with the wrong certificate.
     let nothing_listens = attempts
         .iter()
-        .all(|(_, cause)| !cause.sent && !cause.reason.starts_with(TLS_FAILED));
+        .all(|(_, cause)| !cause.sent && !cause.is_tls_failure);
     if nothing_listens {
         lines.push(
             "is a node running there? `bitacora up` starts three nodes on this machine; \
@@ -267,9 +297,6 @@ fn format_unknown_outcome(url: &str, kind: RequestKind) -> String {
         describe_outcome(Outcome::Unknown, kind)
     )
 }
-
-/// The prefix of every TLS error message.
-pub(crate) const TLS_FAILED: &str = "TLS error: ";
 
 #[cfg(test)]
 mod tests {
@@ -356,10 +383,7 @@ mod tests {
             lost.to_string()
                 .contains("it is not known whether the write happened")
         );
-        let refused = TransportError {
-            sent: false,
-            reason: "connection refused".into(),
-        };
+        let refused = TransportError::not_sent("connection refused");
         let attempts = vec![(URL.to_owned(), refused)];
         let unreachable = Error::Unreachable {
             attempts,
@@ -379,7 +403,7 @@ mod tests {
                 format!("http://n:{port}"),
                 TransportError {
                     sent,
-                    reason: reason.to_owned(),
+                    ..TransportError::not_sent(reason)
                 },
             )
         };
@@ -400,12 +424,12 @@ mod tests {
 
     #[test]
     fn tls_error_does_not_suggest_starting_a_node() {
-        let text = |reason: &str| {
+        let text = |is_tls_failure| {
             let attempts = vec![(
                 URL.to_owned(),
                 TransportError {
-                    sent: false,
-                    reason: reason.to_owned(),
+                    is_tls_failure,
+                    ..TransportError::not_sent("x")
                 },
             )];
             Error::Unreachable {
@@ -414,8 +438,8 @@ mod tests {
             }
             .to_string()
         };
-        assert!(text("refused").contains("is a node running there?"));
-        assert!(!text(&format!("{TLS_FAILED}x")).contains("is a node running there?"));
+        assert!(text(false).contains("is a node running there?"));
+        assert!(!text(true).contains("is a node running there?"));
     }
 
     #[test]

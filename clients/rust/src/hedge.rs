@@ -65,7 +65,7 @@ where
         }
     }
     let reason = format!("no response within {} ms", started.elapsed().as_millis());
-    let silence = TransportError { sent: true, reason };
+    let silence = TransportError::no_response(reason);
     failed.extend(silent.into_iter().map(|url| (url, silence.clone())));
     fallback.ok_or(failed)
 }
@@ -91,10 +91,7 @@ mod tests {
             let (after_ms, response) = responses[at];
             async move {
                 tokio::time::sleep(Duration::from_millis(after_ms)).await;
-                response.map_err(|reason| TransportError {
-                    sent: false,
-                    reason: reason.to_owned(),
-                })
+                response.map_err(TransportError::not_sent)
             }
         };
         let result =

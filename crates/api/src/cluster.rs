@@ -31,6 +31,24 @@ pub struct Heartbeat {
     /// Only while the node belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
+    /// The phase that `waiting_for` describes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub startup_phase: Option<StartupPhase>,
+}
+
+/// Why a node takes no part in a cluster yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StartupPhase {
+    /// It reads its own files, or a backup.
+    Loading,
+    /// Its disk is empty, and it waits to bootstrap or to join a cluster.
+    FindingCluster,
+    /// Its data is corrupt, and it waits until the cluster works without it.
+    DataCorrupt,
+    /// A phase that only a later release knows.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -127,6 +127,9 @@ pub struct Report {
     /// What it waits for while it belongs to no cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
+    /// The phase that `waiting_for` describes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub startup_phase: Option<crate::StartupPhase>,
     pub raft_id: Option<u64>,
     /// The version of bitacora that it runs.
     pub version: String,

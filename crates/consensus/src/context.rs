@@ -118,8 +118,8 @@ pub(crate) mod tests {
             _: Message,
             _: Duration,
         ) -> BoxFuture<Result<Bytes, PeerError>> {
-            Box::pin(std::future::ready(Err(PeerError::Unreachable(
-                "no network".to_owned(),
+            Box::pin(std::future::ready(Err(PeerError::unreachable(
+                "no network",
             ))))
         }
 

@@ -8,9 +8,6 @@ use bitacora_types::{Index, Position, RaftId};
 
 use crate::identity::Identity;
 
-/// Prefix of the status that a member with corrupt data reports while it waits to rejoin.
-pub const DATA_CORRUPT_MESSAGE: &str = "the data of this node is corrupt";
-
 /// One set of voters, or two while the membership changes.
 pub(crate) type VoterSets = Vec<BTreeSet<RaftId>>;
 

@@ -37,12 +37,6 @@ pub const RESPONSE_MAX_BYTES: usize = VALUE_MAX_BYTES + (1 << 20);
 /// needs up to six bytes for each of theirs.
 pub const FORWARDED_RESPONSE_MAX_BYTES: usize = 32 << 20;
 
-/// The reason why two nodes cannot speak with each other.
-pub const SECRET_MISMATCH_MESSAGE: &str =
-    "the two nodes have different cluster secrets; give both the same file";
-/// The reason why a node with a cluster secret cannot speak with one without it.
-pub const NO_SECRET_MESSAGE: &str = "the other node speaks no TLS; give it the cluster secret too";
-
 /// A future that may move between threads.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -256,7 +250,7 @@ pub enum RefusalReason {
 pub enum PeerError {
     /// No connection. The other node has received nothing.
     #[error("cannot connect: {0}")]
-    Unreachable(String),
+    Unreachable(ConnectFailure),
     #[error("refused with {status} {code}: {detail}")]
     Refused {
         status: u16,
@@ -267,4 +261,33 @@ pub enum PeerError {
     Timeout(Duration),
     #[error("the connection broke, or the response is not valid: {0}")]
     Broken(String),
+}
+
+impl PeerError {
+    /// [`PeerError::Unreachable`], for a reason that has nothing to do with the cluster secret.
+    pub fn unreachable(reason: impl Into<String>) -> Self {
+        Self::Unreachable(ConnectFailure::Other(reason.into()))
+    }
+
+    /// Whether the two nodes cannot speak with each other until they have the same cluster secret.
+    pub const fn is_secret_mismatch(&self) -> bool {
+        matches!(
+            self,
+            Self::Unreachable(ConnectFailure::OtherSecret | ConnectFailure::NoTls)
+        )
+    }
+}
+
+/// Why there is no connection to another node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectFailure {
+    /// One of the nodes does not trust the certificate of the other one.
+    #[error("the two nodes have different cluster secrets; give both the same file")]
+    OtherSecret,
+    /// This node has a cluster secret, and the other one has none.
+    #[error("the other node speaks no TLS; give it the cluster secret too")]
+    NoTls,
+    /// The reason is only for people to read.
+    #[error("{0}")]
+    Other(String),
 }

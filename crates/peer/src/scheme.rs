@@ -11,7 +11,7 @@ use bitacora_security::tls::TlsFailure;
 use bitacora_types::NodeUrl;
 use tokio::time::Instant;
 
-use super::{NO_SECRET_MESSAGE, PeerError, SECRET_MISMATCH_MESSAGE};
+use super::{ConnectFailure, PeerError};
 
 /// After this time, this node asks again whether a node speaks TLS.
 const TLS_REPROBE_INTERVAL: Duration = Duration::from_secs(10);
@@ -90,15 +90,15 @@ impl SchemeSelector {
 
 /// Whether the other side speaks no TLS.
 fn is_plain<T>(result: &Result<T, PeerError>) -> bool {
-    matches!(result, Err(PeerError::Unreachable(why)) if why == NO_SECRET_MESSAGE)
+    matches!(result, Err(PeerError::Unreachable(ConnectFailure::NoTls)))
 }
 
 /// Why no connection was made. Nothing was sent.
 pub(super) fn connect_error(error: &(dyn Error + 'static)) -> PeerError {
     PeerError::Unreachable(match TlsFailure::from_error(error) {
-        Some(TlsFailure::Untrusted) => SECRET_MISMATCH_MESSAGE.to_owned(),
-        Some(TlsFailure::Plaintext) => NO_SECRET_MESSAGE.to_owned(),
-        None => root_cause(error),
+        Some(TlsFailure::Untrusted) => ConnectFailure::OtherSecret,
+        Some(TlsFailure::Plaintext) => ConnectFailure::NoTls,
+        None => ConnectFailure::Other(root_cause(error)),
     })
 }
 

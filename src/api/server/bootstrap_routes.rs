@@ -26,15 +26,15 @@ use crate::api::common::readiness;
 use crate::api::http::admin::health;
 use crate::api::http::peers::{self, PeerContext};
 use crate::api::http::web_ui;
-use crate::store::{ErrorCode, Role, WriteOutcome};
+use crate::store::{ErrorCode, Role, StartupProgress, WriteOutcome};
 
 /// Shared state of these handlers.
 #[derive(Clone)]
 pub struct BootstrapState {
     /// Handles bootstrap messages.
     pub inbox: Inbox,
-    /// What the node waits for, in words.
-    pub progress: watch::Receiver<String>,
+    /// What the node waits for.
+    pub progress: watch::Receiver<StartupProgress>,
     /// Whether the node waits only for initial members that do not run.
     pub waits_for_absent_members: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Name, process and start time of this node.
@@ -110,13 +110,15 @@ async fn heartbeat(
     request: Request,
 ) -> Result<axum::Json<Heartbeat>, ApiError> {
     authenticate_during_bootstrap(&state.auth, Permission::Metrics, &request)?;
+    let progress = state.progress.borrow().clone();
     Ok(axum::Json(Heartbeat {
         node: state.node_info.name.to_string(),
         role: Role::Learner.as_str().to_owned(),
         pid: state.node_info.pid,
         uptime_ms: state.node_info.uptime_ms(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        waiting_for: Some(state.progress.borrow().clone()),
+        waiting_for: Some(progress.text),
+        startup_phase: Some(progress.phase),
         ..Heartbeat::default()
     }))
 }
@@ -128,7 +130,7 @@ async fn not_ready(State(state): State<BootstrapState>, request: Request) -> Res
 
 fn not_ready_error(state: &BootstrapState, request: &Request) -> ApiError {
     let detail = match authenticate_during_bootstrap(&state.auth, Permission::Metrics, request) {
-        Ok(()) => state.progress.borrow().clone(),
+        Ok(()) => state.progress.borrow().text.clone(),
         // A health check needs no token.
         Err(refused)
             if refused.code() == ErrorCode::Unauthenticated

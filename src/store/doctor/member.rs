@@ -4,13 +4,13 @@ use std::fmt;
 use std::time::Duration;
 
 use bitacora_admission::{HIGH_PERCENT, REFUSAL_PERCENT};
-use bitacora_consensus::members::DATA_CORRUPT_MESSAGE;
+use bitacora_api::StartupPhase;
 
 use super::Severity::Warning;
-use super::{DiagnosisInput, Finding, MemberReport, Report, Severity, SnapshotProgress, security};
+use super::{
+    DiagnosisInput, Finding, MemberReport, NoReport, Report, Severity, SnapshotProgress, security,
+};
 
-/// While a node is starting, its `waiting_for` begins with this word.
-const STARTING: &str = "starting";
 /// A disk is slow if a sync usually takes this long.
 const SYNC_SLOW_MS: f64 = 50.0;
 /// A node is behind if it has lacked an entry for this long, although it still counts as healthy.
@@ -85,8 +85,12 @@ pub(super) fn findings(input: &DiagnosisInput<'_>, member_report: &MemberReport)
     found
 }
 
-fn no_report(input: &DiagnosisInput<'_>, member_report: &MemberReport, reason: &str) -> Finding {
-    if member_report.has_secret_mismatch {
+fn no_report(
+    input: &DiagnosisInput<'_>,
+    member_report: &MemberReport,
+    reason: &NoReport,
+) -> Finding {
+    if let NoReport::SecretMismatch(reason) = reason {
         let next = "copy the file of the cluster secret from a node that works to the other one. \
                     It is read again within 2 seconds; a node without the option \
                     cluster_secret_file needs a restart, and until all nodes have the secret, \
@@ -144,7 +148,7 @@ fn identity_mismatch(
     if let (None, Some(waits)) = (&report.cluster_id, &report.waiting_for)
         && report.node == member.name.as_str()
     {
-        return not_in_cluster(input, waits);
+        return not_in_cluster(input, report.startup_phase, waits);
     }
     let id = |id: u64| format!(" (raft id {id})");
     let found = report.cluster_id.as_deref().unwrap_or("none");
@@ -163,20 +167,32 @@ fn identity_mismatch(
 }
 
 /// The right node responds at its address, but belongs to no cluster.
-fn not_in_cluster(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
-    if waits.starts_with(STARTING) {
-        let next = "wait: the node takes part when it has read its log";
-        return Warning.finding("starting", "the node is starting", next);
+fn not_in_cluster(input: &DiagnosisInput<'_>, phase: Option<StartupPhase>, waits: &str) -> Finding {
+    match phase {
+        Some(StartupPhase::Loading) => {
+            let next = "wait: the node takes part when it has read its log";
+            Warning.finding("starting", "the node is starting", next)
+        }
+        Some(StartupPhase::DataCorrupt) => data_corrupt(input, waits),
+        Some(StartupPhase::FindingCluster) => empty_disk(input, waits),
+        Some(StartupPhase::Unknown) | None => {
+            let what = format!("the node takes no part yet, and reports: {waits}");
+            Warning.finding("starting", what, "wait; if this lasts, read the node's log")
+        }
     }
-    if waits.starts_with(DATA_CORRUPT_MESSAGE) {
-        let next = if input.accepts_writes {
-            "wait: the node rejoins automatically. Then check its disk"
-        } else {
-            "start the other missing nodes: the node rejoins when the cluster works without \
-             it. If their data is corrupt too, follow the first finding's advice about lost disks"
-        };
-        return Warning.finding("data_corrupt", waits.to_owned(), next);
-    }
+}
+
+fn data_corrupt(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
+    let next = if input.accepts_writes {
+        "wait: the node rejoins automatically. Then check its disk"
+    } else {
+        "start the other missing nodes: the node rejoins when the cluster works without it. If \
+         their data is corrupt too, follow the first finding's advice about lost disks"
+    };
+    Warning.finding("data_corrupt", waits.to_owned(), next)
+}
+
+fn empty_disk(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
     let next = if input.accepts_writes {
         "wait: the node joins automatically, under a new id, as soon as it reaches a member. If it \
          does not, compare its peers and its --join with the URLs of the members"

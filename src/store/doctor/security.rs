@@ -25,7 +25,7 @@ fn names<'a>(nodes: impl Iterator<Item = (&'a str, &'a Security)>) -> String {
 
 /// The queried node cannot reach a majority, because their secrets differ.
 pub(super) fn secret_mismatch(members: &[MemberReport]) -> Finding {
-    let others = members.iter().filter(|member| member.has_secret_mismatch);
+    let others = members.iter().filter(|member| member.has_secret_mismatch());
     let others: Vec<_> = others.map(|member| member.member.name.as_str()).collect();
     Severity::Critical.finding(
         "secret_mismatch",
@@ -279,7 +279,6 @@ mod tests {
                     url,
                     is_voter: true,
                 }),
-                has_secret_mismatch: false,
                 leader_view: None,
                 report: Ok(report),
                 round_trip: Duration::ZERO,

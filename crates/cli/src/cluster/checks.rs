@@ -52,7 +52,7 @@ pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result
         match view {
             Ok(view) => views.push(view),
             // A node runs there, but this client has the wrong credentials.
-            Err(error) if is_denied(&error) || error.summary().contains("certificate") => {
+            Err(error) if is_denied(&error) || error.is_tls_failure() => {
                 return Err(error.into());
             }
             Err(error) => output::print_stderr(&format!("{url}: {}", error.summary())),

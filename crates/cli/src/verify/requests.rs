@@ -172,7 +172,7 @@ mod tests {
         let of = |sent| {
             let lost = Err(TransportError {
                 sent,
-                reason: "reset".into(),
+                ..TransportError::not_sent("reset")
             });
             classify_response(&put(Condition::None), &lost).unwrap()
         };

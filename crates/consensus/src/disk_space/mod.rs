@@ -373,9 +373,7 @@ impl DiskSpaceMonitor {
         };
         let response = send_control_request(&*context.transport, &member.url, &request).await?;
         if !response.responder.is_member(member.node) {
-            return Err(PeerError::Unreachable(
-                "another node has its address".to_owned(),
-            ));
+            return Err(PeerError::unreachable("another node has its address"));
         }
         let mut report = response.body;
         report.health.extend(report.disk.level.problem());

@@ -16,7 +16,7 @@ use bitacora_types::RaftId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub use crate::integrity::{DATA_CORRUPT_MESSAGE, LostEntries};
+pub use crate::integrity::LostEntries;
 
 use self::addresses::{AdvertisedAddresses, RemovalReason};
 use super::disk_space::DiskSpaceMonitor;

@@ -114,6 +114,7 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
             low_space: disk.level != SpaceLevel::Enough,
         }),
         waiting_for: None,
+        startup_phase: None,
     })
 }
 

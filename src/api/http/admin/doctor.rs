@@ -23,7 +23,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param};
 use crate::api::{App, FaultInjector};
-use crate::store::doctor::{self, MemberReport};
+use crate::store::doctor::{self, MemberReport, NoReport};
 use crate::store::{Member, MemberStatus, SpaceLevel, StateView, Token};
 
 /// Maximum time for the report of one member.
@@ -73,6 +73,7 @@ pub(super) fn local_report(app: &App) -> Report {
         fenced: app.store.divergence().is_fenced(),
         leader_call_error: app.store.leader_call_error(),
         waiting_for: None,
+        startup_phase: None,
         raft_id: Some(app.store.identity().node.get()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         role: status.role.as_str().to_owned(),
@@ -291,16 +292,12 @@ async fn collect_report(app: &App, member: &Arc<Member>, timeout: Duration) -> M
         Ok(report) => clock_ahead_ms(report, own_unix_ms, round_trip),
         Err(_) => None,
     };
-    let has_secret_mismatch = report
-        .as_ref()
-        .is_err_and(|error| is_secret_mismatch(error));
     MemberReport {
         member: member.clone(),
         leader_view: None,
         report,
         round_trip,
         clock_ahead_ms,
-        has_secret_mismatch,
     }
 }
 
@@ -312,24 +309,18 @@ fn clock_ahead_ms(report: &Report, own_unix_ms: u64, round_trip: Duration) -> Op
     member_unix_ms.checked_signed_diff(own_unix_ms)
 }
 
-/// Whether the text of an error says that the member has another cluster secret, or none.
-fn is_secret_mismatch(error: &str) -> bool {
-    error.contains(bitacora_peer::SECRET_MISMATCH_MESSAGE)
-        || error.contains(bitacora_peer::NO_SECRET_MESSAGE)
-}
-
 /// Requests the report of another member. Falls back to its heartbeat if it has no report.
-async fn fetch_report(app: &App, url: &NodeUrl, timeout: Duration) -> Result<Report, String> {
+async fn fetch_report(app: &App, url: &NodeUrl, timeout: Duration) -> Result<Report, NoReport> {
     let response = http_get(app, url, "/v1/node", timeout).await?;
     // 404: its version does not have this route. 503: it belongs to no cluster.
     if response.status == 404 || response.status == 503 {
-        let received: Report =
-            parse_member_response(&http_get(app, url, "/heartbeat", timeout).await?)?;
+        let heartbeat = http_get(app, url, "/heartbeat", timeout).await?;
+        let received: Report = parse_member_response(&heartbeat).map_err(NoReport::Failed)?;
         if response.status == 404 || received.waiting_for.is_some() {
             return Ok(received);
         }
     }
-    parse_member_response(&response)
+    parse_member_response(&response).map_err(NoReport::Failed)
 }
 
 async fn http_get(
@@ -337,7 +328,7 @@ async fn http_get(
     url: &NodeUrl,
     path: &str,
     timeout: Duration,
-) -> Result<HttpResponse, String> {
+) -> Result<HttpResponse, NoReport> {
     let request = HttpRequest {
         method: Method::GET,
         path_and_query: path.to_owned(),
@@ -347,7 +338,13 @@ async fn http_get(
     app.proxy
         .send(url, request, timeout)
         .await
-        .map_err(|error| error.to_string())
+        .map_err(|error| {
+            if error.is_secret_mismatch() {
+                NoReport::SecretMismatch(error.to_string())
+            } else {
+                NoReport::Failed(error.to_string())
+            }
+        })
 }
 
 /// The document in the response of a member, or why there is none.
@@ -397,6 +394,6 @@ fn diagnosed_member(app: &App, member_report: &MemberReport, cluster: &str) -> D
         round_trip_ms: ms(member_report.round_trip),
         clock_ahead_ms: member_report.clock_ahead_ms,
         report: member_report.report.as_ref().ok().cloned(),
-        error: member_report.report.as_ref().err().cloned(),
+        error: member_report.report.as_ref().err().map(NoReport::to_string),
     }
 }

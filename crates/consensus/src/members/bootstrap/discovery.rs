@@ -361,11 +361,7 @@ mod tests {
     fn existing_cluster_takes_precedence_over_an_uninitialized_one() {
         let mut round = DiscoveryRound::default();
         round.record_response(&me(), &other(1), Ok(response(Some("a"), false)));
-        round.record_response(
-            &me(),
-            &other(2),
-            Err(PeerError::Unreachable("gone".to_owned())),
-        );
+        round.record_response(&me(), &other(2), Err(PeerError::unreachable("gone")));
         round.record_response(&me(), &other(3), Ok(response(Some("b"), true)));
         round.record_response(&me(), &other(4), Ok(response(None, false)));
         assert_eq!(round.existing_cluster().unwrap().as_deref(), Some("b"));

@@ -19,6 +19,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bitacora_api::StartupPhase;
 use bitacora_config::{Bootstrap, NodeConfig};
 use bitacora_os::{Os, lock};
 use bitacora_peer::{BoxFuture, Handler, Message, Refusal, RefusalReason, Transport};
@@ -80,8 +81,13 @@ pub enum BootstrapError {
     Identity(#[from] IdentityError),
 }
 
-/// What a node without an identity is waiting for, as text.
-pub type BootstrapProgress = watch::Receiver<String>;
+/// What a node waits for until it takes part in a cluster.
+#[derive(Clone, PartialEq, Eq)]
+pub struct StartupProgress {
+    pub phase: StartupPhase,
+    /// The details, as a sentence.
+    pub text: String,
+}
 
 /// Starts a cluster of one from a backup, which the other initial members then join.
 pub trait Restore: Sync {
@@ -102,7 +108,7 @@ pub struct Bootstrapper {
     pub(crate) config: NodeConfig,
     pub(crate) os: Os,
     pub(crate) transport: Arc<dyn Transport>,
-    progress_text: watch::Sender<String>,
+    progress: watch::Sender<StartupProgress>,
     joined: watch::Sender<Option<Identity>>,
     /// The id of this disk if it joins a cluster. Generated once, so that a repeated request has
     /// the same id.
@@ -168,15 +174,18 @@ impl Bootstrapper {
             config,
             os,
             transport,
-            progress_text: watch::Sender::new("starting".to_owned()),
+            progress: watch::Sender::new(StartupProgress {
+                phase: StartupPhase::Loading,
+                text: "starting".to_owned(),
+            }),
             joined: watch::Sender::new(None),
             write_lock: Mutex::new(()),
         })
     }
 
-    /// What this node is waiting for, as text.
-    pub fn progress_text(&self) -> BootstrapProgress {
-        self.progress_text.subscribe()
+    /// What this node is waiting for, now and whenever that changes.
+    pub fn progress(&self) -> watch::Receiver<StartupProgress> {
+        self.progress.subscribe()
     }
 
     /// Whether this node has long waited for initial members that certainly do not run, and has
@@ -313,11 +322,14 @@ impl Bootstrapper {
         restore: &dyn Restore,
         empty: Identity,
     ) -> Result<Option<Identity>, BootstrapError> {
-        self.set_progress("starting: restoring a backup from restore_from");
+        self.set_progress(
+            StartupPhase::Loading,
+            "starting: restoring a backup from restore_from",
+        );
         let restored = match restore.write_files(&empty.members).await {
             Ok(restored) => restored,
             Err(reason) => {
-                self.set_progress(&reason);
+                self.set_progress(StartupPhase::FindingCluster, &reason);
                 tracing::error!(event = "restore_failed", "{reason}");
                 tokio::time::sleep(RESTORE_RETRY_DELAY).await;
                 return Ok(None);
@@ -406,7 +418,7 @@ impl Bootstrapper {
                 }
                 Ok(_) => match round.blockers(&self.me.mode) {
                     Some(blockers) => self.report_round(&round, &format!("{waiting}: {blockers}")),
-                    None if self.set_progress(&waiting) => {
+                    None if self.set_progress(StartupPhase::FindingCluster, &waiting) => {
                         tracing::info!(event = "waiting", absent = names.join(", "), "{waiting}");
                     }
                     None => {}
@@ -514,7 +526,7 @@ impl Bootstrapper {
 
     /// Reports a step of the start.
     pub fn report_step(&self, what: &str) {
-        self.set_progress(what);
+        self.set_progress(StartupPhase::Loading, what);
         tracing::info!(event = "starting", "{what}");
     }
 
@@ -529,17 +541,18 @@ impl Bootstrapper {
             let urls: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
             (!urls.is_empty() && round.misconfigured.is_empty()).then(|| urls.join(", "))
         };
-        if self.set_progress(what) {
+        if self.set_progress(StartupPhase::FindingCluster, what) {
             let absent = list(&round.silent);
             let misdirected = list(&round.misdirected);
             tracing::info!(event = "waiting", absent, misdirected, "{what}");
         }
     }
 
-    /// Returns whether the text is new.
-    fn set_progress(&self, what: &str) -> bool {
-        self.progress_text
-            .send_if_modified(|said| std::mem::replace(said, what.to_owned()) != what)
+    /// Returns whether the progress has changed.
+    pub(crate) fn set_progress(&self, phase: StartupPhase, text: &str) -> bool {
+        let text = text.to_owned();
+        let progress = StartupProgress { phase, text };
+        self.progress.send_replace(progress.clone()) != progress
     }
 
     async fn handle_request(&self, request: &Bytes) -> Result<Bytes, Refusal> {
@@ -775,7 +788,7 @@ mod tests {
             let port = to.as_str().rsplit_once(':').unwrap().1.parse().unwrap();
             let node = self.0.lock().unwrap().get(&port).cloned();
             Box::pin(async move {
-                let nobody = || PeerError::Unreachable("nobody".to_owned());
+                let nobody = || PeerError::unreachable("nobody");
                 let response = node.ok_or_else(nobody)?.handle_control(message.body).await;
                 let status = 421;
                 let code = "refused".to_owned();
@@ -952,7 +965,7 @@ mod tests {
                 async { tokio::join!(one.acquire_identity(None), two.acquire_identity(None)) };
             assert!(tokio::time::timeout(2 * LOOKUP_GRACE, ended).await.is_err());
             for (node, said) in [(&one, first), (&two, second)] {
-                let says = node.progress_text().borrow().clone();
+                let says = node.progress().borrow().text.clone();
                 assert!(says.contains(said), "{says}");
                 assert_eq!(on_disk(node), None);
             }

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bitacora_api::StartupPhase;
 use bitacora_config::JoinAs;
 use bitacora_types::{Index, NodeUrl, Position, RaftId};
 use futures_util::StreamExt as _;
@@ -20,7 +21,6 @@ use crate::control::{
     CheckRejoin, MembershipStatus, RejoinPermit, Retry, granted, send_control_request,
 };
 use crate::identity::{Identity, MemberRecord};
-use crate::integrity::DATA_CORRUPT_MESSAGE;
 use crate::members::Cluster;
 use crate::members::addresses::{RejoinPlan, RemovalReason, configured_peer_urls};
 use crate::members::bootstrap::new_cluster::Bootstrapper;
@@ -66,11 +66,14 @@ impl Bootstrapper {
                         Err(reason) => reasons.push(format!("{url}: {reason}")),
                     }
                 }
-                self.report_progress(&format!(
-                    "{DATA_CORRUPT_MESSAGE}. It joins again by itself with an empty disk when the \
-                     cluster works without it: {}",
+                let what = format!(
+                    "the data of this node is corrupt. It joins again by itself with an empty disk \
+                     when the cluster works without it: {}",
                     reasons.join("; ")
-                ));
+                );
+                if self.set_progress(StartupPhase::DataCorrupt, &what) {
+                    tracing::info!(event = "waiting", "{what}");
+                }
                 tokio::time::sleep(pause).await;
                 pause = pause.saturating_mul(2).min(BACKOFF_MAX);
             }

@@ -140,7 +140,7 @@ impl PeerClient {
     ) -> Call {
         if lock(&self.shared.followers.suspended).contains(&self.target) {
             let why = "it has not confirmed this node's log since this node started";
-            return Box::pin(ready(Err(PeerError::Unreachable(why.to_owned()))));
+            return Box::pin(ready(Err(PeerError::unreachable(why))));
         }
         let body = envelope::seal(self.shared.context.me, self.target, body);
         let sealed = Message {
@@ -265,7 +265,7 @@ impl PeerClient {
         };
         if response == AppendResponse::Conflict && is_acknowledged() {
             let why = "it lacks entries that it had acknowledged";
-            return Err(rpc_error(&PeerError::Unreachable(why.to_owned())));
+            return Err(rpc_error(&PeerError::unreachable(why)));
         }
         Ok(response)
     }
@@ -555,9 +555,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if self.shared.backoff.is_active(self.now()) {
-            return Err(rpc_error(&PeerError::Unreachable(
-                "this node backs off".to_owned(),
-            )));
+            return Err(rpc_error(&PeerError::unreachable("this node backs off")));
         }
         self.request_vote(Rpc::PreVote, &request, self.shared.context.stall_timeout())
             .await

@@ -423,7 +423,7 @@ mod tests {
             // The follower is gone after the first chunk.
             |chunk| match chunk.offset {
                 0 => Ok(ChunkResponse::Next(CHUNK_BYTES)),
-                _ => Err(PeerError::Unreachable("connection refused".to_owned())),
+                _ => Err(PeerError::unreachable("connection refused")),
             },
             // The follower takes the first chunk, and has lost it when the second one comes.
             |chunk| {
@@ -454,7 +454,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn attempt_fails_fast_if_unreachable_or_corrupt() {
-        let gone = PeerError::Unreachable("connection refused".to_owned());
+        let gone = PeerError::unreachable("connection refused");
         let code = "bad_peer_message".to_owned();
         let detail = "its checksum".to_owned();
         let corrupt = PeerError::Refused {
