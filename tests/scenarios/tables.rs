@@ -121,8 +121,23 @@ fn a_lost_table_with_the_largest_value_is_repaired_as_soon_as_a_peer_responds() 
     assert!(!repaired.data_dir.join("quarantine").exists());
 }
 
-#[test]
-fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
+fn write_megabyte(node: &Node) -> u64 {
+    let written = node
+        .send(&put("/v1/kv/hot", random_bytes(1 << 20)))
+        .expect_status(200);
+    written.field("index").as_u64().unwrap()
+}
+
+/// Three nodes, of which one follower cannot apply: an entry needs a value that is damaged on its
+/// disk, and that its peers have dropped.
+struct BlockedFollower {
+    cluster: Cluster,
+    damaged: usize,
+    /// The leader and the other follower.
+    peers: [usize; 2],
+}
+
+fn start_with_blocked_follower() -> BlockedFollower {
     // The peers keep their logs at first: an early snapshot would heal the node before it blocks.
     let mut cluster = start_with_table_and_log(3, "1GiB");
     let leader = cluster.leader();
@@ -134,12 +149,6 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
         .expect_status(200);
     cluster.wait_all_caught_up();
     damage(&mut cluster.nodes[damaged], 1);
-    let write_megabyte = |node: &Node| {
-        let written = node
-            .send(&put("/v1/kv/hot", random_bytes(1 << 20)))
-            .expect_status(200);
-        written.field("index").as_u64().unwrap()
-    };
     for key in 0..3 {
         cluster.nodes[leader]
             .send(&delete(format!("/v1/kv/{key}")))
@@ -151,7 +160,54 @@ fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
     });
     cluster.nodes[damaged].start();
     wait_for_log(&cluster.nodes[damaged], "apply_blocked");
+    BlockedFollower {
+        cluster,
+        damaged,
+        peers,
+    }
+}
 
+#[test]
+fn a_follower_that_cannot_apply_is_not_counted_on_and_does_not_become_the_leader() {
+    let BlockedFollower {
+        mut cluster,
+        damaged,
+        peers,
+    } = start_with_blocked_follower();
+    let [leader, healthy] = peers;
+    let name = cluster.nodes[damaged].name.clone();
+    let node = &cluster.nodes[leader];
+    let member = eventually("the leader knows the problem", WAIT_TIMEOUT, || {
+        let members = node.send(&get("/v1/cluster")).field("members");
+        let member = members
+            .as_array()?
+            .iter()
+            .find(|member| member["name"] == name)?
+            .clone();
+        (member["problems"] == json!(["apply_needs_repair"])).then_some(member)
+    });
+    assert_eq!(member["healthy"], false);
+    assert!(!cluster.nodes[damaged].is_ready());
+    node.shell("bitacora cluster ok-to-stop", 1);
+
+    assert_eq!(cluster.nodes[leader].stop(), 0);
+    let healthy = &cluster.nodes[healthy];
+    eventually("the healthy follower serves writes", WAIT_TIMEOUT, || {
+        (healthy.send(&put("/v1/kv/after", "1")).status == 200).then_some(())
+    });
+    let log = cluster.nodes[leader].log_text();
+    let is_transfer_to_damaged =
+        |line: &str| line.contains("leadership_transfer") && line.contains(&name);
+    assert!(!log.lines().any(is_transfer_to_damaged), "{log}");
+}
+
+#[test]
+fn a_snapshot_replaces_an_entry_whose_damaged_value_no_member_has_any_more() {
+    let BlockedFollower {
+        mut cluster,
+        damaged,
+        peers,
+    } = start_with_blocked_follower();
     cluster.nodes[damaged].pause();
     for at in peers {
         cluster.nodes[at].kill();

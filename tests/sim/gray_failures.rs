@@ -147,7 +147,7 @@ impl Simulation {
     }
 
     /// The old leader's lease, an election timeout, and two split votes or refused candidates.
-    fn failover_bound(&self) -> Duration {
+    pub fn failover_bound(&self) -> Duration {
         self.election_timeout_max() * 7
     }
 
@@ -270,7 +270,7 @@ impl Simulation {
         ensure(!leads_again, "the leader that could not commit leads again")
     }
 
-    fn tamper_with_account(&self, victims: &[usize], value: i64) {
+    pub fn tamper_with_account(&self, victims: &[usize], value: i64) {
         for at in victims {
             self.checks.on_state_corrupted(*at);
             let key = Key::new("account").unwrap();

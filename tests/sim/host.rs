@@ -80,6 +80,8 @@ pub struct NodeInternals {
     /// Whether `consensus` is new since the last check: the node may restart within its process.
     pub has_restarted: bool,
     pub log: Option<bitacora_wal::Handle>,
+    /// The least memory that the node measures.
+    pub memory_bytes: u64,
     /// See [`WalDisk::synced_term`].
     pub synced_term: Arc<AtomicU64>,
 }
@@ -300,7 +302,7 @@ impl Environment for SimEnvironment {
         let own = if is_decoding && !self.fits_two_states {
             MEMORY_MIN_BYTES / 100 * 85
         } else {
-            0
+            self.internals.lock().unwrap().memory_bytes
         };
         Some(self.net.memory_bytes().max(own))
     }

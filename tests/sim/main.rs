@@ -34,6 +34,7 @@ mod etcd;
 mod gray_failures;
 mod history;
 mod host;
+mod illness;
 mod invariants;
 mod large_messages;
 mod lease_client;
@@ -444,7 +445,10 @@ impl Totals {
             ("requests", count(&requests), 1_000_000),
         ];
         let kinds = Fault::ALL.iter().filter(|fault| **fault != Fault::Heal);
-        let kinds = kinds.map(|fault| fault.name()).chain(REQUIRED_COUNTERS);
+        let kinds = kinds
+            .map(|fault| fault.name())
+            .chain(REQUIRED_COUNTERS)
+            .chain(illness::CASES.map(|case| case.name));
         let never = kinds.filter(|name| count(&[name]) == 0);
         let never = never.map(|name| format!("{name}: never"));
         let low = floors.iter().filter(|(_, actual, floor)| actual < floor);

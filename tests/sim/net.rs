@@ -53,6 +53,8 @@ pub enum LinkFault {
     Thin(u32),
     /// It carries responses, but no requests.
     NoRequests,
+    /// Requests for the records of damaged tables are lost.
+    NoRecords,
     /// Bodies with more bytes are lost.
     MaxSize(usize),
     /// Its requests and responses take this much longer.
@@ -394,7 +396,12 @@ impl Net {
         } else {
             self.keys(from)
         };
-        if self.link_fault((from, to)) == Some(LinkFault::NoRequests)
+        let is_dropped = match self.link_fault((from, to)) {
+            Some(LinkFault::NoRequests) => true,
+            Some(LinkFault::NoRecords) => request.uri().path() == Rpc::Records.path(),
+            _ => false,
+        };
+        if is_dropped
             || self.is_too_large((from, to), request.body())
             || !self.transmit(from, to).await
         {

@@ -191,6 +191,7 @@ pub async fn run(plan: Plan) -> Report {
         Box::pin(run.check_restores(&backup)).await;
     }
     Box::pin(run.check_gray_failure()).await;
+    Box::pin(run.check_illness()).await;
     Box::pin(run.check_overlapping_reads()).await;
     Box::pin(run.check_large_messages()).await;
     Box::pin(run.check_ages()).await;

@@ -79,12 +79,12 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
         return Err(format!("{name} is not a member"));
     }
     // If full disks have stopped the writes already, only the majority is left to protect.
-    let counts = |voter: &&ClusterMember| match cluster.writable {
-        Some(true) => voter.healthy == Some(true),
-        _ => {
-            let can_lead = voter.problems.as_ref().is_none_or(NodeHealth::can_lead);
-            voter.reachable == Some(true) && voter.catch_up.is_none() && can_lead
+    let counts = |voter: &&ClusterMember| {
+        if cluster.writable == Some(true) {
+            return voter.healthy == Some(true);
         }
+        let can_lead = voter.problems.as_ref().is_none_or(NodeHealth::can_lead);
+        voter.reachable == Some(true) && voter.catch_up.is_none() && can_lead
     };
     let others = voters(cluster)
         .filter(counts)
