@@ -117,7 +117,7 @@ impl Consensus {
         metrics
             .raft
             .voters_healthy
-            .set(ClusterHealth::from_members(&statuses).healthy_voters as u64);
+            .set(ClusterHealth::from_members(&statuses).writable_voters as u64);
         let others = statuses.iter().filter(|member| !member.is_leader);
         let index = |index: Option<Index>| index.map_or(0, Index::get);
         for member in others.clone() {

@@ -194,8 +194,8 @@ table! {
         quorum_size: Gauge [] = "bitacora_cluster_quorum_size"
             "Number of voters that form a majority.";
         voters_healthy: Gauge [] = "bitacora_cluster_voters_healthy"
-            "Voters that can acknowledge writes and could lead: in contact, not far behind, \
-             applying entries, and with enough disk space. Includes the leader; 0 on other nodes.";
+            "Voters that can acknowledge writes now: in contact, not far behind, and with enough \
+             disk space. Includes the leader; 0 on other nodes.";
     }
     /// What the leader measures about one other node.
     PeerMetrics {

@@ -60,7 +60,8 @@ groups:
             or max by (cluster, job) (last_over_time(bitacora_cluster_members{job="bitacora",role="voter"}[1h]))
 
       # The number of voters that respond and are up to date, as the leader reports.
-      # `bitacora status` and `bitacora doctor` use the same rule. 0 without a leader.
+      # 0 without a leader. Unlike `bitacora doctor`, it counts a voter that stores entries but cannot
+      # apply them: writes go on, and that node has an alert of its own.
       - record: cluster:bitacora_voters_in_sync:count
         expr: |
           max by (cluster, job) (

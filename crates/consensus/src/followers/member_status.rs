@@ -1,7 +1,7 @@
 //! Member health as the leader sees it, and the cluster's failure tolerance.
 //!
 //! Plans of changes, the doctor, `bitacora status`, `GET /v1/cluster` and the metrics for alerts
-//! and dashboards all use this one rule.
+//! and dashboards all use these rules.
 //!
 //! # Invariants
 //! - A voter counts for writes only if it responds, has space on its disk, and is nearly up to date.
