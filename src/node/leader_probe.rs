@@ -3,7 +3,6 @@
 //! A probe uses the connections of forwarded writes. It is a control request, which admission
 //! control never delays, and any response counts. So an overloaded leader passes.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bitacora_consensus::Role;
@@ -19,18 +18,11 @@ const PROBE_BYTES: [usize; 5] = [1500, 1500, 1500, 1500, JUMBO_BYTES];
 const JUMBO_BYTES: usize = 9000;
 
 pub(super) fn spawn(raft: Raft, proxy: Proxy, tasks: &Tasks) {
-    let stop = tasks.stop_token();
-    tasks.spawn("leader-probe", OnError::StopNode, async move {
-        // Both branches are cancel-safe.
-        tokio::select! {
-            () = run(&raft, &proxy) => {}
-            () = stop.wait_until_requested() => {}
-        }
-        Ok::<(), Infallible>(())
-    });
+    tasks.spawn_until_stopped("leader-probe", OnError::StopNode, run(raft, proxy));
 }
 
-async fn run(raft: &Raft, proxy: &Proxy) {
+/// Cancel-safe: a probe changes nothing on the leader.
+async fn run(raft: Raft, proxy: Proxy) {
     let mut failed_before = None;
     for bytes in PROBE_BYTES.into_iter().cycle() {
         tokio::time::sleep(PROBE_INTERVAL).await;
@@ -39,7 +31,7 @@ async fn run(raft: &Raft, proxy: &Proxy) {
         } else {
             bytes
         };
-        let failure = probe(raft, proxy, bytes).await;
+        let failure = probe(&raft, &proxy, bytes).await;
         let leader = failure.as_ref().map(|(leader, _)| *leader);
         let is_repeated = std::mem::replace(&mut failed_before, leader) == leader;
         let failure = failure.filter(|_| is_repeated);

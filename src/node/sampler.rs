@@ -1,6 +1,5 @@
 //! Updates gauges of the machine, the process and the runtime at intervals.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use bitacora_storage::{FileKind, STATE_DIR};
 use bitacora_tasks::{OnError, TaskFailure, Tasks, Worker};
 use bitacora_telemetry::Metrics;
 use bitacora_telemetry::metrics::StorageComponent;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::{LOG_DIR, quarantine};
 
@@ -46,12 +45,12 @@ pub(super) fn start(
     for thread in clients {
         tasks.spawn_on(thread, "metrics-lag", OnError::Log, lag(tick));
     }
-    tasks.spawn(
+    tasks.spawn_until_stopped(
         "metrics-sampler",
         OnError::Log,
         run_sampler(tasks.clone(), sampler),
     );
-    tasks.spawn(
+    tasks.spawn_until_stopped(
         "metrics-upkeep",
         OnError::Log,
         upkeep(tasks.clone(), metrics.clone()),
@@ -59,24 +58,18 @@ pub(super) fn start(
 }
 
 /// Bounds the memory of histograms if nobody scrapes. Not a part of `run_sampler`, which can wait
-/// for a disk that hangs.
+/// for a disk that hangs. Cancel-safe: the blocking closure does all the work.
 async fn upkeep(tasks: Tasks, metrics: Arc<Metrics>) -> Result<(), TaskFailure> {
-    let stop = tasks.stop_token();
-    while stop.sleep(SAMPLE_INTERVAL).await {
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
         let metrics = metrics.clone();
         tasks
             .spawn_blocking("metrics-upkeep", move || metrics.run_upkeep())
             .await?;
     }
-    Ok(())
 }
 
-async fn measure_lag(
-    tick: Duration,
-    tasks: Tasks,
-    clock: Arc<dyn Clock>,
-    metrics: Arc<Metrics>,
-) -> Result<(), Infallible> {
+async fn measure_lag(tick: Duration, tasks: Tasks, clock: Arc<dyn Clock>, metrics: Arc<Metrics>) {
     let stop = tasks.stop_token();
     let mut ticks = interval(tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -87,13 +80,13 @@ async fn measure_lag(
                 metrics.machine.loop_lag.observe(due.elapsed());
                 metrics.vitals.loop_lag.add(clock.monotonic(), due.elapsed());
             }
-            () = stop.wait_until_requested() => return Ok(()),
+            () = stop.wait_until_requested() => return,
         }
     }
 }
 
-async fn run_sampler(tasks: Tasks, sampler: ResourceSampler) -> Result<(), Infallible> {
-    let stop = tasks.stop_token();
+/// Cancel-safe: the blocking closure does all the work.
+async fn run_sampler(tasks: Tasks, sampler: ResourceSampler) {
     let sampler = Arc::new(sampler);
     loop {
         let started = Instant::now();
@@ -102,12 +95,7 @@ async fn run_sampler(tasks: Tasks, sampler: ResourceSampler) -> Result<(), Infal
         let _ = tasks
             .spawn_blocking("metrics-look", move || now.sample())
             .await;
-        if !stop
-            .sleep(SAMPLE_INTERVAL.saturating_sub(started.elapsed()))
-            .await
-        {
-            return Ok(());
-        }
+        sleep(SAMPLE_INTERVAL.saturating_sub(started.elapsed())).await;
     }
 }
 

@@ -37,28 +37,28 @@ enum Phase {
 
 impl Notifier {
     pub(super) fn spawn(self, tasks: &Tasks) {
-        let stop = tasks.stop_token();
-        let task = async move {
-            let mut last_worked = Instant::now();
-            let mut reported = None;
-            while stop.sleep(POLL_INTERVAL).await {
-                let (phase, status) = self.state();
-                if phase != Phase::WaitingForOthers {
-                    last_worked = Instant::now();
-                }
-                let is_started =
-                    phase == Phase::Ready || last_worked.elapsed() >= WAIT_FOR_OTHERS_MAX;
-                let state = (is_started, status);
-                if reported.as_ref() != Some(&state) {
-                    let mut states = vec![NotifyState::Status(&state.1)];
-                    states.extend(is_started.then_some(NotifyState::Ready));
-                    sd_notify::notify(&states)?;
-                    reported = Some(state);
-                }
+        tasks.spawn_until_stopped("systemd", OnError::Log, self.run());
+    }
+
+    /// Cancel-safe: it only waits between two rounds.
+    async fn run(self) -> io::Result<()> {
+        let mut last_worked = Instant::now();
+        let mut reported = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let (phase, status) = self.state();
+            if phase != Phase::WaitingForOthers {
+                last_worked = Instant::now();
             }
-            Ok::<(), io::Error>(())
-        };
-        tasks.spawn("systemd", OnError::Log, task);
+            let is_started = phase == Phase::Ready || last_worked.elapsed() >= WAIT_FOR_OTHERS_MAX;
+            let state = (is_started, status);
+            if reported.as_ref() != Some(&state) {
+                let mut states = vec![NotifyState::Status(&state.1)];
+                states.extend(is_started.then_some(NotifyState::Ready));
+                sd_notify::notify(&states)?;
+                reported = Some(state);
+            }
+        }
     }
 
     fn state(&self) -> (Phase, String) {

@@ -1,6 +1,5 @@
 //! The TLS keys of a node: loaded at startup, and reloaded while it runs.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bitacora_config::{Config, InsecureMode, SecurityConfig};
@@ -84,28 +83,32 @@ fn update_expiry_metric(keyring: &Keyring, metrics: &Metrics) {
 
 /// Starts a task that reloads the files periodically.
 pub(super) fn spawn_reloader(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metrics>) {
+    tasks.spawn(
+        "keys",
+        OnError::Log,
+        run_reloader(keyring, tasks.clone(), metrics),
+    );
+}
+
+/// Finishes a reload before it stops, so that new keys and errors are logged.
+async fn run_reloader(keyring: Keyring, tasks: Tasks, metrics: Arc<Metrics>) {
     let stop = tasks.stop_token();
-    let reader = tasks.clone();
-    let reload = async move {
-        while stop.sleep(RELOAD_INTERVAL).await {
-            let reads = keyring.clone();
-            let reported = keyring.reload_errors();
-            let has_new_keys = reader
-                .spawn_blocking("keys-read", move || reads.reload())
-                .await;
-            update_expiry_metric(&keyring, &metrics);
-            if has_new_keys.unwrap_or(false) {
-                tracing::info!(event = "new_keys", "this node uses its new keys");
-            }
-            for error in keyring
-                .reload_errors()
-                .iter()
-                .filter(|it| !reported.contains(it))
-            {
-                tracing::error!(event = "bad_keys", error, "this node keeps its old keys");
-            }
+    while stop.sleep(RELOAD_INTERVAL).await {
+        let reads = keyring.clone();
+        let reported = keyring.reload_errors();
+        let has_new_keys = tasks
+            .spawn_blocking("keys-read", move || reads.reload())
+            .await;
+        update_expiry_metric(&keyring, &metrics);
+        if has_new_keys.unwrap_or(false) {
+            tracing::info!(event = "new_keys", "this node uses its new keys");
         }
-        Ok::<(), Infallible>(())
-    };
-    tasks.spawn("keys", OnError::Log, reload);
+        for error in keyring
+            .reload_errors()
+            .iter()
+            .filter(|it| !reported.contains(it))
+        {
+            tracing::error!(event = "bad_keys", error, "this node keeps its old keys");
+        }
+    }
 }

@@ -4,7 +4,6 @@
 //! - A write counts against its tenant until its entry is applied, also if its client has
 //!   disconnected or its deadline has passed.
 
-use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -49,18 +48,15 @@ impl Drop for InFlight<'_> {
         };
         let store = self.store.clone();
         let tasks = &self.store.inner.tasks;
-        let stop = tasks.stop_token();
         let deadline = Instant::now() + ABANDONED_MAX;
         let leadership = store.leadership();
-        tasks.spawn("abandoned-write", OnError::Log, async move {
-            // All branches are cancel-safe.
+        tasks.spawn_until_stopped("abandoned-write", OnError::Log, async move {
+            // Both branches are cancel-safe. A stop releases the permit too.
             tokio::select! {
                 _ = timeout_at(deadline, store.wait_until_log_applied(deadline)) => {}
                 _ = store.wait_for_leader_change(&leadership, deadline) => {}
-                () = stop.wait_until_requested() => {}
             }
             drop(permit);
-            Ok::<(), Infallible>(())
         });
     }
 }

@@ -6,7 +6,6 @@
 //! - No error and no log line contains a token.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::{self, Read};
 use std::path::Path;
 use std::pin::pin;
@@ -21,7 +20,7 @@ use bitacora_state::command::{
     Annotation, NewToken, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
 };
 use bitacora_state::{DeclarationStatus, StateView, Token};
-use bitacora_tasks::{OnError, Tasks};
+use bitacora_tasks::{OnError, StopToken, Tasks};
 use bitacora_types::{PrincipalName, Rights, TokenId, whole_ms};
 use tokio::time::{Instant, timeout};
 
@@ -289,25 +288,26 @@ impl Store {
     /// Starts the task that reloads the file, and declares its content while this node leads.
     pub fn spawn_credentials_task(&self, path: &Path, loaded: Credentials, tasks: &Tasks) {
         *lock(&self.inner.credentials) = Arc::new(loaded);
-        let store = self.clone();
-        let path = Arc::<Path>::from(path);
-        let stop = tasks.stop_token();
-        let reconcile = async move {
-            let mut logged = Vec::new();
-            while stop.sleep(RELOAD_INTERVAL).await {
-                // A half-written file may be valid, so act only when two reads agree.
-                if !store.reload_credentials(path.clone()).await {
-                    continue;
-                }
-                let errors = store.reconcile_credentials().await;
-                for error in errors.iter().filter(|error| !logged.contains(*error)) {
-                    tracing::error!(event = "bad_credentials", "{error}");
-                }
-                logged = errors;
-            }
-            Ok::<(), Infallible>(())
-        };
+        let reconcile = self
+            .clone()
+            .follow_credentials(path.into(), tasks.stop_token());
         tasks.spawn("credentials", OnError::StopNode, reconcile);
+    }
+
+    /// Finishes its round before it stops, so that each applied declaration is logged.
+    async fn follow_credentials(self, path: Arc<Path>, stop: StopToken) {
+        let mut logged = Vec::new();
+        while stop.sleep(RELOAD_INTERVAL).await {
+            // A half-written file may be valid, so act only when two reads agree.
+            if !self.reload_credentials(path.clone()).await {
+                continue;
+            }
+            let errors = self.reconcile_credentials().await;
+            for error in errors.iter().filter(|error| !logged.contains(*error)) {
+                tracing::error!(event = "bad_credentials", "{error}");
+            }
+            logged = errors;
+        }
     }
 
     /// Reads the files again. Returns whether they are the same as at the last call.

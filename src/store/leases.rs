@@ -21,7 +21,7 @@ use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::txn::TxnOp;
 use bitacora_state::command::{Annotation, Command, Principal};
 use bitacora_state::{Lease, Owner, StateView};
-use bitacora_tasks::{OnError, StopToken, Tasks};
+use bitacora_tasks::{OnError, Tasks};
 use bitacora_types::{Index, Key, LeaseId, Term, whole_ms};
 use itertools::Itertools as _;
 
@@ -313,15 +313,7 @@ impl LeaseReport {
 impl Store {
     /// Starts the task that revokes expired leases while this node leads.
     pub fn spawn_lease_expiry_task(&self, tasks: &Tasks) {
-        let store = self.clone();
-        let stop = tasks.stop_token();
-        let watch = async move {
-            while stop.sleep(POLL_INTERVAL).await {
-                store.revoke_expired_leases(stop.clone()).await;
-            }
-            Ok::<(), Infallible>(())
-        };
-        tasks.spawn("leases", OnError::StopNode, watch);
+        tasks.spawn_until_stopped("leases", OnError::StopNode, self.clone().run_lease_expiry());
         self.spawn_lease_handover_task(tasks);
     }
 
@@ -340,34 +332,45 @@ impl Store {
                 .take(limit)
                 .collect()
         });
-        let store = self.clone();
-        let stop = tasks.stop_token();
-        tasks.spawn("lease-handover", OnError::StopNode, async move {
-            let mut queried = None;
-            while stop.sleep(POLL_INTERVAL).await {
-                let term = store.deadlines().map(|(deadlines, _)| deadlines.term);
-                let Some(term) = term.filter(|term| queried != Some(*term)) else {
-                    continue;
-                };
-                queried = Some(term);
-                let inherit = |leases: &[RemainingLease]| {
-                    if let Some((mut deadlines, view)) = store.deadlines()
-                        && deadlines.term == term
-                    {
-                        deadlines.inherit(&view, leases, store.monotonic_now());
-                    }
-                };
-                // Both branches are cancel-safe.
-                tokio::select! {
-                    () = raft.query_previous_leases(term, inherit) => {}
-                    () = stop.wait_until_requested() => {}
-                }
-            }
-            Ok::<(), Infallible>(())
-        });
+        tasks.spawn_until_stopped(
+            "lease-handover",
+            OnError::StopNode,
+            self.clone().inherit_deadlines(),
+        );
     }
 
-    async fn revoke_expired_leases(&self, stop: StopToken) {
+    /// Asks the predecessors for their deadlines, once in each term that this node leads.
+    /// Cancel-safe: the deadlines are only kept in memory.
+    async fn inherit_deadlines(self) {
+        let raft = &self.inner.consensus.raft;
+        let mut queried = None;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let term = self.deadlines().map(|(deadlines, _)| deadlines.term);
+            let Some(term) = term.filter(|term| queried != Some(*term)) else {
+                continue;
+            };
+            queried = Some(term);
+            let inherit = |leases: &[RemainingLease]| {
+                if let Some((mut deadlines, view)) = self.deadlines()
+                    && deadlines.term == term
+                {
+                    deadlines.inherit(&view, leases, self.monotonic_now());
+                }
+            };
+            raft.query_previous_leases(term, inherit).await;
+        }
+    }
+
+    /// Cancel-safe: if a revocation is lost, the next leader proposes it again.
+    async fn run_lease_expiry(self) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.revoke_expired_leases().await;
+        }
+    }
+
+    async fn revoke_expired_leases(&self) {
         loop {
             let expired = match self.deadlines() {
                 Some((mut deadlines, view)) => deadlines.expired(&view),
@@ -376,11 +379,10 @@ impl Store {
             if expired.is_empty() {
                 return;
             }
-            // After a stop, an error or too long a time, the proposal may still be in the log. The
-            // next poll proposes the same again.
+            // After an error or too long a time, the proposal may still be in the log. The next
+            // poll proposes the same again.
             let done = tokio::select! {
                 done = tokio::time::timeout(PROPOSE_TIMEOUT, self.revoke(&expired)) => done,
-                () = stop.wait_until_requested() => return,
                 never = self.keep_deadlines_current() => match never {},
             };
             let Ok(Ok(())) = done else { return };

@@ -10,7 +10,6 @@
 //!   So it stays valid however much history is evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -356,7 +355,6 @@ impl Drop for Subscriber {
                     while remove_some() {
                         tokio::task::yield_now().await;
                     }
-                    Ok::<(), Infallible>(())
                 });
         }
     }
@@ -387,21 +385,13 @@ impl Store {
     pub fn spawn_subscription_task(&self, tasks: &Tasks) {
         let store = self.clone();
         let mut applied = self.watch_applied();
-        let stop = tasks.stop_token();
-        tasks.spawn("subscriptions", OnError::StopNode, async move {
-            let follow = async {
-                while applied.changed().await.is_ok() {
-                    while store.registry().is_behind {
-                        tokio::task::yield_now().await;
-                    }
+        // Cancel-safe: the registry is consistent after each step.
+        tasks.spawn_until_stopped("subscriptions", OnError::StopNode, async move {
+            while applied.changed().await.is_ok() {
+                while store.registry().is_behind {
+                    tokio::task::yield_now().await;
                 }
-            };
-            // Both branches are cancel-safe.
-            tokio::select! {
-                () = follow => {}
-                () = stop.wait_until_requested() => {}
             }
-            Ok::<(), Infallible>(())
         });
     }
 

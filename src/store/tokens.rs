@@ -6,7 +6,6 @@
 //! # Invariants
 //! - A wrong clock of a minority of the nodes expires no token early.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use bitacora_state::command::{
     Annotation, Command, Denied, Outcome, Principal, TokenChange, TokenExpiry, TokenOutcome,
 };
 use bitacora_state::{StateView, Token};
-use bitacora_tasks::{OnError, Tasks};
+use bitacora_tasks::{OnError, StopToken, Tasks};
 use bitacora_types::{Index, LeaseId, TokenId, TokenName, whole_ms};
 use tokio::time::Instant;
 
@@ -145,18 +144,18 @@ impl Store {
 
     /// Starts the task that removes expired tokens while this node leads.
     pub fn spawn_token_expiry_task(&self, tasks: &Tasks) {
-        let store = self.clone();
-        let stop = tasks.stop_token();
-        let watch = async move {
-            while stop.sleep(POLL_INTERVAL).await {
-                store.record_next_expiry();
-                if store.status().role == Role::Leader {
-                    store.remove_expired_tokens().await;
-                }
+        let expire = self.clone().run_token_expiry(tasks.stop_token());
+        tasks.spawn("tokens", OnError::StopNode, expire);
+    }
+
+    /// Finishes its round before it stops, so that each removal is logged.
+    async fn run_token_expiry(self, stop: StopToken) {
+        while stop.sleep(POLL_INTERVAL).await {
+            self.record_next_expiry();
+            if self.status().role == Role::Leader {
+                self.remove_expired_tokens().await;
             }
-            Ok::<(), Infallible>(())
-        };
-        tasks.spawn("tokens", OnError::StopNode, watch);
+        }
     }
 
     /// Sets the metric for the first expiry of a long-lived token, or 0 if there is none.

@@ -108,7 +108,7 @@ impl Lane {
     }
 
     /// Starts a new slice after each turn of the runtime, until no future waits.
-    async fn resume_in_batches(self: Arc<Self>, admission: Admission) -> Result<(), Infallible> {
+    async fn resume_in_batches(self: Arc<Self>, admission: Admission) {
         tokio::task::yield_now().await;
         loop {
             let spent = lock(&self.state).spent;
@@ -117,7 +117,7 @@ impl Lane {
                 tokio::time::sleep(spent.min(PAUSE_MAX)).await;
             }
             if !self.start_slice(is_contended) {
-                return Ok(());
+                return;
             }
             tokio::task::yield_now().await;
         }

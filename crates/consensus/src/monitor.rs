@@ -10,7 +10,6 @@ use bitacora_telemetry::metrics::{ElectionResult, MemberRole, RaftState};
 use bitacora_types::{Index, RaftId, Term};
 
 use super::Consensus;
-use super::error::StartError;
 use super::followers::ClusterHealth;
 use super::status::{Role, Status};
 use super::transcript::{Event, REMINDER_INTERVAL};
@@ -22,40 +21,38 @@ const STARTUP_GRACE_LEASES: u32 = 5;
 
 impl Consensus {
     pub(super) fn spawn_monitor(&self) {
-        let this = self.clone();
         let context = self.raft.context();
-        let stop = context.tasks.stop_token();
-        let mut changes = self.raft.watch_leadership();
         context.metrics.follower.set_timing_options(&context.timing);
         context
             .metrics
             .set_cluster_info(context.me.cluster, &context.name);
-        let mut monitor = Monitor::new(self.raft.now());
-        // Between two checks, a leader's last contact with a majority must not get too old.
-        let interval = POLL_INTERVAL.min(self.raft.leader_lease() / 5);
-        let monitor = async move {
-            while !stop.is_requested() {
-                let status = this.raft.status();
-                this.raft.record_acknowledged();
-                monitor.poll(&this, &status);
-                this.raft.discard_obsolete_chunks(status.applied).await;
-                if this.raft.is_snapshot_due(this.disks.local_space()) {
-                    this.raft.trigger_snapshot().await;
-                }
-                // All branches are cancel-safe, and after each of them it is time for the next
-                // check. The loop's condition checks for a stop. If no more changes are announced,
-                // only the interval counts.
-                tokio::select! {
-                    true = changes.next() => {}
-                    () = tokio::time::sleep(interval) => {}
-                    () = stop.wait_until_requested() => {}
-                }
-            }
-            Ok::<(), StartError>(())
-        };
+        let monitor = Monitor::new(self.raft.now());
+        let task = self.clone().run_monitor(monitor);
         context
             .tasks
-            .spawn("consensus-watch", OnError::StopNode, monitor);
+            .spawn_until_stopped("consensus-watch", OnError::StopNode, task);
+    }
+
+    /// Cancel-safe: a snapshot and the removal of chunks continue by themselves.
+    async fn run_monitor(self, mut monitor: Monitor) {
+        let mut changes = self.raft.watch_leadership();
+        // Between two checks, a leader's last contact with a majority must not get too old.
+        let interval = POLL_INTERVAL.min(self.raft.leader_lease() / 5);
+        loop {
+            let status = self.raft.status();
+            self.raft.record_acknowledged();
+            monitor.poll(&self, &status);
+            self.raft.discard_obsolete_chunks(status.applied).await;
+            if self.raft.is_snapshot_due(self.disks.local_space()) {
+                self.raft.trigger_snapshot().await;
+            }
+            // Both branches are cancel-safe, and after each of them it is time for the next
+            // check. If no more changes are announced, only the interval counts.
+            tokio::select! {
+                true = changes.next() => {}
+                () = tokio::time::sleep(interval) => {}
+            }
+        }
     }
 
     fn update_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {

@@ -35,13 +35,11 @@ impl Consensus {
     pub(super) fn spawn_repair_task(&self) {
         let raft = self.raft.clone();
         let tasks = &self.raft.context().tasks;
-        let stop = tasks.stop_token();
-        tasks.spawn("storage-repair", OnError::StopNode, async move {
+        tasks.spawn_until_stopped("storage-repair", OnError::StopNode, async move {
             // Cancel-safe: the node stops.
             tokio::select! {
                 () = scrub(&raft) => Ok(()),
                 failed = repair_when_damaged(&raft) => failed,
-                () = stop.wait_until_requested() => Ok(()),
             }
         });
     }

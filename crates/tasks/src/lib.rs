@@ -56,6 +56,24 @@ pub struct TaskFailure {
     pub cause: String,
 }
 
+/// What a task returns: `()` if it cannot fail, or else a `Result`.
+pub trait TaskOutput: Send + 'static {
+    /// The error as text, if the task has failed.
+    fn into_failure(self) -> Option<String>;
+}
+
+impl TaskOutput for () {
+    fn into_failure(self) -> Option<String> {
+        None
+    }
+}
+
+impl<E: fmt::Display + Send + 'static> TaskOutput for Result<(), E> {
+    fn into_failure(self) -> Option<String> {
+        self.err().map(|error| error.to_string())
+    }
+}
+
 /// The tasks of one node. Clones share the same tasks.
 #[derive(Clone)]
 pub struct Tasks {
@@ -120,10 +138,9 @@ impl Tasks {
 
     /// Starts a task on the main thread, whichever thread calls this. The task should end soon
     /// after [`StopToken::wait_until_requested`]. A task that ends without an error has not failed.
-    pub fn spawn<F, E>(&self, name: &'static str, on_error: OnError, future: F)
+    pub fn spawn<F>(&self, name: &'static str, on_error: OnError, future: F)
     where
-        F: Future<Output = Result<(), E>> + Send + 'static,
-        E: fmt::Display + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
         self.start(
             name,
@@ -136,43 +153,45 @@ impl Tasks {
         );
     }
 
-    /// Starts a task that the node needs, and drops its future when shutdown is requested. So the
-    /// future must be cancel-safe.
-    pub fn spawn_until_stopped(
-        &self,
-        name: &'static str,
-        future: impl Future<Output = ()> + Send + 'static,
-    ) {
+    /// Like [`Self::spawn`], but drops the future when shutdown is requested, and does not poll it
+    /// again. So it must be harmless to drop the future at any await point, or before its first
+    /// poll. A task that must finish its work, or clean up, uses [`Self::stop_token`] instead.
+    ///
+    /// A closure that the future has passed to [`Self::spawn_blocking`] still runs to its end, and
+    /// [`Self::shutdown`] waits for it, but its result is lost.
+    pub fn spawn_until_stopped<F>(&self, name: &'static str, on_error: OnError, future: F)
+    where
+        F: Future<Output: TaskOutput> + Send + 'static,
+    {
         let stop = self.stop_token();
-        self.spawn(name, OnError::StopNode, async move {
+        self.spawn(name, on_error, async move {
+            // The caller guarantees that `future` is cancel-safe.
             tokio::select! {
-                () = future => {}
-                () = stop.wait_until_requested() => {}
+                biased;
+                () = stop.wait_until_requested() => Ok(()),
+                output = future => output.into_failure().map_or(Ok(()), Err),
             }
-            Ok::<(), std::convert::Infallible>(())
         });
     }
 
     /// Like [`Self::spawn`], but on another thread. Objects that belong to a runtime, such as
     /// sockets, must be created inside the task.
-    pub fn spawn_on<F, E>(&self, worker: &Worker, name: &'static str, on_error: OnError, future: F)
+    pub fn spawn_on<F>(&self, worker: &Worker, name: &'static str, on_error: OnError, future: F)
     where
-        F: Future<Output = Result<(), E>> + Send + 'static,
-        E: fmt::Display + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
         self.start(name, on_error, future, |run| worker.spawn(run));
     }
 
     /// Counts a task as running, and reports its failure.
-    fn start<F, E>(
+    fn start<F>(
         &self,
         name: &'static str,
         on_error: OnError,
         future: F,
         start: impl FnOnce(BoxFuture<'static, ()>) -> AbortHandle,
     ) where
-        F: Future<Output = Result<(), E>> + Send + 'static,
-        E: fmt::Display + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
         let guard = self.register(name);
         let tasks = self.clone();
@@ -180,12 +199,13 @@ impl Tasks {
         let run = async move {
             // Dropped last, also if the task is aborted. Then the task no longer counts as running.
             let _guard = guard;
-            let cause = match AssertUnwindSafe(future).catch_unwind().await {
-                Ok(Ok(())) => return,
-                Ok(Err(error)) => error.to_string(),
-                Err(panic) => panic_message(&*panic),
+            let failure = match AssertUnwindSafe(future).catch_unwind().await {
+                Ok(output) => output.into_failure(),
+                Err(panic) => Some(panic_message(&*panic)),
             };
-            tasks.report(TaskFailure { task: name, cause }, on_error);
+            if let Some(cause) = failure {
+                tasks.report(TaskFailure { task: name, cause }, on_error);
+            }
         };
         let handle = start(self.on_panic.scope(run.boxed()).boxed());
         let mut running = lock(&self.shared.running);
@@ -389,7 +409,6 @@ impl StopToken {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
@@ -406,7 +425,6 @@ mod tests {
             stop.wait_until_requested().await;
             tokio::time::sleep(MINUTE / 2).await;
             flag.store(true, Ordering::SeqCst);
-            Ok::<(), Infallible>(())
         });
         assert!(!tasks.stop_token().is_requested());
         assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
@@ -415,12 +433,54 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_task_that_runs_until_stopped_is_dropped_at_shutdown() {
+        let tasks = Tasks::new();
+        let (alive, dropped) = oneshot::channel::<()>();
+        let (started_tx, started_rx) = oneshot::channel();
+        tasks.spawn_until_stopped("endless", OnError::StopNode, async move {
+            let _alive = alive;
+            started_tx.send(()).unwrap();
+            std::future::pending::<()>().await;
+        });
+        started_rx.await.unwrap();
+
+        let before = tokio::time::Instant::now();
+        assert_eq!(tasks.shutdown(MINUTE).await, Vec::<&str>::new());
+        assert_eq!(before.elapsed(), Duration::ZERO);
+        assert!(dropped.await.is_err(), "the future was dropped");
+        assert_eq!(tasks.wait_for_failure().now_or_never(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_runs_until_stopped_is_not_polled_after_the_request() {
+        let tasks = Tasks::new();
+        tasks.shutdown(MINUTE).await;
+        let (polled_tx, polled_rx) = oneshot::channel();
+        tasks.spawn_until_stopped("late", OnError::Log, async move {
+            polled_tx.send(()).unwrap();
+        });
+        assert!(polled_rx.await.is_err(), "the future was never polled");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_that_runs_until_stopped_can_fail() {
+        let tasks = Tasks::new();
+        tasks.spawn_until_stopped("harmless", OnError::Log, async { Err("not so bad") });
+        tasks.spawn_until_stopped("vital", OnError::StopNode, async { Err("disk is gone") });
+        let expected = TaskFailure {
+            task: "vital",
+            cause: "disk is gone".to_owned(),
+        };
+        assert_eq!(tasks.wait_for_failure().await, expected);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_task_that_does_not_end_in_time_is_aborted_and_named() {
         let tasks = Tasks::new();
         let (alive, dropped) = oneshot::channel::<()>();
         tasks.spawn("deaf", OnError::Log, async move {
             let _alive = alive;
-            std::future::pending::<Result<(), Infallible>>().await
+            std::future::pending::<()>().await;
         });
         let before = tokio::time::Instant::now();
         assert_eq!(tasks.shutdown(MINUTE).await, ["deaf"]);
@@ -452,7 +512,6 @@ mod tests {
         let tasks = Tasks::new();
         tasks.spawn("vital", OnError::StopNode, async {
             "not a number, by design".parse::<u8>().expect("by design");
-            Ok::<(), Infallible>(())
         });
         let failure = tasks.wait_for_failure().await;
         assert_eq!(failure.task, "vital");
@@ -499,7 +558,7 @@ mod tests {
             let _alive = alive;
             let thread = std::thread::current();
             name_tx.send(thread.name().map(str::to_owned)).unwrap();
-            std::future::pending::<Result<(), Infallible>>().await
+            std::future::pending::<()>().await;
         });
         assert_eq!(name_rx.await.unwrap().as_deref(), Some("test-worker"));
         assert_eq!(tasks.shutdown(Duration::from_millis(1)).await, ["deaf"]);
@@ -509,9 +568,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn without_a_failure_failed_waits() {
         let tasks = Tasks::new();
-        tasks.spawn("fine", OnError::StopNode, async {
-            Ok::<(), Infallible>(())
-        });
+        tasks.spawn("fine", OnError::StopNode, async {});
         assert!(
             tokio::time::timeout(MINUTE, tasks.wait_for_failure())
                 .await

@@ -8,7 +8,6 @@
 //!   could violate the next invariant.
 //! - A call that fails never releases a lock that an earlier or a later call has acquired.
 
-use std::convert::Infallible;
 use std::pin::pin;
 
 use bitacora_admission::Class;
@@ -96,7 +95,6 @@ pub(super) async fn acquire(mut call: Call, request: CampaignRequest) -> Result<
         call.budget
             .schedule(pin!(enqueue_and_wait(&call, request, sender)))
             .await;
-        Ok::<(), Infallible>(())
     };
     tasks.spawn("lock-waiter", OnError::Log, waiter.in_current_span());
     result

@@ -1,7 +1,6 @@
 //! HTTP/2 connections, which clients of gRPC need. Each request is a task of its own.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -311,7 +310,6 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
                 // gRPC's clients retry after a lost connection, but not after a reset stream.
                 account.evict();
             }
-            Ok::<_, Infallible>(())
         };
         self.tasks
             .spawn_on(&Worker::current(), "http-stream", OnError::Log, task);
@@ -320,6 +318,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
     use std::future::{pending, poll_fn};
 
     use futures_util::{StreamExt, stream};

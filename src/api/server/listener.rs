@@ -16,7 +16,6 @@
 mod accepted;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -586,11 +585,8 @@ async fn linger() {
 }
 
 /// A client that disconnects in the middle of a request is not an error of this node.
-async fn log_connection_error(
-    connection: impl Future<Output = io::Result<()>>,
-) -> Result<(), Infallible> {
+async fn log_connection_error(connection: impl Future<Output = io::Result<()>>) {
     if let Err(error) = connection.await {
         tracing::debug!(event = "connection_ended", %error, "a connection ended early");
     }
-    Ok(())
 }

@@ -8,7 +8,6 @@ mod survey;
 mod task;
 mod writer;
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -139,8 +138,8 @@ impl Schedule {
             .state
             .backup_interval
             .set(config.backups.interval.as_secs());
-        tasks.spawn("backups", OnError::Log, Task::new(schedule.clone()).run());
-        tasks.spawn("backup-lag", OnError::Log, schedule.clone().measure_lag());
+        tasks.spawn_until_stopped("backups", OnError::Log, Task::new(schedule.clone()).run());
+        tasks.spawn_until_stopped("backup-lag", OnError::Log, schedule.clone().measure_lag());
         Some(schedule)
     }
 
@@ -231,13 +230,15 @@ impl Schedule {
 
     /// Publishes the lag regularly. This is a separate task, because the lag matters most while an
     /// upload hangs.
-    async fn measure_lag(self) -> Result<(), Infallible> {
-        let stop = self.inner.tasks.stop_token();
+    ///
+    /// Cancel-safe: it only reads, and sets metrics.
+    async fn measure_lag(self) {
         // Finding the time of the oldest unsaved entry may read a table, so the time is kept until
         // `saved` changes.
         let mut oldest_unsaved_unix_ms = None;
         let mut previous_saved = None;
-        while stop.sleep(LAG_INTERVAL).await {
+        loop {
+            tokio::time::sleep(LAG_INTERVAL).await;
             let saved = if self.leads() {
                 lock(&self.inner.shared).saved
             } else {
@@ -254,7 +255,6 @@ impl Schedule {
             }
             self.publish_lag(saved, oldest_unsaved_unix_ms);
         }
-        Ok(())
     }
 
     /// The time of the oldest entry that a restore would lack. `None` if all entries are saved.

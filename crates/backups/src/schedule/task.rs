@@ -1,6 +1,5 @@
 //! The loop of the schedule: when a leader lists the folder, uploads, and begins a generation.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bitacora_consensus::archive::{StateCopy, has_entries_after};
@@ -134,17 +133,8 @@ impl Task {
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<(), Infallible> {
-        let stop = self.schedule.inner.tasks.stop_token();
-        // Cancel-safe: the folder is consistent after any step.
-        tokio::select! {
-            biased;
-            () = stop.wait_until_requested() => Ok(()),
-            never = self.poll_for_ever() => match never {},
-        }
-    }
-
-    async fn poll_for_ever(&mut self) -> Infallible {
+    /// Cancel-safe: the folder is consistent after any step.
+    pub(super) async fn run(mut self) {
         // A node that does not lead checks the folder at its start, and for as long as it fails.
         let mut next_check = Some(Instant::now());
         loop {

@@ -14,24 +14,30 @@ const COLLECT_MARGIN_TABLES: u64 = 8;
 
 impl DiskSpaceMonitor {
     pub(super) fn spawn_maintenance(&self) {
-        let this = self.clone();
         let tasks = &self.raft.context().tasks;
-        let stop = tasks.stop_token();
+        tasks.spawn(
+            "storage-maintenance",
+            OnError::StopNode,
+            self.clone().run_maintenance(),
+        );
+    }
+
+    /// Finishes its step before it stops, so that a failed write is reported.
+    async fn run_maintenance(self) -> io::Result<()> {
+        let stop = self.raft.context().tasks.stop_token();
         let mut value_reads = 0;
-        tasks.spawn("storage-maintenance", OnError::StopNode, async move {
-            while !stop.is_requested() {
-                let monitor = this.clone();
-                let step = this
-                    .raft
-                    .write_storage("storage-maintenance", move |it| monitor.maintain(it));
-                let has_more = step.await? == Some(true);
-                this.update_metrics(&mut value_reads);
-                if !has_more {
-                    stop.sleep(POLL_INTERVAL).await;
-                }
+        while !stop.is_requested() {
+            let monitor = self.clone();
+            let step = self
+                .raft
+                .write_storage("storage-maintenance", move |it| monitor.maintain(it));
+            let has_more = step.await? == Some(true);
+            self.update_metrics(&mut value_reads);
+            if !has_more {
+                stop.sleep(POLL_INTERVAL).await;
             }
-            Ok::<(), io::Error>(())
-        });
+        }
+        Ok(())
     }
 
     /// Blocks.

@@ -34,7 +34,6 @@ use self::clocks::PolledClock;
 use self::tracker::{SpaceTracker, quorum_space};
 use super::control::{Poll, PollReport, send_control_request};
 use super::followers::{DiskSpace, HistoryLimits, PollResult, SpaceLevel};
-use super::raft::error::StartError;
 use super::raft::{BlockedApply, Entry, Raft, is_write};
 use super::status::{Member, Role, Status};
 
@@ -202,37 +201,39 @@ impl DiskSpaceMonitor {
         self.poll_local_disk().await;
         self.spawn_peer_poller();
         self.spawn_maintenance();
-        let this = self.clone();
-        let stop = self.raft.context().tasks.stop_token();
-        let task = async move {
-            let mut snapshot = None;
-            let mut covered = None;
-            let mut purged = None;
-            while !stop.is_requested() {
-                let (before, now) = this.poll_local_disk().await;
-                if before.level != now.level {
-                    log_level_change(before, now);
-                }
+        let tasks = &self.raft.context().tasks;
+        tasks.spawn(
+            "disk-space",
+            OnError::StopNode,
+            self.clone().monitor_local_disk(),
+        );
+    }
 
-                this.update_write_capacity();
-                if this.needs_space(now) {
-                    this.snapshot_to_free_space(&mut snapshot).await;
-                } else {
-                    snapshot = None;
-                }
-                let newest = this.raft.status().snapshot;
-                if newest != covered && this.raft.wal().repeat_vote().is_ok() {
-                    covered = newest;
-                }
-                this.purge(now, &mut purged).await;
-                stop.sleep(POLL_INTERVAL).await;
+    /// Finishes its round before it stops, so that every change of the level is logged.
+    async fn monitor_local_disk(self) {
+        let stop = self.raft.context().tasks.stop_token();
+        let mut snapshot = None;
+        let mut covered = None;
+        let mut purged = None;
+        while !stop.is_requested() {
+            let (before, now) = self.poll_local_disk().await;
+            if before.level != now.level {
+                log_level_change(before, now);
             }
-            Ok::<(), StartError>(())
-        };
-        self.raft
-            .context()
-            .tasks
-            .spawn("disk-space", OnError::StopNode, task);
+
+            self.update_write_capacity();
+            if self.needs_space(now) {
+                self.snapshot_to_free_space(&mut snapshot).await;
+            } else {
+                snapshot = None;
+            }
+            let newest = self.raft.status().snapshot;
+            if newest != covered && self.raft.wal().repeat_vote().is_ok() {
+                covered = newest;
+            }
+            self.purge(now, &mut purged).await;
+            stop.sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn poll_local_disk(&self) -> (DiskSpace, DiskSpace) {
@@ -316,19 +317,20 @@ impl DiskSpaceMonitor {
 
     /// Spawns the task that polls the other voters while this node leads.
     fn spawn_peer_poller(&self) {
-        let this = self.clone();
-        let stop = self.raft.context().tasks.stop_token();
-        let task = async move {
-            while !stop.is_requested() {
-                this.poll_peers().await;
-                stop.sleep(PEER_POLL_INTERVAL).await;
-            }
-            Ok::<(), StartError>(())
-        };
-        self.raft
-            .context()
-            .tasks
-            .spawn("disk-space-others", OnError::StopNode, task);
+        let tasks = &self.raft.context().tasks;
+        tasks.spawn_until_stopped(
+            "disk-space-others",
+            OnError::StopNode,
+            self.clone().monitor_peers(),
+        );
+    }
+
+    /// Cancel-safe: the results are only kept in memory.
+    async fn monitor_peers(self) {
+        loop {
+            self.poll_peers().await;
+            tokio::time::sleep(PEER_POLL_INTERVAL).await;
+        }
     }
 
     async fn poll_peers(&self) {

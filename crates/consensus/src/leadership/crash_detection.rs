@@ -21,7 +21,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Leadership;
-use crate::raft::error::StartError;
 use crate::status::{Member, Role, Status};
 use crate::transcript::Event;
 
@@ -43,24 +42,18 @@ const CAMPAIGN_SLOT: Duration = Duration::from_millis(30);
 impl Leadership {
     /// Starts to watch the leader's process. `disconnects` changes when another node has closed a
     /// connection.
-    pub fn spawn_crash_detector(&self, mut disconnects: watch::Receiver<u64>) {
-        let this = self.clone();
-        let stop = self.raft.context().tasks.stop_token();
-        let watch = async move {
-            while !stop.is_requested() {
-                // Both branches are cancel-safe. The loop's condition checks for a stop. The sender
-                // of `disconnects` lives as long as the server, which is until the node stops.
-                tokio::select! {
-                    Ok(()) = disconnects.changed() => this.probe_leader().await,
-                    () = stop.wait_until_requested() => {}
-                }
-            }
-            Ok::<(), StartError>(())
-        };
-        self.raft
-            .context()
-            .tasks
-            .spawn("leader-absence", OnError::StopNode, watch);
+    pub fn spawn_crash_detector(&self, disconnects: watch::Receiver<u64>) {
+        let tasks = &self.raft.context().tasks;
+        let detect = self.clone().detect_crashes(disconnects);
+        tasks.spawn_until_stopped("leader-absence", OnError::StopNode, detect);
+    }
+
+    /// Cancel-safe: if this node does not campaign, another follower does.
+    async fn detect_crashes(self, mut disconnects: watch::Receiver<u64>) {
+        // The sender lives as long as the server, which is until the node stops.
+        while disconnects.changed().await.is_ok() {
+            self.probe_leader().await;
+        }
     }
 
     /// The leader that this node follows as a voter, if any.

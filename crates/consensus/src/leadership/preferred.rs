@@ -5,7 +5,6 @@
 //! - It gets leadership once for each return. So it does not undo a transfer by an operator, or
 //!   a transfer because of its disk or its links.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,20 +21,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 impl Leadership {
     /// Makes this node the preferred leader.
     pub(crate) fn spawn_preferred_leader_task(&self) {
-        let this = self.clone();
         let tasks = &self.raft.context().tasks;
-        let stop = tasks.stop_token();
-        tasks.spawn("preferred-leader", OnError::StopNode, async move {
-            // Cancel-safe: the leader finishes a transfer by itself.
-            tokio::select! {
-                () = this.reclaim_after_each_return() => {}
-                () = stop.wait_until_requested() => {}
-            }
-            Ok::<_, Infallible>(())
-        });
+        let reclaim = self.clone().reclaim_after_each_return();
+        tasks.spawn_until_stopped("preferred-leader", OnError::StopNode, reclaim);
     }
 
-    async fn reclaim_after_each_return(&self) {
+    /// Cancel-safe: the leader finishes a transfer by itself.
+    async fn reclaim_after_each_return(self) {
         let lease = self.raft.leader_lease();
         // The last contact with a leader, or as a leader with a majority.
         let mut has_returned = true;

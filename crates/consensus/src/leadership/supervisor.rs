@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bitacora_os::lock;
+use bitacora_tasks::OnError;
 use bitacora_types::{NodeName, RaftId, whole_ms};
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +31,7 @@ impl Leadership {
     /// Starts the loop.
     pub(crate) fn spawn_supervisor(&self) {
         let tasks = &self.raft.context().tasks;
-        tasks.spawn_until_stopped("leadership", self.clone().supervise());
+        tasks.spawn_until_stopped("leadership", OnError::StopNode, self.clone().supervise());
     }
 
     /// Cancel-safe: a transfer runs in a task of its own.

@@ -179,7 +179,6 @@ impl Leadership {
                 // The caller may be gone.
                 drop(sender.send(done));
                 this.reopen_gate(&status).await;
-                Ok::<(), std::convert::Infallible>(())
             });
         receiver.await.unwrap_or(Err(TransferError::Timeout))
     }

@@ -12,7 +12,6 @@ use super::Cluster;
 use crate::control::{Done, Promote, granted, send_control_request};
 use crate::followers::PROMOTION_LAG_MAX;
 use crate::raft::MemberAddress;
-use crate::raft::error::StartError;
 use crate::status::{Role, Status};
 
 /// Pause between two rounds.
@@ -60,25 +59,21 @@ impl Reconciler {
 impl Cluster {
     /// Spawns the membership reconciliation task.
     pub(super) fn spawn_reconciler(&self) {
-        let this = self.clone();
-        let stop = self.inner.raft.context().tasks.stop_token();
-        let mut reconciler = Reconciler::new(self.inner.raft.now());
-        let task = async move {
-            while !stop.is_requested() {
-                // Cancel-safe: every step of a round is idempotent.
-                tokio::select! {
-                    () = this.reconcile_once(&mut reconciler) => {}
-                    () = stop.wait_until_requested() => {}
-                }
-                stop.sleep(RECONCILE_INTERVAL).await;
-            }
-            Ok::<(), StartError>(())
-        };
-        self.inner
-            .raft
-            .context()
-            .tasks
-            .spawn("membership", OnError::StopNode, task);
+        let reconciler = Reconciler::new(self.inner.raft.now());
+        let tasks = &self.inner.raft.context().tasks;
+        tasks.spawn_until_stopped(
+            "membership",
+            OnError::StopNode,
+            self.clone().run_reconciler(reconciler),
+        );
+    }
+
+    /// Cancel-safe: every step of a round is idempotent.
+    async fn run_reconciler(self, mut reconciler: Reconciler) {
+        loop {
+            self.reconcile_once(&mut reconciler).await;
+            tokio::time::sleep(RECONCILE_INTERVAL).await;
+        }
     }
 
     async fn reconcile_once(&self, reconciler: &mut Reconciler) {

@@ -8,7 +8,6 @@
 //! - A read shares only a round that starts after the read has arrived. While one round is in
 //!   flight, reads accumulate for the next.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -92,7 +91,7 @@ impl Rounds {
         self: Arc<Self>,
         confirm: impl Future<Output = BarrierResult>,
         result: watch::Sender<Option<BarrierResult>>,
-    ) -> Result<(), Infallible> {
+    ) {
         // First, other requests that have already come can join.
         tokio::task::yield_now().await;
         let _guard = timeout(BATCH_WAIT_MAX, self.in_flight.lock()).await;
@@ -105,7 +104,6 @@ impl Rounds {
             confirmed = confirm => drop(result.send(Some(confirmed))),
             () = result.closed() => {}
         }
-        Ok(())
     }
 }
 

@@ -49,16 +49,22 @@ const STEP_MAX_MS: u64 = 3_600_000;
 impl Consensus {
     pub(super) fn spawn_retention_task(&self, data_dir: PathBuf) {
         let tasks = &self.raft.context().tasks;
-        let stop = tasks.stop_token();
-        let consensus = self.clone();
-        tasks.spawn("retention", OnError::StopNode, async move {
-            let mut task = RetentionTask::start(consensus, data_dir).await?;
-            while !stop.is_requested() {
-                task.poll().await?;
-                stop.sleep(POLL_INTERVAL).await;
-            }
-            Ok::<(), io::Error>(())
-        });
+        tasks.spawn(
+            "retention",
+            OnError::StopNode,
+            self.clone().run_retention(data_dir),
+        );
+    }
+
+    /// Finishes its round before it stops, because a round may save the clock or propose a cutoff.
+    async fn run_retention(self, data_dir: PathBuf) -> io::Result<()> {
+        let stop = self.raft.context().tasks.stop_token();
+        let mut task = RetentionTask::start(self, data_dir).await?;
+        while !stop.is_requested() {
+            task.poll().await?;
+            stop.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 }
 

@@ -5,7 +5,6 @@
 pub(crate) mod messages;
 pub(crate) mod outbox;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -188,7 +187,6 @@ fn enqueue(app: &App, leader: Arc<Member>, timeout_ms: u64, write: PendingWrite)
     app.tasks.spawn("proposals", OnError::Log, async move {
         let send = |writes| send_all(&owned, &leader, timeout_ms, writes);
         owned.caches.outbox.flush(&key, send).await;
-        Ok::<(), Infallible>(())
     });
 }
 

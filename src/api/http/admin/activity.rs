@@ -12,7 +12,7 @@ use bitacora_api::{
 use bitacora_tasks::OnError;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
 use super::cluster::{self, member_role};
@@ -97,7 +97,7 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
     let cache =
         tokio::time::timeout(CACHE_LOCK_TIMEOUT, app.caches.activity.clone().lock_owned()).await;
     let what = "too many clients wait for the activity of the members";
-    let mut cache = cache.map_err(|_| StoreError::Overloaded { what })?;
+    let cache = cache.map_err(|_| StoreError::Overloaded { what })?;
     if let Some(cached) = cache.as_ref()
         && cached.completed_at.elapsed() < CACHE_TTL
     {
@@ -107,18 +107,25 @@ pub(crate) async fn cluster_activity(State(app): State<App>) -> Result<Response,
     // In a task: if the client disconnects, the next one must not query all members again.
     let tasks = app.tasks.clone();
     let (sender, receiver) = oneshot::channel();
-    tasks.spawn("activity", OnError::Log, async move {
-        let text = Bytes::from(serde_json::to_vec(&collect_activities(&app).await)?);
-        *cache = Some(CachedActivity {
-            completed_at: Instant::now(),
-            json: text.clone(),
-        });
-        // The client may have disconnected.
-        let _ = sender.send(text);
-        Ok::<(), serde_json::Error>(())
-    });
+    tasks.spawn("activity", OnError::Log, refresh_cache(app, cache, sender));
     let text = receiver.await.map_err(|_| StoreError::ShuttingDown)?;
     Ok(response::json_response(text))
+}
+
+/// Collects the activities, caches them as JSON, and sends that to the client.
+async fn refresh_cache(
+    app: App,
+    mut cache: OwnedMutexGuard<Option<CachedActivity>>,
+    sender: oneshot::Sender<Bytes>,
+) -> serde_json::Result<()> {
+    let text = Bytes::from(serde_json::to_vec(&collect_activities(&app).await)?);
+    *cache = Some(CachedActivity {
+        completed_at: Instant::now(),
+        json: text.clone(),
+    });
+    // The client may have disconnected.
+    let _ = sender.send(text);
+    Ok(())
 }
 
 /// Queries all members at the same time.

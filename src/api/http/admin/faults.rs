@@ -1,6 +1,5 @@
 //! Fault injection endpoints: list, inject and heal faults.
 
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -254,7 +253,6 @@ fn start_fault(app: &App, injector: &FaultInjector, effect: Effect, fault_durati
             let kind = kind.as_str();
             tracing::info!(event = "fault_over", kind, "an injected fault has ended");
         }
-        Ok::<(), Infallible>(())
     });
 }
 

@@ -1,6 +1,5 @@
 //! Locks: `POST /v1/locks/{name}` waits in the queue, and `GET` lists the queue.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Json;
@@ -253,7 +252,6 @@ async fn enqueue(
             result = store.join_lock_queue(&lock_request, options) => drop(sender.send(result)),
             () = shutdown_grace_elapsed(stop) => {}
         }
-        Ok::<(), Infallible>(())
     };
     app.tasks
         .spawn("lock-enqueue", OnError::Log, task.in_current_span());
@@ -265,13 +263,7 @@ async fn enqueue(
 
 /// Revokes a lease that this node has chosen. Holds the client's permit meanwhile, which bounds the
 /// number of these tasks.
-async fn dequeue(
-    app: App,
-    lease: LeaseId,
-    budget: Budget,
-    author: CleanupAuthor,
-    _permit: Permit,
-) -> Result<(), Infallible> {
+async fn dequeue(app: App, lease: LeaseId, budget: Budget, author: CleanupAuthor, _permit: Permit) {
     let revoke = TxnOp::Revoke {
         lease,
         granted: None,
@@ -289,7 +281,6 @@ async fn dequeue(
     if attempt().await.is_err() {
         retry_cleanup(&app, attempt).await;
     }
-    Ok(())
 }
 
 /// The request with the lease that this node has chosen.

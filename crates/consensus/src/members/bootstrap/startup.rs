@@ -32,52 +32,35 @@ impl Cluster {
             cluster_id = %cluster,
             "this node already belongs to a cluster: --join is only for empty data directories"
         );
-        let this = self.clone();
-        let stop = self.inner.raft.context().tasks.stop_token();
-        let urls = urls.to_vec();
-        let check = async move {
-            let hello = |url: &NodeUrl| {
-                let this = this.clone();
-                let url = url.clone();
-                async move {
-                    (
-                        send_control_request(
-                            &*this.inner.raft.context().transport,
-                            &url,
-                            &Hello {},
-                        )
-                        .await,
-                        url,
-                    )
-                }
-            };
-            // Cancel-safe: the requests change nothing on any node.
-            let responses = tokio::select! {
-                responses = join_all(urls.iter().map(hello)) => responses,
-                () = stop.wait_until_requested() => return Ok::<(), StartError>(()),
-            };
-            for (response, url) in responses {
-                let other = response
-                    .ok()
-                    .and_then(|response| response.responder.cluster_id);
-                if let Some(other) = other.filter(|other| *other != cluster.to_string()) {
-                    tracing::warn!(
-                        event = "join_elsewhere",
-                        cluster_id = %cluster,
-                        %url,
-                        other_cluster_id = %other,
-                        "--join has the address of a member of another cluster; to move this node \
-                         there, start it with an empty data directory"
-                    );
-                }
-            }
-            Ok(())
+        let tasks = &self.inner.raft.context().tasks;
+        let check = self.clone().warn_of_other_clusters(urls.to_vec());
+        tasks.spawn_until_stopped("look-at-join", OnError::Log, check);
+    }
+
+    /// Cancel-safe: the requests change nothing on any node.
+    async fn warn_of_other_clusters(self, urls: Vec<NodeUrl>) {
+        let cluster = self.inner.identity.cluster;
+        let transport = &*self.inner.raft.context().transport;
+        let hello = |url: NodeUrl| async move {
+            let response = send_control_request(transport, &url, &Hello {}).await;
+            (response, url)
         };
-        self.inner
-            .raft
-            .context()
-            .tasks
-            .spawn("look-at-join", OnError::Log, check);
+        let responses = join_all(urls.into_iter().map(hello)).await;
+        for (response, url) in responses {
+            let other = response
+                .ok()
+                .and_then(|response| response.responder.cluster_id);
+            if let Some(other) = other.filter(|other| *other != cluster.to_string()) {
+                tracing::warn!(
+                    event = "join_elsewhere",
+                    cluster_id = %cluster,
+                    %url,
+                    other_cluster_id = %other,
+                    "--join has the address of a member of another cluster; to move this node \
+                     there, start it with an empty data directory"
+                );
+            }
+        }
     }
 
     /// Completes a bootstrap: gives every member its identity, then initializes the cluster. Does
@@ -120,12 +103,13 @@ impl Cluster {
             return;
         }
         let this = self.clone();
+        // Cancel-safe: a node that stops need not lead.
         raft.context()
             .tasks
-            .spawn("lead-again", OnError::Log, async move {
+            .spawn_until_stopped("lead-again", OnError::Log, async move {
                 let deadline = Instant::now() + this.inner.raft.leader_lease().saturating_mul(2);
                 if !this.wait_until_disk_confirmed(deadline).await {
-                    return Ok(());
+                    return;
                 }
                 if is_single_voter {
                     // An error means that consensus has stopped, which `wait_for_failure` reports.
@@ -133,7 +117,6 @@ impl Cluster {
                 } else if let Some(term) = term {
                     this.campaign_until_leader_known(term, deadline).await;
                 }
-                Ok::<(), StartError>(())
             });
     }
 
@@ -143,9 +126,8 @@ impl Cluster {
         let timing = &raft.context().timing;
         // Long enough for the responses.
         let pause = timing.election_timeout_min / 8;
-        let stop = raft.context().tasks.stop_token();
         let has_leader = |status: &Status| status.leader.is_some() || status.term != term;
-        while Instant::now() < deadline && !stop.is_requested() {
+        while Instant::now() < deadline {
             // A newer term means that an election is in progress, which must not start again.
             if raft.query_term().await.is_some_and(|now| now != term)
                 || raft.campaign(true).await.is_err()

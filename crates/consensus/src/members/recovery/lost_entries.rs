@@ -27,6 +27,7 @@ use bitacora_tasks::OnError;
 use bitacora_types::{NodeUrl, Position, RaftId, Term};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::control::{
@@ -35,7 +36,6 @@ use crate::control::{
 use crate::integrity::{DiskIntegrity, LostEntries, VoterSets};
 use crate::members::Cluster;
 use crate::members::addresses::RemovalReason;
-use crate::raft::error::StartError;
 use crate::raft::{StoredMembership, checked_position};
 use crate::status::Role;
 
@@ -118,41 +118,38 @@ impl Cluster {
     /// Spawns the task that exchanges durability reports with the other members.
     pub(crate) fn spawn_integrity_checker(&self) {
         let context = self.inner.raft.context();
-        let this = self.clone();
-        let stop = context.tasks.stop_token();
-        let mut disk = self.disk_integrity().subscribe();
+        let disk = self.disk_integrity().subscribe();
         context.metrics.wal.lost_entries.set(0);
-        let watch = async move {
-            let mut pause = BACKOFF_MIN;
-            let mut round_timeout = ROUND_TIMEOUT_MIN;
-            while !stop.is_requested() {
-                let started = Instant::now();
-                // Cancel-safe: every step of a round is idempotent.
-                tokio::select! {
-                    () = this.check_disk_integrity(round_timeout) => {}
-                    () = stop.wait_until_requested() => {}
-                }
-                let is_intact = *disk.borrow_and_update() == DiskIntegrity::Intact;
-                let wait = if is_intact {
-                    REPORT_INTERVAL.saturating_sub(started.elapsed())
-                } else {
-                    pause
-                };
-                pause = (pause * 2).min(BACKOFF_MAX);
-                round_timeout = (round_timeout * 2).min(ROUND_TIMEOUT_MAX);
-                if is_intact && !this.has_suspended_members() {
-                    round_timeout = ROUND_TIMEOUT_MIN;
-                }
-                // Cancel-safe. A change means that another member has just started: ask it now.
-                tokio::select! {
-                    () = tokio::time::sleep(wait) => {}
-                    Ok(()) = disk.changed() => {}
-                    () = stop.wait_until_requested() => {}
-                }
+        let check = self.clone().run_integrity_checker(disk);
+        context
+            .tasks
+            .spawn_until_stopped("own-disk", OnError::StopNode, check);
+    }
+
+    /// Cancel-safe: every step of a round is idempotent.
+    async fn run_integrity_checker(self, mut disk: watch::Receiver<DiskIntegrity>) {
+        let mut pause = BACKOFF_MIN;
+        let mut round_timeout = ROUND_TIMEOUT_MIN;
+        loop {
+            let started = Instant::now();
+            self.check_disk_integrity(round_timeout).await;
+            let is_intact = *disk.borrow_and_update() == DiskIntegrity::Intact;
+            let wait = if is_intact {
+                REPORT_INTERVAL.saturating_sub(started.elapsed())
+            } else {
+                pause
+            };
+            pause = (pause * 2).min(BACKOFF_MAX);
+            round_timeout = (round_timeout * 2).min(ROUND_TIMEOUT_MAX);
+            if is_intact && !self.has_suspended_members() {
+                round_timeout = ROUND_TIMEOUT_MIN;
             }
-            Ok::<(), StartError>(())
-        };
-        context.tasks.spawn("own-disk", OnError::StopNode, watch);
+            // Cancel-safe. A change means that another member has just started: ask it now.
+            tokio::select! {
+                () = tokio::time::sleep(wait) => {}
+                Ok(()) = disk.changed() => {}
+            }
+        }
     }
 
     async fn check_disk_integrity(&self, round_timeout: Duration) {

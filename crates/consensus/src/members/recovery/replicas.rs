@@ -11,7 +11,6 @@
 //!   has every committed entry, no other node rejoins, and it has quarantined nothing before.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,15 +86,12 @@ impl Cluster {
     pub fn spawn_replica_checker(&self, is_repeat: impl Fn() -> bool + Send + 'static) {
         let this = self.clone();
         let tasks = &self.inner.raft.context().tasks;
-        let stop = tasks.stop_token();
-        tasks.spawn("replica-check", OnError::StopNode, async move {
+        tasks.spawn_until_stopped("replica-check", OnError::StopNode, async move {
             // Cancel-safe: the node stops.
             tokio::select! {
                 () = this.scrub() => {}
                 () = this.compare_and_heal(is_repeat) => {}
-                () = stop.wait_until_requested() => {}
             }
-            Ok::<(), Infallible>(())
         });
     }
 

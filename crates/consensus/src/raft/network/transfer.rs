@@ -1,6 +1,5 @@
 //! Sends entries and snapshot chunks for as long as they make progress (`followers::links`).
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -90,18 +89,12 @@ impl PeerClient {
         if let Ok(response) = timeout(limit, &mut call).await {
             return response;
         }
-        let stop = self.shared.context.tasks.stop_token();
-        self.shared
-            .context
-            .tasks
-            .spawn("late-heartbeat", OnError::Log, async move {
-                // Both branches are cancel-safe.
-                tokio::select! {
-                    _ = call => {}
-                    () = stop.wait_until_requested() => {}
-                }
-                Ok::<(), Infallible>(())
-            });
+        // Cancel-safe: a node that stops does not need the late response.
+        let tasks = &self.shared.context.tasks;
+        tasks.spawn_until_stopped("late-heartbeat", OnError::Log, async move {
+            // The caller has already got a timeout.
+            let _ = call.await;
+        });
         Err(PeerError::Timeout(limit))
     }
 }

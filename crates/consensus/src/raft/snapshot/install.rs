@@ -7,7 +7,6 @@
 //! - openraft gets a snapshot only after it was verified. If the installation failed in
 //!   openraft, that would count as a failed disk and stop the node.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -119,7 +118,6 @@ impl Raft {
             .spawn("snapshot-arrival", OnError::Log, async move {
                 let result = this.decode_and_install(received, &installation).await;
                 installation.finish(result);
-                Ok::<(), Infallible>(())
             });
     }
 

@@ -128,28 +128,30 @@ impl StateMachine {
 
     /// Starts the task that flushes before applying has to wait.
     pub(crate) fn spawn_flusher(&self) {
-        let this = self.clone();
         let tasks = &self.shared.context.tasks;
-        let stop = tasks.stop_token();
-        tasks.spawn("flush", OnError::StopNode, async move {
-            while !stop.is_requested() {
-                match this
-                    .flush_if(|state| this.shared.storage.is_flush_due(state))
-                    .await
-                {
-                    Err(error) if can_retry(&error) => {
-                        stop.sleep(RETRY_DELAY).await;
-                    }
-                    flushed => flushed?,
+        tasks.spawn("flush", OnError::StopNode, self.clone().run_flusher());
+    }
+
+    /// Finishes a flush before it stops, so that the result is recorded or the error reported.
+    async fn run_flusher(self) -> io::Result<()> {
+        let stop = self.shared.context.tasks.stop_token();
+        while !stop.is_requested() {
+            match self
+                .flush_if(|state| self.shared.storage.is_flush_due(state))
+                .await
+            {
+                Err(error) if can_retry(&error) => {
+                    stop.sleep(RETRY_DELAY).await;
                 }
-                // Both branches are cancel-safe.
-                tokio::select! {
-                    () = this.shared.flush_due.notified() => {}
-                    _ = stop.sleep(RETRY_DELAY) => {}
-                }
+                flushed => flushed?,
             }
-            Ok::<(), io::Error>(())
-        });
+            // Both branches are cancel-safe.
+            tokio::select! {
+                () = self.shared.flush_due.notified() => {}
+                _ = stop.sleep(RETRY_DELAY) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Checks the condition after the flush that is running.
