@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bitacora_admission::{Admission, Capacity, ProcessMemory};
-use bitacora_config::{Bootstrap, Config};
+use bitacora_config::{Bootstrap, Config, NodeConfig};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
 use bitacora_consensus::members::bootstrap::new_cluster::{
@@ -30,8 +30,7 @@ use bitacora_consensus::raft::Raft;
 use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_consensus::{Consensus, ConsensusParts, Role};
 use bitacora_faults::Faults;
-use bitacora_faults::disk::SlowSyncDisk;
-use bitacora_os::disk::{Disk, DiskHealth, Failure};
+use bitacora_os::disk::{DiskHealth, Failure};
 use bitacora_os::{Os, process};
 use bitacora_peer::envelope::NodeIdentity;
 use bitacora_peer::fault_injection::{FaultyTransport, LinkFaults};
@@ -42,7 +41,7 @@ use bitacora_security::keyring::Keyring;
 use bitacora_tasks::{OnError, Tasks, Worker};
 use bitacora_telemetry::metrics::RestartReason;
 use bitacora_telemetry::{Metrics, Telemetry, Traces};
-use bitacora_types::InstanceId;
+use bitacora_types::{ClusterId, InstanceId};
 use tokio::sync::watch;
 
 use self::environment::{Environment, Listener};
@@ -61,18 +60,26 @@ pub const LOG_DIR: &str = "log";
 pub const LOCK_FILE: &str = "lock";
 /// Open files that are not sockets of clients: the log, snapshots, connections to other nodes.
 const RESERVED_FILES: u64 = 256;
-/// A disk that has lost or corrupted a node's data so often is not used any more. Otherwise the old
-/// data would fill it.
+/// The number of sockets that clients may use even if the limit on open files is very low.
+const CLIENT_SOCKETS_MIN: u64 = 8;
+/// How often a node may quarantine its data. After that it exits instead, because the old data
+/// would fill the faulty disk.
 const QUARANTINES_MAX: usize = 3;
 /// Maximum time for a leadership transfer. After it the node stops anyway.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Before a restart, this is enough for lock waiters to leave their queues.
+/// How long requests may take to finish before a restart. It is enough for lock waiters to leave
+/// their queues.
 const RESTART_DRAIN_MAX: Duration = Duration::from_secs(3);
 /// How long a restart waits for tasks that block, such as the writing of a snapshot.
 const RESTART_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs a node until `stop` completes or the node fails. The node gets everything it needs through
 /// the arguments, so several nodes can run in one process.
+///
+/// # Errors
+/// Fails if the node cannot start, for example because its address or its data directory is in use.
+/// Also fails if it must stop for a reason that a restart does not repair: its disk, consensus or
+/// an essential task has failed, or it is no longer a member. [`NodeError`] lists all causes.
 pub async fn run(
     config: Config,
     os: Os,
@@ -96,11 +103,14 @@ pub async fn run(
         let tasks = node.tasks.clone();
         let memory = node.admission.process_memory().clone();
         let health = node.health.clone();
+
         let _lock = node.lock_data_dir()?;
         if let ExitReason::ShutdownRequested = run_once(node, stop.as_mut()).await? {
             return Ok(());
         }
-        // A task that blocks cannot be aborted. It must not touch the files of the next run.
+
+        // Wait for the tasks that block: they cannot be aborted, and must not touch the files of
+        // the next run. Both branches only wait, so they are cancel-safe.
         tokio::select! {
             late = tasks.shutdown(RESTART_TIMEOUT) => if !late.is_empty() {
                 return Err(NodeError::RestartBlocked(late.join(", ")));
@@ -141,6 +151,7 @@ enum Started {
 /// Completes when the node must stop.
 type ShutdownSignal<'a> = Pin<&'a mut (dyn Future<Output = ()> + Send)>;
 
+/// Starts a node, and runs it until it stops or must restart.
 async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason, NodeError> {
     // `start` is safe to cancel: the node has not promised anything yet.
     let exit = tokio::select! {
@@ -155,6 +166,7 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
     exit.map_err(|error| node.root_cause(error))
 }
 
+/// Waits until something interrupts a running node, and stops it as the cause requires.
 async fn run_until_interrupted(
     node: &Node,
     running: RunningNode,
@@ -171,8 +183,9 @@ async fn run_until_interrupted(
         failure = node.tasks.wait_for_failure() => Interruption::Failed(NodeError::Task(failure)),
         () = memory.wait_until_exhausted(is_follower) => Interruption::MemoryExhausted,
     };
-    // Decided before the stop. The stop may also fail because of the disk, but that did not stop
-    // the node.
+
+    // Decide whether to restart before stopping. The disk may also fail during the stop, and that
+    // failure must not be taken for the cause.
     let restart = match interruption {
         Interruption::ShutdownRequested => {
             running.stop(node, Handover::Transfer, Duration::MAX).await;
@@ -183,10 +196,14 @@ async fn run_until_interrupted(
             running.stop_within_memory(node).await;
             return Ok(exit);
         }
-        Interruption::Removed(reason) if raft.divergence().is_suspect() => {
-            node.handle_removal(reason, Tables::Suspect)
+        Interruption::Removed(reason) => {
+            let tables = if raft.divergence().is_suspect() {
+                Tables::Suspect
+            } else {
+                Tables::Reused
+            };
+            node.handle_removal(reason, tables)
         }
-        Interruption::Removed(reason) => node.handle_removal(reason, Tables::Reused),
         Interruption::Failed(error) => node.handle_failure(raft, error),
     };
     let exit = restart.map(|reason| node.restart(reason));
@@ -199,6 +216,16 @@ async fn run_until_interrupted(
     exit
 }
 
+/// The number of sockets that clients may use, given the limit on open files.
+fn client_socket_limit() -> u64 {
+    // An eighth of the files is for idle connections to other nodes.
+    let usable_files = process::open_files_limit() / 8 * 7;
+    usable_files
+        .saturating_sub(RESERVED_FILES)
+        .max(CLIENT_SOCKETS_MIN)
+}
+
+/// The parts of a node that exist before it starts. Each restart creates new ones.
 struct Node {
     config: Config,
     os: Os,
@@ -214,11 +241,35 @@ struct Node {
     faults: Option<Faults>,
 }
 
-/// What must be stopped, in order.
+/// The parts of a started node that [`RunningNode::stop`] must stop.
 struct RunningNode {
     consensus: Consensus,
     store: Store,
     log: Box<dyn bitacora_wal::Driver>,
+}
+
+/// How a node without an identity finds its cluster.
+struct BootstrapPlan {
+    /// The node's options. After a quarantine, they make it join its previous cluster.
+    config: NodeConfig,
+    /// After a quarantine, the only cluster that the node may join.
+    previous_cluster: Option<ClusterId>,
+}
+
+/// What the data directory contains when the node starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DataDirState {
+    /// No identity: the node must bootstrap, restore or join a cluster.
+    Empty,
+    /// The identity and the data of a member.
+    Initialized,
+}
+
+/// The addresses on which a node listens.
+struct Listeners {
+    main: Listener,
+    /// The optional second address, for clients of etcd.
+    etcd: Option<Listener>,
 }
 
 impl Node {
@@ -235,24 +286,24 @@ impl Node {
                  it without enable_faults if its data matters"
             );
         }
+
         let Telemetry { metrics, traces } = telemetry;
-        let faults = || Faults::new(os.clock.clone(), os.random.clone());
-        // An eighth of the files is for idle connections to other nodes.
-        let sockets = (process::open_files_limit() / 8 * 7)
-            .saturating_sub(RESERVED_FILES)
-            .max(8);
         let capacity = Capacity {
             memory_bytes: config.limits.requests_max_bytes,
-            sockets,
+            sockets: client_socket_limit(),
         };
         let tasks = Tasks::new();
-        let measured = environment.clone();
-        let memory = ProcessMemory::new(config.limits.memory_max_bytes, move || {
-            measured.memory_bytes()
+        let memory = ProcessMemory::new(config.limits.memory_max_bytes, {
+            let environment = environment.clone();
+            move || environment.memory_bytes()
         });
+        let admission = Admission::new(capacity, memory, metrics.clone(), tasks.clone());
+        let faults = config
+            .enable_faults
+            .then(|| Faults::new(os.clock.clone(), os.random.clone()));
         Self {
-            admission: Admission::new(capacity, memory, metrics.clone(), tasks.clone()),
-            faults: config.enable_faults.then(faults),
+            admission,
+            faults,
             tasks,
             me: NodeInfo::new(config.node.name.clone()),
             instance: InstanceId::new(os.random.next_u64()),
@@ -265,7 +316,8 @@ impl Node {
         }
     }
 
-    /// If the disk has failed, its error is the cause and says more than `error`.
+    /// Returns the failure of the disk if there is one, because it explains `error`. Otherwise
+    /// returns `error`.
     fn root_cause(&self, error: NodeError) -> NodeError {
         match self.health.failure().cloned() {
             None => error,
@@ -280,12 +332,16 @@ impl Node {
         ExitReason::Restart
     }
 
-    /// The reason to restart, if a restart repairs this failure. Otherwise its cause.
+    /// Returns the reason to restart if a restart repairs this failure, and otherwise its cause.
     fn handle_failure(&self, raft: &Raft, error: NodeError) -> Result<RestartReason, NodeError> {
         match self.health.failure() {
-            // openraft stops at an entry that it cannot read. If the snapshot covers that entry, the
-            // next start purges it.
-            Some(Failure::Corruption(error, entry @ Some(_))) if *entry <= self.covered_index() => {
+            // openraft stops at an entry that it cannot read. If the snapshot covers that entry,
+            // the next start purges it.
+            Some(Failure::Corruption(error, Some(index)))
+                if self
+                    .covered_index()
+                    .is_some_and(|covered| *index <= covered) =>
+            {
                 tracing::warn!(event = "log_damaged", error, "the log has a damaged entry");
                 Ok(RestartReason::LogDamaged)
             }
@@ -294,7 +350,7 @@ impl Node {
         }
     }
 
-    /// The reason to restart, if the node stays in its cluster. Otherwise why it exits.
+    /// Returns the reason to restart if the node stays in its cluster, and otherwise why it exits.
     fn handle_removal(
         &self,
         reason: RemovalReason,
@@ -306,235 +362,11 @@ impl Node {
             RemovalReason::DuplicateIdentity { at } => {
                 Err(NodeError::DuplicateIdentity { at, dir })
             }
-            RemovalReason::Rejoin(plan) => self
-                .schedule_quarantine(&plan, tables)
-                .map(|()| RestartReason::Rejoin),
+            RemovalReason::Rejoin(plan) => {
+                self.schedule_quarantine(&plan, tables)?;
+                Ok(RestartReason::Rejoin)
+            }
             RemovalReason::ElectedWithLostEntries => Ok(RestartReason::ElectedWithLostEntries),
-        }
-    }
-
-    fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
-        let transport = self.environment.transport(thread, keyring);
-        match &self.faults {
-            None => transport,
-            Some(faults) => Arc::new(FaultyTransport::new(transport, faults.clone())),
-        }
-    }
-
-    fn fault_injector(&self) -> Option<FaultInjector> {
-        let faults = self.faults.clone()?;
-        Some(FaultInjector::new(
-            faults,
-            self.metrics.fault_metrics(),
-            self.os.clock.clone(),
-        ))
-    }
-
-    /// The disk for the log. Fault injection can make it slow.
-    fn log_disk(&self) -> Arc<dyn Disk> {
-        let disk = self.os.disk.clone();
-        match &self.faults {
-            None => disk,
-            Some(faults) => Arc::new(SlowSyncDisk::new(disk, faults.clone())),
-        }
-    }
-
-    async fn start(&self) -> Result<Started, NodeError> {
-        let disk = &*self.os.disk;
-        let mut node_config = self.config.node.clone();
-        let cluster =
-            quarantine::run_if_scheduled(disk, &mut node_config).map_err(BootstrapError::from)?;
-        let auth_policy = self.auth_policy()?;
-        let credentials = self.load_credentials()?;
-        let listen = self.config.node.listen;
-        let (listener, etcd_listener) = self.listen().await?;
-
-        let threads = match listener {
-            Listener::Socket(_) => Threads::start(&self.config, auth_policy.keyring().is_some()),
-            Listener::Simulated(_) => Ok(Threads::default()),
-        };
-        let threads = threads.map_err(NodeError::Thread)?;
-        let transport = self.transport(threads.for_peers(), auth_policy.keyring());
-        // Read before the node serves any request: a node with an identity must not respond like
-        // one without.
-        let known = self.load_identity()?;
-        let os = self.os.clone();
-        let instance = self.instance;
-        let bootstrapper = Bootstrapper::new(node_config, cluster, os, transport.clone(), instance);
-        let bootstrap_routes =
-            self.bootstrap_routes(&bootstrapper, known.is_some(), auth_policy.clone());
-        let (routes, serving) = watch::channel(bootstrap_routes);
-        let peer_disconnects =
-            self.serve((listener, etcd_listener), serving, threads, &auth_policy);
-        let has_identity = known.is_some();
-        let supervised_store = self.notify_systemd(&bootstrapper, has_identity);
-        let identity = match known {
-            Some(known) => known,
-            None => self.acquire_identity(&bootstrapper).await?,
-        };
-        quarantine::finish(&self.os, &self.config.node.data_dir).map_err(BootstrapError::from)?;
-        let (consensus, driver) = match self.recover(&identity, &bootstrapper, transport).await {
-            Err(error) if error.has_lost_data() => {
-                return self
-                    .rejoin_after_data_loss(&bootstrapper, &identity, error)
-                    .await;
-            }
-            read => read?,
-        };
-        self.environment.observe_consensus(&consensus);
-        consensus.leadership.spawn_crash_detector(peer_disconnects);
-        let files = self.os.disk.clone();
-        let dir = self.config.node.data_dir.clone();
-        let is_repeat = move || !quarantine::dir_names(&*files, &dir).is_empty();
-        consensus.cluster.spawn_replica_checker(is_repeat);
-        let store = supervised_store.get_or_init(|| self.start_store(&consensus, credentials));
-        let address = NodeIdentity {
-            cluster: identity.cluster,
-            node: identity.node,
-        };
-        let inbox = Inbox::new(Some(address), Arc::new(consensus.clone()));
-        let inbox = inbox.with_faults(LinkFaults::new(self.faults.clone()));
-        drop(routes.send_replace(self.routes(&consensus.raft, store.clone(), inbox, auth_policy)));
-        tracing::info!(
-            event = "started",
-            cluster_id = %identity.cluster,
-            raft_id = identity.node.get(),
-            listen = %listen,
-            memory_max_bytes = self.config.limits.memory_max_bytes,
-            "the node is ready"
-        );
-        if let (
-            true,
-            Bootstrap::Join(urls)
-            | Bootstrap::Static {
-                join_urls: urls, ..
-            },
-        ) = (has_identity, &self.config.node.bootstrap)
-            && !urls.is_empty()
-        {
-            consensus.cluster.warn_join_ignored(urls);
-        }
-        // Both branches are cancel-safe: each startup step may be repeated.
-        tokio::select! {
-            started = consensus.initialize() => started?,
-            reason = consensus.raft.wait_for_failure() => return Err(NodeError::Consensus(reason)),
-        }
-        Ok(Started::Running(RunningNode {
-            consensus,
-            store: store.clone(),
-            log: driver,
-        }))
-    }
-
-    /// Reports the state of this node from now on. Returns the cell for its store.
-    fn notify_systemd(&self, bootstrapper: &Bootstrapper, has_data: bool) -> Arc<OnceLock<Store>> {
-        let progress = bootstrapper.progress();
-        let store = Arc::<OnceLock<_>>::default();
-        if self.environment.is_supervised() {
-            systemd::Notifier {
-                progress,
-                has_data,
-                store: store.clone(),
-            }
-            .spawn(&self.tasks);
-        }
-        store
-    }
-
-    /// Creates the store, and starts its background tasks.
-    fn start_store(&self, consensus: &Consensus, credentials: Credentials) -> Store {
-        let Self {
-            os,
-            config,
-            metrics,
-            tasks,
-            ..
-        } = self;
-        let store = Store::new(
-            consensus.clone(),
-            os.clone(),
-            config,
-            metrics,
-            tasks.clone(),
-        );
-        self.environment.observe_store(&store);
-        store.spawn_subscription_task(&self.tasks);
-        store.spawn_lease_expiry_task(&self.tasks);
-        store.spawn_token_expiry_task(&self.tasks);
-        if let Some(path) = &self.config.security.credentials_file {
-            store.spawn_credentials_task(path, credentials, &self.tasks);
-        }
-        if let Some(path) = &self.config.journal {
-            store.spawn_journal_task(path.clone(), &self.tasks);
-        }
-        store
-    }
-
-    /// Listens on one address, and perhaps on a second one for clients of etcd.
-    async fn listen(&self) -> Result<(Listener, Option<Listener>), NodeError> {
-        let listen = async |at: SocketAddr| {
-            let listener = self.environment.listen(at).await;
-            listener.map_err(|source| NodeError::Listen { listen: at, source })
-        };
-        let first = listen(self.config.node.listen).await?;
-        let etcd_listener = match self.config.etcd_listen {
-            Some(at) => Some(listen(at).await?),
-            None => None,
-        };
-        Ok((first, etcd_listener))
-    }
-
-    /// Loads the TLS keys, and reloads them while the node runs.
-    fn auth_policy(&self) -> Result<AuthPolicy, NodeError> {
-        let keyring = tls_keys::open(&self.config, &self.os, &self.metrics)?;
-        if let Some(keyring) = &keyring {
-            tls_keys::spawn_reloader(keyring.clone(), &self.tasks, self.metrics.clone());
-        }
-        Ok(AuthPolicy::new(&self.config, keyring))
-    }
-
-    fn load_credentials(&self) -> Result<Credentials, NodeError> {
-        let load = |path| Credentials::load(&*self.os.disk, path).map_err(NodeError::Credentials);
-        self.config
-            .security
-            .credentials_file
-            .as_deref()
-            .map_or(Ok(Credentials::default()), load)
-    }
-
-    async fn recover(
-        &self,
-        identity: &Identity,
-        bootstrapper: &Bootstrapper,
-        transport: Arc<dyn Transport>,
-    ) -> Result<(Consensus, Box<dyn bitacora_wal::Driver>), NodeError> {
-        bootstrapper.report_step("starting: reading the log");
-        let spans = ReplicationSpans::new(self.traces.clone());
-        let (log, driver) = self.open_log(identity, spans.clone()).await?;
-        bootstrapper.report_step("starting: reading the newest snapshot and applying the log");
-        Ok((
-            self.start_consensus(identity.clone(), log, transport, spans)
-                .await?,
-            driver,
-        ))
-    }
-
-    /// Waits until the cluster works without this node, and decides to quarantine its data.
-    async fn rejoin_after_data_loss(
-        &self,
-        bootstrapper: &Bootstrapper,
-        identity: &Identity,
-        corruption: NodeError,
-    ) -> Result<Started, NodeError> {
-        self.metrics.wal.lost_entries.set(1);
-        match bootstrapper
-            .wait_for_rejoin(identity, &corruption.to_string())
-            .await
-        {
-            None => Err(corruption),
-            Some(reason) => self
-                .handle_removal(reason, Tables::Reused)
-                .map(Started::MustRestart),
         }
     }
 
@@ -559,26 +391,175 @@ impl Node {
         );
         Ok(())
     }
+}
 
+/// The start of a node, followed by its steps.
+impl Node {
+    async fn start(&self) -> Result<Started, NodeError> {
+        let bootstrap_plan = self.run_scheduled_quarantine()?;
+        let auth_policy = self.load_auth_policy()?;
+        let credentials = self.load_credentials()?;
+
+        let listeners = self.listen().await?;
+        let threads = self.start_threads(&listeners, &auth_policy)?;
+        let transport = self.transport(threads.for_peers(), auth_policy.keyring());
+
+        // Read before the node serves any request: a node with an identity must not respond like
+        // one without.
+        let stored_identity = self.load_identity()?;
+        let data_dir_state = match stored_identity {
+            Some(_) => DataDirState::Initialized,
+            None => DataDirState::Empty,
+        };
+
+        // Until consensus runs, serve only the routes for bootstrapping and for the progress.
+        let bootstrapper = self.bootstrapper(bootstrap_plan, transport.clone());
+        let bootstrap_routes = self.bootstrap_routes(&bootstrapper, data_dir_state, &auth_policy);
+        let (routes_sender, routes_receiver) = watch::channel(bootstrap_routes);
+        let peer_disconnects = self.serve(listeners, routes_receiver, threads, &auth_policy);
+        let store_cell = self.spawn_systemd_notifier(&bootstrapper, data_dir_state);
+
+        let identity = match stored_identity {
+            Some(identity) => identity,
+            None => self.acquire_identity(&bootstrapper).await?,
+        };
+        self.finish_quarantine()?;
+
+        let (consensus, log) = match self.recover(&identity, &bootstrapper, transport).await {
+            Ok(recovered) => recovered,
+            Err(error) if error.has_lost_data() => {
+                return self
+                    .rejoin_after_data_loss(&bootstrapper, &identity, error)
+                    .await;
+            }
+            Err(error) => return Err(error),
+        };
+        self.environment.observe_consensus(&consensus);
+        consensus.leadership.spawn_crash_detector(peer_disconnects);
+        self.spawn_replica_checker(&consensus);
+        let store = store_cell.get_or_init(|| self.start_store(&consensus, credentials));
+
+        // From here on, serve clients and other members.
+        let inbox = self.inbox(&identity, &consensus);
+        let proxy = self.start_proxy(&consensus.raft, &auth_policy);
+        let routes = self.routes(store.clone(), inbox, proxy, auth_policy);
+        routes_sender.send_replace(routes);
+        self.log_started(&identity);
+        if data_dir_state == DataDirState::Initialized {
+            self.warn_if_join_is_set(&consensus);
+        }
+
+        Self::initialize_consensus(&consensus).await?;
+        Ok(Started::Running(RunningNode {
+            consensus,
+            store: store.clone(),
+            log,
+        }))
+    }
+
+    /// Quarantines the data if an earlier run has scheduled that.
+    fn run_scheduled_quarantine(&self) -> Result<BootstrapPlan, BootstrapError> {
+        let mut config = self.config.node.clone();
+        let previous_cluster = quarantine::run_if_scheduled(&*self.os.disk, &mut config)?;
+        Ok(BootstrapPlan {
+            config,
+            previous_cluster,
+        })
+    }
+
+    /// Loads the TLS keys, and starts the task that reloads them.
+    fn load_auth_policy(&self) -> Result<AuthPolicy, NodeError> {
+        let keyring = tls_keys::open(&self.config, &self.os, &self.metrics)?;
+        if let Some(keyring) = &keyring {
+            tls_keys::spawn_reloader(keyring.clone(), &self.tasks, self.metrics.clone());
+        }
+        Ok(AuthPolicy::new(&self.config, keyring))
+    }
+
+    fn load_credentials(&self) -> Result<Credentials, NodeError> {
+        match &self.config.security.credentials_file {
+            Some(path) => Credentials::load(&*self.os.disk, path).map_err(NodeError::Credentials),
+            None => Ok(Credentials::default()),
+        }
+    }
+
+    async fn listen(&self) -> Result<Listeners, NodeError> {
+        let main = self.listen_on(self.config.node.listen).await?;
+        let etcd = match self.config.etcd_listen {
+            Some(address) => Some(self.listen_on(address).await?),
+            None => None,
+        };
+        Ok(Listeners { main, etcd })
+    }
+
+    async fn listen_on(&self, address: SocketAddr) -> Result<Listener, NodeError> {
+        let listener = self.environment.listen(address).await;
+        listener.map_err(|source| NodeError::Listen {
+            listen: address,
+            source,
+        })
+    }
+
+    /// Starts the threads for connections. A simulated node has none.
+    fn start_threads(
+        &self,
+        listeners: &Listeners,
+        auth_policy: &AuthPolicy,
+    ) -> Result<Threads, NodeError> {
+        match listeners.main {
+            Listener::Socket(_) => {
+                let has_tls = auth_policy.keyring().is_some();
+                Threads::start(&self.config, has_tls).map_err(NodeError::Thread)
+            }
+            Listener::Simulated(_) => Ok(Threads::default()),
+        }
+    }
+
+    /// The transport to other nodes. Fault injection can disturb it.
+    fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
+        let transport = self.environment.transport(thread, keyring);
+        match &self.faults {
+            None => transport,
+            Some(faults) => Arc::new(FaultyTransport::new(transport, faults.clone())),
+        }
+    }
+
+    fn bootstrapper(
+        &self,
+        plan: BootstrapPlan,
+        transport: Arc<dyn Transport>,
+    ) -> Arc<Bootstrapper> {
+        Bootstrapper::new(
+            plan.config,
+            plan.previous_cluster,
+            self.os.clone(),
+            transport,
+            self.instance,
+        )
+    }
+
+    /// The routes that the node serves until its consensus runs.
     fn bootstrap_routes(
         &self,
         bootstrapper: &Arc<Bootstrapper>,
-        has_identity: bool,
-        auth_policy: AuthPolicy,
+        data_dir_state: DataDirState,
+        auth_policy: &AuthPolicy,
     ) -> Routes {
-        let handler: Arc<dyn Handler> = if has_identity {
-            Arc::new(NotReadyHandler)
-        } else {
-            Arc::new(BootstrapHandler(bootstrapper.clone()))
+        let handler: Arc<dyn Handler> = match data_dir_state {
+            DataDirState::Initialized => Arc::new(NotReadyHandler),
+            DataDirState::Empty => Arc::new(BootstrapHandler(bootstrapper.clone())),
         };
-        let waiting = bootstrapper.clone();
+        let waits_for_absent_members = {
+            let bootstrapper = bootstrapper.clone();
+            Arc::new(move || bootstrapper.waits_for_absent_members())
+        };
         Routes::from(api::server::bootstrap_routes::router(BootstrapState {
-            waits_for_absent_members: Arc::new(move || waiting.waits_for_absent_members()),
+            waits_for_absent_members,
             inbox: Inbox::new(None, handler),
             progress: bootstrapper.progress(),
             node_info: self.me.clone(),
             metrics: self.metrics.clone(),
-            auth: auth_policy,
+            auth: auth_policy.clone(),
         }))
     }
 
@@ -586,18 +567,19 @@ impl Node {
     /// ends.
     fn serve(
         &self,
-        (listener, etcd_listener): (Listener, Option<Listener>),
+        listeners: Listeners,
         routes: watch::Receiver<Routes>,
         threads: Threads,
         auth_policy: &AuthPolicy,
     ) -> watch::Receiver<u64> {
-        let mut listeners = match listener {
-            Listener::Socket(listener) => vec![listener],
+        let mut sockets = match listeners.main {
+            Listener::Socket(socket) => vec![socket],
             Listener::Simulated(serve) => return serve(routes),
         };
-        if let Some(Listener::Socket(etcd_listener)) = etcd_listener {
-            listeners.push(etcd_listener);
+        if let Some(Listener::Socket(socket)) = listeners.etcd {
+            sockets.push(socket);
         }
+
         let data_dir = &self.config.node.data_dir;
         sampler::start(
             &self.tasks,
@@ -606,6 +588,7 @@ impl Node {
             &self.metrics,
             threads.for_clients(),
         );
+
         let server = Server::new(
             routes,
             self.config.limits.clone(),
@@ -617,12 +600,52 @@ impl Node {
         let server = server.with_threads_and_auth(threads, auth_policy);
         let peer_disconnects = server.peer_disconnects();
         let stop = self.tasks.stop_token();
-        self.tasks.spawn(
-            "http-accept",
-            OnError::StopNode,
-            server.run(listeners, stop),
-        );
+        self.tasks
+            .spawn("http-accept", OnError::StopNode, server.run(sockets, stop));
         peer_disconnects
+    }
+
+    /// Starts to report the state of this node, if systemd expects that. Returns the cell from
+    /// which the notifier takes the store once it exists.
+    fn spawn_systemd_notifier(
+        &self,
+        bootstrapper: &Bootstrapper,
+        data_dir_state: DataDirState,
+    ) -> Arc<OnceLock<Store>> {
+        let progress = bootstrapper.progress();
+        let store_cell = Arc::new(OnceLock::new());
+        if self.environment.is_supervised() {
+            let notifier = systemd::Notifier {
+                progress,
+                data_dir_state,
+                store: store_cell.clone(),
+            };
+            notifier.spawn(&self.tasks);
+        }
+        store_cell
+    }
+
+    /// Completes the quarantine, if there was one, now that the node has a new identity.
+    fn finish_quarantine(&self) -> Result<(), BootstrapError> {
+        Ok(quarantine::finish(&self.os, &self.config.node.data_dir)?)
+    }
+
+    /// Reads the log and the newest snapshot, and starts consensus on them.
+    async fn recover(
+        &self,
+        identity: &Identity,
+        bootstrapper: &Bootstrapper,
+        transport: Arc<dyn Transport>,
+    ) -> Result<(Consensus, Box<dyn bitacora_wal::Driver>), NodeError> {
+        bootstrapper.report_step("starting: reading the log");
+        let spans = ReplicationSpans::new(self.traces.clone());
+        let (log, driver) = self.open_log(identity, spans.clone()).await?;
+
+        bootstrapper.report_step("starting: reading the newest snapshot and applying the log");
+        let consensus = self
+            .start_consensus(identity.clone(), log, transport, spans)
+            .await?;
+        Ok((consensus, driver))
     }
 
     async fn start_consensus(
@@ -648,13 +671,79 @@ impl Node {
         Ok(Consensus::start(parts).await?)
     }
 
-    fn routes(&self, raft: &Raft, store: Store, inbox: Inbox, auth_policy: AuthPolicy) -> Routes {
+    /// Waits until the cluster works without this node, and schedules the quarantine of its data.
+    /// Fails with `data_loss` if the node cannot rejoin.
+    async fn rejoin_after_data_loss(
+        &self,
+        bootstrapper: &Bootstrapper,
+        identity: &Identity,
+        data_loss: NodeError,
+    ) -> Result<Started, NodeError> {
+        self.metrics.wal.lost_entries.set(1);
+        let description = data_loss.to_string();
+        let Some(removal) = bootstrapper.wait_for_rejoin(identity, &description).await else {
+            return Err(data_loss);
+        };
+        let reason = self.handle_removal(removal, Tables::Reused)?;
+        Ok(Started::MustRestart(reason))
+    }
+
+    /// Starts the task that compares the state of this node with that of the others.
+    fn spawn_replica_checker(&self, consensus: &Consensus) {
+        let disk = self.os.disk.clone();
+        let data_dir = self.config.node.data_dir.clone();
+        let has_quarantined_before = move || !quarantine::dir_names(&*disk, &data_dir).is_empty();
+        consensus
+            .cluster
+            .spawn_replica_checker(has_quarantined_before);
+    }
+
+    /// Creates the store, and starts its background tasks.
+    fn start_store(&self, consensus: &Consensus, credentials: Credentials) -> Store {
+        let store = Store::new(
+            consensus.clone(),
+            self.os.clone(),
+            &self.config,
+            &self.metrics,
+            self.tasks.clone(),
+        );
+        self.environment.observe_store(&store);
+
+        store.spawn_subscription_task(&self.tasks);
+        store.spawn_lease_expiry_task(&self.tasks);
+        store.spawn_token_expiry_task(&self.tasks);
+        if let Some(path) = &self.config.security.credentials_file {
+            store.spawn_credentials_task(path, credentials, &self.tasks);
+        }
+        if let Some(path) = &self.config.journal {
+            store.spawn_journal_task(path.clone(), &self.tasks);
+        }
+        store
+    }
+
+    /// The inbox that passes the messages of other members to consensus.
+    fn inbox(&self, identity: &Identity, consensus: &Consensus) -> Inbox {
+        let recipient = NodeIdentity {
+            cluster: identity.cluster,
+            node: identity.node,
+        };
+        Inbox::new(Some(recipient), Arc::new(consensus.clone()))
+            .with_faults(LinkFaults::new(self.faults.clone()))
+    }
+
+    /// Creates the proxy that forwards requests to the leader, and starts to probe that link.
+    fn start_proxy(&self, raft: &Raft, auth_policy: &AuthPolicy) -> Proxy {
         let election_timeout = self.config.timing.election_timeout_min;
         let forwarder = self
             .environment
             .forwarder(auth_policy.keyring(), election_timeout);
         let proxy = Proxy::new(forwarder, LinkFaults::new(self.faults.clone()));
         leader_probe::spawn(raft.clone(), proxy.clone(), &self.tasks);
+        proxy
+    }
+
+    /// The routes of a running node.
+    fn routes(&self, store: Store, inbox: Inbox, proxy: Proxy, auth_policy: AuthPolicy) -> Routes {
         Routes::new(App::new(api::AppParts {
             store,
             admission: self.admission.clone(),
@@ -669,5 +758,47 @@ impl Node {
             tasks: self.tasks.with_panics_isolated(),
             fault_injector: self.fault_injector(),
         }))
+    }
+
+    fn fault_injector(&self) -> Option<FaultInjector> {
+        let faults = self.faults.clone()?;
+        Some(FaultInjector::new(
+            faults,
+            self.metrics.fault_metrics(),
+            self.os.clock.clone(),
+        ))
+    }
+
+    fn log_started(&self, identity: &Identity) {
+        tracing::info!(
+            event = "started",
+            cluster_id = %identity.cluster,
+            raft_id = identity.node.get(),
+            listen = %self.config.node.listen,
+            memory_max_bytes = self.config.limits.memory_max_bytes,
+            "the node is ready"
+        );
+    }
+
+    /// Tells the operator that the option `join` has no effect on a node that is a member already.
+    fn warn_if_join_is_set(&self, consensus: &Consensus) {
+        let join_urls = match &self.config.node.bootstrap {
+            Bootstrap::Join(join_urls) | Bootstrap::Static { join_urls, .. } => join_urls,
+            Bootstrap::SingleNode | Bootstrap::LegacyLeader(_) | Bootstrap::LegacyFollower(_) => {
+                return;
+            }
+        };
+        if !join_urls.is_empty() {
+            consensus.cluster.warn_join_ignored(join_urls);
+        }
+    }
+
+    /// Runs the last startup steps of consensus, unless it fails first.
+    async fn initialize_consensus(consensus: &Consensus) -> Result<(), NodeError> {
+        // Both branches are cancel-safe: each startup step may be repeated.
+        tokio::select! {
+            initialized = consensus.initialize() => Ok(initialized?),
+            reason = consensus.raft.wait_for_failure() => Err(NodeError::Consensus(reason)),
+        }
     }
 }

@@ -14,7 +14,7 @@ use bitacora_telemetry::{Metrics, Telemetry, Traces, logging};
 use bitacora_types::NodeName;
 
 use super::check::CORRUPTION_ADVICE;
-use crate::node::environment::SystemEnvironment;
+use crate::node::environment::{Supervisor, SystemEnvironment};
 use crate::node::{self, NodeError};
 
 /// With a lower limit on open files, the node warns.
@@ -90,9 +90,12 @@ pub async fn serve(command: ServeCommand) -> Result<Exit, CliError> {
     }
     divide_memory(&mut config);
 
-    let system = Arc::new(SystemEnvironment::new(
-        environment.contains_key("NOTIFY_SOCKET"),
-    ));
+    let supervisor = if environment.contains_key("NOTIFY_SOCKET") {
+        Supervisor::Systemd
+    } else {
+        Supervisor::None
+    };
+    let system = Arc::new(SystemEnvironment::new(supervisor));
     let stop = wait_for_stop_signal();
     let result = node::run(config, os, system, Telemetry { metrics, traces }, stop).await;
     // The node has ended, so this delays no request.

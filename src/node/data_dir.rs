@@ -8,50 +8,60 @@ use bitacora_consensus::identity::{self, Identity};
 use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
 use bitacora_consensus::raft::snapshot::inspect::newest_snapshot_index;
 use bitacora_consensus::spans::ReplicationSpans;
+use bitacora_faults::disk::SlowSyncDisk;
+use bitacora_os::disk::Disk;
 use bitacora_types::{Index, whole_ms};
 use bitacora_wal::CreatePolicy;
 
 use super::observer::LogObserver;
 use super::{LOCK_FILE, LOG_DIR, Node, NodeError};
 
+/// The database file in a data directory of etcd.
+const ETCD_DATABASE: &str = "member/snap/db";
+
 impl Node {
+    /// Creates the data directory if necessary, and locks it until the returned guard is dropped.
     pub(super) fn lock_data_dir(&self) -> Result<Box<dyn Send + Sync>, NodeError> {
         let dir = &self.config.node.data_dir;
-        let failed = |source: io::Error| {
+        let to_node_error = |source: io::Error| {
             let dir = dir.display().to_string();
             if source.kind() == io::ErrorKind::WouldBlock {
                 return NodeError::Locked(dir);
             }
             NodeError::DataDir { dir, source }
         };
-        let has = |name| self.os.disk.metadata(&dir.join(name)).is_ok();
-        if has("member/snap/db") && !has(LOCK_FILE) {
+
+        let exists = |name| self.os.disk.metadata(&dir.join(name)).is_ok();
+        if exists(ETCD_DATABASE) && !exists(LOCK_FILE) {
             return Err(NodeError::EtcdDataDir(dir.display().to_string()));
         }
-        self.os.disk.create_dir_all(dir).map_err(failed)?;
-        self.os.disk.lock(&dir.join(LOCK_FILE)).map_err(failed)
+        self.os.disk.create_dir_all(dir).map_err(to_node_error)?;
+        self.os
+            .disk
+            .lock(&dir.join(LOCK_FILE))
+            .map_err(to_node_error)
     }
 
     /// The identity in the data directory; `None` if the directory is empty, or had only an
     /// interrupted restore of this node.
     pub(super) fn load_identity(&self) -> Result<Option<Identity>, NodeError> {
+        let disk = &*self.os.disk;
         let dir = &self.config.node.data_dir;
-        super::restore::finish(&*self.os.disk, dir).map_err(BootstrapError::from)?;
-        let known = identity::load(&*self.os.disk, dir).map_err(BootstrapError::from)?;
-        let Some(known) = known else {
-            let unused =
-                identity::ensure_no_orphaned_files(&*self.os.disk, dir, &dir.join(LOG_DIR));
-            unused.map_err(BootstrapError::from)?;
+        super::restore::finish(disk, dir).map_err(BootstrapError::from)?;
+
+        let Some(stored) = identity::load(disk, dir).map_err(BootstrapError::from)? else {
+            identity::ensure_no_orphaned_files(disk, dir, &dir.join(LOG_DIR))
+                .map_err(BootstrapError::from)?;
             return Ok(None);
         };
-        if known.name != self.config.node.name {
+        if stored.name != self.config.node.name {
             return Err(NodeError::WrongOwner {
                 dir: dir.display().to_string(),
-                owner: known.name.to_string(),
+                owner: stored.name.to_string(),
                 name: self.config.node.name.to_string(),
             });
         }
-        Ok(Some(known))
+        Ok(Some(stored))
     }
 
     /// The last entry of the newest snapshot.
@@ -59,6 +69,7 @@ impl Node {
         newest_snapshot_index(&self.os, &self.config.node.data_dir)
     }
 
+    /// Recovers or creates the log, and starts its writer.
     pub(super) async fn open_log(
         &self,
         identity: &Identity,
@@ -87,10 +98,31 @@ impl Node {
         });
         let disk = self.log_disk();
         let clock = self.os.clock.clone();
+
         // Not on the runtime: while the node reads a long log, it must still serve requests.
         let open = move || bitacora_wal::open(disk, clock, &dir, &options, observer);
         let opened = self.tasks.spawn_blocking("log-open", open).await;
         let opened = opened.map_err(NodeError::Task)?.map_err(StartError::from)?;
+        self.report_recovery(&opened);
+
+        if !identity.has_log {
+            self.record_that_log_exists(identity)?;
+        }
+        let writer = self.environment.start_log_writer(opened);
+        Ok(writer.map_err(StartError::from)?)
+    }
+
+    /// The disk for the log. Fault injection can make it slow.
+    fn log_disk(&self) -> Arc<dyn Disk> {
+        let disk = self.os.disk.clone();
+        match &self.faults {
+            None => disk,
+            Some(faults) => Arc::new(SlowSyncDisk::new(disk, faults.clone())),
+        }
+    }
+
+    /// Reports what was found in the log, as metrics and log events.
+    fn report_recovery(&self, opened: &bitacora_wal::OpenedLog) {
         let recovered = &opened.recovered;
         let metrics = &self.metrics.wal;
         metrics.segments.set(recovered.segments as u64);
@@ -110,20 +142,16 @@ impl Node {
                 "the snapshot covers the damaged part of the log: no data is lost; check the disk"
             );
         }
-        if !identity.has_log {
-            // If the log is missing from now on, data was lost. Saved before the first vote; see
-            // `identity`.
-            let identity = Identity {
-                has_log: true,
-                ..identity.clone()
-            };
-            let saved = identity::save(&*self.os.disk, &self.config.node.data_dir, &identity);
-            saved.map_err(BootstrapError::from)?;
-        }
-        let driven = self
-            .environment
-            .start_log_writer(opened)
-            .map_err(StartError::from)?;
-        Ok(driven)
+    }
+
+    /// Records in the identity that the node has a log, so that a later start takes a missing log
+    /// for lost data. This must be durable before the first vote; see [`identity`].
+    fn record_that_log_exists(&self, identity: &Identity) -> Result<(), BootstrapError> {
+        let identity = Identity {
+            has_log: true,
+            ..identity.clone()
+        };
+        identity::save(&*self.os.disk, &self.config.node.data_dir, &identity)?;
+        Ok(())
     }
 }

@@ -52,6 +52,9 @@ pub trait Environment: Send + Sync + 'static {
     ) -> Arc<dyn Forwarder>;
 
     /// Listens on an address.
+    ///
+    /// # Errors
+    /// The socket cannot be created or bound, for example because the address is in use.
     fn listen(&self, address: SocketAddr) -> BoxFuture<io::Result<Listener>>;
 
     /// Starts to write a log that was opened.
@@ -66,10 +69,10 @@ pub trait Environment: Send + Sync + 'static {
     /// The memory that the node uses, in bytes; `None` if that is not known.
     fn memory_bytes(&self) -> Option<u64>;
 
-    /// Receives the node's consensus before it starts. A simulation uses it.
+    /// Receives the node's consensus before it is initialized, so that a simulation can inspect it.
     fn observe_consensus(&self, _consensus: &Consensus) {}
 
-    /// The same for its store.
+    /// Receives the node's store before it serves requests, so that a simulation can inspect it.
     fn observe_store(&self, _store: &Store) {}
 
     /// Whether systemd expects notifications.
@@ -78,18 +81,27 @@ pub trait Environment: Send + Sync + 'static {
     }
 }
 
+/// The service manager that expects notifications about the state of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Supervisor {
+    /// Nobody expects notifications.
+    None,
+    /// systemd, as `sd_notify(3)` describes.
+    Systemd,
+}
+
 /// The environment of a real node.
 pub struct SystemEnvironment {
     resolver: Resolver,
-    is_supervised: bool,
+    supervisor: Supervisor,
 }
 
 impl SystemEnvironment {
-    /// `is_supervised`: whether systemd expects notifications.
-    pub fn new(is_supervised: bool) -> Self {
+    /// Creates the environment of a node that reports its state to `supervisor`.
+    pub fn new(supervisor: Supervisor) -> Self {
         Self {
             resolver: Resolver::default(),
-            is_supervised,
+            supervisor,
         }
     }
 }
@@ -100,7 +112,7 @@ impl Environment for SystemEnvironment {
     }
 
     fn is_supervised(&self) -> bool {
-        self.is_supervised
+        self.supervisor == Supervisor::Systemd
     }
 
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
@@ -132,7 +144,7 @@ impl Environment for SystemEnvironment {
     }
 }
 
-/// Like `TcpListener::bind`, which lets only 128 clients wait.
+/// Listens on `address`. `TcpListener::bind` is not used, because its backlog is only 128.
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?

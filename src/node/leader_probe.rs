@@ -13,7 +13,8 @@ use bitacora_types::RaftId;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A probe fills an Ethernet frame, and now and then a jumbo frame.
+/// The sizes of successive probes. They fill an Ethernet frame, and now and then a jumbo frame, so
+/// that a link which drops large packets is detected.
 const PROBE_BYTES: [usize; 5] = [1500, 1500, 1500, 1500, JUMBO_BYTES];
 const JUMBO_BYTES: usize = 9000;
 
@@ -21,44 +22,70 @@ pub(super) fn spawn(raft: Raft, proxy: Proxy, tasks: &Tasks) {
     tasks.spawn_until_stopped("leader-probe", OnError::StopNode, run(raft, proxy));
 }
 
+/// Probes the leader at intervals, and records a failure once it has occurred twice in a row with
+/// the same leader.
+///
 /// Cancel-safe: a probe changes nothing on the leader.
 async fn run(raft: Raft, proxy: Proxy) {
-    let mut failed_before = None;
-    for bytes in PROBE_BYTES.into_iter().cycle() {
+    // The leader that the previous probe could not reach.
+    let mut unreached_leader = None;
+    for scheduled_bytes in PROBE_BYTES.into_iter().cycle() {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let bytes = if failed_before.is_some() {
+        // After a failure, a small probe could succeed although large packets are still dropped.
+        let bytes = if unreached_leader.is_some() {
             JUMBO_BYTES
         } else {
-            bytes
+            scheduled_bytes
         };
-        let failure = probe(&raft, &proxy, bytes).await;
-        let leader = failure.as_ref().map(|(leader, _)| *leader);
-        let is_repeated = std::mem::replace(&mut failed_before, leader) == leader;
-        let failure = failure.filter(|_| is_repeated);
-        if let Some((_, reason)) = failure
-            .as_ref()
-            .filter(|it| raft.call_error(it.0).is_none())
-        {
-            tracing::warn!(event = "leader_unreachable", "{reason}");
+
+        let Some(ProbeFailure { leader, reason }) = probe(&raft, &proxy, bytes).await else {
+            unreached_leader = None;
+            raft.set_call_error(None);
+            continue;
+        };
+        let is_repeated = unreached_leader == Some(leader);
+        unreached_leader = Some(leader);
+        if is_repeated {
+            if raft.call_error(leader).is_none() {
+                tracing::warn!(event = "leader_unreachable", "{reason}");
+            }
+            raft.set_call_error(Some((leader, reason)));
+        } else {
+            raft.set_call_error(None);
         }
-        raft.set_call_error(failure);
     }
 }
 
-/// The leader and the reason, if a request fails while the leader's heartbeats arrive.
-async fn probe(raft: &Raft, proxy: &Proxy, bytes: usize) -> Option<(RaftId, String)> {
+/// A probe that has failed although the leader's heartbeats arrive.
+struct ProbeFailure {
+    leader: RaftId,
+    reason: String,
+}
+
+/// Sends one probe. Returns `None` if it succeeds, or if this node follows no active leader.
+async fn probe(raft: &Raft, proxy: &Proxy, bytes: usize) -> Option<ProbeFailure> {
     let status = raft.status();
-    let leader = raft
-        .active_leader(&status)
-        .filter(|_| status.role != Role::Leader)?;
-    let error = proxy
-        .probe(&leader.url, bytes, PROBE_TIMEOUT.max(raft.leader_lease()))
-        .await
-        .err()?;
+    let leader = raft.active_leader(&status)?;
+    if status.role == Role::Leader {
+        return None;
+    }
+
+    let timeout = PROBE_TIMEOUT.max(raft.leader_lease());
+    let Err(error) = proxy.probe(&leader.url, bytes, timeout).await else {
+        return None;
+    };
+    // If the heartbeats have stopped meanwhile, the fault is not in this direction alone.
+    if raft.active_leader(&raft.status()) != Some(leader) {
+        return None;
+    }
+
     let reason = format!(
         "this node receives heartbeats from {}, but cannot call it at {} ({error}); check the \
          firewall, DNS and the MTU in that direction",
         leader.name, leader.url
     );
-    (raft.active_leader(&raft.status()) == Some(leader)).then_some((leader.node, reason))
+    Some(ProbeFailure {
+        leader: leader.node,
+        reason,
+    })
 }

@@ -1,7 +1,7 @@
 //! Quarantines the data of a node that has lost acknowledged entries, or whose state has diverged.
 //!
-//! The node then restarts without data. A marker file records how it rejoins its cluster. Unless its
-//! state was suspect, it then takes its tables back. The rest of the old data is never deleted.
+//! The node then restarts without data. A marker file records how it rejoins its cluster. Unless
+//! its state was suspect, it then takes its tables back. The rest of the old data is never deleted.
 //!
 //! ```text
 //! data directory
@@ -36,6 +36,7 @@ const VERSION: u8 = 1;
 /// Suffix of the file that explains the directory with the same name.
 const NOTE_SUFFIX: &str = ".txt";
 
+/// The content of [`MARKER_FILE`].
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RejoinMarker {
@@ -60,7 +61,7 @@ pub(super) enum Tables {
     /// They stay in quarantine, because the state that has written them may be wrong.
     #[default]
     Suspect,
-    /// Only the log or the checkpoint is lost.
+    /// The node takes them back, because only the log or the checkpoint is lost.
     Reused,
 }
 
@@ -75,28 +76,12 @@ pub(super) fn schedule(
     let quarantine_dir = data_dir.join(DIRECTORY);
     disk.create_dir_all(&quarantine_dir)?;
     let folder = unused_name(disk, &quarantine_dir, &format!("raft-id-{}", identity.node))?;
-    let text = format!(
-        "The directory {folder} has the old data of node {}, which was raft id {} of cluster {}.\n\
-         The data was quarantined because of this: {}.\n\
-         The node has rejoined its cluster {}. It does not use this directory.\n\
-         Check the disk and the memory. When you do not need the data any more, delete the \
-         directory and this file.\n",
-        identity.name,
-        identity.node,
-        identity.cluster,
-        plan.reason,
-        match tables {
-            Tables::Suspect => "with an empty disk",
-            Tables::Reused => "with only its tables, which it has moved out again",
-        }
-    );
-    disk::replace_file(
-        disk,
-        &quarantine_dir,
-        &format!("{folder}{NOTE_SUFFIX}"),
-        text.as_bytes(),
-    )?;
-    let file = RejoinMarker {
+
+    let note = note_text(&folder, identity, plan, tables);
+    let note_name = format!("{folder}{NOTE_SUFFIX}");
+    disk::replace_file(disk, &quarantine_dir, &note_name, note.as_bytes())?;
+
+    let marker = RejoinMarker {
         version: VERSION,
         cluster_id: identity.cluster.to_string(),
         raft_id: identity.node.get(),
@@ -105,18 +90,37 @@ pub(super) fn schedule(
         learner: plan.join_as == JoinAs::Learner,
         tables,
     };
-    let line = serde_json::to_string(&file).map_err(io::Error::other)?;
+    let line = serde_json::to_string(&marker).map_err(io::Error::other)?;
     identity::save_checksummed_line(disk, data_dir, MARKER_FILE, &line)
 }
 
-/// A name that is not taken yet. An older copy of the same disk may have been quarantined before.
-fn unused_name(disk: &dyn Disk, quarantine_dir: &Path, name: &str) -> io::Result<String> {
+/// The text that explains the directory `folder` to the operator.
+fn note_text(folder: &str, identity: &Identity, plan: &RejoinPlan, tables: Tables) -> String {
+    let how = match tables {
+        Tables::Suspect => "with an empty disk",
+        Tables::Reused => "with only its tables, which it has moved out again",
+    };
+    format!(
+        "The directory {folder} has the old data of node {}, which was raft id {} of cluster {}.\n\
+         The data was quarantined because of this: {}.\n\
+         The node has rejoined its cluster {how}. It does not use this directory.\n\
+         Check the disk and the memory. When you do not need the data any more, delete the \
+         directory and this file.\n",
+        identity.name, identity.node, identity.cluster, plan.reason,
+    )
+}
+
+/// Returns `base`, with a number appended if that name is taken. An older copy of the same disk may
+/// have been quarantined before.
+fn unused_name(disk: &dyn Disk, quarantine_dir: &Path, base: &str) -> io::Result<String> {
     let taken = list_in(disk, quarantine_dir)?;
-    let more = (2_u32..).map(|again| format!("{name}-{again}"));
-    let mut dir_names = std::iter::once(name.to_owned()).chain(more);
-    Ok(dir_names
-        .find(|name| !taken.contains(name))
-        .unwrap_or_else(|| name.to_owned()))
+    let mut name = base.to_owned();
+    let mut number = 1_u32;
+    while taken.contains(&name) {
+        number += 1;
+        name = format!("{base}-{number}");
+    }
+    Ok(name)
 }
 
 /// The names of the quarantined directories. When the operator deletes the text file beside one, it
@@ -138,12 +142,13 @@ fn list_in(disk: &dyn Disk, quarantine_dir: &Path) -> io::Result<Vec<String>> {
 /// The quarantined log and snapshot directories, relative to the data directory. The operator may
 /// have deleted some of them.
 pub(super) fn data_dirs(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
-    let data_dirs =
-        |name: String| [LOG_DIR, STATE_DIR].map(|part| Path::new(DIRECTORY).join(&name).join(part));
-    dir_names(disk, data_dir)
-        .into_iter()
-        .flat_map(data_dirs)
-        .collect()
+    let mut dirs = Vec::new();
+    for name in dir_names(disk, data_dir) {
+        let folder = Path::new(DIRECTORY).join(name);
+        dirs.push(folder.join(LOG_DIR));
+        dirs.push(folder.join(STATE_DIR));
+    }
+    dirs
 }
 
 /// Quarantines the data if that is scheduled, and configures the node to rejoin. To be called
@@ -152,54 +157,71 @@ pub(super) fn run_if_scheduled(
     disk: &dyn Disk,
     config: &mut NodeConfig,
 ) -> Result<Option<ClusterId>, IdentityError> {
-    let dir = &config.data_dir;
-    let Some(file) = load_marker(disk, dir)? else {
+    let data_dir = &config.data_dir;
+    let Some(marker) = load_marker(disk, data_dir)? else {
         return Ok(None);
     };
-    let known = identity::load(disk, dir)?;
-    if known.is_some_and(|known| known.node.get() != file.raft_id) {
-        return remove_marker(disk, dir).map(|()| None);
+
+    let stored_identity = identity::load(disk, data_dir)?;
+    let has_rejoined = stored_identity.is_some_and(|stored| stored.node.get() != marker.raft_id);
+    if has_rejoined {
+        remove_marker(disk, data_dir)?;
+        return Ok(None);
     }
-    let target = dir.join(DIRECTORY).join(&file.folder);
-    create_dir_durably(disk, dir, &target)?;
-    for folder in [LOG_DIR, STATE_DIR] {
-        let from = dir.join(folder);
-        match disk.list(&from) {
-            Ok(dir_names) => {
-                create_dir_durably(disk, dir, &target.join(folder))?;
-                move_all(disk, &dir_names, &from, &target.join(folder))?;
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error.into()),
+
+    move_data(
+        disk,
+        data_dir,
+        &data_dir.join(DIRECTORY).join(&marker.folder),
+    )?;
+    configure_rejoin(config, &marker)?;
+    let cluster = marker.cluster_id.parse().map_err(|error| corrupt(&error))?;
+    Ok(Some(cluster))
+}
+
+/// Moves the log, the state and the identity to `target`. Resumes a move that was interrupted.
+fn move_data(disk: &dyn Disk, data_dir: &Path, target: &Path) -> io::Result<()> {
+    create_dir_durably(disk, data_dir, target)?;
+    for subdir in [LOG_DIR, STATE_DIR] {
+        let from = data_dir.join(subdir);
+        let to = target.join(subdir);
+        let names = match disk.list(&from) {
+            Ok(names) => names,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(error),
+        };
+        create_dir_durably(disk, data_dir, &to)?;
+        move_all(disk, &names, &from, &to)?;
+    }
+
+    // The identity is moved last: without it, nothing would say whose data the rest is.
+    let identity_file = identity::FILE_NAME.to_owned();
+    if disk.list(data_dir)?.contains(&identity_file) {
+        move_all(disk, &[identity_file], data_dir, target)?;
+    }
+    Ok(())
+}
+
+/// Changes the options so that the node joins its cluster as `marker` says.
+fn configure_rejoin(config: &mut NodeConfig, marker: &RejoinMarker) -> Result<(), IdentityError> {
+    let mut urls = Vec::new();
+    for url in &marker.urls {
+        urls.push(url.parse::<NodeUrl>().map_err(|error| corrupt(&error))?);
+    }
+    // The members may have moved since, so the configured addresses are added.
+    for url in configured_peer_urls(config) {
+        if !marker.urls.contains(&url.to_string()) {
+            urls.push(url);
         }
     }
-    // The identity is moved last: without it, nothing would say whose data the rest is.
-    if disk
-        .list(dir)?
-        .iter()
-        .any(|name| name == identity::FILE_NAME)
-    {
-        move_all(disk, &[identity::FILE_NAME.to_owned()], dir, &target)?;
-    }
-    let urls = file.urls.iter().map(|url| url.parse::<NodeUrl>());
-    let mut urls: Vec<_> = urls
-        .collect::<Result<_, _>>()
-        .map_err(|error| corrupt(&error))?;
-    // The members may have moved since, so the configured addresses are added.
-    urls.extend(
-        configured_peer_urls(config)
-            .into_iter()
-            .filter(|url| !file.urls.contains(&url.to_string())),
-    );
+
     config.bootstrap = Bootstrap::Join(urls);
-    config.join_as = if file.learner {
+    config.join_as = if marker.learner {
         JoinAs::Learner
     } else {
         JoinAs::Voter
     };
-    Ok(Some(
-        file.cluster_id.parse().map_err(|error| corrupt(&error))?,
-    ))
+    Ok(())
 }
 
 fn corrupt(error: &dyn std::fmt::Display) -> IdentityError {
@@ -210,26 +232,28 @@ fn load_marker(disk: &dyn Disk, dir: &Path) -> Result<Option<RejoinMarker>, Iden
     let Some(line) = identity::load_checksummed_line(disk, dir, MARKER_FILE)? else {
         return Ok(None);
     };
-    let file: RejoinMarker = serde_json::from_str(&line).map_err(|error| corrupt(&error))?;
-    if file.version != VERSION {
+    let marker: RejoinMarker = serde_json::from_str(&line).map_err(|error| corrupt(&error))?;
+    if marker.version != VERSION {
         return Err(corrupt(&format!(
             "version {} is not supported",
-            file.version
+            marker.version
         )));
     }
-    Ok(Some(file))
+    Ok(Some(marker))
 }
 
-/// Takes the tables back if they are reused, and removes the file `return`. Called when the node has
-/// its identity. After a crash in between, it gets all tables from the leader instead.
+/// Takes the tables back if they are reused, and removes the file `return`. To be called when the
+/// node has its new identity. If it crashes before this call, it gets all tables from the leader.
 pub(super) fn finish(os: &Os, dir: &Path) -> Result<(), IdentityError> {
-    let Some(file) = load_marker(&*os.disk, dir)? else {
+    let Some(marker) = load_marker(&*os.disk, dir)? else {
         return Ok(());
     };
-    if file.tables == Tables::Reused {
-        match Storage::move_tables(os, &dir.join(DIRECTORY).join(&file.folder), dir) {
+    if marker.tables == Tables::Reused {
+        match Storage::move_tables(os, &dir.join(DIRECTORY).join(&marker.folder), dir) {
+            Ok(()) => {}
+            // Reusing the tables is optional: the leader sends those that are missing.
             Err(error) if disk::is_full(&error) => {}
-            moved => moved?,
+            Err(error) => return Err(error.into()),
         }
     }
     remove_marker(&*os.disk, dir)
@@ -247,15 +271,18 @@ fn remove_marker(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
 /// lost the name, it would lose everything in the directory.
 fn create_dir_durably(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> io::Result<()> {
     disk.create_dir_all(dir)?;
-    let mut above = dir
-        .ancestors()
-        .skip(1)
-        .take_while(|above| above.starts_with(data_dir));
-    above.try_for_each(|above| disk.sync_dir(above))
+    for parent in dir.ancestors().skip(1) {
+        if !parent.starts_with(data_dir) {
+            break;
+        }
+        disk.sync_dir(parent)?;
+    }
+    Ok(())
 }
 
-fn move_all(disk: &dyn Disk, dir_names: &[String], from: &Path, to: &Path) -> io::Result<()> {
-    for name in dir_names {
+/// Moves the files with these names to another directory, and syncs both directories.
+fn move_all(disk: &dyn Disk, names: &[String], from: &Path, to: &Path) -> io::Result<()> {
+    for name in names {
         disk.rename(&from.join(name), &to.join(name))?;
     }
     disk.sync_dir(to)?;

@@ -25,8 +25,17 @@ use super::shared_directory::SharedDirectory;
 use super::{LOG_DIR, Node};
 
 const MARKER_FILE: &str = "restoring";
-/// The log gets a line after so many segments.
+/// The progress of a restore is logged each time this many segments have been replayed.
 const SEGMENTS_PER_LOG_LINE: u64 = 1000;
+
+/// Where the backup in `restore_from` is.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    /// In `backup_dir`, to which the cluster writes its own backups. It may be empty.
+    BackupDir,
+    /// In another location, which must have a backup.
+    Elsewhere,
+}
 
 impl Node {
     /// Bootstraps, restores or joins a cluster.
@@ -34,12 +43,11 @@ impl Node {
         &self,
         bootstrapper: &Bootstrapper,
     ) -> Result<Identity, BootstrapError> {
-        let restore = self
-            .config
-            .backups
-            .restore_from
-            .is_some()
-            .then_some::<&dyn Restore>(self);
+        let restore: Option<&dyn Restore> = if self.config.backups.restore_from.is_some() {
+            Some(self)
+        } else {
+            None
+        };
         let acquired = bootstrapper.acquire_identity(restore);
         let Some(shared) = SharedDirectory::of(self) else {
             return acquired.await;
@@ -57,35 +65,37 @@ impl Restore for Node {
         &self,
         members: &[InitialMember],
     ) -> BoxFuture<Result<Option<Identity>, String>> {
-        let others = members
-            .iter()
-            .map(|it| &it.name)
-            .filter(|it| **it != self.config.node.name);
         let shared = SharedDirectory::of(self);
-        let others = others.cloned().collect();
+        let other_members = members
+            .iter()
+            .filter(|member| member.name != self.config.node.name)
+            .map(|member| member.name.clone())
+            .collect();
         let config = self.config.clone();
         let os = self.os.clone();
         let tasks = self.tasks.clone();
         Box::pin(async move {
-            let is_backup_dir = match shared {
+            let origin = match shared {
                 Some(shared) => shared
-                    .check(others)
+                    .check(other_members)
                     .await
                     .map_err(|error| describe(&error))?,
-                None => config.backups.restore_from == config.backups.dir,
+                None if config.backups.restore_from == config.backups.dir => Origin::BackupDir,
+                None => Origin::Elsewhere,
             };
+
             let stop = tasks.stop_token();
-            let done = tasks.spawn_blocking("restore", move || {
+            let restored = tasks.spawn_blocking("restore", move || {
                 let restore = RestoreFrom {
                     config: &config,
                     os: &os,
                     stop: &stop,
                 };
                 restore
-                    .run(is_backup_dir)
+                    .run(origin)
                     .map_err(|error| describe(&restore.advise(&*error)))
             });
-            done.await.map_err(|failure| describe(&failure))?
+            restored.await.map_err(|failure| describe(&failure))?
         })
     }
 
@@ -94,6 +104,7 @@ impl Restore for Node {
     }
 }
 
+/// The message for the operator about a failed restore.
 fn describe(error: &dyn std::fmt::Display) -> String {
     format!(
         "the cluster does not start, because restore_from has failed: {error}. The node tries \
@@ -104,27 +115,37 @@ fn describe(error: &dyn std::fmt::Display) -> String {
 /// Ends a restore: keeps its files if it is complete, and otherwise removes them.
 pub(super) fn finish(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
     match disk.metadata(&data_dir.join(MARKER_FILE)) {
+        Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        marker => marker?,
-    };
-    if identity::load(disk, data_dir)?.is_none() {
-        for dir in [LOG_DIR, STATE_DIR].map(|name| data_dir.join(name)) {
-            let names = match disk.list(&dir) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                names => names?,
-            };
-            names
-                .iter()
-                .try_for_each(|name| disk.remove(&dir.join(name)))?;
-            disk.sync_dir(&dir)?;
-        }
+        Err(error) => return Err(error.into()),
     }
+
+    let is_complete = identity::load(disk, data_dir)?.is_some();
+    if !is_complete {
+        remove_files_in(disk, &data_dir.join(LOG_DIR))?;
+        remove_files_in(disk, &data_dir.join(STATE_DIR))?;
+    }
+
     // The identity may not be durable yet, if the process was killed right after its rename.
     disk.sync_dir(data_dir)?;
     disk.remove(&data_dir.join(MARKER_FILE))?;
     Ok(disk.sync_dir(data_dir)?)
 }
 
+/// Durably removes all files in `dir`, if it exists.
+fn remove_files_in(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let names = match disk.list(dir) {
+        Ok(names) => names,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(error),
+    };
+    for name in names {
+        disk.remove(&dir.join(name))?;
+    }
+    disk.sync_dir(dir)
+}
+
+/// One attempt to restore. Its methods block.
 struct RestoreFrom<'a> {
     config: &'a Config,
     os: &'a Os,
@@ -132,21 +153,22 @@ struct RestoreFrom<'a> {
 }
 
 impl RestoreFrom<'_> {
-    /// `None` if the cluster may start empty.
-    fn run(&self, is_backup_dir: bool) -> Result<Option<Identity>, Box<dyn StdError>> {
+    /// Restores the backup, and returns the identity of the restored node. Returns `None` if the
+    /// cluster may start empty.
+    fn run(&self, origin: Origin) -> Result<Option<Identity>, Box<dyn StdError>> {
         let Some(from) = &self.config.backups.restore_from else {
             return Ok(None);
         };
         let target = self.target(from)?;
-        let source = if is_backup_dir {
-            self.open_backup_dir(from, target)?
-        } else {
-            self.open(from, target)?
+        let source = match origin {
+            Origin::BackupDir => self.open_backup_dir(from, target)?,
+            Origin::Elsewhere => Some(self.open_elsewhere(from, target)?),
         };
         source.map(|source| self.write_files(source)).transpose()
     }
 
-    /// Checks that `restore_to` is meant for the backups that the folder has now.
+    /// Returns how far to restore. Fails unless `restore_to` is meant for the backups that the
+    /// folder has now.
     fn target(&self, from: &Location) -> Result<Target, Box<dyn StdError>> {
         let Some(point) = self.config.backups.restore_to else {
             return Ok(Target::Latest);
@@ -156,6 +178,7 @@ impl RestoreFrom<'_> {
         let end = folder
             .end(&catalog)?
             .ok_or("restore_to needs a folder with generations")?;
+
         if end.get() == point.end {
             return Ok(Target::Index(Index::new(point.index)));
         }
@@ -179,8 +202,9 @@ impl RestoreFrom<'_> {
         .into())
     }
 
-    /// An empty location is a mistake, and so is a missing directory: its volume may not be mounted.
-    fn open(&self, from: &Location, target: Target) -> Result<Option<Source>, Error> {
+    /// Opens a backup outside `backup_dir`. An empty location is an error, and so is a missing
+    /// directory: its volume may not be mounted.
+    fn open_elsewhere(&self, from: &Location, target: Target) -> Result<Source, Error> {
         let source = Source::open(from, target, self.os, self.stop, &warn)?;
         if let Some(dir) = &self.config.backups.dir {
             warn(&format!(
@@ -188,17 +212,18 @@ impl RestoreFrom<'_> {
                  backup_dir or remove it, or the next restore uses {from} again"
             ));
         }
-        Ok(Some(source))
+        Ok(source)
     }
 
-    /// The cluster's own folder is empty before its first start.
+    /// Opens the backups in `backup_dir`. Returns `None` if it is empty, as it is before the first
+    /// start of a cluster.
     fn open_backup_dir(&self, dir: &Location, target: Target) -> Result<Option<Source>, Error> {
         let folder = Folder::open(dir, self.os, self.stop)?;
-        let listing = match folder.list()? {
-            // Any page with the status 200 looks like an empty listing.
-            listing if listing.is_empty() => folder.probe(&self.config.node.name)?,
-            listing => listing,
-        };
+        let mut listing = folder.list()?;
+        if listing.is_empty() {
+            // Any page with the status 200 looks like an empty listing, so test the folder.
+            listing = folder.probe(&self.config.node.name)?;
+        }
         if listing.is_empty() {
             tracing::warn!(
                 event = "nothing_to_restore",
@@ -209,6 +234,7 @@ impl RestoreFrom<'_> {
         Source::open_folder(&folder, listing, target, &warn).map(Some)
     }
 
+    /// Loads the backup, and writes it to the data directory as the files of a node.
     fn write_files(&self, source: Source) -> Result<Identity, Box<dyn StdError>> {
         let Self { config, os, .. } = *self;
         let data_dir = config.node.data_dir.as_path();
@@ -219,6 +245,7 @@ impl RestoreFrom<'_> {
             "restoring {file}"
         );
         disk::replace_file(&*os.disk, data_dir, MARKER_FILE, b"")?;
+
         let loader = Loader {
             os,
             data_dir,
@@ -235,6 +262,7 @@ impl RestoreFrom<'_> {
             last_time = loaded.state.current().history_end_unix_ms().map(rfc3339),
             "{file} is good"
         );
+
         let target = RestoreTarget {
             log_dir: &data_dir.join(LOG_DIR),
             name: config.node.name.clone(),
@@ -243,18 +271,26 @@ impl RestoreFrom<'_> {
         Ok(loaded.write_files(os, index, &target)?)
     }
 
-    /// Says how to accept a loss.
+    /// Describes `error`. If the backups are incomplete, adds how to accept the loss.
     fn advise(&self, error: &(dyn StdError + 'static)) -> String {
         let Some(Error::Incomplete { last, .. }) = error.downcast_ref() else {
             return error.to_string();
         };
-        let end = self.config.backups.restore_from.as_ref().and_then(|from| {
-            let folder = Folder::open(from, self.os, self.stop).ok()?;
-            folder.end(&folder.catalog().ok()?).ok()?
-        });
-        // The next attempt lists the folder again.
-        let end = end.map_or_else(|| "END".to_owned(), |end| end.to_string());
+        let end = match self.end_of_backups() {
+            Some(end) => end.to_string(),
+            None => "END".to_owned(),
+        };
         format!("{error}. To accept the loss of the later entries, set restore_to to {last}:{end}")
+    }
+
+    /// The index at which the backups in `restore_from` end, if it can be determined.
+    fn end_of_backups(&self) -> Option<Index> {
+        let from = self.config.backups.restore_from.as_ref()?;
+        // Errors are ignored: the index only completes a message, and the next attempt to restore
+        // lists the folder again.
+        let folder = Folder::open(from, self.os, self.stop).ok()?;
+        let catalog = folder.catalog().ok()?;
+        folder.end(&catalog).ok()?
     }
 }
 

@@ -20,7 +20,7 @@ use super::{LOG_DIR, quarantine};
 
 /// How often the machine and the process are measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval of a timer. Its delay shows how busy a thread of the runtime is.
+/// The interval of the timer whose delay shows how busy a thread of the runtime is.
 const LAG_PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the tasks that measure.
@@ -29,22 +29,22 @@ pub(super) fn start(
     os: &Os,
     data_dir: &Path,
     metrics: &Arc<Metrics>,
-    clients: &[Worker],
+    client_threads: &[Worker],
 ) {
-    let disk = os.disk.clone();
-    let clock = os.clock.clone();
+    let lag_probe = |tick| measure_lag(tick, tasks.clone(), os.clock.clone(), metrics.clone());
+    tasks.spawn("metrics-lag", OnError::Log, lag_probe(LAG_PROBE_INTERVAL));
+    // All threads for clients together give as many samples as the main thread.
+    let thread_count = u32::try_from(client_threads.len()).unwrap_or(u32::MAX);
+    let tick = LAG_PROBE_INTERVAL.saturating_mul(thread_count);
+    for thread in client_threads {
+        tasks.spawn_on(thread, "metrics-lag", OnError::Log, lag_probe(tick));
+    }
+
     let sampler = ResourceSampler {
-        disk,
+        disk: os.disk.clone(),
         data_dir: data_dir.to_owned(),
         metrics: metrics.clone(),
     };
-    let lag = |tick| measure_lag(tick, tasks.clone(), clock.clone(), metrics.clone());
-    tasks.spawn("metrics-lag", OnError::Log, lag(LAG_PROBE_INTERVAL));
-    // All threads for clients together give as many samples as the main thread.
-    let tick = LAG_PROBE_INTERVAL.saturating_mul(u32::try_from(clients.len()).unwrap_or(u32::MAX));
-    for thread in clients {
-        tasks.spawn_on(thread, "metrics-lag", OnError::Log, lag(tick));
-    }
     tasks.spawn_until_stopped(
         "metrics-sampler",
         OnError::Log,
@@ -69,6 +69,7 @@ async fn upkeep(tasks: Tasks, metrics: Arc<Metrics>) -> Result<(), TaskFailure> 
     }
 }
 
+/// Records how late a timer fires on the current thread, once per `tick`.
 async fn measure_lag(tick: Duration, tasks: Tasks, clock: Arc<dyn Clock>, metrics: Arc<Metrics>) {
     let stop = tasks.stop_token();
     let mut ticks = interval(tick);
@@ -90,10 +91,10 @@ async fn run_sampler(tasks: Tasks, sampler: ResourceSampler) {
     let sampler = Arc::new(sampler);
     loop {
         let started = Instant::now();
-        let now = sampler.clone();
+        let sampler = sampler.clone();
         // `tasks` logs a panic, and the next measurement may succeed.
         let _ = tasks
-            .spawn_blocking("metrics-look", move || now.sample())
+            .spawn_blocking("metrics-look", move || sampler.sample())
             .await;
         sleep(SAMPLE_INTERVAL.saturating_sub(started.elapsed())).await;
     }
@@ -107,81 +108,115 @@ struct ResourceSampler {
 }
 
 impl ResourceSampler {
-    /// If a value cannot be read, its gauge keeps the last value.
+    /// Updates all gauges. If a value cannot be read, its gauge keeps the last value. Such errors
+    /// are not logged, because they would repeat with every sample.
     fn sample(&self) {
-        let machine = &self.metrics.machine;
-        let state = &self.metrics.state;
         // The process first: a disk that hangs must not hide its values.
-        if let Ok(usage) = process::usage() {
-            machine.cpu.set(usage.cpu);
-            machine.open_fds.set(usage.open_files);
-            machine.max_fds.set(usage.open_files_max);
-            machine.resident.set(usage.resident);
-            machine.virtual_memory.set(usage.address_space);
-            machine.threads.set(usage.threads);
-            machine.started.set_unix_ms(usage.started_unix_ms);
-        }
-        if let Ok(space) = self.disk.space(&self.data_dir) {
-            self.metrics.vitals.set_disk_space(space);
-            machine.disk_free.set(space.free);
-            machine.disk_size.set(space.size);
-        }
-        if let Ok(log) = self.files(LOG_DIR) {
-            machine
-                .storage
-                .set(StorageComponent::Log, total_bytes(&log));
-        }
-        let quarantined = quarantine::data_dirs(&*self.disk, &self.data_dir);
-        // Leaves out directories that the operator has removed.
-        let quarantined = quarantined.iter().filter_map(|part| self.files(part).ok());
-        let quarantined_bytes = quarantined.map(|files| total_bytes(&files)).sum();
-        machine
-            .storage
-            .set(StorageComponent::Quarantine, quarantined_bytes);
-        self.metrics
-            .vitals
-            .quarantined_bytes
-            .store(quarantined_bytes, Ordering::Relaxed);
-        if let Ok(files) = self.files(STATE_DIR) {
-            let of_kind = |kind: FileKind| {
-                files
-                    .iter()
-                    .filter(move |(name, _)| name.ends_with(kind.suffix()))
-            };
-            let bytes = |kind| of_kind(kind).map(|(_, metadata)| metadata.length).sum();
-            machine
-                .storage
-                .set(StorageComponent::Values, bytes(FileKind::Values));
-            machine
-                .storage
-                .set(StorageComponent::History, bytes(FileKind::History));
-            machine
-                .storage
-                .set(StorageComponent::Checkpoint, bytes(FileKind::Checkpoint));
-            // A later one is still being written.
-            let newest = of_kind(FileKind::Checkpoint).next();
-            let newest = newest.map(|(_, metadata)| *metadata).unwrap_or_default();
-            state.snapshot_size.set(newest.length);
-            state
-                .snapshot_timestamp
-                .set_unix_ms(newest.modified_unix_ms);
+        self.sample_process();
+        self.sample_disk_space();
+        self.sample_log();
+        self.sample_quarantine();
+        self.sample_state();
+    }
+
+    fn sample_process(&self) {
+        let Ok(usage) = process::usage() else {
+            return;
+        };
+        let machine = &self.metrics.machine;
+        machine.cpu.set(usage.cpu);
+        machine.open_fds.set(usage.open_files);
+        machine.max_fds.set(usage.open_files_max);
+        machine.resident.set(usage.resident);
+        machine.virtual_memory.set(usage.address_space);
+        machine.threads.set(usage.threads);
+        machine.started.set_unix_ms(usage.started_unix_ms);
+    }
+
+    fn sample_disk_space(&self) {
+        let Ok(space) = self.disk.space(&self.data_dir) else {
+            return;
+        };
+        self.metrics.vitals.set_disk_space(space);
+        self.metrics.machine.disk_free.set(space.free);
+        self.metrics.machine.disk_size.set(space.size);
+    }
+
+    fn sample_log(&self) {
+        if let Ok(files) = self.files(LOG_DIR) {
+            self.set_size(StorageComponent::Log, total_bytes(&files));
         }
     }
 
-    /// The files of a directory, by name. Leaves out files that disappear meanwhile.
-    fn files(&self, subdir: impl AsRef<Path>) -> io::Result<Vec<(String, FileMetadata)>> {
-        let dir = self.data_dir.join(subdir);
-        let names = self.disk.list(&dir)?;
-        let metadata = |name: String| {
-            let metadata = self.disk.metadata(&dir.join(&name)).ok()?;
-            Some((name, metadata))
+    fn sample_quarantine(&self) {
+        let mut bytes = 0;
+        for dir in quarantine::data_dirs(&*self.disk, &self.data_dir) {
+            // The operator may have removed the directory.
+            if let Ok(files) = self.files(dir) {
+                bytes += total_bytes(&files);
+            }
+        }
+        self.set_size(StorageComponent::Quarantine, bytes);
+        let vitals = &self.metrics.vitals;
+        vitals.quarantined_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn sample_state(&self) {
+        let Ok(files) = self.files(STATE_DIR) else {
+            return;
         };
-        Ok(names.into_iter().filter_map(metadata).collect())
+        for (component, kind) in [
+            (StorageComponent::Values, FileKind::Values),
+            (StorageComponent::History, FileKind::History),
+            (StorageComponent::Checkpoint, FileKind::Checkpoint),
+        ] {
+            let files_of_kind = files.iter().filter(|file| file.is_of_kind(kind));
+            self.set_size(component, total_bytes(files_of_kind));
+        }
+
+        // The first checkpoint is that of the current snapshot. A later one is still being written.
+        let checkpoint = files
+            .iter()
+            .find(|file| file.is_of_kind(FileKind::Checkpoint));
+        let metadata = checkpoint.map(|file| file.metadata).unwrap_or_default();
+        let state = &self.metrics.state;
+        state.snapshot_size.set(metadata.length);
+        state
+            .snapshot_timestamp
+            .set_unix_ms(metadata.modified_unix_ms);
+    }
+
+    fn set_size(&self, component: StorageComponent, bytes: u64) {
+        self.metrics.machine.storage.set(component, bytes);
+    }
+
+    /// The files in a subdirectory of the data directory, sorted by name.
+    fn files(&self, subdir: impl AsRef<Path>) -> io::Result<Vec<ListedFile>> {
+        let dir = self.data_dir.join(subdir);
+        let mut files = Vec::new();
+        for name in self.disk.list(&dir)? {
+            // The file may have been removed since the listing.
+            if let Ok(metadata) = self.disk.metadata(&dir.join(&name)) {
+                files.push(ListedFile { name, metadata });
+            }
+        }
+        Ok(files)
     }
 }
 
-fn total_bytes(files: &[(String, FileMetadata)]) -> u64 {
-    files.iter().map(|(_, metadata)| metadata.length).sum()
+struct ListedFile {
+    name: String,
+    metadata: FileMetadata,
+}
+
+impl ListedFile {
+    fn is_of_kind(&self, kind: FileKind) -> bool {
+        self.name.ends_with(kind.suffix())
+    }
+}
+
+fn total_bytes<'a>(files: impl IntoIterator<Item = &'a ListedFile>) -> u64 {
+    files.into_iter().map(|file| file.metadata.length).sum()
 }
 
 #[cfg(test)]

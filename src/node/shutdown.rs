@@ -31,25 +31,30 @@ impl RunningNode {
     }
 
     /// Stops in order: transfers leadership, drains the connections, saves the last entries, stops
-    /// consensus, closes the log.
+    /// consensus, closes the log. Draining takes at most `drain_max`, or `drain_timeout` if that is
+    /// shorter.
     pub(super) async fn stop(self, node: &Node, handover: Handover, drain_max: Duration) {
         tracing::info!(event = "shutdown", "the node is stopping");
         let has_led = self.consensus.raft.status().role == Role::Leader;
-        let transfer_error = if handover == Handover::Transfer {
-            // Meanwhile, requests wait for the new leader and are forwarded to it.
-            self.consensus
-                .leadership
-                .transfer(None, Instant::now() + LEADER_TRANSFER_TIMEOUT)
-                .await
-                .err()
-        } else {
-            self.store.refuse_new_writes();
-            None
+
+        let transfer_error = match handover {
+            Handover::Transfer => {
+                // Meanwhile, requests wait for the new leader and are forwarded to it.
+                let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
+                self.consensus
+                    .leadership
+                    .transfer(None, deadline)
+                    .await
+                    .err()
+            }
+            Handover::None => {
+                self.store.refuse_new_writes();
+                None
+            }
         };
-        let late = node
-            .tasks
-            .shutdown(node.config.limits.drain_timeout.min(drain_max))
-            .await;
+
+        let drain_timeout = node.config.limits.drain_timeout.min(drain_max);
+        let late = node.tasks.shutdown(drain_timeout).await;
         if !late.is_empty() {
             tracing::warn!(
                 event = "tasks_late",
@@ -57,17 +62,20 @@ impl RunningNode {
                 "some tasks did not finish in time"
             );
         }
+
         // A successor that was late may have taken over while this node served its last requests.
         let status = self.consensus.raft.status();
-        let leads = status.role == Role::Leader && status.voter_count() > 1;
-        let has_failed =
-            |error: &TransferError| leads && !matches!(error, TransferError::NotLeader);
-        if let Some(error) = transfer_error.filter(has_failed) {
+        let still_leads_others = status.role == Role::Leader && status.voter_count() > 1;
+        if let Some(error) = transfer_error
+            && still_leads_others
+            && !matches!(error, TransferError::NotLeader)
+        {
             tracing::warn!(event = "transfer_failed", %error, "the node stops while it leads");
         }
         if handover == Handover::Transfer && (has_led || status.role == Role::Leader) {
             self.store.save_last_entries().await;
         }
+
         // A write that waits for disk space would keep consensus from stopping.
         self.log.stop_waiting_for_space();
         self.consensus.raft.shutdown().await;

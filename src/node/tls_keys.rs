@@ -27,6 +27,7 @@ pub(super) fn open(
             "everybody who reaches this node can read and change all data"
         );
     }
+
     let Some(secret) = config.security.secret_file.clone() else {
         return Ok(None);
     };
@@ -38,6 +39,7 @@ pub(super) fn open(
              everything: chmod o-r"
         );
     }
+
     let SecurityConfig {
         custom_certificate,
         client_ca,
@@ -51,7 +53,7 @@ pub(super) fn open(
         }),
         client_ca,
     };
-    let names = config
+    let host_names = config
         .node
         .hosts()
         .chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned))
@@ -60,7 +62,7 @@ pub(super) fn open(
         InsecureMode::All => PlaintextPeers::Allowed,
         InsecureMode::Off | InsecureMode::Clients => PlaintextPeers::Refused,
     };
-    let keyring = Keyring::open(files, names, plaintext, os.clone())?;
+    let keyring = Keyring::open(files, host_names, plaintext, os.clone())?;
     update_expiry_metric(&keyring, metrics);
     Ok(Some(keyring))
 }
@@ -94,21 +96,25 @@ pub(super) fn spawn_reloader(keyring: Keyring, tasks: &Tasks, metrics: Arc<Metri
 async fn run_reloader(keyring: Keyring, tasks: Tasks, metrics: Arc<Metrics>) {
     let stop = tasks.stop_token();
     while stop.sleep(RELOAD_INTERVAL).await {
-        let reads = keyring.clone();
-        let reported = keyring.reload_errors();
+        let logged_errors = keyring.reload_errors();
+        let reload = {
+            let keyring = keyring.clone();
+            move || keyring.reload()
+        };
+        // `tasks` logs a panic, and the next reload may succeed.
         let has_new_keys = tasks
-            .spawn_blocking("keys-read", move || reads.reload())
-            .await;
+            .spawn_blocking("keys-read", reload)
+            .await
+            .unwrap_or(false);
+
         update_expiry_metric(&keyring, &metrics);
-        if has_new_keys.unwrap_or(false) {
+        if has_new_keys {
             tracing::info!(event = "new_keys", "this node uses its new keys");
         }
-        for error in keyring
-            .reload_errors()
-            .iter()
-            .filter(|it| !reported.contains(it))
-        {
-            tracing::error!(event = "bad_keys", error, "this node keeps its old keys");
+        for error in &keyring.reload_errors() {
+            if !logged_errors.contains(error) {
+                tracing::error!(event = "bad_keys", error, "this node keeps its old keys");
+            }
         }
     }
 }

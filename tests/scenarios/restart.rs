@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bitacora::node::environment::{Environment, Listener, SystemEnvironment};
+use bitacora::node::environment::{Environment, Listener, Supervisor, SystemEnvironment};
 use bitacora::node::{self, NodeError};
 use bitacora_config::{Bootstrap, Config, JoinAs, MEMORY_MIN_BYTES, NodeConfig, Peer};
 use bitacora_os::Os;
@@ -107,7 +107,7 @@ async fn run_out_of_memory(
     // With high memory, one write is enough for a snapshot.
     config.limits.state_max_bytes = 64 << 10;
     let machine = Arc::new(Machine {
-        system: SystemEnvironment::new(false),
+        system: SystemEnvironment::new(Supervisor::None),
         disk: MemDisk::new(),
         metrics: Arc::default(),
         memory_bytes: AtomicU64::new(0),

@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bitacora::node;
+use bitacora::node::environment::{Supervisor, SystemEnvironment};
 use bitacora_config::{Bootstrap, Config, JoinAs, NodeConfig, Peer};
 use bitacora_os::Os;
 use bitacora_os::disk::{DirEntry, Disk, DiskFile, FileMetadata, OpenMode, Space, SystemDisk};
@@ -177,7 +178,7 @@ impl InProcessNode {
                 traces: Traces::disabled(),
             };
             let stopped = async { drop(stopped.await) };
-            let system = Arc::new(node::environment::SystemEnvironment::new(false));
+            let system = Arc::new(SystemEnvironment::new(Supervisor::None));
             runtime
                 .unwrap()
                 .block_on(node::run(config, os, system, telemetry, stopped))
