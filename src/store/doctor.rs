@@ -57,24 +57,24 @@ impl MemberReport {
     /// Its report, if the right node has responded.
     pub fn verified_report(&self, cluster: &str) -> Option<&Report> {
         let report = self.report.as_ref().ok()?;
-        let is_it = report.cluster_id.as_deref() == Some(cluster)
+        let is_right_node = report.cluster_id.as_deref() == Some(cluster)
             && report.node == self.member.name.as_str()
             && report.raft_id.is_none_or(|id| id == self.member.node.get());
-        is_it.then_some(report)
+        is_right_node.then_some(report)
     }
 
     /// What the leader knows of it, corrected by its own report.
     fn leader_view(&self, cluster: &str) -> Option<MemberStatus> {
-        let mut seen = self.leader_view.clone()?;
+        let mut status = self.leader_view.clone()?;
         match self.verified_report(cluster) {
-            None => seen.liveness = Liveness::Dead,
-            Some(Report {
-                problems: Some(health),
-                ..
-            }) => seen.health = health.clone(),
-            Some(_) => {}
+            None => status.liveness = Liveness::Dead,
+            Some(report) => {
+                if let Some(health) = &report.problems {
+                    status.health = health.clone();
+                }
+            }
         }
-        Some(seen)
+        Some(status)
     }
 }
 
@@ -99,10 +99,55 @@ struct DiagnosisInput<'a> {
     accepts_writes: bool,
 }
 
+impl<'a> DiagnosisInput<'a> {
+    /// The reports of the members at whose address the right node has responded.
+    fn verified_reports(&self) -> impl Iterator<Item = &'a Report> {
+        verified_reports(self.cluster, self.members)
+    }
+}
+
+fn verified_reports<'a>(
+    cluster: &'a str,
+    members: &'a [MemberReport],
+) -> impl Iterator<Item = &'a Report> {
+    members
+        .iter()
+        .filter_map(move |member_report| member_report.verified_report(cluster))
+}
+
+fn voters(members: &[MemberReport]) -> impl Iterator<Item = &MemberReport> {
+    members
+        .iter()
+        .filter(|member_report| member_report.member.is_voter)
+}
+
+/// How many voters there are, and how many of them respond.
+#[derive(Clone, Copy)]
+struct VoterCounts {
+    all: usize,
+    responding: usize,
+    /// The size of a majority.
+    quorum: usize,
+}
+
+impl VoterCounts {
+    fn new(cluster: &str, members: &[MemberReport]) -> Self {
+        let all = voters(members).count();
+        let responding = voters(members)
+            .filter(|voter| voter.verified_report(cluster).is_some())
+            .count();
+        Self {
+            all,
+            responding,
+            quorum: all / 2 + 1,
+        }
+    }
+}
+
 /// Findings about all members together.
 const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
     even_voters,
-    versions,
+    version_skew,
     options::body_limit_mismatch,
     options::leader_option_mismatch,
     options::timing_mismatch,
@@ -114,13 +159,11 @@ const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a
 /// majority.
 pub fn diagnose(cluster: &str, leader: Option<&NodeName>, members: &[MemberReport]) -> Diagnosis {
-    let seen: Option<Vec<MemberStatus>> = members
-        .iter()
-        .map(|member_report| member_report.leader_view(cluster))
-        .collect();
-    let health = seen
-        .filter(|_| leader.is_some())
-        .map(|seen| ClusterHealth::from_members(&seen));
+    let health = if leader.is_some() {
+        cluster_health(cluster, members)
+    } else {
+        None
+    };
     let availability = availability(cluster, leader, health.as_ref(), members);
     let accepts_writes = availability.severity != Severity::Critical;
     let input = DiagnosisInput {
@@ -128,26 +171,39 @@ pub fn diagnose(cluster: &str, leader: Option<&NodeName>, members: &[MemberRepor
         members,
         accepts_writes,
     };
+
     let mut findings = vec![availability];
-    findings.extend(CLUSTER_CHECKS.iter().filter_map(|find| find(&input)));
-    findings.extend(
-        members
-            .iter()
-            .flat_map(|member_report| member::findings(&input, member_report)),
-    );
+    findings.extend(CLUSTER_CHECKS.iter().filter_map(|check| check(&input)));
+    for member_report in members {
+        findings.extend(member::findings(&input, member_report));
+    }
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    let severities = findings.iter().map(|finding| finding.severity);
-    let worst = severities
+
+    let status = findings
+        .iter()
+        .map(|finding| finding.severity)
         .filter(|severity| *severity > Severity::Note)
-        .max();
+        .max()
+        .unwrap_or(Severity::Ok);
+    let fault_tolerance = match health {
+        Some(health) if accepts_writes => Some(health.failure_tolerance()),
+        _ => None,
+    };
     Diagnosis {
-        status: worst.unwrap_or(Severity::Ok),
+        status,
         accepts_writes,
-        fault_tolerance: health
-            .filter(|_| accepts_writes)
-            .map(|health| health.failure_tolerance()),
+        fault_tolerance,
         findings,
     }
+}
+
+/// The health of the cluster as its leader sees it; `None` if the diagnosing node does not lead.
+fn cluster_health(cluster: &str, members: &[MemberReport]) -> Option<ClusterHealth> {
+    let statuses = members
+        .iter()
+        .map(|member_report| member_report.leader_view(cluster))
+        .collect::<Option<Vec<_>>>()?;
+    Some(ClusterHealth::from_members(&statuses))
 }
 
 /// The diagnosis of a node that knows no members yet.
@@ -173,47 +229,25 @@ fn availability(
     health: Option<&ClusterHealth>,
     members: &[MemberReport],
 ) -> Finding {
-    let voters = || {
-        members
-            .iter()
-            .filter(|member_report| member_report.member.is_voter)
-    };
-    let all = voters().count();
-    let quorum = voters().count() / 2 + 1;
-    let responding = voters()
-        .filter(|voter| voter.verified_report(cluster).is_some())
-        .count();
-    if responding < quorum && voters().any(MemberReport::has_secret_mismatch) {
-        // The other nodes may be healthy, so nobody must restore a backup now.
-        return security::secret_mismatch(members);
+    let counts = VoterCounts::new(cluster, members);
+    if counts.responding < counts.quorum {
+        if voters(members).any(MemberReport::has_secret_mismatch) {
+            // The other nodes may be healthy, so nobody must restore a backup now.
+            return security::secret_mismatch(members);
+        }
+        return no_quorum(cluster, members, counts);
     }
-    if responding < quorum {
-        let missing = quorum.saturating_sub(responding);
-        return Severity::Critical.finding(
-            "no_quorum",
-            format!("no writes: {responding} of {all} voters respond, and a majority is {quorum}"),
-            format!(
-                "start at least {missing} of the missing nodes, each with its old disk. If they \
-                 run, query one of them: only the queried node may be cut off. Until then, do not \
-                 change any data directory. If too many disks are permanently lost or corrupt, {}",
-                recovery_advice(cluster, members)
-            ),
-        );
-    }
+
     let Some(leader) = leader else {
-        return no_leader(cluster, members, [all, responding, quorum]);
+        return no_leader(cluster, members, counts);
     };
     if let Some(problem) = leader_problem(cluster, leader, members) {
         let what = format!("no reads or writes: the leader {leader} {problem}");
         let next = "follow the finding for that node; a fitter voter takes over automatically";
         return Severity::Critical.finding("not_writable", what, next);
     }
-    let is_full = |report: &Report| report.state_full && report.role == "leader";
-    if members
-        .iter()
-        .filter_map(|member_report| member_report.verified_report(cluster))
-        .any(is_full)
-    {
+    let is_full_leader = |report: &Report| report.state_full && report.role == "leader";
+    if verified_reports(cluster, members).any(is_full_leader) {
         return Severity::Critical.finding(
             "state_full",
             "the index of keys has reached a quarter of memory_max_bytes: the leader accepts only \
@@ -221,6 +255,7 @@ fn availability(
             "delete keys; or raise memory_max_bytes on all nodes, if they have more memory",
         );
     }
+
     match health {
         None => Severity::Warning.finding(
             "unconfirmed",
@@ -231,6 +266,26 @@ fn availability(
         Some(health) if !health.accepts_writes() => no_writes(leader, health),
         Some(health) => fault_tolerance(health),
     }
+}
+
+/// The finding when no majority of the voters responds.
+fn no_quorum(cluster: &str, members: &[MemberReport], counts: VoterCounts) -> Finding {
+    let VoterCounts {
+        all,
+        responding,
+        quorum,
+    } = counts;
+    let missing = quorum.saturating_sub(responding);
+    Severity::Critical.finding(
+        "no_quorum",
+        format!("no writes: {responding} of {all} voters respond, and a majority is {quorum}"),
+        format!(
+            "start at least {missing} of the missing nodes, each with its old disk. If they \
+             run, query one of them: only the queried node may be cut off. Until then, do not \
+             change any data directory. If too many disks are permanently lost or corrupt, {}",
+            recovery_advice(cluster, members)
+        ),
+    )
 }
 
 /// Why the leader cannot lead, if it reports that.
@@ -247,24 +302,22 @@ fn leader_problem(
         .worst_problem()
 }
 
-/// A majority responds, but no node leads. There are `all` voters.
-fn no_leader(
-    cluster: &str,
-    members: &[MemberReport],
-    [all, responding, quorum]: [usize; 3],
-) -> Finding {
-    let voters = members
-        .iter()
-        .filter(|member_report| member_report.member.is_voter);
-    let has_lost = |voter: &&MemberReport| {
+/// The finding when a majority responds, but no node leads.
+fn no_leader(cluster: &str, members: &[MemberReport], counts: VoterCounts) -> Finding {
+    let VoterCounts {
+        all,
+        responding,
+        quorum,
+    } = counts;
+    let has_lost_entries = |voter: &&MemberReport| {
         voter
             .verified_report(cluster)
             .is_some_and(|report| report.lost_entries.is_some())
     };
-    let lost = voters.filter(has_lost).count();
+    let lost = voters(members).filter(has_lost_entries).count();
     if responding.saturating_sub(lost) < quorum {
         // A node that does not respond may be the only one with the last writes.
-        let first = if responding < all {
+        let first_step = if responding < all {
             "start the missing nodes, each with its old disk, and run the doctor again. Only if \
              they cannot start: "
         } else {
@@ -277,7 +330,7 @@ fn no_leader(
                  lost entries, and a majority of intact disks is needed to elect a leader"
             ),
             format!(
-                "{first}copy every data directory before you change anything. If there is a \
+                "{first_step}copy every data directory before you change anything. If there is a \
                  newer copy of a node's data, stop the node, put the copy in place and start it. \
                  Otherwise {}",
                 recovery_advice(cluster, members)
@@ -295,16 +348,16 @@ fn no_leader(
 
 /// How to start a new cluster with the newest data that is left.
 fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
-    let left = members
-        .iter()
-        .filter_map(|member_report| Some((member_report, member_report.verified_report(cluster)?)));
-    let newest = left.max_by_key(|(_, report)| {
-        (
-            report.lost_entries.is_none() && !report.fenced,
-            report.applied_index,
-        )
+    let responding = members.iter().filter_map(|member_report| {
+        let report = member_report.verified_report(cluster)?;
+        Some((&member_report.member, report))
     });
-    let Some((MemberReport { member, .. }, _)) = newest else {
+    // Intact data is preferred to newer data.
+    let best = responding.max_by_key(|(_, report)| {
+        let is_intact = report.lost_entries.is_none() && !report.fenced;
+        (is_intact, report.applied_index)
+    });
+    let Some((member, _)) = best else {
         return "restore your last backup, as docs/guides/backup.md describes".into();
     };
     format!(
@@ -318,18 +371,15 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
     )
 }
 
-/// A majority responds, but the cluster accepts no writes.
+/// The finding when a majority responds, but the cluster accepts no writes.
 fn no_writes(leader: &NodeName, health: &ClusterHealth) -> Finding {
-    let ClusterHealth {
-        writable_voters: well,
-        quorum,
-        ..
-    } = health;
-    let what = if health.writable_voters < health.quorum {
+    let writable = health.writable_voters;
+    let quorum = health.quorum;
+    let what = if writable < quorum {
         let all = health.voters.len();
         format!(
-            "no writes: {well} of {all} voters acknowledge writes, are up to date and have disk \
-             space, and a majority is {quorum}"
+            "no writes: {writable} of {all} voters acknowledge writes, are up to date and have \
+             disk space, and a majority is {quorum}"
         )
     } else {
         format!(
@@ -345,7 +395,7 @@ fn no_writes(leader: &NodeName, health: &ClusterHealth) -> Finding {
 /// How many failures a working cluster can tolerate.
 fn fault_tolerance(health: &ClusterHealth) -> Finding {
     let all = health.voters.len();
-    let well = health.healthy_voters;
+    let healthy = health.healthy_voters;
     let quorum = health.quorum;
     match health.failure_tolerance() {
         0 if all == 1 => Severity::Warning.finding(
@@ -354,19 +404,19 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
             "start two more nodes, each with --join and the URL of this node, and with --advertise \
              and its own URL",
         ),
-        0 if well == all => Severity::Warning.finding(
+        0 if healthy == all => Severity::Warning.finding(
             "no_fault_tolerance",
             format!(
                 "the cluster cannot tolerate a failure: all {all} voters are healthy, and all \
-                     are needed"
+                 are needed"
             ),
             "add one more voter to tolerate one failure",
         ),
         0 => Severity::Warning.finding(
             "no_fault_tolerance",
             format!(
-                "the cluster cannot tolerate a failure: {well} of {all} voters are healthy, and a \
-                 majority is {quorum}"
+                "the cluster cannot tolerate a failure: {healthy} of {all} voters are healthy, and \
+                 a majority is {quorum}"
             ),
             "do not restart a healthy node; first repair the node that is missing, behind or unwell",
         ),
@@ -379,32 +429,27 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
 }
 
 fn even_voters(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let all = input
-        .members
-        .iter()
-        .filter(|member_report| member_report.member.is_voter)
-        .count();
+    let all = voters(input.members).count();
     if !input.accepts_writes || all < 2 || !all.is_multiple_of(2) {
         return None;
     }
     let fewer = all.saturating_sub(1);
     let survived = all / 2 - 1;
     let failures = if survived == 1 { "failure" } else { "failures" };
-    let do_they = if fewer == 1 { "does" } else { "do" };
+    let verb = if fewer == 1 { "does" } else { "do" };
     Some(Severity::Note.finding(
         "even_voters",
-        format!("{all} voters survive {survived} {failures}, as {fewer} {do_they}"),
+        format!("{all} voters survive {survived} {failures}, as {fewer} {verb}"),
         "add one voter to survive one more failure, or remove one: the others survive as many \
          failures as now",
     ))
 }
 
-fn versions(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let reports = input
-        .members
-        .iter()
-        .filter_map(|member_report| member_report.verified_report(input.cluster));
-    let mut versions: Vec<_> = reports.map(|report| report.version.as_str()).collect();
+fn version_skew(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let mut versions: Vec<_> = input
+        .verified_reports()
+        .map(|report| report.version.as_str())
+        .collect();
     versions.sort_unstable();
     versions.dedup();
     (versions.len() > 1).then(|| {
@@ -524,7 +569,7 @@ mod tests {
 
     #[test]
     fn options_that_should_be_the_same_are_named_where_they_differ() {
-        let summarize = |body_max_bytes, heartbeat_interval_ms, election_timeout_min_ms| {
+        let findings = |body_max_bytes, heartbeat_interval_ms, election_timeout_min_ms| {
             let mut members = three();
             let usual = Options {
                 body_max_bytes: 1000,
@@ -542,35 +587,30 @@ mod tests {
                 ..usual
             };
             members[1].report.as_mut().unwrap().options = Some(other);
-            let found = diagnosis(&members).findings;
-            found
-                .into_iter()
-                .map(|finding| (finding.code, finding.message))
-                .collect::<Vec<_>>()
+            diagnosis(&members).findings
         };
-        let well = "fault_tolerance";
         assert_eq!(
-            summarize(1000, 20, 150)
+            findings(1000, 20, 150)
                 .into_iter()
-                .map(|it| it.0)
+                .map(|finding| finding.code)
                 .collect::<Vec<_>>(),
-            [well]
+            ["fault_tolerance"]
         );
-        let large = &summarize(8000, 50, 500)[0];
-        assert_eq!(large.0, "body_limit_mismatch");
+        let large = &findings(8000, 50, 500)[0];
+        assert_eq!(large.code, "body_limit_mismatch");
         assert!(
             large
-                .1
+                .message
                 .starts_with("n2 accepts bodies of up to 8000 bytes from clients, n")
         );
-        let slow = &summarize(1000, 250, 2000)[0];
-        assert_eq!(slow.0, "timeout_mismatch");
+        let slow = &findings(1000, 250, 2000)[0];
+        assert_eq!(slow.code, "timeout_mismatch");
         assert!(
-            slow.1
+            slow.message
                 .starts_with("n2 sends heartbeats every 250 ms when it leads, but n")
         );
         assert_eq!(
-            summarize(1000, 10, 100)[0].0,
+            findings(1000, 10, 100)[0].code,
             "timeout_mismatch",
             "n2 waits too short a time for the others"
         );

@@ -94,8 +94,8 @@ struct Inner {
     leases: Arc<Mutex<LeaseDeadlines>>,
     subscriptions: Mutex<Registry>,
     writers: Mutex<Writers>,
-    /// Held by a large preload, whose memory is not known before: it may delete the whole index from a
-    /// copy of the state.
+    /// Lets only one large preload run at a time. Its memory is not known in advance, because it
+    /// may delete the whole index from a copy of the state.
     large_preload: Mutex<()>,
 }
 
@@ -134,7 +134,6 @@ impl Store {
         tasks: Tasks,
     ) -> Self {
         let me = consensus.cluster.identity().name.clone();
-        let leases = Arc::default();
         let limits = &config.limits;
         let inner = Inner {
             backups: Schedule::start(config, &consensus, &os, &tasks, metrics),
@@ -149,7 +148,7 @@ impl Store {
             os,
             metrics: metrics.clone(),
             me,
-            leases,
+            leases: Arc::default(),
             subscriptions: Mutex::default(),
         };
         Self {
@@ -182,22 +181,26 @@ impl Store {
         self.route_for(&self.inner.consensus.raft.status())
     }
 
+    /// The route according to `status`; `None` if no node can serve the request now.
     fn route_for(&self, status: &Status) -> Option<Route> {
-        let me = self.inner.consensus.cluster.identity().node;
-        let leads = status.role == Role::Leader;
-        let leader = if leads {
+        let me = self.identity().node;
+        // A leader that is transferring its leadership forwards to its successor.
+        let target = if status.role == Role::Leader {
             status.successor
         } else {
             status.leader
         };
-        if let Some(leader) = leader.filter(|leader| *leader != me) {
-            return status
-                .member(leader)
-                .map(|leader| Route::Forward(leader.clone()));
+        if let Some(target) = target
+            && target != me
+        {
+            let member = status.member(target)?;
+            return Some(Route::Forward(member.clone()));
         }
+
         // A leader that cannot apply still gets requests: a discard may be what frees its disk.
         let may_propose = self.health().fitness() >= Fitness::CannotApply;
-        (may_propose && status.is_leader_with_quorum(self.leader_lease())).then_some(Route::Local)
+        let can_serve = may_propose && status.is_leader_with_quorum(self.leader_lease());
+        can_serve.then_some(Route::Local)
     }
 
     /// This node's monotonic clock.
@@ -231,18 +234,13 @@ impl Store {
     /// `deadline`. Returns whether that happened: the new leader may serve what the old one
     /// refused.
     pub async fn wait_for_leader_change(&self, before: &Leadership, deadline: Instant) -> bool {
-        let moved = |status: &Status| {
+        let has_changed = |status: &Status| {
             let now = Leadership::from_status(status);
             now.leader.is_some() && now != *before
         };
-        moved(
-            &self
-                .inner
-                .consensus
-                .raft
-                .wait_for_leader(deadline, moved)
-                .await,
-        )
+        let raft = &self.inner.consensus.raft;
+        let status = raft.wait_for_leader(deadline, has_changed).await;
+        has_changed(&status)
     }
 
     /// The memory that the index of this node takes, roughly.
@@ -265,12 +263,12 @@ impl Store {
         self.inner.consensus.raft.blocked_apply()
     }
 
-    /// Who has written most, in words, if this node leads.
+    /// A sentence about the tenant that has recently written most; `None` unless this node leads.
     pub fn largest_writer(&self) -> Option<String> {
-        let leads = self.status().role == Role::Leader;
-        lock(&self.inner.writers)
-            .describe_largest()
-            .filter(|_| leads)
+        if self.status().role != Role::Leader {
+            return None;
+        }
+        lock(&self.inner.writers).describe_largest()
     }
 
     /// How much space this node's disk has.
@@ -281,19 +279,17 @@ impl Store {
     /// This node's state, as a backup. Needs no leader.
     ///
     /// # Errors
-    /// [`StoreError::NoLeader`] if this node has not received the data of its cluster yet, and
-    /// [`StoreError::Diverged`].
+    /// [`StoreError::NoLeader`] if this node has not received the data of its cluster yet,
+    /// [`StoreError::Diverged`] if it must not use its state, and [`StoreError::Internal`] if the
+    /// header of the backup cannot be encoded.
     pub fn backup(&self, content: Content) -> Result<Backup, StoreError> {
         self.check_not_fenced()?;
         let joined_at = self.identity().joined.map(|joined| joined.at);
-        let copy = StateCopy::of_running(&self.inner.consensus.raft);
-        let copy = copy.filter(|copy| Some(copy.applied.index) >= joined_at);
-        Backup::new(
-            copy.ok_or(StoreError::NoLeader)?,
-            content,
-            self.wall_unix_ms(),
-        )
-        .map_err(|error| StoreError::Internal {
+        let copy = StateCopy::of_running(&self.inner.consensus.raft).ok_or(StoreError::NoLeader)?;
+        if joined_at.is_some_and(|joined_at| copy.applied.index < joined_at) {
+            return Err(StoreError::NoLeader);
+        }
+        Backup::new(copy, content, self.wall_unix_ms()).map_err(|error| StoreError::Internal {
             reason: error.to_string(),
         })
     }
@@ -397,7 +393,10 @@ impl Store {
         self.inner.consensus.raft.divergence()
     }
 
-    /// Fails with [`StoreError::Diverged`] if this node must not use its state.
+    /// Checks that this node may use its state.
+    ///
+    /// # Errors
+    /// [`StoreError::Diverged`] if the node is fenced.
     pub fn check_not_fenced(&self) -> Result<(), StoreError> {
         if self.divergence().is_fenced() {
             Err(StoreError::Diverged)
@@ -406,7 +405,11 @@ impl Store {
         }
     }
 
-    /// Like [`Store::check_not_fenced`], and fails with [`StoreError::Disputed`] too.
+    /// Checks that this node may use its state, and that the state is not suspected to be wrong.
+    ///
+    /// # Errors
+    /// [`StoreError::Diverged`] if the node is fenced, and otherwise [`StoreError::Disputed`] if
+    /// its state is suspect.
     pub fn check_undisputed(&self) -> Result<(), StoreError> {
         self.check_not_fenced()?;
         if self.divergence().is_suspect() {
@@ -442,31 +445,41 @@ impl Store {
                           this does not change soon, check GET /v1/cluster of another node";
             return Err(reason.to_owned());
         }
+
         if status.role == Role::Leader {
-            let has_quorum = status.is_leader_with_quorum(lease).then_some(());
+            if status.is_leader_with_quorum(lease) {
+                return Ok(());
+            }
             let reason = "this node leads, but no majority of the voters responds; check the other \
-                       nodes and the network";
-            return has_quorum.ok_or_else(|| reason.to_owned());
+                          nodes and the network";
+            return Err(reason.to_owned());
         }
-        if self.current_leader(&status).is_none() {
+        self.check_follows_leader(&status, lease)
+    }
+
+    /// Checks that this node, which does not lead, has a leader and is at most two leases stale.
+    fn check_follows_leader(&self, status: &Status, lease: Duration) -> Result<(), String> {
+        if self.current_leader(status).is_none() {
             return Err(format!("no leader is known: {}", self.no_leader_reason()));
         }
-        match self.inner.consensus.raft.staleness() {
-            None => {
-                Err("this node has not caught up with its leader yet; wait a moment".to_owned())
-            }
-            Some(staleness) if staleness > lease.saturating_mul(2) => {
-                let ms = staleness.as_millis();
-                Err(if status.applied < status.cluster_committed {
-                    format!("this node is {ms} ms behind its leader; wait a moment")
-                } else {
-                    format!(
-                        "no majority has responded to the leader for {ms} ms; check the other \
-                         nodes and the network"
-                    )
-                })
-            }
-            Some(_) => Ok(()),
+        let Some(staleness) = self.inner.consensus.raft.staleness() else {
+            let reason = "this node has not caught up with its leader yet; wait a moment";
+            return Err(reason.to_owned());
+        };
+        if staleness <= lease.saturating_mul(2) {
+            return Ok(());
+        }
+
+        let ms = staleness.as_millis();
+        if status.applied < status.cluster_committed {
+            Err(format!(
+                "this node is {ms} ms behind its leader; wait a moment"
+            ))
+        } else {
+            Err(format!(
+                "no majority has responded to the leader for {ms} ms; check the other nodes and \
+                 the network"
+            ))
         }
     }
 

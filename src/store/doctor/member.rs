@@ -30,8 +30,11 @@ const CLOCK_SKEW_MAX_MS: u128 = 1_000;
 const LOW_SPACE_DIVISOR: u64 = 10;
 /// Free space is enough above this, whatever the size of the disk.
 const SPACE_AMPLE_BYTES: u64 = 10 << 30;
-/// A shorter history does not show what happened yesterday. `BitacoraHistoryShort` has it too.
+/// A history is short if it does not show what happened yesterday, as for the alert
+/// `BitacoraHistoryShort`.
 const HISTORY_AGE_MIN_MS: u64 = 24 * 3_600_000;
+
+const MIB: u64 = 1 << 20;
 
 type CheckResult = Option<Finding>;
 
@@ -68,16 +71,14 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
 
 /// All findings about a member.
 pub(super) fn findings(input: &DiagnosisInput<'_>, member_report: &MemberReport) -> Vec<Finding> {
-    let mut found = match (
-        &member_report.report,
-        member_report.verified_report(input.cluster),
-    ) {
-        (_, Some(report)) => MEMBER_CHECKS
+    let is_verified = member_report.verified_report(input.cluster).is_some();
+    let mut found = match &member_report.report {
+        Ok(report) if is_verified => MEMBER_CHECKS
             .iter()
-            .filter_map(|find| find(member_report, report))
+            .filter_map(|check| check(member_report, report))
             .collect(),
-        (Ok(report), None) => vec![identity_mismatch(input, member_report, report)],
-        (Err(reason), None) => vec![no_report(input, member_report, reason)],
+        Ok(report) => vec![identity_mismatch(input, member_report, report)],
+        Err(reason) => vec![no_report(input, member_report, reason)],
     };
     for finding in &mut found {
         finding.node = Some(member_report.member.name.to_string());
@@ -145,20 +146,23 @@ fn identity_mismatch(
                     votes, this voter is missing";
         return Warning.finding("rejoining", what, next);
     }
-    if let (None, Some(waits)) = (&report.cluster_id, &report.waiting_for)
+
+    if let Some(waiting_for) = &report.waiting_for
+        && report.cluster_id.is_none()
         && report.node == member.name.as_str()
     {
-        return not_in_cluster(input, report.startup_phase, waits);
+        return not_in_cluster(input, report.startup_phase, waiting_for);
     }
-    let id = |id: u64| format!(" (raft id {id})");
-    let found = report.cluster_id.as_deref().unwrap_or("none");
+
+    let describe_id = |id: u64| format!(" (raft id {id})");
+    let found_cluster = report.cluster_id.as_deref().unwrap_or("none");
     let what = format!(
-        "the node that responds at {} is {}{} of cluster {found}, not {}{} of cluster {}",
+        "the node that responds at {} is {}{} of cluster {found_cluster}, not {}{} of cluster {}",
         member.url,
         report.node,
-        report.raft_id.map(id).unwrap_or_default(),
+        report.raft_id.map(describe_id).unwrap_or_default(),
         member.name,
-        id(member.node.get()),
+        describe_id(member.node.get()),
         input.cluster
     );
     let next = "start the right node at this address, with its own data directory and the right \
@@ -167,32 +171,36 @@ fn identity_mismatch(
 }
 
 /// The right node responds at its address, but belongs to no cluster.
-fn not_in_cluster(input: &DiagnosisInput<'_>, phase: Option<StartupPhase>, waits: &str) -> Finding {
+fn not_in_cluster(
+    input: &DiagnosisInput<'_>,
+    phase: Option<StartupPhase>,
+    waiting_for: &str,
+) -> Finding {
     match phase {
         Some(StartupPhase::Loading) => {
             let next = "wait: the node takes part when it has read its log";
             Warning.finding("starting", "the node is starting", next)
         }
-        Some(StartupPhase::DataCorrupt) => data_corrupt(input, waits),
-        Some(StartupPhase::FindingCluster) => empty_disk(input, waits),
+        Some(StartupPhase::DataCorrupt) => data_corrupt(input, waiting_for),
+        Some(StartupPhase::FindingCluster) => empty_disk(input, waiting_for),
         Some(StartupPhase::Unknown) | None => {
-            let what = format!("the node takes no part yet, and reports: {waits}");
+            let what = format!("the node takes no part yet, and reports: {waiting_for}");
             Warning.finding("starting", what, "wait; if this lasts, read the node's log")
         }
     }
 }
 
-fn data_corrupt(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
+fn data_corrupt(input: &DiagnosisInput<'_>, waiting_for: &str) -> Finding {
     let next = if input.accepts_writes {
         "wait: the node rejoins automatically. Then check its disk"
     } else {
         "start the other missing nodes: the node rejoins when the cluster works without it. If \
          their data is corrupt too, follow the first finding's advice about lost disks"
     };
-    Warning.finding("data_corrupt", waits.to_owned(), next)
+    Warning.finding("data_corrupt", waiting_for.to_owned(), next)
 }
 
-fn empty_disk(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
+fn empty_disk(input: &DiagnosisInput<'_>, waiting_for: &str) -> Finding {
     let next = if input.accepts_writes {
         "wait: the node joins automatically, under a new id, as soon as it reaches a member. If it \
          does not, compare its peers and its --join with the URLs of the members"
@@ -202,12 +210,13 @@ fn empty_disk(input: &DiagnosisInput<'_>, waits: &str) -> Finding {
     };
     Warning.finding(
         "empty_disk",
-        format!("its disk is empty; the node reports: {waits}"),
+        format!("its disk is empty; the node reports: {waiting_for}"),
         next,
     )
 }
 
 fn diverged(_: &MemberReport, report: &Report) -> CheckResult {
+    let divergence = report.divergence.clone()?;
     let next = if report.fenced {
         "the node serves no data, but still votes. First start all missing voters. If it then \
          cannot repair itself, restart it, which rebuilds its state from its disk. Test its \
@@ -216,7 +225,7 @@ fn diverged(_: &MemberReport, report: &Report) -> CheckResult {
         "the nodes may return different values. Start all voters, with the same build; then the \
          majority decides: docs/runbooks/BitacoraStateDiverged.md"
     };
-    Some(Severity::Critical.finding("state_diverged", report.divergence.clone()?, next))
+    Some(Severity::Critical.finding("state_diverged", divergence, next))
 }
 
 fn lost_entries(_: &MemberReport, report: &Report) -> CheckResult {
@@ -229,7 +238,8 @@ fn lost_entries(_: &MemberReport, report: &Report) -> CheckResult {
     ))
 }
 
-/// A node rejoins within seconds, so the operator seldom sees [`lost_entries`].
+/// Reports a past loss of data. A node rejoins within seconds, so the operator seldom sees
+/// [`lost_entries`].
 fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
     (report.quarantined_bytes > 0).then(|| {
         Severity::Note.finding(
@@ -243,15 +253,15 @@ fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResult {
-    let is_explained = report.lost_entries.is_some() || report.fenced;
-    let status = member_report
-        .leader_view
-        .as_ref()
-        .filter(|status| !status.is_alive() && !is_explained)?;
-    let since = status.since_last_contact.map_or_else(
-        || "since the leader was elected".to_owned(),
-        |silence| format!("for {} ms", silence.as_millis()),
-    );
+    let status = member_report.leader_view.as_ref()?;
+    let has_other_finding = report.lost_entries.is_some() || report.fenced;
+    if status.is_alive() || has_other_finding {
+        return None;
+    }
+    let since = match status.since_last_contact {
+        Some(silence) => format!("for {} ms", silence.as_millis()),
+        None => "since the leader was elected".to_owned(),
+    };
     Some(Warning.finding(
         "not_replicating",
         format!("the node responds to HTTP, but has acknowledged nothing to the leader {since}"),
@@ -261,10 +271,10 @@ fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResu
 }
 
 fn blocked_link(member_report: &MemberReport, _: &Report) -> CheckResult {
-    member_report
-        .leader_view
-        .as_ref()
-        .filter(|status| status.is_blocked)?;
+    let status = member_report.leader_view.as_ref()?;
+    if !status.is_blocked {
+        return None;
+    }
     Some(Warning.finding(
         "replication_blocked",
         "the leader's heartbeats reach the node, but its entries do not",
@@ -273,20 +283,29 @@ fn blocked_link(member_report: &MemberReport, _: &Report) -> CheckResult {
 }
 
 fn one_way_link(_: &MemberReport, report: &Report) -> CheckResult {
+    let error = report.leader_call_error.clone()?;
     Some(Warning.finding(
         "leader_unreachable",
-        report.leader_call_error.clone()?,
+        error,
         "the node is not ready until the link works: docs/runbooks/README.md#links",
     ))
 }
 
 fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
-    let measured = [
-        ("disk space", report.disk_free_bytes.is_some()),
-        ("CPU", report.runtime_lag_p95_ms.is_some()),
-        ("clock_skew", report.clock_unix_ms.is_some()),
-    ];
-    let missing: Vec<_> = measured.iter().filter(|it| !it.1).map(|it| it.0).collect();
+    let mut missing = Vec::new();
+    if report.disk_free_bytes.is_none() {
+        missing.push("disk space");
+    }
+    if report.runtime_lag_p95_ms.is_none() {
+        missing.push("CPU");
+    }
+    if report.clock_unix_ms.is_none() {
+        missing.push("clock_skew");
+    }
+    if missing.is_empty() {
+        return None;
+    }
+
     let has_just_started = report
         .uptime_ms
         .is_some_and(|uptime| uptime < FIRST_SAMPLE_MS);
@@ -295,16 +314,14 @@ fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
     } else {
         Warning
     };
-    (!missing.is_empty()).then(|| {
-        severity.finding(
-            "missing_measurement",
-            format!(
-                "the node reports no measurement of its {}",
-                missing.join(", ")
-            ),
-            "run the doctor again in a few seconds; if this stays, check the machine yourself",
-        )
-    })
+    Some(severity.finding(
+        "missing_measurement",
+        format!(
+            "the node reports no measurement of its {}",
+            missing.join(", ")
+        ),
+        "run the doctor again in a few seconds; if this stays, check the machine yourself",
+    ))
 }
 
 fn faults(member_report: &MemberReport, report: &Report) -> CheckResult {
@@ -321,12 +338,14 @@ fn faults(member_report: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn fault_injection_enabled(_: &MemberReport, report: &Report) -> CheckResult {
-    report.faults.as_ref()?;
-    Some(Severity::Note.finding(
-        "fault_injection",
-        "fault injection is enabled: anyone who can reach the node can cut it off or kill it",
-        "if the data matters, start the node without --enable-faults",
-    ))
+    let is_enabled = report.faults.is_some();
+    is_enabled.then(|| {
+        Severity::Note.finding(
+            "fault_injection",
+            "fault injection is enabled: anyone who can reach the node can cut it off or kill it",
+            "if the data matters, start the node without --enable-faults",
+        )
+    })
 }
 
 /// The node is behind until the snapshot is installed. Only this finding shows the progress.
@@ -337,16 +356,16 @@ fn snapshot_in_progress(_: &MemberReport, report: &Report) -> CheckResult {
         decoded,
         ..
     } = report.snapshot?;
-    let mib = total >> 20;
+    let total_mib = total / MIB;
     let what = if received < total {
         format!(
-            "the node is receiving a snapshot: {} of {mib} MiB have arrived",
-            received >> 20
+            "the node is receiving a snapshot: {} of {total_mib} MiB have arrived",
+            received / MIB
         )
     } else {
         format!(
-            "the node is installing a snapshot: {} of {mib} MiB are decoded",
-            decoded >> 20
+            "the node is installing a snapshot: {} of {total_mib} MiB are decoded",
+            decoded / MIB
         )
     };
     let next = "wait: the node then gets the newer entries automatically";
@@ -355,49 +374,70 @@ fn snapshot_in_progress(_: &MemberReport, report: &Report) -> CheckResult {
 
 /// The node is behind. Names the cause: the disk, the network or the CPU.
 fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
-    let is_explained = report.snapshot.is_some();
-    let status = member_report.leader_view.as_ref().filter(|status| {
-        (!status.is_caught_up() || status.lag >= LAG_REPORTED)
-            && !status.is_blocked
-            && !is_explained
-    })?;
-    let round_trip = member_report.round_trip.as_secs_f64() * 1e3;
-    let over_network = round_trip - report.runtime_lag_max_ms.unwrap_or_default();
-    let (cause, next) = match (
-        hung_sync_ms(report).or(report.fsync_p50_ms),
-        report.runtime_lag_p95_ms,
-    ) {
-        (Some(sync), _) if sync >= SYNC_SLOW_MS => (
-            format!("the disk is slow: a sync takes {}", Ms(sync)),
-            "check the disk of the node",
-        ),
-        (_, Some(late)) if late >= TIMER_LAG_MS => (
-            format!("too little CPU: the runtime is late by {}", Ms(late)),
-            "give the node more CPU",
-        ),
-        _ if over_network >= ROUND_TRIP_SLOW_MS => (
-            format!(
-                "the network is slow: a round trip takes {}",
-                Ms(over_network)
-            ),
-            "check the network to the node",
-        ),
-        (None, _) | (_, None) => (
-            "it has stored no entries lately or reports no times, so the cause is unknown"
-                .to_owned(),
-            "check the bandwidth from the leader to the node, and the node's log output",
-        ),
-        _ => (
-            "its syncs, timers and round trips are fast; the bandwidth was not measured".to_owned(),
-            "check again in a few seconds: the number of entries should fall",
-        ),
-    };
+    let status = member_report.leader_view.as_ref()?;
+    let is_behind = !status.is_caught_up() || status.lag >= LAG_REPORTED;
+    let has_other_finding = status.is_blocked || report.snapshot.is_some();
+    if !is_behind || has_other_finding {
+        return None;
+    }
+
+    let LagCause { cause, next } = lag_cause(member_report, report);
     let entries = status.lag_entries;
     let seconds = status.lag.as_secs();
     let what = format!("the node is {entries} entries and {seconds} s behind; {cause}");
     Some(Warning.finding("lagging", what, next))
 }
 
+/// Why a node is behind, and what to do next.
+struct LagCause {
+    cause: String,
+    next: &'static str,
+}
+
+fn lag_cause(member_report: &MemberReport, report: &Report) -> LagCause {
+    let sync_ms = hung_sync_ms(report).or(report.fsync_p50_ms);
+    if let Some(sync_ms) = sync_ms
+        && sync_ms >= SYNC_SLOW_MS
+    {
+        return LagCause {
+            cause: format!("the disk is slow: a sync takes {}", Ms(sync_ms)),
+            next: "check the disk of the node",
+        };
+    }
+
+    if let Some(late_ms) = report.runtime_lag_p95_ms
+        && late_ms >= TIMER_LAG_MS
+    {
+        return LagCause {
+            cause: format!("too little CPU: the runtime is late by {}", Ms(late_ms)),
+            next: "give the node more CPU",
+        };
+    }
+
+    let round_trip_ms = member_report.round_trip.as_secs_f64() * 1e3;
+    let network_ms = round_trip_ms - report.runtime_lag_max_ms.unwrap_or_default();
+    if network_ms >= ROUND_TRIP_SLOW_MS {
+        return LagCause {
+            cause: format!("the network is slow: a round trip takes {}", Ms(network_ms)),
+            next: "check the network to the node",
+        };
+    }
+
+    if sync_ms.is_none() || report.runtime_lag_p95_ms.is_none() {
+        return LagCause {
+            cause: "it has stored no entries lately or reports no times, so the cause is unknown"
+                .to_owned(),
+            next: "check the bandwidth from the leader to the node, and the node's log output",
+        };
+    }
+    LagCause {
+        cause: "its syncs, timers and round trips are fast; the bandwidth was not measured"
+            .to_owned(),
+        next: "check again in a few seconds: the number of entries should fall",
+    }
+}
+
+/// How long entries have waited for a sync, if that is so long that the disk counts as hung.
 fn hung_sync_ms(report: &Report) -> Option<f64> {
     report
         .fsync_pending_ms
@@ -426,31 +466,37 @@ fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn disk_full(_: &MemberReport, report: &Report) -> CheckResult {
-    let free_mib = report.disk_free_bytes.unwrap_or_default() >> 20;
-    let history = |bytes: u64| format!("; the history takes {} MiB", bytes >> 20);
-    let history = report.history_bytes.map(history).unwrap_or_default();
-    report.disk_full.then(|| {
-        Severity::Critical.finding(
-            "disk_full",
-            format!("the disk is full: the node accepts no writes, and {free_mib} MiB are free{history}"),
-            "free space on the disk, but do not delete anything inside the data directory. Or delete \
-             keys, and give up the history up to that delete: bitacora discard --until INDEX. If \
-             deletes are refused too, only the discard or more space helps. The node then \
-             resumes automatically. docs/runbooks/BitacoraDiskLow.md has the steps",
-        )
-    })
+    if !report.disk_full {
+        return None;
+    }
+    let free_mib = report.disk_free_bytes.unwrap_or_default() / MIB;
+    let history = match report.history_bytes {
+        Some(bytes) => format!("; the history takes {} MiB", bytes / MIB),
+        None => String::new(),
+    };
+    Some(Severity::Critical.finding(
+        "disk_full",
+        format!(
+            "the disk is full: the node accepts no writes, and {free_mib} MiB are free{history}"
+        ),
+        "free space on the disk, but do not delete anything inside the data directory. Or delete \
+         keys, and give up the history up to that delete: bitacora discard --until INDEX. If \
+         deletes are refused too, only the discard or more space helps. The node then \
+         resumes automatically. docs/runbooks/BitacoraDiskLow.md has the steps",
+    ))
 }
 
 fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
-    let (size, free) = report.disk_size_bytes.zip(report.disk_free_bytes)?;
+    let size = report.disk_size_bytes?;
+    let free = report.disk_free_bytes?;
     let is_low = free < (size / LOW_SPACE_DIVISOR).min(SPACE_AMPLE_BYTES);
     (is_low && !report.disk_full).then(|| {
         Warning.finding(
             "low_disk_space",
             format!(
                 "disk space is low: {} of {} MiB are free",
-                free >> 20,
-                size >> 20
+                free / MIB,
+                size / MIB
             ),
             "free some space before the node has to refuse writes",
         )
@@ -460,7 +506,8 @@ fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
 fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
     let used = report.memory_used_bytes?;
     let max = report.memory_max_bytes;
-    let severity = match used.checked_div(max / 100)? {
+    let used_percent = used.checked_div(max / 100)?;
+    let severity = match used_percent {
         ..HIGH_PERCENT => return None,
         HIGH_PERCENT..REFUSAL_PERCENT => Warning,
         REFUSAL_PERCENT.. => Severity::Critical,
@@ -470,8 +517,8 @@ fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
         format!(
             "the node uses {} of {} MiB of memory; from {REFUSAL_PERCENT} % on, it refuses new \
              requests except deletes",
-            used >> 20,
-            max >> 20
+            used / MIB,
+            max / MIB
         ),
         "give the node more memory. If it stays high without load, restart the node, which frees \
          the gaps between its values",
@@ -479,12 +526,10 @@ fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
+    let error = report.backup_error.as_ref()?;
     Some(Warning.finding(
         "backup_failed",
-        format!(
-            "it cannot write scheduled backups: {}",
-            report.backup_error.as_ref()?
-        ),
+        format!("it cannot write scheduled backups: {error}"),
         "check that backup_dir is reachable and writable with the credentials of this node, and \
          has space; the node keeps trying",
     ))
@@ -494,36 +539,37 @@ fn backup_behind(_: &MemberReport, report: &Report) -> CheckResult {
     /// The time for an upload with its retries.
     const GRACE_MS: u64 = 60_000;
     let allowed_ms = report.backup_interval_ms?.saturating_add(GRACE_MS);
-    let lag_s = report.backup_lag_ms.filter(|lag_ms| *lag_ms > allowed_ms)? / 1000;
-    let reach = report
-        .backup_index
-        .map(|index| format!(", after index {index}"));
+    let lag_ms = report.backup_lag_ms?;
+    if lag_ms <= allowed_ms {
+        return None;
+    }
+    let lag_s = lag_ms / 1000;
+    let after_index = match report.backup_index {
+        Some(index) => format!(", after index {index}"),
+        None => String::new(),
+    };
     Some(Warning.finding(
         "backup_behind",
-        format!(
-            "a restore would lack the writes of the last {lag_s} s{}",
-            reach.unwrap_or_default()
-        ),
+        format!("a restore would lack the writes of the last {lag_s} s{after_index}"),
         "if its log shows `backup_started`, wait for that full backup. Otherwise look for \
          `backup_failed` there, and run `bitacora backup list` on backup_dir",
     ))
 }
 
 fn backup_folder(_: &MemberReport, report: &Report) -> CheckResult {
+    let warning = report.backup_warning.clone()?;
     Some(Warning.finding(
         "backup_folder",
-        report.backup_warning.clone()?,
+        warning,
         "new writes are still saved; `bitacora backup list` shows what backup_dir has",
     ))
 }
 
 fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
+    let shortage = report.shortage.as_ref()?;
     Some(Warning.finding(
         "overloaded",
-        format!(
-            "it shed load in the last minute: {}",
-            report.shortage.as_ref()?
-        ),
+        format!("it shed load in the last minute: {shortage}"),
         "other tenants keep their share. If this load is a mistake, stop the client or revoke \
          its token. Otherwise spread it over the nodes, or raise memory_max_bytes (for memory) or \
          the limit on open files (for sockets)",
@@ -531,7 +577,10 @@ fn overloaded(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn damaged_data(_: &MemberReport, report: &Report) -> CheckResult {
-    let count = Some(report.damaged_tables).filter(|count| *count > 0)?;
+    let count = report.damaged_tables;
+    if count == 0 {
+        return None;
+    }
     Some(Warning.finding(
         "damaged_data",
         format!("damaged files of values or history: {count}; reads that need them fail"),
@@ -541,9 +590,10 @@ fn damaged_data(_: &MemberReport, report: &Report) -> CheckResult {
 }
 
 fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
+    let reason = report.apply_blocked.as_ref()?;
     Some(Severity::Critical.finding(
         "apply_blocked",
-        format!("applies no entries: {}", report.apply_blocked.as_ref()?),
+        format!("applies no entries: {reason}"),
         "free disk space, and start all members. If that does not help, follow \
          docs/runbooks/BitacoraDataDamaged.md",
     ))
@@ -551,22 +601,23 @@ fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
 
 fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
     let age_ms = report.history_age_ms.unwrap_or_default();
+    if !report.history_full || age_ms >= HISTORY_AGE_MIN_MS {
+        return None;
+    }
     let age = match age_ms / 1000 {
         seconds @ ..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds / 60),
     };
-    let writer = report
-        .largest_writer
-        .as_ref()
-        .map_or_else(String::new, |it| format!("; {it}"));
-    (report.history_full && age_ms < HISTORY_AGE_MIN_MS).then(|| {
-        Warning.finding(
-            "short_history",
-            format!("history_max_bytes limits the history to {age}{writer}"),
-            "older changes cannot be read or undone. Write less, or raise history_max_bytes and \
-             enlarge the volume",
-        )
-    })
+    let writer = match &report.largest_writer {
+        Some(description) => format!("; {description}"),
+        None => String::new(),
+    };
+    Some(Warning.finding(
+        "short_history",
+        format!("history_max_bytes limits the history to {age}{writer}"),
+        "older changes cannot be read or undone. Write less, or raise history_max_bytes and \
+         enlarge the volume",
+    ))
 }
 
 fn cpu_starved(_: &MemberReport, report: &Report) -> CheckResult {

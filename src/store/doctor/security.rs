@@ -1,7 +1,7 @@
 //! Finds nodes that accept unauthenticated clients, nodes that do not have the same cluster secret,
 //! files that cannot be reloaded, and tokens and certificates that expire soon.
 
-use bitacora_api::{ExpiringToken, Security};
+use bitacora_api::Security;
 
 use super::{DiagnosisInput, Finding, MemberReport, Report, Severity};
 
@@ -12,15 +12,18 @@ const CERTIFICATE_WARNING_MS: u64 = 14 * 24 * 3_600_000;
 fn reported_security<'a>(
     input: &'a DiagnosisInput<'_>,
 ) -> impl Iterator<Item = (&'a str, &'a Security)> {
-    let reports = input
-        .members
-        .iter()
-        .filter_map(|member| member.verified_report(input.cluster));
-    reports.filter_map(|report| Some((report.node.as_str(), report.security.as_ref()?)))
+    input
+        .verified_reports()
+        .filter_map(|report| Some((report.node.as_str(), report.security.as_ref()?)))
 }
 
-fn names<'a>(nodes: impl Iterator<Item = (&'a str, &'a Security)>) -> String {
-    nodes.map(|(name, _)| name).collect::<Vec<_>>().join(", ")
+/// The names of the nodes whose settings satisfy `predicate`, separated by commas.
+fn nodes_where(input: &DiagnosisInput<'_>, predicate: impl Fn(&Security) -> bool) -> String {
+    let names: Vec<_> = reported_security(input)
+        .filter(|(_, security)| predicate(security))
+        .map(|(name, _)| name)
+        .collect();
+    names.join(", ")
 }
 
 /// The queried node cannot reach a majority, because their secrets differ.
@@ -41,50 +44,56 @@ pub(super) fn secret_mismatch(members: &[MemberReport]) -> Finding {
 
 /// Some nodes accept unauthenticated clients.
 pub(super) fn unauthenticated_access(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let open = || reported_security(input).filter(|(_, security)| !security.insecure.is_empty());
-    let (_, widest) = open().min_by_key(|(_, security)| &security.insecure)?;
-    let (what, severity) = match widest.insecure.as_str() {
-        "all" => (
+    let is_open = |security: &Security| !security.insecure.is_empty();
+    // The most permissive mode is the first in alphabetical order: `all`, then `clients`.
+    let widest_mode = reported_security(input)
+        .filter(|(_, security)| is_open(security))
+        .map(|(_, security)| security.insecure.as_str())
+        .min()?;
+    let (what, severity) = if widest_mode == "all" {
+        (
             "read and change all data, and act as a node",
             Severity::Warning,
-        ),
-        _ => ("read and change all data", Severity::Note),
+        )
+    } else {
+        ("read and change all data", Severity::Note)
     };
-    // All have the same secret, and no other one.
-    let is_ready = reported_security(input).all(|(_, security)| security.keys.len() == 1)
+
+    let share_one_secret = reported_security(input).all(|(_, security)| security.keys.len() == 1)
         && unfinished_secret_rotation(input).is_none();
-    let next = if is_ready {
+    let next = if share_one_secret {
         "all nodes have the same cluster secret, and use TLS between each other. When all clients \
          use https:// and tokens, start the nodes without the option insecure"
     } else {
-        "if these nodes are not for tests, follow docs/guides/security.md: \
-         first give all nodes a cluster \
-         secret"
+        "if these nodes are not for tests, follow docs/guides/security.md: first give all nodes a \
+         cluster secret"
     };
     Some(severity.finding(
         "insecure",
-        format!("everybody who reaches {} can {what}", names(open())),
+        format!(
+            "everybody who reaches {} can {what}",
+            nodes_where(input, is_open)
+        ),
         next,
     ))
 }
 
 /// Tokens expire soon, according to the node with the newest state.
 pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let reports = input
-        .members
-        .iter()
-        .filter_map(|member| member.verified_report(input.cluster));
-    let newest = reports.max_by_key(|report| report.applied_index)?;
+    let newest = input
+        .verified_reports()
+        .max_by_key(|report| report.applied_index)?;
     let tokens = &newest.security.as_ref()?.expiring_tokens;
     let name = &tokens.first()?.name;
-    let describe =
-        |it: &ExpiringToken| format!("{} in {}", it.name, hours_or_days(it.remaining_ms));
-    let tokens: Vec<_> = tokens.iter().map(describe).collect();
+    let descriptions: Vec<_> = tokens
+        .iter()
+        .map(|token| format!("{} in {}", token.name, hours_or_days(token.remaining_ms)))
+        .collect();
     Some(Severity::Warning.finding(
         "token_expires",
         format!(
             "tokens expire soon, and then their clients are refused: {}",
-            tokens.join(", ")
+            descriptions.join(", ")
         ),
         format!(
             "for each one: extend it with `bitacora token renew {name}`, replace it with \
@@ -104,11 +113,6 @@ fn hours_or_days(ms: u64) -> String {
 pub(super) fn expiring_certificates(_: &MemberReport, report: &Report) -> Option<Finding> {
     let security = report.security.as_ref()?;
     let now_ms = report.clock_unix_ms?;
-    let describe = |(name, at_ms): (&str, Option<u64>)| match at_ms?.checked_sub(now_ms) {
-        None => Some(format!("{name} has expired")),
-        Some(CERTIFICATE_WARNING_MS..) => None,
-        Some(remaining_ms) => Some(format!("{name} expires in {}", hours_or_days(remaining_ms))),
-    };
     let expiries = [
         (
             "a certificate in tls_cert",
@@ -119,7 +123,21 @@ pub(super) fn expiring_certificates(_: &MemberReport, report: &Report) -> Option
             security.client_ca_expires_unix_ms,
         ),
     ];
-    let found: Vec<_> = expiries.into_iter().filter_map(describe).collect();
+
+    let mut found = Vec::new();
+    for (name, expires_unix_ms) in expiries {
+        let Some(expires_unix_ms) = expires_unix_ms else {
+            continue;
+        };
+        match expires_unix_ms.checked_sub(now_ms) {
+            None => found.push(format!("{name} has expired")),
+            Some(remaining_ms) if remaining_ms < CERTIFICATE_WARNING_MS => {
+                found.push(format!("{name} expires in {}", hours_or_days(remaining_ms)));
+            }
+            Some(_) => {}
+        }
+    }
+
     let next = "clients cannot connect after the expiry. Renew the certificate, or remove an \
                 authority that no client uses; the node reloads the file within 2 seconds";
     (!found.is_empty())
@@ -159,83 +177,86 @@ pub(super) fn credentials_mismatch(_: &MemberReport, report: &Report) -> Option<
 
 /// Not all nodes have the same secret. Names the next step of the rotation.
 pub(super) fn unfinished_secret_rotation(input: &DiagnosisInput<'_>) -> Option<Finding> {
-    let (_, one) = reported_security(input).max_by_key(|(_, security)| security.keys.len())?;
-    if one.keys.is_empty()
-        || reported_security(input)
-            .all(|(_, security)| security.keys == one.keys && one.keys.len() == 1)
-    {
+    let (_, reference) =
+        reported_security(input).max_by_key(|(_, security)| security.keys.len())?;
+    let all_have_same_keys =
+        reported_security(input).all(|(_, security)| security.keys == reference.keys);
+    let share_one_secret = all_have_same_keys && reference.keys.len() == 1;
+    if reference.keys.is_empty() || share_one_secret {
         return None;
     }
-    let without = || reported_security(input).filter(|(_, security)| security.keys.is_empty());
-    if without().next().is_some() {
+
+    let without_secret = nodes_where(input, |security| security.keys.is_empty());
+    if !without_secret.is_empty() {
         return Some(Severity::Warning.finding(
             "secret_missing",
-            format!(
-                "these nodes have no cluster secret, but others have one: {}",
-                names(without())
-            ),
+            format!("these nodes have no cluster secret, but others have one: {without_secret}"),
             "start them with --cluster-secret-file and the same file",
         ));
     }
-    let describe = |(name, security): (&str, &Security)| {
-        let (first, others) = security
-            .keys
-            .split_first()
-            .map_or(("", &[][..]), |(a, b)| (a.as_str(), b));
-        let also = if others.is_empty() {
-            String::new()
-        } else {
-            format!(" and trusts {}", others.join(", "))
-        };
-        format!("{name} presents {first}{also}")
-    };
+
+    let descriptions: Vec<_> = reported_security(input)
+        .map(|(node, security)| describe_keys(node, &security.keys))
+        .collect();
     let what = format!(
         "the cluster secret is being changed: {}",
-        reported_security(input)
-            .map(describe)
-            .collect::<Vec<_>>()
-            .join("; ")
+        descriptions.join("; ")
     );
-    Some(Severity::Note.finding("secret_rotation", what, next_rotation_step(input, one)))
+    let next = next_rotation_step(input, reference);
+    Some(Severity::Note.finding("secret_rotation", what, next))
 }
 
-/// `one` is a node with the most keys.
-fn next_rotation_step(input: &DiagnosisInput<'_>, one: &Security) -> String {
-    let nodes = || reported_security(input);
-    let those =
-        |is_named: &dyn Fn(&Security) -> bool| names(nodes().filter(|(_, it)| is_named(it)));
-    // A node with one key may lack the new one, or may have dropped the old one already.
-    let is_retired = |key: &&String| nodes().any(|(_, it)| it.retired_key.as_ref() == Some(key));
-    let old = one.keys.iter().find(is_retired);
-    let knows_all = |it: &Security| {
-        nodes()
-            .flat_map(|(_, other)| &other.keys)
-            .all(|key| it.keys.contains(key))
-    };
-    let lacking = those(&|it| !knows_all(it));
-    let presenting_old = those(&|it| old.is_some() && it.keys.first() == old);
-    let present_the_same = nodes().all(|(_, it)| it.keys.first() == one.keys.first());
-    match old {
-        Some(_) if !presenting_old.is_empty() => {
-            format!("copy the file to {presenting_old}, which still present the old key")
+/// Says which key a node presents, and which other keys it trusts.
+fn describe_keys(node: &str, keys: &[String]) -> String {
+    match keys {
+        [] => format!("{node} has no key"),
+        [presented] => format!("{node} presents {presented}"),
+        [presented, trusted @ ..] => {
+            format!(
+                "{node} presents {presented} and trusts {}",
+                trusted.join(", ")
+            )
         }
-        Some(_) if lacking.is_empty() => {
-            "`bitacora secret drop`; then copy the file to all nodes".to_owned()
-        }
-        Some(old) => {
-            let trusting = those(&|it| it.keys.contains(old));
-            format!("copy the file to {trusting}, which still trust the old key")
-        }
-        None if !lacking.is_empty() => {
-            format!("copy the file to {lacking}: all nodes must have it before the next step")
-        }
-        None if present_the_same => {
-            "`bitacora secret swap`, or `bitacora secret drop` if you have \
-             done that; then copy the file to all nodes"
-                .to_owned()
-        }
-        None => "copy the file to the nodes that still present the old key".to_owned(),
     }
+}
+
+/// What the operator must do next to finish the rotation. `reference` is the settings of a node
+/// with the most keys.
+fn next_rotation_step(input: &DiagnosisInput<'_>, reference: &Security) -> String {
+    let all_settings = || reported_security(input).map(|(_, security)| security);
+    let lacking_a_key = nodes_where(input, |security| {
+        all_settings()
+            .flat_map(|other| &other.keys)
+            .any(|key| !security.keys.contains(key))
+    });
+
+    // A node with one key may lack the new one, or may have dropped the old one already. The two
+    // cases differ in whether some node has retired a key.
+    let is_retired =
+        |key: &String| all_settings().any(|security| security.retired_key.as_ref() == Some(key));
+    let Some(old_key) = reference.keys.iter().find(|key| is_retired(key)) else {
+        if !lacking_a_key.is_empty() {
+            return format!(
+                "copy the file to {lacking_a_key}: all nodes must have it before the next step"
+            );
+        }
+        if all_settings().all(|security| security.keys.first() == reference.keys.first()) {
+            return "`bitacora secret swap`, or `bitacora secret drop` if you have done that; then \
+                    copy the file to all nodes"
+                .to_owned();
+        }
+        return "copy the file to the nodes that still present the old key".to_owned();
+    };
+
+    let presenting_old = nodes_where(input, |security| security.keys.first() == Some(old_key));
+    if !presenting_old.is_empty() {
+        return format!("copy the file to {presenting_old}, which still present the old key");
+    }
+    if lacking_a_key.is_empty() {
+        return "`bitacora secret drop`; then copy the file to all nodes".to_owned();
+    }
+    let trusting_old = nodes_where(input, |security| security.keys.contains(old_key));
+    format!("copy the file to {trusting_old}, which still trust the old key")
 }
 
 #[cfg(test)]
@@ -305,8 +326,10 @@ mod tests {
             let (_, text) = next(keys).unwrap();
             assert!(text.contains(words), "{text}");
         };
-        let [old, new]: [&[&str]; 2] = [&["old"], &["new"]];
-        let [first, second]: [&[&str]; 2] = [&["old", "new"], &["new", "old"]];
+        let old: &[&str] = &["old"];
+        let new: &[&str] = &["new"];
+        let first: &[&str] = &["old", "new"];
+        let second: &[&str] = &["new", "old"];
         assert_eq!(next([old; 3]), None);
         assert_eq!(next([&[]; 3]), None);
         assert_advice(
