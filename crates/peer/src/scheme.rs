@@ -41,16 +41,17 @@ impl SchemeSelector {
         }
     }
 
-    /// Changes with the keys. New keys need new connections: other nodes will no longer accept the
-    /// old ones.
+    /// A number that changes whenever the keys do. New keys need new connections, because other
+    /// nodes will no longer accept the old ones.
     pub(super) fn keys_version(&self) -> u64 {
         self.keyring
             .as_ref()
             .map_or(0, |keyring| keyring.current_tls().keys_version())
     }
 
-    /// Lets `send` use TLS, or plain HTTP: a node that has no secret yet does not speak TLS.
-    /// `error_code` finds the error code in a result.
+    /// Calls `send` with the scheme that the node at `to` speaks. If plaintext is allowed, falls
+    /// back from TLS to plain HTTP, because a node that has no secret yet does not speak TLS.
+    /// `error_code` extracts the error code from a result.
     pub(super) async fn send_with_fallback<T, F>(
         &self,
         to: &NodeUrl,
@@ -66,21 +67,28 @@ impl SchemeSelector {
         if !keyring.allows_plaintext() {
             return send(Scheme::Https).await;
         }
+
+        // Try TLS first, unless the node was recently found not to speak it.
         let plain_since = lock(&self.plain).get(to).copied();
         if plain_since.is_none_or(|since| since.elapsed() > TLS_REPROBE_INTERVAL) {
             let encrypted = send(Scheme::Https).await;
-            if !is_plain(&encrypted) {
+            if !peer_lacks_tls(&encrypted) {
                 return encrypted;
             }
             lock(&self.plain).insert(to.clone(), Instant::now());
         }
+
         let response = send(Scheme::Http).await;
-        if !error_code(&response).is_some_and(|code| TLS_REQUIRED_CODES.contains(&code)) {
+        let may_require_tls =
+            error_code(&response).is_some_and(|code| TLS_REQUIRED_CODES.contains(&code));
+        if !may_require_tls {
             return response;
         }
-        // The node may have got the secret meanwhile. It has refused the request.
+
+        // The node may have got the secret meanwhile. Sending again is safe, because it has refused
+        // the request.
         let encrypted = send(Scheme::Https).await;
-        if is_plain(&encrypted) {
+        if peer_lacks_tls(&encrypted) {
             return response;
         }
         lock(&self.plain).remove(to);
@@ -89,7 +97,7 @@ impl SchemeSelector {
 }
 
 /// Whether the other side speaks no TLS.
-fn is_plain<T>(result: &Result<T, PeerError>) -> bool {
+fn peer_lacks_tls<T>(result: &Result<T, PeerError>) -> bool {
     matches!(result, Err(PeerError::Unreachable(ConnectFailure::NoTls)))
 }
 

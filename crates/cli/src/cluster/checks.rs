@@ -14,6 +14,7 @@ use crate::output::{self, OutputFormat};
 /// Why the step is safe, or why not.
 type Verdict = Result<String, String>;
 
+/// Checks that a majority of the voters works without the node `name`, or without any one node.
 pub(super) async fn ok_to_stop(
     name: Option<NodeName>,
     args: &ClientArgs,
@@ -23,12 +24,12 @@ pub(super) async fn ok_to_stop(
         return Ok(exit);
     }
     let cluster: Cluster = args.client()?.send(&request).await?.json()?;
-    Ok(report(
-        check_stop(&cluster, name.as_ref().map(NodeName::as_str)),
-        args.output,
-    ))
+    let verdict = check_stop(&cluster, name.as_ref().map(NodeName::as_str));
+    Ok(report(verdict, args.output))
 }
 
+/// Checks that `names` includes every voter.
+///
 /// Asks all nodes, because one without a leader may not know the newest members.
 pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, "/v1/cluster");
@@ -43,13 +44,11 @@ pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result
             .await?
             .json::<Cluster>()
     };
+    let responses = join_all(client.urls().iter().map(query)).await;
+
     let mut views = Vec::new();
-    for (url, view) in client
-        .urls()
-        .iter()
-        .zip(join_all(client.urls().iter().map(query)).await)
-    {
-        match view {
+    for (url, response) in client.urls().iter().zip(responses) {
+        match response {
             Ok(view) => views.push(view),
             // A node runs there, but this client has the wrong credentials.
             Err(error) if is_denied(&error) || error.is_tls_failure() => {
@@ -58,9 +57,12 @@ pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result
             Err(error) => output::print_stderr(&format!("{url}: {}", error.summary())),
         }
     }
-    let best = views
-        .iter()
-        .max_by_key(|it| (it.view == "leader", it.term, it.members.len()));
+
+    // Prefer the view of a leader, then that of the newest term, then that with the most members.
+    let best = views.iter().max_by_key(|cluster| {
+        let is_from_leader = cluster.view == "leader";
+        (is_from_leader, cluster.term, cluster.members.len())
+    });
     Ok(report(check_scale(best, names), args.output))
 }
 
@@ -75,22 +77,18 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
     if cluster.view != "leader" {
         return Err("no leader with a majority has responded".to_owned());
     }
-    if let Some(name) = name.filter(|name| !cluster.members.iter().any(|it| it.name == *name)) {
+    if let Some(name) = name
+        && !cluster.members.iter().any(|member| member.name == name)
+    {
         return Err(format!("{name} is not a member"));
     }
-    // If full disks have stopped the writes already, only the majority is left to protect.
-    let counts = |voter: &&ClusterMember| {
-        if cluster.writable == Some(true) {
-            return voter.healthy == Some(true);
-        }
-        let can_lead = voter.problems.as_ref().is_none_or(NodeHealth::can_lead);
-        voter.reachable == Some(true) && voter.catch_up.is_none() && can_lead
+
+    let working = voters(cluster).filter(|voter| is_working(cluster, voter));
+    let left = match name {
+        Some(name) => working.filter(|voter| voter.name != name).count(),
+        // In the worst case, the node that stops is one that works.
+        None => working.count().saturating_sub(1),
     };
-    let others = voters(cluster)
-        .filter(counts)
-        .filter(|it| Some(it.name.as_str()) != name)
-        .count();
-    let left = others.saturating_sub(name.is_none().into());
     let all = voters(cluster).count();
     let node = name.unwrap_or("one node");
     let quorum = all / 2 + 1;
@@ -102,13 +100,23 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
     }
 }
 
+/// Whether `voter` counts towards the majority that must remain.
+fn is_working(cluster: &Cluster, voter: &ClusterMember) -> bool {
+    if cluster.writable == Some(true) {
+        return voter.healthy == Some(true);
+    }
+    // If full disks have stopped the writes already, only the majority is left to protect.
+    let can_lead = voter.problems.as_ref().is_none_or(NodeHealth::can_lead);
+    voter.reachable == Some(true) && voter.catch_up.is_none() && can_lead
+}
+
 fn check_scale(cluster: Option<&Cluster>, names: &[NodeName]) -> Verdict {
     let Some(cluster) = cluster else {
         return Ok("no member has responded, so nothing was checked".to_owned());
     };
     let is_left_out = |voter: &&str| !names.iter().any(|name| name.as_str() == *voter);
     let left_out: Vec<_> = voters(cluster)
-        .map(|it| it.name.as_str())
+        .map(|voter| voter.name.as_str())
         .filter(is_left_out)
         .collect();
     if left_out.is_empty() {
@@ -120,16 +128,17 @@ fn check_scale(cluster: Option<&Cluster>, names: &[NodeName]) -> Verdict {
     ))
 }
 
+/// Prints the verdict, and returns its exit code.
 fn report(verdict: Verdict, format: OutputFormat) -> Exit {
-    let (exit, word, reason) = match verdict {
-        Ok(reason) => (Exit::Ok, "ok", reason),
-        Err(reason) => (Exit::Error, "not ok", reason),
+    let is_ok = verdict.is_ok();
+    let (Ok(reason) | Err(reason)) = verdict;
+    let line = match format {
+        OutputFormat::Json => json!({"ok": is_ok, "reason": reason}).to_string(),
+        OutputFormat::Table if is_ok => format!("ok: {reason}"),
+        OutputFormat::Table => format!("not ok: {reason}"),
     };
-    output::print_line(&match format {
-        OutputFormat::Json => json!({"ok": exit == Exit::Ok, "reason": reason}).to_string(),
-        OutputFormat::Table => format!("{word}: {reason}"),
-    });
-    exit
+    output::print_line(&line);
+    if is_ok { Exit::Ok } else { Exit::Error }
 }
 
 #[cfg(test)]
@@ -160,7 +169,8 @@ mod tests {
         let full = (true, false);
         let down = (false, false);
         let may_stop = |cluster: Cluster| {
-            [None, Some("n0"), Some("n2"), Some("n9")].map(|it| check_stop(&cluster, it).is_ok())
+            [None, Some("n0"), Some("n2"), Some("n9")]
+                .map(|name| check_stop(&cluster, name).is_ok())
         };
         assert_eq!(may_stop(cluster(true, &[up; 3])), [true, true, true, false]);
         assert_eq!(
