@@ -63,7 +63,9 @@ pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
 pub use bitacora_consensus::members::bootstrap::new_cluster::StartupProgress;
-pub use bitacora_consensus::raft::{Ack, Activity, BlockedApply, OutcomeCapture, WriteTimeline};
+pub use bitacora_consensus::raft::{
+    Ack, Activity, BlockedApply, OutcomeCapture, TimelineAck, WriteTimeline,
+};
 pub use bitacora_consensus::transcript::Event;
 pub use bitacora_consensus::{Member, Members, Role, Status};
 pub use bitacora_state::{KeyChange, Load, ReadError, StateView, Token};

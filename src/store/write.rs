@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bitacora_admission::Budget;
 use bitacora_consensus::error::ProposeError;
-use bitacora_consensus::raft::CommittedProposal;
+use bitacora_consensus::raft::{CommittedProposal, VoterAcks};
 use bitacora_os::lock;
 use bitacora_state::TxnAbort;
 use bitacora_state::command::txn::Txn;
@@ -392,8 +392,7 @@ impl Store {
         let ago = |at: Duration| now.saturating_sub(at);
         span.add_event("proposed", ago(phases.proposed_at));
         span.add_event("in the leader's log", ago(phases.appended_at));
-        let (acks, _quorum) = raft.voter_acks(committed);
-        for ack in acks {
+        for ack in raft.voter_acks(committed).acks {
             if let Some(after) = ack.latency {
                 let durable = format!("durable on {}", ack.member.name);
                 span.add_event(durable, ago(phases.proposed_at.saturating_add(after)));
@@ -435,7 +434,7 @@ impl Store {
     }
 
     fn receipt(&self, committed: CommittedProposal, trace: Option<TraceId>) -> Receipt {
-        let (acks, quorum) = self.inner.consensus.raft.voter_acks(&committed);
+        let VoterAcks { acks, quorum } = self.inner.consensus.raft.voter_acks(&committed);
         let CommittedProposal {
             position, outcome, ..
         } = committed;

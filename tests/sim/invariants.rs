@@ -373,7 +373,8 @@ impl State {
     fn check_activity(&mut self, activity: &Activity) {
         for WriteTimeline { position, acks, .. } in &activity.writes {
             let index = position.index.get();
-            for (Ack { member, .. }, _) in acks.iter().filter(|(ack, _)| ack.latency.is_some()) {
+            let acks = acks.iter().map(|voter| &voter.ack);
+            for Ack { member, .. } in acks.filter(|ack| ack.latency.is_some()) {
                 let node = (0..self.nodes.len()).find(|at| Plan::name(*at) == member.name);
                 let high_water_mark = node.and_then(|at| self.nodes[at].update_high_water_mark());
                 if high_water_mark < Some(index) {

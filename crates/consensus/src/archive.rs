@@ -76,7 +76,7 @@ impl StateCopy {
         log_dir: &Path,
         salvage: Option<&mut Salvage>,
     ) -> Result<Option<Self>, StartError> {
-        let replayed = replay_files(os, (data_dir, log_dir), salvage)?;
+        let replayed = replay_files(os, data_dir, log_dir, salvage)?;
         let view = replayed.state.view();
         let Some(applied) = view.applied() else {
             return Ok(None);

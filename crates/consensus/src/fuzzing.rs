@@ -23,7 +23,7 @@ use bitacora_state::{State, snapshot};
 use bitacora_types::{ClusterId, Index, Key, Position, RaftId, Rights, Term, TokenId, Value};
 use bytes::{Buf, Bytes};
 
-use super::raft::fuzzing::{self as raft, check_round_trip, take_length_prefixed};
+use super::raft::fuzzing::{self as raft, Encodings, check_round_trip, take_length_prefixed};
 use super::raft::{SnapshotMeta, StoredMembership, encode_snapshot_meta, log_id};
 use super::{control, identity};
 
@@ -45,7 +45,7 @@ pub fn fuzz_messages(bytes: &[u8]) {
             let json = |request: &control::ControlRequest| serde_json::to_vec(request);
             check_round_trip(
                 &body,
-                false,
+                Encodings::Many,
                 |b| control::decode_request(&b),
                 |q| json(q).unwrap_or_default().into(),
             );
@@ -59,7 +59,7 @@ pub fn fuzz_messages(bytes: &[u8]) {
 fn check_control_responses(body: &Bytes) {
     fn check<R: control::Request>(body: &Bytes) {
         let decode = |body: Bytes| serde_json::from_slice::<control::Response<R::Response>>(&body);
-        check_round_trip(body, false, decode, |response| {
+        check_round_trip(body, Encodings::Many, decode, |response| {
             serde_json::to_vec(response).unwrap_or_default().into()
         });
     }

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Leadership;
+use crate::raft::Campaign;
 use crate::status::{Member, Role, Status};
 use crate::transcript::Event;
 
@@ -134,7 +135,7 @@ impl Leadership {
             }
             // Another node requests votes, and may still be elected.
             let has_other_candidate = status.term != term;
-            if !has_other_candidate && self.raft.campaign(true).await.is_err() {
+            if !has_other_candidate && self.raft.campaign(Campaign::WithPreVote).await.is_err() {
                 return;
             }
             round += length.saturating_mul(slots);

@@ -8,8 +8,8 @@ use bitacora_wal::Slot;
 use tokio::time::Instant;
 
 use super::node::{CommittedProposal, Raft};
-use super::storage::commit_hint;
-use super::types::{LogId, position};
+use super::storage::commit_hint::{self, CommitHint};
+use super::types::position;
 use crate::context::Context;
 use crate::status::Member;
 use crate::transcript::Event;
@@ -24,26 +24,36 @@ pub struct Ack {
     pub latency: Option<Duration>,
 }
 
+/// The acknowledgements of all voters for one entry.
+#[derive(Debug)]
+pub struct VoterAcks {
+    /// One for each voter, ordered by name, also for those that do not have the entry yet.
+    pub acks: Vec<Ack>,
+    /// How many voters are a majority.
+    pub quorum: usize,
+}
+
 impl Raft {
-    /// The voters that have the entry of `committed` on disk by now, ordered by name, and how many
-    /// voters are a majority.
-    pub fn voter_acks(&self, committed: &CommittedProposal) -> (Vec<Ack>, usize) {
+    /// Which voters have the entry of `committed` on disk by now.
+    pub fn voter_acks(&self, committed: &CommittedProposal) -> VoterAcks {
         // Held, so that no newer membership is recorded before this one.
         let metrics = self.metrics();
         let durable_at = self.inner.followers.durable_at_lookup(committed.position);
-        let has = |node| durable_at(node).is_some();
-        let voters = self
-            .inner
-            .memberships
-            .committing_quorum(&metrics.membership_config, has);
+        let has_entry = |node| durable_at(node).is_some();
+        let memberships = &self.inner.memberships;
+        let quorum_set = memberships.committing_quorum(&metrics.membership_config, has_entry);
+
+        let proposed_at = committed.phases.proposed_at;
         let ack = |member: &Arc<Member>| Ack {
             is_leader: member.node == self.inner.context.me.node,
-            latency: durable_at(member.node)
-                .map(|at| at.saturating_sub(committed.phases.proposed_at)),
+            latency: durable_at(member.node).map(|at| at.saturating_sub(proposed_at)),
             member: member.clone(),
         };
-        let members = voters.members.iter().filter(|member| member.is_voter);
-        (members.map(ack).collect(), voters.quorum)
+        let voters = quorum_set.members.iter().filter(|member| member.is_voter);
+        VoterAcks {
+            acks: voters.map(ack).collect(),
+            quorum: quorum_set.quorum,
+        }
     }
 
     /// Logs how many followers have a committed entry, and how many must. `wanted` counts the
@@ -54,12 +64,13 @@ impl Raft {
             return;
         }
         let status = self.status();
-        let has = |node| self.inner.followers.durable_at(node, position).is_some();
-        let followers = status
+        let has_entry = |node| self.inner.followers.durable_at(node, position).is_some();
+        let count = status
             .members
             .iter()
-            .filter(|it| it.is_voter && it.node != me.node);
-        let count = followers.filter(|follower| has(follower.node)).count();
+            .filter(|member| member.is_voter && member.node != me.node)
+            .filter(|follower| has_entry(follower.node))
+            .count();
         let required = wanted.max(status.quorum).saturating_sub(1);
         transcript.log(&Event::Confirmations {
             index: position.index,
@@ -77,19 +88,15 @@ impl Raft {
         member: Option<RaftId>,
         deadline: Instant,
     ) -> bool {
-        let has = |node| {
-            self.inner
-                .followers
-                .durable_at(node, committed.position)
-                .is_some()
-        };
-        let mut changes = self.inner.followers.subscribe_to_acks();
+        let followers = &self.inner.followers;
+        let has_entry = |node| followers.durable_at(node, committed.position).is_some();
+        let mut changes = followers.subscribe_to_acks();
         loop {
             changes.mark_unchanged();
             let term = self.status().term;
-            let (acks, _) = self.voter_acks(committed);
+            let acks = self.voter_acks(committed).acks;
             let durable = acks.iter().filter(|ack| ack.latency.is_some()).count();
-            if durable >= wanted && member.is_none_or(has) {
+            if durable >= wanted && member.is_none_or(has_entry) {
                 return true;
             }
             // A deposed leader receives no more acknowledgements.
@@ -111,40 +118,49 @@ impl Raft {
             .map(|upto| upto.index)
     }
 
-    /// Records the members, and on a leader what they have acknowledged. Also saves this in the
-    /// log.
+    /// Records the members, and on a leader what they have acknowledged. Also saves the
+    /// acknowledgements in the log.
     pub(crate) fn record_acknowledged(&self) {
+        self.update_followers_from_metrics();
+        self.update_commit_hint();
+    }
+
+    fn update_followers_from_metrics(&self) {
         let followers = &self.inner.followers;
+        let metrics = self.metrics();
+        if let (Some(replication), Some(committed)) =
+            (&metrics.replication, metrics.local_committed)
         {
-            let metrics = self.metrics();
-            if let (Some(has), Some(committed)) = (&metrics.replication, metrics.local_committed) {
-                let has = has
-                    .iter()
-                    .filter_map(|(node, upto)| Some((*node, (*upto)?)));
-                let committed = |upto: LogId| position(upto.min(committed));
-                followers.merge_acknowledged(
-                    has.map(|(node, upto)| (RaftId::new(node), committed(upto))),
-                );
-            }
-            let members = metrics.membership_config.membership();
-            let me = self.inner.context.me.node;
-            let others = members
-                .voter_ids()
-                .map(RaftId::new)
-                .filter(|node| *node != me);
-            followers.set_members(others.collect(), |node| {
-                node == me || members.get_node(&node.get()).is_some()
+            // Only committed entries count: the next leader may remove the others.
+            let acknowledged = replication.iter().filter_map(|(node, matched)| {
+                let matched = (*matched)?;
+                Some((RaftId::new(*node), position(matched.min(committed))))
             });
+            followers.merge_acknowledged(acknowledged);
         }
+
+        let membership = metrics.membership_config.membership();
+        let me = self.inner.context.me.node;
+        let other_voters = membership
+            .voter_ids()
+            .map(RaftId::new)
+            .filter(|node| *node != me);
+        let is_member = |node: RaftId| node == me || membership.get_node(&node.get()).is_some();
+        followers.set_members(other_voters.collect(), is_member);
+    }
+
+    /// Replaces the acknowledgements in the saved commit hint, if they have changed.
+    fn update_commit_hint(&self) {
         let Some(saved) = self.wal().saved_slot(Slot::Committed) else {
             return;
         };
-        let Ok((committed, _)) = commit_hint::decode(saved.clone()) else {
+        // A node does not start with a hint that it cannot decode, so this does not fail.
+        let Ok(CommitHint { committed, .. }) = commit_hint::decode(saved.clone()) else {
             return;
         };
-        let hint = commit_hint::encode(committed, &followers.last_acked_entries());
+        let hint = commit_hint::encode(committed, &self.inner.followers.last_acked_entries());
         if hint != saved {
-            // The log writes this hint with the next entries, and may leave it out.
+            // The hint is optional: the log writes it with the next entries, and may leave it out.
             let _ = self
                 .wal()
                 .save_slot(Slot::Committed, hint, Box::new(|_| ()));

@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use bitacora_os::lock;
 use bitacora_state::command::Outcome;
 use bitacora_types::Position;
 
-use super::acks::Ack;
+use super::acks::{Ack, VoterAcks};
 use super::node::{CommittedProposal, Raft};
 use super::write_phases::WritePhases;
 use crate::followers::{LogSync, VoteRecord};
@@ -32,11 +31,26 @@ pub struct WriteTimeline {
     pub position: Position,
     /// When it reached each step on the leader.
     pub phases: WritePhases,
-    /// The acknowledgements as in a receipt, each with the time from the proposal until the leader
-    /// sent the write to this voter, if that is known.
-    pub acks: Vec<(Ack, Option<Duration>)>,
+    /// The acknowledgement of each voter.
+    pub acks: Vec<TimelineAck>,
     /// The size of a majority.
     pub quorum: usize,
+}
+
+/// One voter's part in a [`WriteTimeline`].
+#[derive(Debug, Clone)]
+pub struct TimelineAck {
+    /// The acknowledgement, as in a receipt.
+    pub ack: Ack,
+    /// Time from the proposal until the leader sent the write to this voter, if that is known.
+    pub sent_after: Option<Duration>,
+}
+
+impl WriteTimeline {
+    fn has_majority(&self) -> bool {
+        let durable = self.acks.iter().filter(|voter| voter.ack.latency.is_some());
+        durable.count() >= self.quorum
+    }
 }
 
 impl Raft {
@@ -44,28 +58,24 @@ impl Raft {
     pub fn activity(&self) -> Activity {
         let followers = &self.inner.followers;
         let term = self.status().term;
-        let writes = lock(&self.inner.recent_writes.0).clone();
+        let recent_writes = self.inner.recent_writes.all();
         let membership = *self.metrics().membership_config.log_id();
+
         // The acknowledgements of earlier terms are soon forgotten, and other voters may have
         // committed what precedes the newest membership.
         let is_current = |position: &Position| {
             position.term == term && membership.is_none_or(|id| id.index < position.index.get())
         };
-        let writes = writes
+        let writes = recent_writes
             .into_iter()
-            .filter(|(position, _)| is_current(position));
-        let writes = writes.map(|(position, phases)| self.write_timeline(position, phases));
-        // The membership may have changed meanwhile.
-        let has_majority = |write: &WriteTimeline| {
-            write
-                .acks
-                .iter()
-                .filter(|(ack, _)| ack.latency.is_some())
-                .count()
-                >= write.quorum
-        };
+            .filter(|(position, _)| is_current(position))
+            .map(|(position, phases)| self.write_timeline(position, phases))
+            // The membership may have changed meanwhile.
+            .filter(WriteTimeline::has_majority)
+            .collect();
+
         Activity {
-            writes: writes.filter(has_majority).collect(),
+            writes,
             syncs: followers.recent_syncs(self.inner.context.me.node),
             votes: followers.votes.all(),
             heartbeats: self.heartbeats_received(),
@@ -73,17 +83,22 @@ impl Raft {
     }
 
     fn write_timeline(&self, position: Position, phases: WritePhases) -> WriteTimeline {
-        let (acks, quorum) = self.voter_acks(&CommittedProposal {
+        let VoterAcks { acks, quorum } = self.voter_acks(&CommittedProposal {
             bytes: 0,
             position,
             outcome: Outcome::Noop,
             phases,
         });
         let with_sending = |ack: Ack| {
-            let sent = ack
-                .latency
-                .and(self.inner.followers.sent_at(ack.member.node, position));
-            (ack, sent.map(|at| at.saturating_sub(phases.proposed_at)))
+            let sent_at = if ack.latency.is_some() {
+                self.inner.followers.sent_at(ack.member.node, position)
+            } else {
+                None
+            };
+            TimelineAck {
+                ack,
+                sent_after: sent_at.map(|at| at.saturating_sub(phases.proposed_at)),
+            }
         };
         WriteTimeline {
             position,

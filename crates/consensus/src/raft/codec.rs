@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitacora_state::command::{Format, UnsupportedFormat};
-use bitacora_types::Position;
+use bitacora_types::{NodeUrl, Position};
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use openraft::EntryPayload;
 
@@ -83,9 +83,9 @@ pub(super) fn check_version(bytes: &mut Bytes) -> Result<()> {
     }
 }
 
-pub(super) fn ensure_fully_consumed<T>(bytes: &Bytes, value: T) -> Result<T> {
+fn ensure_fully_consumed(bytes: &Bytes) -> Result<()> {
     if bytes.is_empty() {
-        Ok(value)
+        Ok(())
     } else {
         Err(CodecError::Trailing(bytes.len()))
     }
@@ -115,13 +115,13 @@ const TERM_MAX: u64 = 1 << 48;
 const INDEX_MAX: u64 = 1 << 56;
 
 pub(super) fn checked_term(term: u64) -> Result<u64> {
-    match term {
-        term if term < TERM_MAX => Ok(term),
-        found => Err(CodecError::InvalidValue {
+    if term >= TERM_MAX {
+        return Err(CodecError::InvalidValue {
             what: "a term",
-            found,
-        }),
+            found: term,
+        });
     }
+    Ok(term)
 }
 
 fn put_vote(out: &mut BytesMut, vote: &Vote) {
@@ -146,17 +146,19 @@ pub(super) fn put_log_id(out: &mut BytesMut, id: LogId) {
 }
 
 pub(super) fn get_log_id(bytes: &mut Bytes) -> Result<LogId> {
-    checked_log_id(bytes.try_get_u64_le()?, bytes.try_get_u64_le()?)
+    let term = bytes.try_get_u64_le()?;
+    let index = bytes.try_get_u64_le()?;
+    checked_log_id(term, index)
 }
 
 pub(super) fn checked_log_id(term: u64, index: u64) -> Result<LogId> {
-    match index {
-        index if index < INDEX_MAX => Ok(log_id(checked_term(term)?, index)),
-        found => Err(CodecError::InvalidValue {
+    if index >= INDEX_MAX {
+        return Err(CodecError::InvalidValue {
             what: "an index",
-            found,
-        }),
+            found: index,
+        });
     }
+    Ok(log_id(checked_term(term)?, index))
 }
 
 /// The position that another node has sent as two numbers. `None` if a number is too large.
@@ -179,6 +181,7 @@ fn get_optional_log_id(bytes: &mut Bytes) -> Result<Option<LogId>> {
     }
 }
 
+/// Writes a length and a text. `None` is written as the empty text.
 fn put_text(out: &mut BytesMut, text: Option<&str>) {
     let text = text.unwrap_or_default();
     // Names and URLs are always much shorter than this.
@@ -196,7 +199,8 @@ where
     if text.is_empty() {
         return Ok(None);
     }
-    let text = std::str::from_utf8(&text).map_err(|e| CodecError::Membership(e.to_string()))?;
+    let text =
+        std::str::from_utf8(&text).map_err(|error| CodecError::Membership(error.to_string()))?;
     text.parse()
         .map(Some)
         .map_err(|error: T::Err| CodecError::Membership(error.to_string()))
@@ -211,17 +215,13 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
             out.put_u64_le(*voter);
         }
     }
+
     out.put_u16_le(u16::try_from(membership.nodes().count()).unwrap_or(u16::MAX));
     for (id, node) in membership.nodes() {
         out.put_u64_le(*id);
         put_text(out, Some(node.name.as_str()));
         put_text(out, Some(node.url.as_str()));
-        put_text(
-            out,
-            node.client_url
-                .as_ref()
-                .map(bitacora_types::NodeUrl::as_str),
-        );
+        put_text(out, node.client_url.as_ref().map(NodeUrl::as_str));
     }
 }
 
@@ -234,6 +234,7 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership> {
         }
         configs.push(voters);
     }
+
     let mut nodes = BTreeMap::new();
     for _ in 0..bytes.try_get_u16_le()? {
         let id = bytes.try_get_u64_le()?;
@@ -250,6 +251,7 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership> {
             },
         );
     }
+
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
@@ -262,12 +264,18 @@ const ENTRY_MEMBERSHIP: u8 = 2;
 
 /// Length of an entry without its payload.
 const ENTRY_HEADER_BYTES: usize = 18;
+/// A guess at the length of a membership or a stamp, for the capacity of buffers and for limits.
+const METADATA_ESTIMATE_BYTES: usize = 256;
+/// Length of a vote with its version.
+const VOTE_BYTES: usize = 18;
+/// Length of a position with its version.
+const LOG_ID_BYTES: usize = 17;
 
 /// About how long an entry is.
 pub(super) fn estimated_entry_len(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(payload) => payload.bytes.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 256,
+        EntryPayload::Blank | EntryPayload::Membership(_) => METADATA_ESTIMATE_BYTES,
     };
     payload.saturating_add(ENTRY_HEADER_BYTES)
 }
@@ -297,11 +305,17 @@ pub(super) fn put_entry(out: &mut BytesMut, entry: &Entry) {
     if let Some(stamp) = &entry.stamp {
         out.put_u64_le(stamp.wall_unix_ms);
         put_text(out, Some(stamp.node.as_str()));
-        out.extend(stamp.format.map(Format::get));
+        if let Some(format) = stamp.format {
+            out.put_u8(format.get());
+        }
     }
 }
 
 /// Decodes an entry. Its payload shares the buffer.
+///
+/// # Errors
+/// Fails if the bytes are too few or too many, have an unknown version, kind or format, or contain
+/// an invalid position, name or membership.
 pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
     check_version(&mut bytes)?;
     let kind = bytes.try_get_u8()?;
@@ -317,23 +331,27 @@ pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry> {
             });
         }
     };
-    let stamp = (!bytes.is_empty())
-        .then(|| get_stamp(&mut bytes))
-        .transpose()?;
-    ensure_fully_consumed(
-        &bytes,
-        Entry {
-            log_id,
-            payload,
-            stamp,
-        },
-    )
+    let stamp = if bytes.is_empty() {
+        None
+    } else {
+        Some(get_stamp(&mut bytes)?)
+    };
+    ensure_fully_consumed(&bytes)?;
+    Ok(Entry {
+        log_id,
+        payload,
+        stamp,
+    })
 }
 
 fn get_stamp(bytes: &mut Bytes) -> Result<Box<Stamp>> {
     let wall_unix_ms = bytes.try_get_u64_le()?;
     let node = get_text(bytes)?.ok_or(CodecError::Truncated)?;
-    let format = bytes.try_get_u8().ok().map(Format::supported).transpose()?;
+    let format = if bytes.is_empty() {
+        None
+    } else {
+        Some(Format::supported(bytes.try_get_u8()?)?)
+    };
     Ok(Box::new(Stamp {
         node,
         wall_unix_ms,
@@ -343,7 +361,7 @@ fn get_stamp(bytes: &mut Bytes) -> Result<Box<Stamp>> {
 
 /// A vote as it is stored in the log.
 pub(super) fn encode_vote(vote: &Vote) -> Bytes {
-    let mut out = versioned_buffer(18);
+    let mut out = versioned_buffer(VOTE_BYTES);
     put_vote(&mut out, vote);
     out.freeze()
 }
@@ -351,12 +369,13 @@ pub(super) fn encode_vote(vote: &Vote) -> Bytes {
 pub(super) fn decode_vote(mut bytes: Bytes) -> Result<Vote> {
     check_version(&mut bytes)?;
     let vote = get_vote(&mut bytes)?;
-    ensure_fully_consumed(&bytes, vote)
+    ensure_fully_consumed(&bytes)?;
+    Ok(vote)
 }
 
 /// A position as it is stored in the log: the purge frontier.
 pub(super) fn encode_log_id(id: LogId) -> Bytes {
-    let mut out = versioned_buffer(17);
+    let mut out = versioned_buffer(LOG_ID_BYTES);
     put_log_id(&mut out, id);
     out.freeze()
 }
@@ -364,31 +383,35 @@ pub(super) fn encode_log_id(id: LogId) -> Bytes {
 pub(super) fn decode_log_id(mut bytes: Bytes) -> Result<LogId> {
     check_version(&mut bytes)?;
     let id = get_log_id(&mut bytes)?;
-    ensure_fully_consumed(&bytes, id)
+    ensure_fully_consumed(&bytes)?;
+    Ok(id)
 }
 
 /// What a snapshot covers. It is stored in the snapshot's file, and sent with each chunk.
 pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta) -> Bytes {
-    let mut out = versioned_buffer(256);
+    let mut out = versioned_buffer(METADATA_ESTIMATE_BYTES);
     put_optional_log_id(&mut out, meta.last_log_id);
     put_optional_log_id(&mut out, *meta.last_membership.log_id());
     put_membership(&mut out, meta.last_membership.membership());
     out.freeze()
 }
 
+/// Decodes what [`encode_snapshot_meta`] has written.
+///
+/// # Errors
+/// Fails if the bytes are too few or too many, have an unknown version, or contain an invalid
+/// position or membership.
 pub(crate) fn decode_snapshot_meta(mut bytes: Bytes) -> Result<SnapshotMeta> {
     check_version(&mut bytes)?;
     let last_log_id = get_optional_log_id(&mut bytes)?;
     let membership_log_id = get_optional_log_id(&mut bytes)?;
     let membership = get_membership(&mut bytes)?;
     let last_membership = StoredMembership::new(membership_log_id, membership);
-    ensure_fully_consumed(
-        &bytes,
-        SnapshotMeta {
-            last_log_id,
-            last_membership,
-        },
-    )
+    ensure_fully_consumed(&bytes)?;
+    Ok(SnapshotMeta {
+        last_log_id,
+        last_membership,
+    })
 }
 
 #[cfg(test)]
@@ -528,7 +551,7 @@ mod tests {
     fn messages_between_nodes_are_the_golden_bytes() {
         let written: Vec<_> = messages()
             .iter()
-            .map(|(n, b)| format!("{n} {}\n", hex(b)))
+            .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
             .collect();
         let golden = include_str!("../../../../tests/data/formats/messages.txt");
         assert_eq!(written.concat(), golden);
@@ -554,7 +577,7 @@ mod tests {
         ];
         let lines: Vec<_> = written
             .iter()
-            .map(|(n, b)| format!("{n} {}\n", hex(b)))
+            .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
             .collect();
         assert_eq!(
             lines.concat(),

@@ -1,5 +1,5 @@
-//! An entry of the log. Unlike openraft's own, it says when a leader has appended an entry that has
-//! no proposal, so that the records of leaders and members have a time.
+//! An entry of the log. Unlike openraft's own type, it has a stamp with the time at which an entry
+//! without a proposal was created, so that the records of leaders and members have a time.
 
 use std::fmt;
 
@@ -15,7 +15,8 @@ use super::types::{CommittedLeaderId, LogId, Membership, Payload};
 pub struct Entry {
     pub(crate) log_id: LogId,
     pub(crate) payload: EntryPayload<Payload, Membership>,
-    /// `None` for a proposal, which has its own, and until the leader appends the entry to its log.
+    /// `None` for a proposal, which contains its own origin and time. Also `None` until the leader
+    /// appends the entry to its log.
     pub(crate) stamp: Option<Box<Stamp>>,
 }
 
@@ -25,18 +26,23 @@ pub(crate) struct Stamp {
     pub(crate) node: NodeName,
     /// Milliseconds since 1970.
     pub(crate) wall_unix_ms: u64,
-    /// Only of the first entry of a cluster: the format with which it starts. 0.2.0 has written none.
+    /// The format with which the cluster starts. Only its first entry has one, and not if release
+    /// 0.2.0 wrote that entry.
     pub(crate) format: Option<Format>,
 }
 
 impl Entry {
     /// What the state applies.
+    ///
+    /// # Errors
+    /// Fails if the entry has a proposal that this release cannot decode.
     pub(crate) fn content(&self) -> Result<EntryContent, DecodeError> {
+        let stamp = self.stamp.as_deref();
         let action = match &self.payload {
             EntryPayload::Normal(payload) => {
                 return decode_proposal(&payload.bytes).map(EntryContent::Proposal);
             }
-            EntryPayload::Blank => Action::Leader(self.stamp.as_ref().map(|it| it.node.clone())),
+            EntryPayload::Blank => Action::Leader(stamp.map(|stamp| stamp.node.clone())),
             EntryPayload::Membership(membership) => {
                 let name = |id: u64| membership.get_node(&id).map(|node| node.name.clone());
                 Action::Membership {
@@ -45,16 +51,10 @@ impl Entry {
                 }
             }
         };
-        let wall_unix_ms = self.stamp.as_ref().map_or(0, |stamp| stamp.wall_unix_ms);
-        let format = self
-            .stamp
-            .as_ref()
-            .and_then(|stamp| stamp.format)
-            .unwrap_or_default();
         Ok(EntryContent::Event {
-            wall_unix_ms,
+            wall_unix_ms: stamp.map_or(0, |stamp| stamp.wall_unix_ms),
             action,
-            format,
+            format: stamp.and_then(|stamp| stamp.format).unwrap_or_default(),
         })
     }
 }

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bitacora_os::fake::MemDisk;
-
+use bitacora_storage::OwnTables;
 use bytes::{Buf, Bytes};
 
 use super::codec;
 use super::network::messages;
-use super::snapshot::files::recover_on;
+use super::snapshot::files::{RestoredState, recover_on};
 use super::snapshot::receive::{ChunkOutcome, SnapshotReceiver};
 
 /// The next piece of the input: its length, then its bytes. If the input is too short: the rest.
@@ -20,10 +20,18 @@ pub(crate) fn take_length_prefixed<'a>(input: &mut &'a [u8]) -> &'a [u8] {
     taken
 }
 
-/// Decodes, encodes, decodes and encodes. `is_strict`: there is only one way to encode a value.
+/// How many ways a format has to encode one value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encodings {
+    One,
+    Many,
+}
+
+/// If `bytes` can be decoded, checks that the value stays the same when it is encoded and decoded
+/// again. With [`Encodings::One`], the bytes must stay the same too.
 pub(crate) fn check_round_trip<T, E>(
     bytes: &Bytes,
-    is_strict: bool,
+    encodings: Encodings,
     decode: impl Fn(Bytes) -> Result<T, E>,
     encode: impl Fn(&T) -> Bytes,
 ) {
@@ -32,7 +40,7 @@ pub(crate) fn check_round_trip<T, E>(
     };
     let written = encode(&read);
     assert!(
-        !is_strict || written == *bytes,
+        encodings == Encodings::Many || written == *bytes,
         "encoded in another way: {bytes:?}"
     );
     let again = decode(written.clone()).map(|again| encode(&again));
@@ -42,80 +50,92 @@ pub(crate) fn check_round_trip<T, E>(
     );
 }
 
-/// Decodes and encodes a raft message. `kind` from 0 to 10 selects the kind of message.
+/// Decodes and encodes a raft message. `kind`, from 0 to 10 or 15, selects the kind of message.
 pub(crate) fn check_message(kind: u8, body: &Bytes) {
     match kind {
-        0 => check_round_trip(body, false, messages::decode_append, |append| {
+        0 => check_round_trip(body, Encodings::Many, messages::decode_append, |append| {
             messages::encode_append(&append.request, append.quorum_age)
         }),
         1 => {
             check_round_trip(
                 body,
-                false,
+                Encodings::Many,
                 messages::decode_append_response,
                 messages::encode_append_response,
             );
         }
         2 => check_round_trip(
             body,
-            false,
+            Encodings::Many,
             messages::decode_vote_request,
             messages::encode_vote_request,
         ),
         3 => check_round_trip(
             body,
-            false,
+            Encodings::Many,
             messages::decode_vote_response,
             messages::encode_vote_response,
         ),
         4 => check_round_trip(
             body,
-            false,
+            Encodings::Many,
             messages::decode_transfer_leader,
             messages::encode_transfer_leader,
         ),
-        5 => check_round_trip(body, false, messages::decode_chunk, messages::encode_chunk),
+        5 => check_round_trip(
+            body,
+            Encodings::Many,
+            messages::decode_chunk,
+            messages::encode_chunk,
+        ),
         6 => check_round_trip(
             body,
-            false,
+            Encodings::Many,
             messages::decode_chunk_response,
             |(vote, progress)| messages::encode_chunk_response(vote, *progress),
         ),
-        7 => check_round_trip(body, true, codec::decode_log_id, |id| {
+        7 => check_round_trip(body, Encodings::One, codec::decode_log_id, |id| {
             codec::encode_log_id(*id)
         }),
-        8 => check_round_trip(body, true, codec::decode_vote, codec::encode_vote),
+        8 => check_round_trip(body, Encodings::One, codec::decode_vote, codec::encode_vote),
         9 => {
             check_round_trip(
                 body,
-                false,
+                Encodings::Many,
                 codec::decode_snapshot_meta,
                 codec::encode_snapshot_meta,
             );
         }
         15 => check_round_trip(
             body,
-            false,
+            Encodings::Many,
             messages::decode_read_index_response,
             messages::encode_read_index_response,
         ),
-        _ => check_round_trip(body, false, codec::decode_entry, codec::encode_entry),
+        _ => check_round_trip(
+            body,
+            Encodings::Many,
+            codec::decode_entry,
+            codec::encode_entry,
+        ),
     }
 }
 
 /// Takes chunks of snapshots, one after the other, as a follower does.
 pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
     let disk = MemDisk::new();
-    let Ok((snapshots, _)) = recover_on(Arc::new(disk.clone()), Path::new("data")) else {
+    let Ok(RestoredState { storage, .. }) = recover_on(Arc::new(disk.clone()), Path::new("data"))
+    else {
         return;
     };
-    let receiver = SnapshotReceiver::new(snapshots.clone());
+    let receiver = SnapshotReceiver::new(storage.clone());
     while !input.is_empty() {
         let message = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let Ok(chunk) = messages::decode_chunk(message) else {
             continue;
         };
-        let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk, true) else {
+        let Ok(ChunkOutcome::Complete(file, _)) = receiver.receive_chunk(&chunk, OwnTables::Keep)
+        else {
             continue;
         };
 
@@ -124,7 +144,7 @@ pub(crate) fn check_snapshot_receive(mut input: &[u8]) {
             continue;
         };
         assert!(
-            file.install(&snapshots).is_ok(),
+            file.install(&storage).is_ok(),
             "a decoded snapshot can be installed"
         );
     }

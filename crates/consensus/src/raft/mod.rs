@@ -23,12 +23,12 @@ mod write_phases;
 #[cfg(any(test, feature = "test-util"))]
 pub(crate) mod fuzzing;
 
-pub use self::acks::Ack;
-pub use self::activity::{Activity, WriteTimeline};
+pub use self::acks::{Ack, VoterAcks};
+pub use self::activity::{Activity, TimelineAck, WriteTimeline};
 pub(crate) use self::codec::{
     checked_position, decode_entry, decode_snapshot_meta, encode_snapshot_meta,
 };
-pub(crate) use self::election::campaign::encode_pre_vote_probe;
+pub(crate) use self::election::campaign::{Campaign, encode_pre_vote_probe};
 pub(crate) use self::membership::address_book::MemberAddress;
 pub(crate) use self::membership::change::{ChangeMembersError, is_joint};
 pub(crate) use self::node::POLL_INTERVAL;

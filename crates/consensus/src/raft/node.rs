@@ -41,8 +41,7 @@ use super::storage::log_storage::LogStorage;
 use super::storage::outcome_capture::OutcomeCapture;
 use super::storage::state_machine::{BlockedApply, StateMachine, can_retry};
 use super::types::{Payload, SnapshotMeta, StoredMembership, TypeConfig, position};
-use super::write_phases::RecentWrites;
-use super::write_phases::WritePhases;
+use super::write_phases::{KnownTimes, RecentWrites, WritePhases};
 use crate::context::Context;
 use crate::divergence::Divergence;
 use crate::followers::{DiskSpace, ProgressTracker, SnapshotProgress};
@@ -74,8 +73,9 @@ pub(super) struct Inner {
     pub(super) memberships: MembershipCache,
     pub(super) leader: LeaderContact,
     pub(super) gate: ProposalGate,
-    /// The rounds in which this node asks a majority, and those in which it asks the leader.
+    /// The rounds in which this node asks a majority to confirm its leadership.
     pub(super) confirmations: ReadBarriers,
+    /// The rounds in which this node asks the leader for a read index.
     pub(super) read_index_requests: ReadBarriers,
     pub(super) incoming: SnapshotReceiver,
     pub(super) transfers: IncomingTransfers,
@@ -134,17 +134,15 @@ impl Raft {
             bytes,
             trace: trace.map(Box::new),
         };
+
         let proposed_at = self.now();
-        let (responder, decided) = ProgressResponder::complete_only();
+        let openraft = &self.inner.openraft;
+        let (responder, response) = ProgressResponder::complete_only();
         // Boxed: keeps the future of a waiting request small.
-        Box::pin(
-            self.inner
-                .openraft
-                .client_write_ff(payload, Some(responder)),
-        )
-        .await?;
-        let gone = |_| ProposeError::Stopped("no response arrived".to_owned());
-        let written = decided.await.map_err(gone)??;
+        Box::pin(openraft.client_write_ff(payload, Some(responder))).await?;
+        let no_response = |_| ProposeError::Stopped("no response arrived".to_owned());
+        let written = response.await.map_err(no_response)??;
+
         let position = position(written.log_id);
         let phases = self.record_phases(position, proposed_at);
         Ok(CommittedProposal {
@@ -162,20 +160,24 @@ impl Raft {
         let appended = followers.appended.appended_at(position.index);
         let (logged, replicated) =
             followers.local_and_quorum_durable_at(self.inner.context.me.node, position);
-        let phases =
-            WritePhases::from_timestamps(proposed_at, [appended, logged, replicated], applied_at);
+        let known = KnownTimes {
+            appended,
+            logged,
+            replicated,
+        };
+        let phases = WritePhases::from_timestamps(proposed_at, known, applied_at);
+
         phases.observe(&self.inner.context.metrics);
         self.inner.recent_writes.add(position, phases);
         phases
     }
 
-    /// Starts to wait for the outcome of a transaction that another node will propose with the kind
-    /// [`bitacora_state::command::txn::TxnKind::Tagged`] and the tag of the result.
+    /// Starts to wait for the outcome of a transaction that another node will propose. The
+    /// transaction must have the kind [`bitacora_state::command::txn::TxnKind::Tagged`], with the
+    /// tag of the returned capture.
     pub fn capture_outcome(&self) -> OutcomeCapture {
-        self.inner
-            .machine
-            .captures()
-            .register(self.inner.context.os.random.next_u64())
+        let tag = self.inner.context.os.random.next_u64();
+        self.inner.machine.captures().register(tag)
     }
 
     /// The span of the batch that wrote an entry, if that span is not in the entry's own trace.
@@ -225,11 +227,9 @@ impl Raft {
     /// The status of this node.
     pub fn status(&self) -> Status {
         let mut status = self.inner.memberships.node_status(&self.metrics());
-        status.successor = self
-            .inner
-            .gate
-            .successor()
-            .filter(|_| status.role == Role::Leader);
+        if status.role == Role::Leader {
+            status.successor = self.inner.gate.successor();
+        }
         status
     }
 
@@ -244,14 +244,17 @@ impl Raft {
     /// follower with a slow disk still responds to heartbeats.
     pub fn disk_backlog(&self) -> DiskBacklog {
         let LogEnd { last, synced } = self.wal().last_and_synced();
-        let synced = synced.min(self.committed().map(|at| at.index));
-        let count = |index: Option<Index>| index.map_or(0, |index| index.next().get());
-        match count(last).saturating_sub(count(synced)) {
-            0 => DiskBacklog::default(),
-            entries => DiskBacklog {
-                entries,
-                bytes: self.inner.followers.appended.backlog_after(synced).bytes,
-            },
+        let committed = self.committed().map(|position| position.index);
+        let settled = synced.min(committed);
+
+        let entries_up_to = |index: Option<Index>| index.map_or(0, |index| index.next().get());
+        let entries = entries_up_to(last).saturating_sub(entries_up_to(settled));
+        if entries == 0 {
+            return DiskBacklog::default();
+        }
+        DiskBacklog {
+            entries,
+            bytes: self.inner.followers.appended.backlog_after(settled).bytes,
         }
     }
 
@@ -265,11 +268,13 @@ impl Raft {
     /// On the leader: the last index known to be in each member's log.
     pub(crate) fn match_indexes(&self) -> BTreeMap<RaftId, Index> {
         let metrics = self.metrics();
-        let known = metrics.replication.iter().flatten();
-        let known = known.filter_map(|(node, upto)| Some((*node, (*upto)?)));
-        known
-            .map(|(node, upto)| (RaftId::new(node), Index::new(upto.index)))
-            .collect()
+        let mut indexes = BTreeMap::new();
+        for (node, matched) in metrics.replication.iter().flatten() {
+            if let Some(matched) = matched {
+                indexes.insert(RaftId::new(*node), Index::new(matched.index));
+            }
+        }
+        indexes
     }
 
     /// Time since this node's state was known to be up to date. `None`: not known.
@@ -277,26 +282,32 @@ impl Raft {
         let status = self.status();
         let applied = self.with_state(StateView::applied);
         let now = self.now();
-        // A leader, and one that has just stepped down, knows when a majority last followed it. A
-        // new leader has all acknowledged entries in its log, but not yet in its state: the time
-        // counts only after an entry of its own term is applied.
-        let leads = status.role == Role::Leader;
-        let led = applied.filter(|at| status.voter_count() > 1 || leads && at.term == status.term);
-        let led = led.and_then(|at| self.inner.followers.time_since_quorum_contact(at.term, now));
-        let led = led.map(|age| now.saturating_sub(age));
-        self.inner
-            .leader
-            .freshness
-            .staleness(status.applied, led, now)
+        let led_at = applied.and_then(|applied| self.last_led_at(&status, applied, now));
+        let freshness = &self.inner.leader.freshness;
+        freshness.staleness(status.applied, led_at, now)
+    }
+
+    /// When a majority last followed this node in the term of the last `applied` entry. A leader
+    /// knows that, and so does one that has just stepped down.
+    ///
+    /// A new leader has all acknowledged entries in its log, but not yet in its state. So its time
+    /// counts only after an entry of its own term is applied.
+    fn last_led_at(&self, status: &Status, applied: Position, now: Duration) -> Option<Duration> {
+        // The only voter is always in contact with a majority, whatever its role and term.
+        let leads_in_applied_term = status.role == Role::Leader && applied.term == status.term;
+        if status.voter_count() <= 1 && !leads_in_applied_term {
+            return None;
+        }
+        let followers = &self.inner.followers;
+        let age = followers.time_since_quorum_contact(applied.term, now)?;
+        Some(now.saturating_sub(age))
     }
 
     /// Time since this leader sent the newest message that `member` has acknowledged.
     pub(crate) fn since_last_contact(&self, member: RaftId) -> Option<Duration> {
-        let at = self
-            .inner
-            .followers
-            .last_contact(member, self.status().term)?;
-        Some(self.now().saturating_sub(at))
+        let term = self.status().term;
+        let sent_at = self.inner.followers.last_contact(member, term)?;
+        Some(self.now().saturating_sub(sent_at))
     }
 
     /// Waits until `predicate` is true of the status, at most until `deadline`. Returns the last
@@ -324,15 +335,12 @@ impl Raft {
         deadline: Instant,
         predicate: impl Fn(&Status) -> bool,
     ) -> Status {
-        self.poll_status(
-            &[POLL_INTERVAL, FALLBACK_POLL_INTERVAL],
-            deadline,
-            predicate,
-        )
-        .await
+        let pauses = [POLL_INTERVAL, FALLBACK_POLL_INTERVAL];
+        self.poll_status(&pauses, deadline, predicate).await
     }
 
-    /// Polls after each of these pauses, and repeats the last one.
+    /// Checks the status after each of the `pauses`, and then repeats the last pause. A change of
+    /// leadership ends a pause early, and the pauses begin again.
     async fn poll_status(
         &self,
         pauses: &[Duration],
@@ -343,22 +351,26 @@ impl Raft {
         if predicate(&status) {
             return status;
         }
+
         let mut changes = self.watch_leadership();
-        let mut left = pauses.iter();
+        let mut remaining_pauses = pauses.iter();
         loop {
             let status = self.status();
             if predicate(&status) || Instant::now() >= deadline {
                 return status;
             }
-            let pause = left.next().or(pauses.last()).unwrap_or(&POLL_INTERVAL);
-            let soon = deadline.min(Instant::now() + *pause);
-            let change = tokio::time::timeout_at(soon, changes.next()).await;
-            if change == Ok(true) {
+            let pause = remaining_pauses
+                .next()
+                .or(pauses.last())
+                .unwrap_or(&POLL_INTERVAL);
+            let next_check = deadline.min(Instant::now() + *pause);
+            let change = tokio::time::timeout_at(next_check, changes.next()).await;
+            match change {
                 // openraft announces a change a moment before the status has it.
-                left = pauses.iter();
-            } else if change == Ok(false) {
+                Ok(true) => remaining_pauses = pauses.iter(),
                 // Consensus has stopped: there are no more changes.
-                tokio::time::sleep_until(soon).await;
+                Ok(false) => tokio::time::sleep_until(next_check).await,
+                Err(_elapsed) => {}
             }
         }
     }
@@ -377,7 +389,7 @@ impl Raft {
                 self.now().saturating_sub(last_contact) <= self.leader_lease()
             })
         };
-        status.leader().filter(|_| is_active)
+        if is_active { status.leader() } else { None }
     }
 
     /// When this node last received a message of a leader, on its monotonic clock.
@@ -385,7 +397,8 @@ impl Raft {
         self.inner.leader.heartbeats.last_contact()
     }
 
-    /// This node leads, and a majority last responded at `last_contact`: no heartbeat is due.
+    /// Records that this node leads, so that it expects no heartbeats, and that a majority last
+    /// responded at `last_contact`.
     pub(crate) fn record_quorum_contact(&self, now: Duration, last_contact: Option<Duration>) {
         self.inner
             .leader
@@ -430,12 +443,9 @@ impl Raft {
     /// The voters of the newest membership; two sets while the voters change.
     pub(crate) fn voter_sets(&self) -> Vec<BTreeSet<RaftId>> {
         let metrics = self.metrics();
-        let sets = metrics
-            .membership_config
-            .membership()
-            .get_joint_config()
-            .iter();
-        sets.map(|voters| voters.iter().map(|voter| RaftId::new(*voter)).collect())
+        let sets = metrics.membership_config.membership().get_joint_config();
+        sets.iter()
+            .map(|voters| voters.iter().copied().map(RaftId::new).collect())
             .collect()
     }
 
@@ -444,7 +454,7 @@ impl Raft {
         &self.inner.memberships.addresses
     }
 
-    /// Updates the members after [`Raft::address_book`] have changed.
+    /// Updates the members after [`Raft::address_book`] has changed.
     pub(crate) fn refresh_members(&self) {
         self.inner.memberships.refresh();
     }
@@ -453,17 +463,16 @@ impl Raft {
         &self.inner.transfers
     }
 
-    /// Records why requests to `leader` fail although its heartbeats arrive, or that they do not.
+    /// Records a leader to which requests fail although its heartbeats arrive, and the reason.
+    /// `None` clears the record.
     pub fn set_call_error(&self, failure: Option<(RaftId, String)>) {
         *lock(&self.inner.leader.call_error) = failure;
     }
 
     /// Why requests to `leader` fail, if they do.
     pub fn call_error(&self, leader: RaftId) -> Option<String> {
-        lock(&self.inner.leader.call_error)
-            .clone()
-            .filter(|it| it.0 == leader)
-            .map(|it| it.1)
+        let (unreachable, reason) = lock(&self.inner.leader.call_error).clone()?;
+        (unreachable == leader).then_some(reason)
     }
 
     /// Why requests to the current leader fail, if they do.
@@ -474,12 +483,8 @@ impl Raft {
 
     /// How long the oldest entry that is not on this node's disk has been waiting for it.
     pub fn sync_pending(&self) -> Option<Duration> {
-        let since = self
-            .inner
-            .followers
-            .appended
-            .backlog_after(self.wal().synced_index())
-            .since?;
+        let appended = &self.inner.followers.appended;
+        let since = appended.backlog_after(self.wal().synced_index()).since?;
         let LogEnd { last, synced } = self.wal().last_and_synced();
         (last > synced).then(|| self.now().saturating_sub(since))
     }
@@ -487,8 +492,11 @@ impl Raft {
     /// Whether `includes` is true of a majority of the voters; of both sets while they change.
     pub(crate) fn is_quorum(&self, includes: impl Fn(RaftId) -> bool) -> bool {
         let sets = self.voter_sets();
-        let count = |voters: &BTreeSet<RaftId>| voters.iter().filter(|it| includes(**it)).count();
-        !sets.is_empty() && sets.iter().all(|voters| count(voters) > voters.len() / 2)
+        let has_majority = |voters: &BTreeSet<RaftId>| {
+            let included = voters.iter().filter(|voter| includes(**voter)).count();
+            included > voters.len() / 2
+        };
+        !sets.is_empty() && sets.iter().all(has_majority)
     }
 
     /// The gate for proposals.
@@ -550,25 +558,30 @@ impl Raft {
         self.inner.machine.storage()
     }
 
-    /// Changes the files on another thread, and lets the state read from the new ones. `None` if that
-    /// may succeed later. An error must stop the node.
+    /// Changes the files on another thread, and lets the state read from the new ones. Returns
+    /// `None` if `write` has failed but may succeed later, for example when the disk has space
+    /// again.
+    ///
+    /// # Errors
+    /// Fails if `write` panics, or has an error that a retry cannot fix. The caller must stop the
+    /// node then.
     pub(crate) async fn write_storage<T: Send + 'static>(
         &self,
         name: &'static str,
         write: impl FnOnce(&Storage) -> io::Result<T> + Send + 'static,
     ) -> io::Result<Option<T>> {
         let storage = self.storage().clone();
-        let written = self
-            .context()
-            .tasks
-            .spawn_blocking(name, move || write(&storage))
-            .await;
+        let tasks = &self.context().tasks;
+        let written = tasks.spawn_blocking(name, move || write(&storage)).await;
         self.inner.machine.attach_tables();
+
         match written.map_err(io::Error::other)? {
+            Ok(value) => Ok(Some(value)),
             Err(error) if can_retry(&error) => Ok(None),
-            written => written
-                .map(Some)
-                .inspect_err(|error| self.context().disk_health.report_failure(error)),
+            Err(error) => {
+                self.context().disk_health.report_failure(&error);
+                Err(error)
+            }
         }
     }
 
@@ -601,7 +614,7 @@ impl Raft {
 
     /// Deletes log entries up to `upto`, which a snapshot covers.
     pub(crate) async fn purge_log(&self, upto: Index) {
-        // See `trigger_snapshot`.
+        // An error means that consensus has stopped, which `wait_for_failure` reports.
         let _ = self.inner.openraft.trigger().purge_log(upto.get()).await;
     }
 
@@ -628,11 +641,11 @@ impl Raft {
     /// Makes openraft check its own state.
     ///
     /// # Errors
-    /// What is wrong with the state.
+    /// Returns a description of the invariant that is broken.
     pub async fn validate_state(&self) -> Result<(), String> {
         use validit::Validate as _;
         let validate_state = |state: &openraft::RaftState<TypeConfig>| {
-            state.validate().map_err(|wrong| wrong.to_string())
+            state.validate().map_err(|error| error.to_string())
         };
         // If there is no response, consensus has stopped, which `wait_for_failure` reports.
         self.inner

@@ -31,6 +31,7 @@ impl Drop for InFlightGuard<'_> {
 impl ProposalGate {
     /// Admits a proposal; `None` while the gate is closed.
     pub(super) fn try_enter(&self) -> Option<InFlightGuard<'_>> {
+        // Counted before the check, so that `drain` sees every proposal that found the gate open.
         let in_flight = self.force_enter();
         self.successor().is_none().then_some(in_flight)
     }
@@ -53,9 +54,11 @@ impl ProposalGate {
     /// Closes the gate. False if it is closed already.
     pub(crate) fn close(&self, successor: RaftId) -> bool {
         let mut current = self.lock();
-        let was_open = current.is_none();
-        current.get_or_insert(successor);
-        was_open
+        if current.is_some() {
+            return false;
+        }
+        *current = Some(successor);
+        true
     }
 
     /// Names another successor while the gate is closed.

@@ -38,17 +38,16 @@ struct Rounds {
     next: Mutex<Option<Round>>,
     /// Held while a round is in flight.
     in_flight: tokio::sync::Mutex<()>,
-    /// For the rounds that overlap with it.
+    /// Limits the rounds in flight, including those that gave up waiting for `in_flight`.
     permits: Semaphore,
 }
 
 impl Default for Rounds {
     fn default() -> Self {
-        let permits = Semaphore::new(ROUNDS_MAX);
         Self {
             next: Mutex::default(),
             in_flight: tokio::sync::Mutex::default(),
-            permits,
+            permits: Semaphore::new(ROUNDS_MAX),
         }
     }
 }
@@ -76,11 +75,9 @@ impl ReadBarriers {
         };
         let mut round = lock(&self.0.next).get_or_insert_with(start).clone();
         async move {
-            let result = round
-                .wait_for(Option::is_some)
-                .await
-                .ok()
-                .and_then(|it| it.clone());
+            // The channel closes without a result only if the task of the round is gone.
+            let finished = round.wait_for(Option::is_some).await.ok();
+            let result = finished.and_then(|result| result.clone());
             result.unwrap_or_else(|| Err(BarrierError::Stopped("the node is stopping".to_owned())))
         }
     }
@@ -92,8 +89,10 @@ impl Rounds {
         confirm: impl Future<Output = BarrierResult>,
         result: watch::Sender<Option<BarrierResult>>,
     ) {
-        // First, other requests that have already come can join.
+        // Let the requests that have already arrived join this round.
         tokio::task::yield_now().await;
+        // More reads join while the previous round is in flight. But a slow round must not delay
+        // this one for long, so it also starts without the lock.
         let _guard = timeout(BATCH_WAIT_MAX, self.in_flight.lock()).await;
         let _permit = self.permits.acquire().await;
         // A read that arrives from now on needs another round.

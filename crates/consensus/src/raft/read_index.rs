@@ -27,9 +27,10 @@ impl Raft {
                 let barrier = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
                 let index = Index::new(barrier.read_log_id().index());
                 let ready = barrier.await_ready(&raft).await;
-                ready
-                    .map(|_| index)
-                    .map_err(|fatal| BarrierError::Stopped(fatal.to_string()))
+                match ready {
+                    Ok(_) => Ok(index),
+                    Err(fatal) => Err(BarrierError::Stopped(fatal.to_string())),
+                }
             }
         };
         self.inner
@@ -58,7 +59,7 @@ impl Raft {
 
     async fn send_read_index_request(&self, leader: &Member) -> BarrierResult {
         let context = self.context();
-        let timeout = self.context().stall_timeout();
+        let timeout = context.stall_timeout();
         let body = envelope::seal(context.me, leader.node, &[]);
         let call = context
             .transport
@@ -69,17 +70,26 @@ impl Raft {
                 .or(status.leader)
                 .is_some_and(|current| current != leader.node)
         };
+
         // Both branches are cancel-safe. A leader that hangs must not delay reads at the next one.
         let response = tokio::select! {
             biased;
             response = call => response.ok(),
             _ = self.wait_for_leader(Instant::now() + timeout, is_replaced) => None,
         };
-        let response = response.and_then(|body| messages::decode_read_index_response(body).ok());
-        response.unwrap_or(Err(BarrierError::NotLeader))
+        // The reason for a failure does not matter: without a valid response, the caller must look
+        // for the leader again.
+        let Some(body) = response else {
+            return Err(BarrierError::NotLeader);
+        };
+        messages::decode_read_index_response(body).unwrap_or(Err(BarrierError::NotLeader))
     }
 
     /// Handles the request of another node for a read index.
+    ///
+    /// # Errors
+    /// Refuses a request that cannot be decoded. That this node does not lead, or lacks a majority,
+    /// is part of the response.
     pub(crate) async fn handle_read_index(&self, body: Bytes) -> Result<Bytes, Refusal> {
         messages::decode_read_index_request(body).map_err(malformed_refusal)?;
         let status = self.status();

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::process;
-use bitacora_state::{State, StateView};
-use bitacora_storage::Storage;
+use bitacora_state::StateView;
 use bitacora_types::Index;
 use futures_util::TryStreamExt;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
@@ -24,11 +23,10 @@ use super::network::transfer::IncomingTransfers;
 use super::node::{Inner, Openraft, Raft};
 use super::proposal_gate::ProposalGate;
 use super::read_barrier::ReadBarriers;
-use super::snapshot::files;
+use super::snapshot::files::{self, RestoredState};
 use super::snapshot::receive::SnapshotReceiver;
 use super::storage::log_storage::LogStorage;
 use super::storage::state_machine::{StateMachine, is_replay_blocked};
-use super::types::SnapshotMeta;
 use super::write_phases::RecentWrites;
 use crate::context::Context;
 use crate::followers::ProgressTracker;
@@ -36,6 +34,10 @@ use crate::followers::ProgressTracker;
 impl Raft {
     /// Reads the newest snapshot and the log, and starts openraft. `can_campaign`: whether this
     /// node may campaign at once.
+    ///
+    /// # Errors
+    /// Fails if the snapshot or the log is unreadable, corrupt or in a newer format, if entries are
+    /// missing between them, if the timing options are inconsistent, or if openraft does not start.
     pub(crate) async fn start(
         context: Arc<Context>,
         wal: bitacora_wal::Handle,
@@ -44,9 +46,10 @@ impl Raft {
     ) -> Result<Self, StartError> {
         let addresses = Arc::new(AddressBook::default());
         let followers = Arc::new(ProgressTracker::default());
-        let (storage, restored) = open_storage(&context, data_dir, wal.bounds().purged).await?;
-        let has = restored.0.last_log_id;
-        let machine = StateMachine::new(storage.clone(), restored, context.clone());
+        let restored = restore_state(&context, data_dir, wal.bounds().purged).await?;
+        let storage = restored.storage.clone();
+        let snapshot_last = restored.meta.last_log_id;
+        let machine = StateMachine::new(restored, context.clone());
         let mut log = LogStorage {
             wal,
             hides_commit_hint: false,
@@ -54,19 +57,24 @@ impl Raft {
             followers: followers.clone(),
             context: context.clone(),
         };
-        if let Some(covered) = has.filter(|_| log.wal.has_unreadable_entries()) {
-            log.purge(covered).await?;
+        if let Some(snapshot_last) = snapshot_last
+            && log.wal.has_unreadable_entries()
+        {
+            log.purge(snapshot_last).await?;
         }
+
         match replay(log.clone(), machine.replaying()).await {
             Err(error) if is_replay_blocked(&error) => log.hides_commit_hint = true,
             replayed => replayed.map_err(|error| StartError::Raft(error.to_string()))?,
         }
         machine.spawn_flusher();
+
         let state_bytes = machine.with_state(StateView::estimated_bytes);
-        // The last writes take a full state slightly beyond its limit.
+        // Tolerate an eighth, because the last writes take a full state slightly beyond its limit.
         if state_bytes - state_bytes / 8 > context.state_max_bytes {
             context.report_oversized_state(state_bytes);
         }
+
         let timing = &context.timing;
         let network = Network(NetworkContext {
             context: context.clone(),
@@ -79,6 +87,7 @@ impl Raft {
         let id = context.me.node.get();
         let openraft = Openraft::new(id, config, network, log.clone(), machine.clone()).await;
         let openraft = openraft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+
         let raft = Self {
             inner: Arc::new(Inner {
                 context: context.clone(),
@@ -105,45 +114,51 @@ impl Raft {
 /// Applies the entries that are known to be committed, as a stream. openraft would read 64 at a
 /// time, which may take a large part of a small node's memory.
 async fn replay(mut log: LogStorage, mut machine: StateMachine) -> io::Result<()> {
-    let next = machine
-        .applied_state()
-        .await?
-        .0
-        .map_or(0, |applied| applied.index + 1);
-    let committed = log
-        .read_committed()
-        .await?
-        .filter(|committed| committed.index >= next);
-    let Some(committed) = committed else {
+    let (applied, _) = machine.applied_state().await?;
+    let next = applied.map_or(0, |applied| applied.index + 1);
+    let Some(committed) = log.read_committed().await? else {
         return Ok(());
     };
+    if committed.index < next {
+        return Ok(());
+    }
+
     let entries = log.entries_stream(next..=committed.index).await;
-    machine
-        .apply(pin!(entries.map_ok(|entry| (entry, None))))
-        .await
+    let without_responders = pin!(entries.map_ok(|entry| (entry, None)));
+    machine.apply(without_responders).await
 }
 
 /// Reads the newest snapshot. That may take long, so it does not run on the runtime's thread.
 /// `purged`: the last entry that the log no longer has.
-async fn open_storage(
+async fn restore_state(
     context: &Arc<Context>,
     data_dir: &Path,
     purged: Option<Index>,
-) -> Result<(Arc<Storage>, (SnapshotMeta, State)), StartError> {
+) -> Result<RestoredState, StartError> {
     let shared = context.clone();
     let data_dir = data_dir.to_owned();
     let open = move || {
         let (storage, meta) = files::open(&shared.os, &data_dir, shared.log.table_bytes)?;
         if let Some(purged) = purged
-            && meta.last_log_id.is_none_or(|has| has.index < purged.get())
+            && meta
+                .last_log_id
+                .is_none_or(|last| last.index < purged.get())
         {
             return Err(StartError::NoSnapshot(purged));
         }
-        shared.report_if_oversized(storage.snapshot().map_or(0, |it| it.state_bytes()));
+
+        let state_bytes = storage
+            .snapshot()
+            .map_or(0, |snapshot| snapshot.state_bytes());
+        shared.report_if_oversized(state_bytes);
         let state = process::run_at_low_priority(|| storage.load());
         let state = state.map_err(|error| files::checkpoint_error(&storage, &error))?;
         storage.recover()?;
-        Ok((Arc::new(storage), (meta, state)))
+        Ok(RestoredState {
+            storage: Arc::new(storage),
+            meta,
+            state,
+        })
     };
     let opened = context.tasks.spawn_blocking("snapshot-open", open).await;
     opened.map_err(io::Error::other)?

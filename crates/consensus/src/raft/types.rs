@@ -87,12 +87,12 @@ pub struct MemberNode {
     pub name: NodeName,
     /// The URL at which other nodes reach it.
     pub url: NodeUrl,
-    /// The URL at which clients reach it, if it is another one.
+    /// The URL at which clients reach it, if that differs from `url`.
     pub client_url: Option<NodeUrl>,
 }
 
 impl MemberNode {
-    /// A member that joins.
+    /// A member that clients and other nodes reach at the same URL.
     pub fn new(name: NodeName, url: NodeUrl) -> Self {
         Self {
             name,

@@ -25,26 +25,37 @@ pub struct WritePhases {
     pub applied_at: Duration,
 }
 
+/// The times of the steps between a proposal and its outcome, as far as they are known.
+#[derive(Clone, Copy)]
+pub(super) struct KnownTimes {
+    /// The entry was appended to this node's log.
+    pub(super) appended: Option<Duration>,
+    /// It was on this node's disk.
+    pub(super) logged: Option<Duration>,
+    /// It was on a majority's disks.
+    pub(super) replicated: Option<Duration>,
+}
+
 impl WritePhases {
-    /// From the times at which an entry was appended, was on this node's disk, and was on a
-    /// majority's disks. An unknown time counts as the latest one that is possible. If a majority
-    /// without this node was faster than this node's disk, the write did not wait for this disk.
+    /// Puts the times of a write in order. An unknown time counts as the latest one that is
+    /// possible.
     pub(super) fn from_timestamps(
         proposed_at: Duration,
-        [appended, logged, replicated]: [Option<Duration>; 3],
+        known: KnownTimes,
         applied_at: Duration,
     ) -> Self {
-        let at = |known: Option<Duration>, before: Duration| {
-            known.unwrap_or(applied_at).max(before).min(applied_at)
+        let clamp = |time: Option<Duration>, earliest: Duration| {
+            time.unwrap_or(applied_at).max(earliest).min(applied_at)
         };
-        let appended_at = at(appended, proposed_at);
-        let decided = at(replicated, appended_at);
-        let logged_at = at(logged, appended_at).min(decided.max(appended_at));
+        let appended_at = clamp(known.appended, proposed_at);
+        let replicated_at = clamp(known.replicated, appended_at);
+        // If a majority of other nodes was faster, the write did not wait for this node's disk.
+        let logged_at = clamp(known.logged, appended_at).min(replicated_at.max(appended_at));
         Self {
             proposed_at,
             appended_at,
             logged_at,
-            replicated_at: decided,
+            replicated_at,
             applied_at,
         }
     }
@@ -54,17 +65,17 @@ impl WritePhases {
         self.appended_at.saturating_sub(self.proposed_at)
     }
 
-    /// From then until it was on this node's disk.
+    /// From the append until the entry was on this node's disk.
     pub fn log_sync_duration(&self) -> Duration {
         self.logged_at.saturating_sub(self.appended_at)
     }
 
-    /// From then until it was on a majority's disks.
+    /// From this node's sync until the entry was on a majority's disks.
     pub fn replicate_duration(&self) -> Duration {
         self.replicated_at.saturating_sub(self.logged_at)
     }
 
-    /// From then until its outcome.
+    /// From the majority's acknowledgement until the outcome.
     pub fn apply_duration(&self) -> Duration {
         self.applied_at.saturating_sub(self.replicated_at)
     }
@@ -82,7 +93,7 @@ const RECENT_WRITES_MAX: usize = 4;
 
 /// The newest writes that this node has proposed and applied.
 #[derive(Default)]
-pub(super) struct RecentWrites(pub(super) Mutex<VecDeque<(Position, WritePhases)>>);
+pub(super) struct RecentWrites(Mutex<VecDeque<(Position, WritePhases)>>);
 
 impl RecentWrites {
     pub(super) fn add(&self, position: Position, phases: WritePhases) {
@@ -91,6 +102,11 @@ impl RecentWrites {
             writes.pop_front();
         }
         writes.push_back((position, phases));
+    }
+
+    /// A copy of the writes, oldest first.
+    pub(super) fn all(&self) -> VecDeque<(Position, WritePhases)> {
+        lock(&self.0).clone()
     }
 }
 
@@ -103,7 +119,13 @@ mod tests {
     }
 
     fn phases(known: [Option<u64>; 3]) -> [u64; 4] {
-        let phases = WritePhases::from_timestamps(ms(10), known.map(|at| at.map(ms)), ms(20));
+        let [appended, logged, replicated] = known.map(|at| at.map(ms));
+        let known = KnownTimes {
+            appended,
+            logged,
+            replicated,
+        };
+        let phases = WritePhases::from_timestamps(ms(10), known, ms(20));
         let parts = [
             phases.queue_duration(),
             phases.log_sync_duration(),

@@ -24,7 +24,7 @@ use crate::api::common::forward;
 use crate::api::common::receipt::rounded_ms;
 use crate::api::http::response;
 use crate::api::http::web_ui;
-use crate::store::{Ack, LogSync, Member, StoreError, VoteRecord, VoterAck, WriteTimeline};
+use crate::store::{LogSync, Member, StoreError, TimelineAck, VoteRecord, VoterAck, WriteTimeline};
 
 /// The path at which each member reports its activity.
 pub(crate) const NODE_ACTIVITY_PATH: &str = "/v1/node/activity";
@@ -59,9 +59,9 @@ fn recent_write(timeline: &WriteTimeline) -> RecentWrite {
         quorum,
     } = timeline;
     let commit_time = phases.replicated_at.saturating_sub(phases.proposed_at);
-    let ack = |(ack, sent): &(Ack, Option<Duration>)| api::Ack {
-        sent_ms: sent.map(rounded_ms),
-        ..api::Ack::from(&VoterAck::from(ack.clone()))
+    let ack = |voter: &TimelineAck| api::Ack {
+        sent_ms: voter.sent_after.map(rounded_ms),
+        ..api::Ack::from(&VoterAck::from(voter.ack.clone()))
     };
     RecentWrite {
         index: position.index.get(),

@@ -15,7 +15,7 @@ use crate::control::{Hello, Join, send_control_request};
 use crate::identity::{Identity, MemberRecord};
 use crate::members::Cluster;
 use crate::raft::error::StartError;
-use crate::raft::{MemberNode, POLL_INTERVAL, encode_pre_vote_probe};
+use crate::raft::{Campaign, MemberNode, POLL_INTERVAL, encode_pre_vote_probe};
 use crate::status::Status;
 
 /// How long a bootstrap node waits until the other members can vote. On a busy disk, they need
@@ -113,7 +113,7 @@ impl Cluster {
                 }
                 if is_single_voter {
                     // An error means that consensus has stopped, which `wait_for_failure` reports.
-                    let _ = this.inner.raft.campaign(false).await;
+                    let _ = this.inner.raft.campaign(Campaign::WithoutPreVote).await;
                 } else if let Some(term) = term {
                     this.campaign_until_leader_known(term, deadline).await;
                 }
@@ -130,7 +130,7 @@ impl Cluster {
         while Instant::now() < deadline {
             // A newer term means that an election is in progress, which must not start again.
             if raft.query_term().await.is_some_and(|now| now != term)
-                || raft.campaign(true).await.is_err()
+                || raft.campaign(Campaign::WithPreVote).await.is_err()
                 || has_leader(
                     &raft
                         .wait_for_status(Instant::now() + pause, has_leader)

@@ -11,7 +11,7 @@ use bitacora_os::lock;
 
 use crate::context::Context;
 
-/// The delay doubles with each failed election, at most this often.
+/// The delay doubles with each failed election, at most this many times.
 const STEPS_MAX: u32 = 6;
 
 #[derive(Default)]
@@ -19,9 +19,11 @@ pub(crate) struct ElectionBackoff(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Elections since the last leader.
+    /// Elections since the last leader, at most [`STEPS_MAX`].
     steps: u32,
+    /// The end of the backoff that the election of a leader cancels.
     until: Duration,
+    /// The end of the backoff that holds whoever leads.
     paused_until: Duration,
 }
 
@@ -43,21 +45,26 @@ impl ElectionBackoff {
         state.until = state.until.max(until);
     }
 
-    /// Records that this node has saved a vote, which took `sync`.
+    /// Records that this node has saved a vote, which took `sync`, and backs off so that the other
+    /// voters can save theirs. `is_elected`: whether the vote is for a node that has won.
     pub(crate) fn record_vote(&self, context: &Context, is_elected: bool, sync: Duration) {
         let mut state = lock(&self.0);
         if is_elected {
             state.steps = 0;
             state.until = Duration::ZERO;
         }
-        // The other disks are probably as slow, unless this one has hung.
-        let delay = sync.min(context.stall_timeout() * (1 << state.steps)) * 2
-            + context.timing.heartbeat_interval * ((1 << state.steps) - 1);
-        let [random, ..] = context.os.random.next_u64().to_le_bytes();
-        let jitter = delay * random.into() / 256;
-        state.until = state
-            .until
-            .max(context.os.clock.monotonic() + delay + jitter);
-        state.steps = STEPS_MAX.min(state.steps + u32::from(!is_elected));
+
+        let factor: u32 = 1 << state.steps;
+        // The other disks are probably as slow as this one, unless this one has hung.
+        let expected_sync = sync.min(context.stall_timeout() * factor);
+        let delay = expected_sync * 2 + context.timing.heartbeat_interval * (factor - 1);
+        let [random_byte, ..] = context.os.random.next_u64().to_le_bytes();
+        let jitter = delay * random_byte.into() / 256;
+        let until = context.os.clock.monotonic() + delay + jitter;
+
+        state.until = state.until.max(until);
+        if !is_elected {
+            state.steps = STEPS_MAX.min(state.steps + 1);
+        }
     }
 }

@@ -14,18 +14,27 @@ use crate::raft::network::messages;
 use crate::raft::node::Raft;
 use crate::raft::types::{LogId, MemberNode, StoredMembership, TypeConfig, Vote, log_id};
 
-/// openraft has stopped, which [`Raft::failed`] reports.
+/// openraft has stopped, which [`Raft::wait_for_failure`] reports.
 pub(crate) struct RaftStopped;
 
+/// How an election starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Campaign {
+    /// The term is raised only if a majority would vote for this node.
+    WithPreVote,
+    /// The term is raised at once.
+    WithoutPreVote,
+}
+
 impl Raft {
-    /// Starts an election, optionally with a pre-vote first, which does not raise the term.
-    pub(crate) async fn campaign(&self, pre_vote: bool) -> Result<(), RaftStopped> {
-        self.inner
-            .openraft
-            .trigger()
-            .elect(pre_vote)
-            .await
-            .map_err(|_| RaftStopped)
+    /// Starts an election.
+    ///
+    /// # Errors
+    /// Fails if openraft has stopped.
+    pub(crate) async fn campaign(&self, campaign: Campaign) -> Result<(), RaftStopped> {
+        let pre_vote = campaign == Campaign::WithPreVote;
+        let trigger = self.inner.openraft.trigger();
+        trigger.elect(pre_vote).await.map_err(|_| RaftStopped)
     }
 
     /// Sets whether this node may campaign.
@@ -49,6 +58,9 @@ impl Raft {
 
     /// Asks `to` to campaign, and all others to vote for it although this leader is
     /// alive. This node does not campaign for `pause`, unless a leader is elected.
+    ///
+    /// # Errors
+    /// Fails if openraft has stopped.
     pub(crate) async fn transfer_leadership(
         &self,
         to: RaftId,
@@ -81,24 +93,20 @@ impl Raft {
     /// the successor to forget their vote. Here the node sends itself that message.
     pub(crate) async fn expire_leader_lease(&self, term: Term, leader: RaftId) -> bool {
         let vote = self.metrics().vote;
-        let is_given = vote.committed
+        let follows_leader = vote.committed
             && vote.leader_id.term == term.get()
             && vote.leader_id.voted_for == leader.get();
-        if !is_given {
+        if !follows_leader {
             return false;
         }
-        let free = TransferLeaderRequest::<TypeConfig>::new(vote, leader.get(), None);
-        let is_free = matches!(
-            self.inner.openraft.handle_transfer_leader(free).await,
-            Ok(Ok(()))
-        );
-        if is_free {
-            self.inner
-                .leader
-                .expired_lease
-                .set(Some((vote, self.now())));
+
+        let request = TransferLeaderRequest::<TypeConfig>::new(vote, leader.get(), None);
+        let response = self.inner.openraft.handle_transfer_leader(request).await;
+        let is_expired = matches!(response, Ok(Ok(())));
+        if is_expired {
+            self.inner.leader.expired_lease.record(vote, self.now());
         }
-        is_free
+        is_expired
     }
 
     /// The term in which this node requests votes. A pre-vote does not count: it changes no vote.
@@ -111,18 +119,16 @@ impl Raft {
     /// The newest leader that this node has followed or been, with its term.
     pub(crate) fn last_known_leader(&self) -> Option<(Term, RaftId)> {
         let vote = self.metrics().vote;
-        let leader = (
-            Term::new(vote.leader_id.term),
-            RaftId::new(vote.leader_id.voted_for),
-        );
-        vote.committed.then_some(leader)
+        let term = Term::new(vote.leader_id.term);
+        let leader = RaftId::new(vote.leader_id.voted_for);
+        vote.committed.then_some((term, leader))
     }
 
     /// Votes again for a leader that was elected in a term newer than this node knows, so that it
     /// can vote for no other node in that term.
     pub(crate) async fn restore_vote(&self, term: Term, leader: RaftId) {
-        let known = self.metrics().vote.leader_id.term;
-        if term.get() <= known {
+        let known_term = self.metrics().vote.leader_id.term;
+        if term.get() <= known_term {
             return;
         }
         // The highest possible position: the leader's log was compared when it was elected.
@@ -130,24 +136,23 @@ impl Raft {
             index: u64::MAX,
             ..log_id(term.get(), 0)
         });
-        let vote = Vote::new(term.get(), leader.get());
+        let request = VoteRequest::new(Vote::new(term.get(), leader.get()), last_log_id);
         // An error means that consensus has stopped, which `wait_for_failure` reports.
-        let _ = self
-            .inner
-            .openraft
-            .vote(VoteRequest::new(vote, last_log_id))
-            .await;
+        let _ = self.inner.openraft.vote(request).await;
     }
 
     /// The term in which this node led when it stopped, if it led then. openraft does not remember
     /// after a restart that this node was elected, but the log does.
     pub(crate) fn term_led_before_restart(&self) -> Option<Term> {
-        let last = codec::decode_vote(self.wal().saved_slot(Slot::Vote)?).ok()?;
+        let saved = self.wal().saved_slot(Slot::Vote)?;
+        // openraft does not start with a vote that cannot be decoded, so this does not fail.
+        let last = codec::decode_vote(saved).ok()?;
         let is_mine = last.leader_id.voted_for == self.inner.context.me.node.get();
         (last.committed && is_mine).then(|| Term::new(last.leader_id.term))
     }
 
     /// This node's term, from openraft itself: the status may be older while the disk is busy.
+    /// `None` if openraft has stopped.
     pub(crate) async fn query_term(&self) -> Option<Term> {
         let term = |state: &openraft::RaftState<TypeConfig>| state.vote_ref().leader_id.term;
         self.inner
@@ -159,7 +164,7 @@ impl Raft {
     }
 
     /// The newest membership in this node's log, from openraft itself: the status is empty until
-    /// openraft's first report.
+    /// openraft's first report. `None` if openraft has stopped.
     pub(crate) async fn query_membership(&self) -> Option<Arc<StoredMembership>> {
         let effective =
             |state: &openraft::RaftState<TypeConfig>| state.membership_state.effective().clone();
@@ -167,6 +172,9 @@ impl Raft {
     }
 
     /// Whether this node's cluster is initialized.
+    ///
+    /// # Errors
+    /// Returns openraft's message if it has stopped.
     pub(crate) async fn is_initialized(&self) -> Result<bool, String> {
         self.inner
             .openraft
@@ -176,6 +184,10 @@ impl Raft {
     }
 
     /// Initializes the cluster with these voters.
+    ///
+    /// # Errors
+    /// Returns openraft's message if it has stopped, if this node already has a log or a vote, or
+    /// if it is not one of `members`.
     pub(crate) async fn initialize(
         &self,
         members: BTreeMap<u64, MemberNode>,

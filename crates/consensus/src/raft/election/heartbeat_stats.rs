@@ -26,6 +26,16 @@ struct ReceivedHeartbeats {
     count: u64,
 }
 
+/// How a heartbeat relates to the previous one.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct HeartbeatArrival {
+    /// Time since the previous heartbeat. `None` for the first one, and for the first one after
+    /// this node has led.
+    pub(crate) gap: Option<Duration>,
+    /// Number of missed heartbeats that were not counted before.
+    pub(crate) newly_missed: u64,
+}
+
 impl HeartbeatStats {
     fn lock(&self) -> LockGuard<'_, ReceivedHeartbeats> {
         lock(&self.0)
@@ -37,30 +47,21 @@ impl HeartbeatStats {
         received.last_contact = received.last_contact.max(Some(received_at));
     }
 
-    /// Records a heartbeat. Returns the time since the previous one, and how many missed heartbeats
-    /// were not counted before.
-    pub(crate) fn record_heartbeat(
-        &self,
-        now: Duration,
-        interval: Duration,
-    ) -> (Option<Duration>, u64) {
+    /// Records a heartbeat.
+    pub(crate) fn record_heartbeat(&self, now: Duration, interval: Duration) -> HeartbeatArrival {
         let mut received = self.lock();
-        let before = received.heartbeat;
-        let missed = received.take_newly_missed(now, interval);
-        let now = Some(now);
-        let count = received.count.saturating_add(1);
+        let gap = received
+            .heartbeat
+            .map(|previous| now.saturating_sub(previous));
+        let newly_missed = received.take_newly_missed(now, interval);
         *received = ReceivedHeartbeats {
-            last_contact: now,
-            heartbeat: now,
-            due_from: now,
+            last_contact: Some(now),
+            heartbeat: Some(now),
+            due_from: Some(now),
             missed: 0,
-            count,
+            count: received.count.saturating_add(1),
         };
-        (
-            now.zip(before)
-                .map(|(now, before)| now.saturating_sub(before)),
-            missed,
-        )
+        HeartbeatArrival { gap, newly_missed }
     }
 
     /// Records that this node leads at `now`: heartbeats are due again when it no longer leads.
@@ -101,22 +102,27 @@ impl ReceivedHeartbeats {
             return 0;
         };
         let silence = now.saturating_sub(due_from).as_nanos();
-        let elapsed = silence.checked_div(interval.as_nanos()).unwrap_or_default();
-        let missed = elapsed.saturating_sub(1);
-        let newly = missed.saturating_sub(self.missed);
+        let intervals = silence.checked_div(interval.as_nanos()).unwrap_or_default();
+        let missed = intervals.saturating_sub(1);
+        let newly_missed = missed.saturating_sub(self.missed);
         self.missed = self.missed.max(missed);
-        u64::try_from(newly).unwrap_or(u64::MAX)
+        u64::try_from(newly_missed).unwrap_or(u64::MAX)
     }
 }
 
 /// The heartbeats that this leader sends, to any follower.
 pub(crate) struct SentHeartbeats {
     interval: Duration,
-    last: Mutex<Option<(Term, Duration)>>,
+    last: Mutex<Option<SentHeartbeat>>,
+}
+
+struct SentHeartbeat {
+    term: Term,
+    sent_at: Duration,
 }
 
 impl SentHeartbeats {
-    /// With the interval at which they should be sent.
+    /// `interval` is the time that should pass between two heartbeats.
     pub(crate) fn new(interval: Duration) -> Self {
         Self {
             interval,
@@ -126,11 +132,12 @@ impl SentHeartbeats {
 
     /// Records that a heartbeat is sent. True if it is more than an interval late.
     pub(crate) fn record_and_check_late(&self, term: Term, now: Duration) -> bool {
-        let mut last = lock(&self.last);
-        let before = last
-            .replace((term, now))
-            .filter(|(before, _)| *before == term);
-        before.is_some_and(|(_, at)| now.saturating_sub(at) > self.interval.saturating_mul(2))
+        let previous = lock(&self.last).replace(SentHeartbeat { term, sent_at: now });
+        let Some(previous) = previous else {
+            return false;
+        };
+        let gap = now.saturating_sub(previous.sent_at);
+        previous.term == term && gap > self.interval.saturating_mul(2)
     }
 }
 
@@ -153,6 +160,10 @@ mod tests {
 
     const INTERVAL: Duration = ms(50);
 
+    const fn arrival(gap: Option<Duration>, newly_missed: u64) -> HeartbeatArrival {
+        HeartbeatArrival { gap, newly_missed }
+    }
+
     #[test]
     fn each_missed_heartbeat_is_counted_once() {
         let stats = HeartbeatStats::default();
@@ -161,7 +172,7 @@ mod tests {
             0,
             "there never was a leader"
         );
-        assert_eq!(stats.record_heartbeat(ms(1000), INTERVAL), (None, 0));
+        assert_eq!(stats.record_heartbeat(ms(1000), INTERVAL), arrival(None, 0));
         assert_eq!(
             stats.take_newly_missed(ms(1099), INTERVAL),
             0,
@@ -172,11 +183,11 @@ mod tests {
         assert_eq!(stats.take_newly_missed(ms(1260), INTERVAL), 3);
         assert_eq!(
             stats.record_heartbeat(ms(1270), INTERVAL),
-            (Some(ms(270)), 0)
+            arrival(Some(ms(270)), 0)
         );
         assert_eq!(stats.take_newly_missed(ms(1280), INTERVAL), 0);
         let late = stats.record_heartbeat(ms(1390), INTERVAL);
-        assert_eq!(late, (Some(ms(120)), 1), "not counted before");
+        assert_eq!(late, arrival(Some(ms(120)), 1), "not counted before");
     }
 
     #[test]
@@ -191,7 +202,7 @@ mod tests {
         assert_eq!(stats.take_newly_missed(ms(5150), INTERVAL), 2);
         assert_eq!(
             stats.record_heartbeat(ms(5160), INTERVAL),
-            (None, 0),
+            arrival(None, 0),
             "its time as leader is no gap"
         );
         assert_eq!(stats.last_contact(), Some(ms(5160)));

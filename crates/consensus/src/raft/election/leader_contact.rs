@@ -20,63 +20,69 @@ pub(crate) struct LeaderContact {
     /// Whether this node may campaign itself.
     pub(crate) can_campaign: AtomicBool,
     pub(crate) heartbeats: HeartbeatStats,
+    /// A leader to which requests fail although its heartbeats arrive, and the reason.
     pub(crate) call_error: Mutex<Option<(RaftId, String)>>,
     pub(crate) freshness: Freshness,
     pub(crate) expired_lease: ExpiredLeaderLease,
 }
 
 /// How new this follower's state is, from the leader's messages.
+///
 /// A message has the leader's commit index, and the time since a majority responded to that leader.
 /// Once this node has applied that index, its state was the newest one at that time. The figure
 /// does not contain the time that the message travelled: clocks of two nodes are never compared.
 #[derive(Default)]
 pub(crate) struct Freshness(Mutex<CommitReports>);
 
+/// What one message of a leader says about its commit index.
+#[derive(Clone, Copy)]
+pub(crate) struct CommitReport {
+    pub(crate) committed: Option<Index>,
+    /// When that was the newest commit index, on this node's monotonic clock.
+    pub(crate) as_of: Duration,
+}
+
 #[derive(Default)]
 struct CommitReports {
-    /// The newest message: the commit index, and the time at which it was true.
-    reported: Option<(Option<Index>, Duration)>,
-    /// An older one that is not applied yet. A follower that is always slightly behind never
-    /// reaches the newest.
-    pending: Option<(Option<Index>, Duration)>,
+    /// The newest report.
+    newest: Option<CommitReport>,
+    /// An older report whose index is not applied yet. It is kept because a follower that is
+    /// always slightly behind never reaches the newest one.
+    pending: Option<CommitReport>,
     /// The newest time whose commits are all applied on this node.
     fresh: Option<Duration>,
 }
 
 impl Freshness {
-    pub(crate) fn record_leader_commit(
-        &self,
-        committed: Option<Index>,
-        applied: Option<Index>,
-        as_of: Duration,
-    ) {
+    pub(crate) fn record_leader_commit(&self, report: CommitReport, applied: Option<Index>) {
         let mut reports = lock(&self.0);
         reports.advance(applied);
-        reports.reported = Some((committed, as_of));
-        reports.pending = reports.pending.or(reports.reported);
+        reports.newest = Some(report);
+        reports.pending.get_or_insert(report);
     }
 
-    /// Time since the newest moment whose commits are all in `applied`. `led`: such a moment that
-    /// this node knows because it leads or has led.
+    /// Time since the newest moment whose commits are all in `applied`. `led_at` is such a moment
+    /// that this node knows because it leads or has led.
     pub(crate) fn staleness(
         &self,
         applied: Option<Index>,
-        led: Option<Duration>,
+        led_at: Option<Duration>,
         now: Duration,
     ) -> Option<Duration> {
         let mut reports = lock(&self.0);
         reports.advance(applied);
-        reports.fresh = reports.fresh.max(led);
+        reports.fresh = reports.fresh.max(led_at);
         reports.fresh.map(|fresh| now.saturating_sub(fresh))
     }
 }
 
 impl CommitReports {
+    /// Advances `fresh` to the newest report whose index is applied.
     fn advance(&mut self, applied: Option<Index>) {
-        let pending = self.pending.take_if(|(committed, _)| applied >= *committed);
-        let newest = self.reported.filter(|(committed, _)| applied >= *committed);
-        if let Some((_, as_of)) = newest.or(pending) {
-            self.fresh = self.fresh.max(Some(as_of));
+        let pending = self.pending.take_if(|report| applied >= report.committed);
+        let newest = self.newest.filter(|report| applied >= report.committed);
+        if let Some(report) = newest.or(pending) {
+            self.fresh = self.fresh.max(Some(report.as_of));
         }
     }
 }
@@ -86,11 +92,21 @@ impl CommitReports {
 /// openraft ignores that lease for the rest of the term. If the leader makes contact again, this
 /// node enforces it instead.
 #[derive(Default)]
-pub(crate) struct ExpiredLeaderLease(Mutex<Option<(Vote, Duration)>>);
+pub(crate) struct ExpiredLeaderLease(Mutex<Option<Expiry>>);
+
+#[derive(Clone, Copy)]
+struct Expiry {
+    vote: Vote,
+    expired_at: Duration,
+}
 
 impl ExpiredLeaderLease {
-    pub(crate) fn set(&self, vote: Option<(Vote, Duration)>) {
-        *lock(&self.0) = vote;
+    pub(crate) fn record(&self, vote: Vote, expired_at: Duration) {
+        *lock(&self.0) = Some(Expiry { vote, expired_at });
+    }
+
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = None;
     }
 
     /// Whether the leader of `vote` made contact again, less than a `lease` ago.
@@ -101,12 +117,11 @@ impl ExpiredLeaderLease {
         now: Duration,
         lease: Duration,
     ) -> bool {
-        let expired_lease = *lock(&self.0);
-        expired_lease.is_some_and(|(of, since)| {
-            of == *vote
-                && last_contact > since + IN_FLIGHT_GRACE
-                && now.saturating_sub(last_contact) < lease
-        })
+        let Some(expiry) = *lock(&self.0) else {
+            return false;
+        };
+        let has_made_contact = last_contact > expiry.expired_at + IN_FLIGHT_GRACE;
+        expiry.vote == *vote && has_made_contact && now.saturating_sub(last_contact) < lease
     }
 }
 
@@ -122,16 +137,23 @@ mod tests {
         Index::new(index)
     }
 
+    const fn report(committed: u64, as_of: Duration) -> CommitReport {
+        CommitReport {
+            committed: Some(at(committed)),
+            as_of,
+        }
+    }
+
     #[test]
     fn a_follower_is_as_fresh_as_the_last_message_whose_commits_it_has_applied() {
         let freshness = Freshness::default();
         assert_eq!(freshness.staleness(Some(at(5)), None, ms(100)), None);
-        freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(100));
+        freshness.record_leader_commit(report(5, ms(100)), Some(at(5)));
         assert_eq!(
             freshness.staleness(Some(at(5)), None, ms(130)),
             Some(ms(30))
         );
-        freshness.record_leader_commit(Some(at(9)), Some(at(5)), ms(150));
+        freshness.record_leader_commit(report(9, ms(150)), Some(at(5)));
         assert_eq!(
             freshness.staleness(Some(at(5)), None, ms(200)),
             Some(ms(100)),
@@ -147,7 +169,7 @@ mod tests {
     fn a_follower_that_is_always_slightly_behind_stays_fresh() {
         let freshness = Freshness::default();
         for index in 0..=100 {
-            freshness.record_leader_commit(Some(at(index + 2)), Some(at(index)), ms(index * 10));
+            freshness.record_leader_commit(report(index + 2, ms(index * 10)), Some(at(index)));
         }
         assert_eq!(
             freshness.staleness(Some(at(100)), None, ms(1000)),
@@ -168,8 +190,8 @@ mod tests {
     #[test]
     fn an_older_view_never_makes_a_follower_look_fresher() {
         let freshness = Freshness::default();
-        freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(100));
-        freshness.record_leader_commit(Some(at(5)), Some(at(5)), ms(40));
+        freshness.record_leader_commit(report(5, ms(100)), Some(at(5)));
+        freshness.record_leader_commit(report(5, ms(40)), Some(at(5)));
         assert_eq!(
             freshness.staleness(Some(at(5)), None, ms(150)),
             Some(ms(50))
@@ -187,12 +209,12 @@ mod tests {
             !is_reinstated(3, ms(900), ms(950)),
             "nothing was taken back"
         );
-        expired_lease.set(Some((vote(3), ms(1000))));
+        expired_lease.record(vote(3), ms(1000));
         assert!(!is_reinstated(3, ms(1050), ms(1060)), "sent before its end");
         assert!(is_reinstated(3, ms(1150), ms(1160)));
         assert!(!is_reinstated(4, ms(1150), ms(1160)), "another leader's");
         assert!(!is_reinstated(3, ms(1150), ms(2150)), "silent for a lease");
-        expired_lease.set(None);
+        expired_lease.clear();
         assert!(!is_reinstated(3, ms(1150), ms(1160)));
     }
 }

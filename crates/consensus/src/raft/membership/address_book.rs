@@ -21,7 +21,7 @@ use crate::raft::types::{MemberNode, StoredMembership};
 pub(crate) struct MemberAddress {
     /// For other nodes.
     pub(crate) url: NodeUrl,
-    /// For clients, if it is another one.
+    /// For clients, if that differs from `url`.
     pub(crate) client_url: Option<NodeUrl>,
 }
 
@@ -63,13 +63,13 @@ impl AddressBook {
             observed,
             reported,
         } = &mut *known;
-        let is_old = |id: &u64| {
+        let has_changed = |id: &u64| {
             recorded
                 .get(id)
                 .is_some_and(|before| newest.get(id) != Some(before))
         };
-        observed.retain(|id, _| !is_old(id));
-        reported.retain(|id, _| !is_old(id));
+        observed.retain(|id, _| !has_changed(id));
+        reported.retain(|id, _| !has_changed(id));
         *recorded = newest;
     }
 
@@ -95,18 +95,21 @@ impl AddressBook {
     /// The reported addresses that the newest membership does not have yet.
     pub(crate) fn pending_changes(&self) -> BTreeMap<u64, MemberNode> {
         let known = self.known();
-        let changed = |(id, address): (&u64, &MemberAddress)| {
-            let before = known.recorded.get(id)?;
-            let url = address.url.clone();
-            let client_url = address.client_url.clone();
-            let after = MemberNode {
-                url,
-                client_url,
-                ..before.clone()
+        let mut changes = BTreeMap::new();
+        for (id, address) in &known.reported {
+            let Some(recorded) = known.recorded.get(id) else {
+                continue;
             };
-            (after != *before).then_some((*id, after))
-        };
-        known.reported.iter().filter_map(changed).collect()
+            let reported = MemberNode {
+                name: recorded.name.clone(),
+                url: address.url.clone(),
+                client_url: address.client_url.clone(),
+            };
+            if reported != *recorded {
+                changes.insert(*id, reported);
+            }
+        }
+        changes
     }
 }
 

@@ -1,8 +1,8 @@
 //! Carries out membership changes with openraft.
 
 use bitacora_types::Index;
+use openraft::Precondition;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed};
-use openraft::{Membership, Precondition};
 use tokio::time::Instant;
 
 use crate::raft::node::Raft;
@@ -22,7 +22,13 @@ pub(crate) enum ChangeMembersError {
 
 impl Raft {
     /// Changes the membership `from`. Waits at most until `deadline`, and returns the index of the
-    /// last entry of the change. If the membership is no longer `from`, nothing is proposed.
+    /// last entry of the change.
+    ///
+    /// # Errors
+    /// - [`ChangeMembersError::InProgress`] if the membership is no longer `from`, or an earlier
+    ///   change is not committed.
+    /// - [`ChangeMembersError::Deposed`] if this node does not lead.
+    /// - [`ChangeMembersError::Unknown`] at the deadline, and for any other error of openraft.
     pub(crate) async fn change_members(
         &self,
         change: ChangeMembers,
@@ -32,21 +38,20 @@ impl Raft {
         let precondition = Precondition::LastMembershipLogId {
             last_membership_log_id: *from.log_id(),
         };
+        let retain_removed_voters = false;
+        let openraft = &self.inner.openraft;
+        let changing = openraft.change_membership_if(change, retain_removed_voters, [precondition]);
         // A change that is dropped at the deadline may leave a joint membership. The leader
         // finishes it later.
-        let changing = self
-            .inner
-            .openraft
-            .change_membership_if(change, false, [precondition]);
         let error = match tokio::time::timeout_at(deadline, changing).await {
-            Ok(Ok(done)) => return Ok(Index::new(done.log_id.index)),
+            Ok(Ok(response)) => return Ok(Index::new(response.log_id.index)),
             Ok(Err(error)) => error,
-            Err(_) => {
-                return Err(ChangeMembersError::Unknown(
-                    "no majority responded in time".to_owned(),
-                ));
+            Err(_elapsed) => {
+                let why = "no majority responded in time".to_owned();
+                return Err(ChangeMembersError::Unknown(why));
             }
         };
+
         Err(match error.api_error() {
             Some(ClientWriteError::ForwardToLeader(_)) => ChangeMembersError::Deposed,
             Some(ClientWriteError::ChangeMembershipError(
@@ -65,5 +70,5 @@ impl Raft {
 
 /// Whether a change of the voters has taken the first of its two steps.
 pub(crate) fn is_joint(membership: &StoredMembership) -> bool {
-    Membership::get_joint_config(membership.membership()).len() > 1
+    membership.membership().get_joint_config().len() > 1
 }

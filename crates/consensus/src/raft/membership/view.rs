@@ -11,6 +11,7 @@ use super::address_book::AddressBook;
 use crate::raft::types::{LogId, MemberNode, StoredMembership, TypeConfig};
 use crate::status::{Member, Members, Role, Status};
 
+/// How many voters are a majority. While the voters change, the larger of the two numbers.
 fn quorum(membership: &StoredMembership) -> usize {
     let sets = membership.membership().get_joint_config();
     sets.iter()
@@ -35,22 +36,20 @@ pub(crate) struct QuorumSet {
 
 impl QuorumSet {
     fn new(membership: &Arc<StoredMembership>, addresses: &AddressBook) -> Self {
-        let members = members(membership, addresses);
-        let quorum = quorum(membership);
         Self {
             membership: membership.clone(),
-            members,
-            quorum,
+            members: members(membership, addresses),
+            quorum: quorum(membership),
         }
     }
 
-    /// Whether `has` is true of a majority of the voters. During a change of the voters: of a
-    /// majority of both sets.
-    fn has_majority(&self, has: impl Fn(RaftId) -> bool) -> bool {
+    /// Whether `includes` is true of a majority of the voters; of both sets while they change.
+    fn has_majority(&self, includes: impl Fn(RaftId) -> bool) -> bool {
         let sets = self.membership.membership().get_joint_config();
-        let has = |id: &&u64| has(RaftId::new(**id));
-        sets.iter()
-            .all(|voters| voters.iter().filter(&has).count() > voters.len() / 2)
+        sets.iter().all(|voters| {
+            let included = voters.iter().filter(|id| includes(RaftId::new(**id)));
+            included.count() > voters.len() / 2
+        })
     }
 }
 
@@ -100,41 +99,46 @@ impl MembershipCache {
         }
     }
 
+    /// The cached members of `membership`. If it is not the newest one in the cache, it becomes
+    /// that, and updates the address book.
     fn quorum_set(&self, membership: &Arc<StoredMembership>) -> QuorumSet {
         let mut known = lock(&self.known);
-        match known.back() {
-            Some(newest) if Arc::ptr_eq(&newest.membership, membership) => newest.clone(),
-            _ => {
-                self.addresses.update_from_membership(membership);
-                let newest = QuorumSet::new(membership, &self.addresses);
-                known.push_back(newest.clone());
-                if known.len() > 2 {
-                    known.pop_front();
-                }
-                newest
-            }
+        if let Some(newest) = known.back()
+            && Arc::ptr_eq(&newest.membership, membership)
+        {
+            return newest.clone();
         }
+
+        self.addresses.update_from_membership(membership);
+        let newest = QuorumSet::new(membership, &self.addresses);
+        known.push_back(newest.clone());
+        if known.len() > 2 {
+            known.pop_front();
+        }
+        newest
     }
 
     /// The members that committed an entry: those of `membership`, or of the previous membership if
-    /// a majority has the entry only there. A membership change takes effect when it is
-    /// proposed, which may be between the commit of an entry and its receipt. `has` says whether a
-    /// member has the entry.
+    /// a majority has the entry only there. A membership change takes effect when it is proposed,
+    /// which may be between the commit of an entry and its receipt.
     pub(crate) fn committing_quorum(
         &self,
         membership: &Arc<StoredMembership>,
-        has: impl Fn(RaftId) -> bool,
+        has_entry: impl Fn(RaftId) -> bool,
     ) -> QuorumSet {
         let newest = self.quorum_set(membership);
-        if newest.has_majority(&has) {
+        if newest.has_majority(&has_entry) {
             return newest;
         }
         let known = lock(&self.known);
-        let before = known.front().filter(|before| before.has_majority(&has));
-        before.cloned().unwrap_or(newest)
+        match known.front() {
+            Some(previous) if previous.has_majority(&has_entry) => previous.clone(),
+            _ => newest,
+        }
     }
 }
 
+/// The members with their current addresses, ordered by name.
 fn members(membership: &StoredMembership, addresses: &AddressBook) -> Members {
     let voters: Vec<u64> = membership.voter_ids().collect();
     let member = |(id, node): (&u64, &MemberNode)| {

@@ -15,6 +15,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::stream::Fuse;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 
@@ -35,35 +36,53 @@ pub(super) fn coalesce_commit_notifications<S>(
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
-    let initial = (messages.fuse(), None, true);
-    Box::pin(stream::unfold(
-        initial,
-        |(mut messages, waiting, is_first)| async move {
-            let mut message = match waiting {
-                Some(message) => message,
-                None => messages.next().await?,
+    let coalescer = Coalescer {
+        messages: messages.fuse(),
+        waiting: None,
+        is_first: true,
+    };
+    Box::pin(stream::unfold(coalescer, |mut coalescer| async move {
+        let message = coalescer.next_to_send().await?;
+        Some((message, coalescer))
+    }))
+}
+
+struct Coalescer<S> {
+    messages: Fuse<S>,
+    /// A message that arrived while a notification was delayed, and could not replace it.
+    waiting: Option<Request>,
+    is_first: bool,
+}
+
+impl<S: Stream<Item = Request> + Unpin> Coalescer<S> {
+    async fn next_to_send(&mut self) -> Option<Request> {
+        let mut message = match self.waiting.take() {
+            Some(message) => message,
+            None => self.messages.next().await?,
+        };
+        let is_first = std::mem::take(&mut self.is_first);
+        if is_first || !message.entries.is_empty() {
+            return Some(message);
+        }
+
+        let mut delay = pin!(tokio::time::sleep(COALESCE_DELAY));
+        while message.entries.is_empty() {
+            // Both branches are cancel-safe: a message that has not come yet stays in the stream.
+            let next = tokio::select! {
+                biased;
+                next = self.messages.next() => next,
+                () = delay.as_mut() => None,
             };
-            if is_first || !message.entries.is_empty() {
-                return Some((message, (messages, None, false)));
-            }
-            let mut delay = pin!(tokio::time::sleep(COALESCE_DELAY));
-            loop {
-                // Both branches are cancel-safe: a message that has not come yet stays in the stream.
-                let next = tokio::select! {
-                    biased;
-                    next = messages.next() => next,
-                    () = delay.as_mut() => None,
-                };
-                match next {
-                    Some(next) if next.prev_log_id == message.prev_log_id => message = next,
-                    next => return Some((message, (messages, next, false))),
-                }
-                if !message.entries.is_empty() {
-                    return Some((message, (messages, None, false)));
+            match next {
+                Some(next) if next.prev_log_id == message.prev_log_id => message = next,
+                next => {
+                    self.waiting = next;
+                    break;
                 }
             }
-        },
-    ))
+        }
+        Some(message)
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! Handles raft messages from other nodes: entries, heartbeats, votes, and transfers of leadership.
 //! For snapshots see `install`.
 
-use std::time::Duration;
-
 use bitacora_peer::{Refusal, RefusalReason, Rpc};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{AppendResult, Label};
@@ -13,6 +11,7 @@ use openraft::raft::{AppendError, VoteResponse};
 
 use super::messages::{self, AppendMessage, AppendResponse};
 use crate::followers::links::LinkReport;
+use crate::raft::election::leader_contact::CommitReport;
 use crate::raft::node::Raft;
 use crate::raft::types::{Entry, Vote};
 use crate::transcript::Event;
@@ -32,7 +31,11 @@ pub(crate) enum SenderRole {
     Candidate,
 }
 
-/// Refuses a vote in the name of another node. openraft would accept it.
+/// Checks that the vote in a message is the sender's own. openraft would accept any vote.
+///
+/// # Errors
+/// Refuses a vote in the name of another node, and a vote that does not fit `role`: only a leader's
+/// vote is committed.
 pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: SenderRole) -> Result<(), Refusal> {
     if vote.leader_id.voted_for != from.get() {
         return Err(malformed_refusal(format_args!(
@@ -50,6 +53,10 @@ pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: SenderRole) -> Resul
 impl Raft {
     /// Handles a message with entries. `check_space` gets the entries and the length of the
     /// message, and refuses them if this node's disk has too little space.
+    ///
+    /// # Errors
+    /// Refuses a message that cannot be decoded or whose vote is not the sender's, and any message
+    /// after openraft has stopped. Passes on the refusal of `check_space`.
     pub(crate) async fn handle_append_entries(
         &self,
         from: RaftId,
@@ -63,22 +70,21 @@ impl Raft {
         let received = self.now();
         let span = spans.receive_span(trace);
         let bytes = body.len() as u64;
-        let append = messages::decode_append(body).map_err(malformed_refusal);
-        let last = append
-            .as_ref()
-            .ok()
-            .and_then(|append| append.request.entries.last());
-        let last = last.map(|last| Index::new(last.log_id.index));
-        if let Some((last, context)) = last.zip(span.context()) {
-            spans.remember_entry_trace(last, context, received);
+
+        let decoded = messages::decode_append(body).map_err(malformed_refusal);
+        let last = decoded.as_ref().ok().and_then(AppendMessage::last_index);
+        if let (Some(last), Some(trace)) = (last, span.context()) {
+            spans.remember_entry_trace(last, trace, received);
         }
-        let response = match append {
-            Ok(append) => match check_space(&append.request.entries, bytes) {
-                Ok(()) => self.append(from, append).await,
-                Err(refusal) => Err(refusal),
-            },
+        let admitted = decoded.and_then(|append| {
+            check_space(&append.request.entries, bytes)?;
+            Ok(append)
+        });
+        let response = match admitted {
+            Ok(append) => self.append(from, append).await,
             Err(refusal) => Err(refusal),
         };
+
         let result = match &response {
             Ok(AppendResponse::Success) => {
                 self.inner.leader.heartbeats.record_contact(received);
@@ -89,22 +95,25 @@ impl Raft {
             Err(_) => AppendResult::Error,
         };
         span.set_attribute("bitacora.replication.result", result.as_str());
-        if let (Some((last, context)), true) =
-            (last.zip(span.context()), result != AppendResult::Success)
+        if result != AppendResult::Success
+            && let (Some(last), Some(trace)) = (last, span.context())
         {
-            spans.forget_entry_trace(last, context);
+            spans.forget_entry_trace(last, trace);
         }
         // A message without entries only tells the commit index, and does not use the disk.
         if last.is_some() || response.is_err() {
             metrics.append_requests.increment(result);
-            metrics
-                .append_duration
-                .observe(self.now().saturating_sub(received));
+            let elapsed = self.now().saturating_sub(received);
+            metrics.append_duration.observe(elapsed);
         }
         Ok(messages::encode_append_response(&response?))
     }
 
     /// Handles a heartbeat.
+    ///
+    /// # Errors
+    /// Refuses a message that cannot be decoded or whose vote is not the sender's, and any message
+    /// after openraft has stopped.
     pub(crate) async fn handle_heartbeat(
         &self,
         from: RaftId,
@@ -115,23 +124,21 @@ impl Raft {
         let metrics = &context.metrics.follower;
         let append = messages::decode_append(body).map_err(malformed_refusal)?;
         let response = self.append(from, append).await?;
+
         // A heartbeat of a deposed leader does not count.
         if !matches!(response, AppendResponse::HigherVote(_)) {
             metrics.heartbeats.increment();
             let interval = context.timing.heartbeat_interval;
-            let (gap, missed) = self
-                .inner
-                .leader
-                .heartbeats
-                .record_heartbeat(received, interval);
-            metrics.heartbeat_misses.add(missed);
-            if let Some(gap) = gap {
+            let heartbeats = &self.inner.leader.heartbeats;
+            let arrival = heartbeats.record_heartbeat(received, interval);
+            metrics.heartbeat_misses.add(arrival.newly_missed);
+            if let Some(gap) = arrival.gap {
                 metrics.heartbeat_gap.observe(gap);
             }
         }
-        let progress = self.inner.transfers.progress();
+
         let report = LinkReport {
-            progress,
+            progress: self.inner.transfers.progress(),
             cannot_call_leader: self.call_error(from).is_some(),
         };
         Ok(messages::encode_heartbeat_response(&response, report))
@@ -140,7 +147,7 @@ impl Raft {
     async fn append(&self, from: RaftId, append: AppendMessage) -> Result<AppendResponse, Refusal> {
         check_sender(from, &append.request.vote, SenderRole::Leader)?;
         let commit_report = self.commit_report(&append);
-        let entries = self.entries_to_log(&append.request.entries);
+        let transcript_entries = self.entries_for_transcript(&append.request.entries);
         let response = self
             .inner
             .openraft
@@ -149,8 +156,10 @@ impl Raft {
             .map_err(stopped_refusal)?;
         Ok(match response {
             Ok(_) => {
-                self.update_freshness(commit_report);
-                self.log_replicated(from, &entries);
+                if let Some(report) = commit_report {
+                    self.update_freshness(report);
+                }
+                self.log_replicated(from, &transcript_entries);
                 AppendResponse::Success
             }
             Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
@@ -158,8 +167,9 @@ impl Raft {
         })
     }
 
-    /// Without those that this node has applied: a new leader may send them again.
-    fn entries_to_log(&self, entries: &[Entry]) -> Vec<Entry> {
+    /// The entries that a detailed transcript shows. It omits those that this node has applied,
+    /// which a new leader may send again.
+    fn entries_for_transcript(&self, entries: &[Entry]) -> Vec<Entry> {
         if entries.is_empty() || !self.inner.context.transcript.is_detailed() {
             return Vec::new();
         }
@@ -191,26 +201,22 @@ impl Raft {
     }
 
     /// What is committed according to a leader's message, and when that was true.
-    fn commit_report(&self, append: &AppendMessage) -> Option<(Option<Index>, Duration)> {
+    fn commit_report(&self, append: &AppendMessage) -> Option<CommitReport> {
         let received = self.now();
-        let committed = append.request.leader_commit.map(|id| Index::new(id.index));
-        append
-            .quorum_age
-            .map(|age| (committed, received.saturating_sub(age)))
+        let quorum_age = append.quorum_age?;
+        Some(CommitReport {
+            committed: append.request.leader_commit.map(|id| Index::new(id.index)),
+            as_of: received.saturating_sub(quorum_age),
+        })
     }
 
-    fn update_freshness(&self, commit_report: Option<(Option<Index>, Duration)>) {
-        if let Some((committed, as_of)) = commit_report {
-            self.inner.leader.freshness.record_leader_commit(
-                committed,
-                self.status().applied,
-                as_of,
-            );
-        }
+    fn update_freshness(&self, report: CommitReport) {
+        let freshness = &self.inner.leader.freshness;
+        freshness.record_leader_commit(report, self.status().applied);
     }
 
-    /// The vote that this node respects although openraft does not: this node took its leader for
-    /// dead, and has heard from it again.
+    /// The vote whose lease this node enforces although openraft does not: this node presumed its
+    /// leader dead, and has heard from it again.
     fn reinstated_vote(&self) -> Option<Vote> {
         let vote = self.metrics().vote;
         let last_contact = self.last_leader_contact()?;
@@ -222,6 +228,10 @@ impl Raft {
     }
 
     /// Handles a vote or pre-vote request.
+    ///
+    /// # Errors
+    /// Refuses a message that cannot be decoded or whose vote is not the sender's, and fails if
+    /// openraft has stopped. A vote that is denied is not an error.
     pub(crate) async fn handle_vote(
         &self,
         from: RaftId,
@@ -232,31 +242,37 @@ impl Raft {
         check_sender(from, &request.vote, SenderRole::Candidate)?;
         let term = Term::new(request.vote.leader_id.term);
         let is_pre_vote = rpc == Rpc::PreVote;
-        let response = match (self.reinstated_vote(), is_pre_vote) {
-            (Some(vote), _) => Ok(VoteResponse {
+
+        let openraft = &self.inner.openraft;
+        let response = if let Some(vote) = self.reinstated_vote() {
+            VoteResponse {
                 vote,
                 vote_granted: false,
                 last_log_id: None,
-            }),
-            (None, true) => self.inner.openraft.pre_vote(request).await,
-            (None, false) => self.inner.openraft.vote(request).await,
+            }
+        } else if is_pre_vote {
+            openraft.pre_vote(request).await.map_err(stopped_refusal)?
+        } else {
+            openraft.vote(request).await.map_err(stopped_refusal)?
         };
-        let response = response.map_err(stopped_refusal)?;
+
         if let Some(candidate) = self.status().member(from) {
-            let peer = candidate.into();
-            let is_granted = response.vote_granted;
-            let event = Event::VoteCast {
-                peer,
+            self.inner.context.transcript.log(&Event::VoteCast {
+                peer: candidate.into(),
                 term,
                 is_pre_vote,
-                is_granted,
-            };
-            self.inner.context.transcript.log(&event);
+                is_granted: response.vote_granted,
+            });
         }
         Ok(messages::encode_vote_response(&response))
     }
 
-    /// Campaigns because the leader asks for it.
+    /// Handles a transfer of leadership: the successor campaigns, and the other nodes may vote for
+    /// it.
+    ///
+    /// # Errors
+    /// Refuses a message that cannot be decoded or whose vote is not the sender's, and any message
+    /// after openraft has stopped. Also refuses a transfer that openraft rejects.
     pub(crate) async fn handle_transfer_leader(
         &self,
         from: RaftId,
@@ -265,14 +281,9 @@ impl Raft {
         let request = messages::decode_transfer_leader(body).map_err(malformed_refusal)?;
         check_sender(from, request.from_leader(), SenderRole::Leader)?;
         // The leader asks to be replaced, so this node may vote for another node at once.
-        self.inner.leader.expired_lease.set(None);
-        match self
-            .inner
-            .openraft
-            .handle_transfer_leader(request)
-            .await
-            .map_err(stopped_refusal)?
-        {
+        self.inner.leader.expired_lease.clear();
+        let response = self.inner.openraft.handle_transfer_leader(request).await;
+        match response.map_err(stopped_refusal)? {
             Ok(()) => Ok(Bytes::new()),
             Err(refused) => Err(Refusal::new(RefusalReason::NotReady, refused)),
         }

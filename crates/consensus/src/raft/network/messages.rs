@@ -1,5 +1,9 @@
 //! Converts raft messages to and from protobuf (`proto`), and checks what openraft relies on.
 //!
+//! Each `decode_*` function fails if the bytes are not protobuf, if a required vote is missing, or
+//! if a term or an index is too large. It also fails if the entries or the snapshot metadata in a
+//! message are not valid (`codec`).
+//!
 //! The tests of `codec` cover this file too.
 
 use std::time::Duration;
@@ -24,16 +28,11 @@ fn encode(message: &impl Message) -> Bytes {
 }
 
 impl From<Vote> for proto::Vote {
-    fn from(
-        Vote {
-            leader_id,
-            committed,
-        }: Vote,
-    ) -> Self {
+    fn from(vote: Vote) -> Self {
         Self {
-            term: leader_id.term,
-            raft_id: leader_id.voted_for,
-            is_committed: committed,
+            term: vote.leader_id.term,
+            raft_id: vote.leader_id.voted_for,
+            is_committed: vote.committed,
         }
     }
 }
@@ -48,7 +47,10 @@ impl From<LogId> for proto::LogId {
 }
 
 fn required_vote(vote: Option<proto::Vote>) -> Result<Vote> {
-    let vote = vote.ok_or(CodecError::Missing("vote"))?;
+    checked_vote(vote.ok_or(CodecError::Missing("vote"))?)
+}
+
+fn checked_vote(vote: proto::Vote) -> Result<Vote> {
     let leader_id = LeaderId {
         term: checked_term(vote.term)?,
         voted_for: vote.raft_id,
@@ -68,6 +70,14 @@ pub(crate) struct AppendMessage {
     pub(crate) request: AppendEntriesRequest<TypeConfig>,
     /// Time since a majority responded to the leader, if one has responded in its term.
     pub(crate) quorum_age: Option<Duration>,
+}
+
+impl AppendMessage {
+    /// The index of the last entry, if the message has entries.
+    pub(super) fn last_index(&self) -> Option<Index> {
+        let last = self.request.entries.last()?;
+        Some(Index::new(last.log_id.index))
+    }
 }
 
 /// Entries or a heartbeat. `quorum_age`: time since a majority responded to the sender.
@@ -103,19 +113,21 @@ fn encode_entries(entries: &[Entry]) -> Bytes {
     let size = |entry: &Entry| estimated_entry_len(entry).saturating_add(size_of::<u32>());
     let mut out = BytesMut::with_capacity(entries.iter().map(size).sum());
     for entry in entries {
+        // The length precedes the entry, but is known only after the entry is written.
         let length_at = out.len();
         out.put_u32_le(0);
         let start = out.len();
         put_entry(&mut out, entry);
         let length = u32::try_from(out.len().saturating_sub(start)).unwrap_or(u32::MAX);
-        if let Some(length_at) = out.get_mut(length_at..start) {
-            length_at.copy_from_slice(&length.to_le_bytes());
+        if let Some(length_field) = out.get_mut(length_at..start) {
+            length_field.copy_from_slice(&length.to_le_bytes());
         }
     }
     out.freeze()
 }
 
-/// openraft relies on consecutive entries. A faulty node must not crash this one.
+/// Checks that the entries follow `previous` without gaps. openraft relies on that, and a faulty
+/// node must not crash this one.
 fn decode_entries(previous: Option<LogId>, mut bytes: Bytes) -> Result<Vec<Entry>> {
     let first = previous.map_or(0, |id| id.index + 1);
     let mut entries = Vec::new();
@@ -146,15 +158,13 @@ pub(crate) enum AppendResponse {
 }
 
 pub(crate) fn encode_append_response(response: &AppendResponse) -> Bytes {
-    let (is_durable, higher_vote) = match *response {
-        AppendResponse::Success => (Some(true), None),
-        AppendResponse::Conflict => (Some(false), None),
-        AppendResponse::HigherVote(vote) => (None, Some(vote.into())),
-    };
-    encode(&proto::AppendResponse {
-        is_durable,
-        higher_vote,
-    })
+    let mut message = proto::AppendResponse::default();
+    match *response {
+        AppendResponse::Success => message.is_durable = Some(true),
+        AppendResponse::Conflict => message.is_durable = Some(false),
+        AppendResponse::HigherVote(vote) => message.higher_vote = Some(vote.into()),
+    }
+    encode(&message)
 }
 
 pub(crate) fn decode_append_response(bytes: Bytes) -> Result<AppendResponse> {
@@ -166,14 +176,12 @@ pub(crate) fn decode_append_response(bytes: Bytes) -> Result<AppendResponse> {
     })
 }
 
+/// Two concatenated protobuf messages are one message with the fields of both. So the leader
+/// decodes the same bytes with [`decode_append_response`] and with [`decode_link_report`].
 pub(crate) fn encode_heartbeat_response(response: &AppendResponse, report: LinkReport) -> Bytes {
-    let LinkReport {
-        progress,
-        cannot_call_leader,
-    } = report;
     let report = encode(&proto::LinkReport {
-        progress,
-        cannot_call_leader,
+        progress: report.progress,
+        cannot_call_leader: report.cannot_call_leader,
     });
     [encode_append_response(response), report].concat().into()
 }
@@ -206,9 +214,7 @@ pub(crate) fn decode_vote_request(bytes: Bytes) -> Result<VoteRequest<TypeConfig
     Ok(VoteRequest {
         vote: required_vote(vote)?,
         last_log_id: optional_log_id(last)?,
-        leadership_transfer_from: transfer_from
-            .map(|it| required_vote(Some(it)))
-            .transpose()?,
+        leadership_transfer_from: transfer_from.map(checked_vote).transpose()?,
     })
 }
 
@@ -283,23 +289,14 @@ pub(crate) fn encode_chunk(chunk: &SnapshotChunk) -> Bytes {
 }
 
 pub(crate) fn decode_chunk(bytes: Bytes) -> Result<SnapshotChunk> {
-    let proto::ChunkRequest {
-        vote,
-        meta,
-        offset,
-        total_bytes,
-        data,
-        fingerprint,
-    } = Message::decode(bytes)?;
-    let vote = required_vote(vote)?;
-    let meta = decode_snapshot_meta(meta)?;
+    let message = proto::ChunkRequest::decode(bytes)?;
     Ok(SnapshotChunk {
-        vote,
-        meta,
-        offset,
-        total: total_bytes,
-        fingerprint,
-        bytes: data,
+        vote: required_vote(message.vote)?,
+        meta: decode_snapshot_meta(message.meta)?,
+        offset: message.offset,
+        total: message.total_bytes,
+        fingerprint: message.fingerprint,
+        bytes: message.data,
     })
 }
 
@@ -314,15 +311,16 @@ pub(crate) enum ChunkResponse {
 
 /// The response to a chunk of a snapshot, with the receiver's vote.
 pub(crate) fn encode_chunk_response(vote: &Vote, progress: ChunkResponse) -> Bytes {
-    let (next_offset, decoded_bytes) = match progress {
-        ChunkResponse::Next(offset) => (offset, None),
-        ChunkResponse::Decoding(bytes) => (0, Some(bytes)),
-    };
-    encode(&proto::ChunkResponse {
+    let mut message = proto::ChunkResponse {
         vote: Some((*vote).into()),
-        next_offset,
-        decoded_bytes,
-    })
+        next_offset: 0,
+        decoded_bytes: None,
+    };
+    match progress {
+        ChunkResponse::Next(offset) => message.next_offset = offset,
+        ChunkResponse::Decoding(bytes) => message.decoded_bytes = Some(bytes),
+    }
+    encode(&message)
 }
 
 pub(crate) fn decode_chunk_response(bytes: Bytes) -> Result<(Vote, ChunkResponse)> {
@@ -351,10 +349,9 @@ pub(crate) fn decode_read_index_response(bytes: Bytes) -> Result<BarrierResult> 
         index,
         lacks_quorum,
     } = Message::decode(bytes)?;
-    let error = if lacks_quorum {
-        BarrierError::NoQuorum
-    } else {
-        BarrierError::NotLeader
-    };
-    Ok(index.map(Index::new).ok_or(error))
+    Ok(match index {
+        Some(index) => Ok(Index::new(index)),
+        None if lacks_quorum => Err(BarrierError::NoQuorum),
+        None => Err(BarrierError::NotLeader),
+    })
 }

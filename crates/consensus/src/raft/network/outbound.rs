@@ -24,7 +24,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend};
 
 use super::messages::AppendResponse;
-use super::pacing::CatchUpPacing;
+use super::pacing::{self, CatchUpPacing};
 use super::{commit_notify, messages};
 use crate::context::Context;
 use crate::followers::{ProgressTracker, SnapshotProgress, VoteRecord};
@@ -33,7 +33,7 @@ use crate::raft::election::backoff::ElectionBackoff;
 use crate::raft::election::heartbeat_stats::SentHeartbeats;
 use crate::raft::membership::address_book::AddressBook;
 use crate::raft::snapshot::files::SnapshotFiles;
-use crate::raft::types::{Entry, LogId, MemberNode, TypeConfig, Vote, log_id, position};
+use crate::raft::types::{Entry, LogId, MemberNode, TypeConfig, Vote, log_id};
 use crate::transcript::{Event, Peer};
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFiles>;
@@ -45,7 +45,12 @@ type Call = bitacora_peer::BoxFuture<Result<Bytes, PeerError>>;
 
 /// A voter syncs before it responds. Its vote counts until the next election, however late it is.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The most bytes of entries in a message that probes for the end of a follower's log.
 const PROBE_MAX_BYTES: usize = 4 << 10;
+/// The status with which a node refuses a message or a snapshot that is not valid.
+const STATUS_MALFORMED: u16 = 400;
+/// The status with which a node refuses a message that it may accept later.
+pub(crate) const STATUS_NOT_READY: u16 = 503;
 
 /// What all clients use.
 #[derive(Clone)]
@@ -86,7 +91,7 @@ impl Network {
             name: node.name.clone(),
             pacing: CatchUpPacing::default(),
             matched: None,
-            failed_at: None,
+            log_end_at_failure: None,
         }
     }
 }
@@ -111,7 +116,7 @@ pub(crate) struct PeerClient {
     /// The end of the last request that the follower has accepted.
     matched: Option<LogId>,
     /// The end of this node's log when a failure was last logged.
-    failed_at: Option<Index>,
+    log_end_at_failure: Option<Index>,
 }
 
 impl PeerClient {
@@ -130,7 +135,8 @@ impl PeerClient {
         self.call_traced(&Span::none(), rpc, body, timeout)
     }
 
-    /// Sends every message of openraft.
+    /// Sends a message, unless the target is suspended. All of openraft's messages pass through
+    /// here.
     pub(super) fn call_traced(
         &self,
         span: &Span,
@@ -153,14 +159,39 @@ impl PeerClient {
     }
 
     fn encode(&self, request: &AppendEntriesRequest<TypeConfig>, now: Duration) -> Bytes {
-        let term = Term::new(request.vote.leader_id.term);
+        let term = term_of(&request.vote);
         // Until a leader has committed an entry of its own term, it does not know everything that
         // is committed. Its messages must not make a follower look up to date.
-        let commit = request
+        let has_committed_in_term = request
             .leader_commit
-            .filter(|id| id.leader_id.term == term.get());
-        let age = commit.and_then(|_| self.shared.followers.time_since_quorum_contact(term, now));
-        messages::encode_append(request, age)
+            .is_some_and(|id| id.leader_id.term == term.get());
+        let quorum_age = if has_committed_in_term {
+            self.shared.followers.time_since_quorum_contact(term, now)
+        } else {
+            None
+        };
+        messages::encode_append(request, quorum_age)
+    }
+
+    /// Sends entries, and pauses afterwards if the follower is catching up (`pacing`).
+    async fn append_paced(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResponse, RPCError<TypeConfig>> {
+        let sent = self.now();
+        let last = request.entries.last().map(|entry| entry.log_id.index);
+        let count = request.entries.len() as u64;
+        let committed = request.leader_commit.map(|id| id.index);
+        let response = self.append(request).await?;
+
+        if let (Some(last), Some(committed)) = (last, committed) {
+            let elapsed = self.now().saturating_sub(sent);
+            let delay = self
+                .pacing
+                .delay_after_entries(last, count, committed, elapsed);
+            pacing::pause(delay).await;
+        }
+        Ok(response)
     }
 
     async fn append(
@@ -170,21 +201,23 @@ impl PeerClient {
         let sent = self.now();
         let body = self.encode(&request, sent);
         let span = self.span(&request, sent);
-        let reply = self
-            .transfer(&span, Rpc::Append, body, !request.entries.is_empty())
-            .await;
+        let has_entries = !request.entries.is_empty();
+        let reply = self.transfer(&span, Rpc::Append, body, has_entries).await;
         let now = self.now();
+
         let decoded = decode_response(reply, messages::decode_append_response);
-        let result = decoded
-            .as_ref()
-            .map_or_else(ack_result_from_error, ack_result_from_response);
+        let result = match &decoded {
+            Ok(response) => ack_result_from_response(response),
+            Err(error) => ack_result_from_error(error),
+        };
         // An append without entries only tells the commit index, and is acknowledged without the
         // disk.
-        if !request.entries.is_empty() {
+        if has_entries {
             self.metrics.acks.increment(result);
         }
         self.log_response(&request, decoded.as_ref(), now.saturating_sub(sent));
         span.set_attribute("bitacora.replication.result", result.as_str());
+
         let response = decoded.map_err(|error| {
             span.set_error(error.to_string());
             rpc_error(&error)
@@ -233,37 +266,36 @@ impl PeerClient {
             (Ok(_), _) => {}
             (Err(error), _) => {
                 let end = self.shared.followers.appended.last_index();
-                if std::mem::replace(&mut self.failed_at, end) != end {
+                if self.log_end_at_failure != end {
+                    self.log_end_at_failure = end;
                     transcript.log(&Event::ReplicationFailed { peer, error });
                 }
             }
         }
     }
 
-    /// openraft relies on a follower having the entries that it has acknowledged. It asserts this
-    /// in a debug build, and panics at a conflict without a previous entry. So those responses
-    /// become errors, after which it backs off.
+    /// Turns two kinds of conflict into errors, after which openraft backs off: a conflict at an
+    /// entry that the follower has acknowledged, and one without a previous entry. openraft asserts
+    /// in a debug build that the first does not happen, and panics at the second.
     fn validate_response(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
         response: AppendResponse,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
-        let before = request.prev_log_id;
-        let is_acknowledged = || {
-            let term = Term::new(request.vote.leader_id.term);
-            let reached = |index| {
-                let upto = Position {
-                    term,
-                    index: Index::new(index),
-                };
-                self.shared
-                    .followers
-                    .durable_at(self.target, upto)
-                    .is_some()
+        if response != AppendResponse::Conflict {
+            return Ok(response);
+        }
+        let is_acknowledged = |previous: LogId| {
+            let upto = Position {
+                term: term_of(&request.vote),
+                index: Index::new(previous.index),
             };
-            before.is_none_or(|id| reached(id.index))
+            self.shared
+                .followers
+                .durable_at(self.target, upto)
+                .is_some()
         };
-        if response == AppendResponse::Conflict && is_acknowledged() {
+        if request.prev_log_id.is_none_or(is_acknowledged) {
             let why = "it lacks entries that it had acknowledged";
             return Err(rpc_error(&PeerError::unreachable(why)));
         }
@@ -291,15 +323,13 @@ impl PeerClient {
         sent: Duration,
         now: Duration,
     ) -> Option<Duration> {
-        let durable = request
-            .entries
-            .last()
-            .filter(|_| *response == AppendResponse::Success)?
-            .log_id;
-        let term = Term::new(request.vote.leader_id.term);
+        if *response != AppendResponse::Success {
+            return None;
+        }
+        let last = request.entries.last()?;
         let upto = Position {
-            term,
-            index: Index::new(durable.index),
+            term: term_of(&request.vote),
+            index: Index::new(last.log_id.index),
         };
         self.shared
             .followers
@@ -313,19 +343,13 @@ impl PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
         let sent = self.now();
+        let context = &self.shared.context;
         self.metrics.heartbeats_sent.increment();
-        if self
-            .shared
-            .sent_heartbeats
-            .record_and_check_late(Term::new(request.vote.leader_id.term), sent)
-        {
-            self.shared
-                .context
-                .metrics
-                .raft
-                .heartbeat_send_delays
-                .increment();
+        let sent_heartbeats = &self.shared.sent_heartbeats;
+        if sent_heartbeats.record_and_check_late(term_of(&request.vote), sent) {
+            context.metrics.raft.heartbeat_send_delays.increment();
         }
+
         let reply = self.send_heartbeat(&self.encode(&request, sent)).await;
         let now = self.now();
         let response = decode_response(reply, messages::decode_append_response);
@@ -334,10 +358,10 @@ impl PeerClient {
             name: &self.name,
             url: &self.url(),
         };
-        self.shared
-            .context
+        context
             .transcript
             .record_heartbeat_sent(peer, response.as_ref().err(), now);
+
         let response = match response {
             Ok(response) => response,
             Err(error) => {
@@ -356,7 +380,8 @@ impl PeerClient {
         Ok(response)
     }
 
-    /// openraft counts each of these responses as a sign that this node still leads.
+    /// Records that the follower has accepted this node as its leader. As in openraft, a conflict
+    /// counts too.
     fn record_contact(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -364,7 +389,7 @@ impl PeerClient {
         sent: Duration,
     ) {
         if !matches!(response, AppendResponse::HigherVote(_)) {
-            let term = Term::new(request.vote.leader_id.term);
+            let term = term_of(&request.vote);
             self.shared
                 .followers
                 .record_contact(self.target, term, sent);
@@ -377,38 +402,40 @@ impl PeerClient {
         request: &VoteRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let term = term_of(&request.vote);
+        let is_pre_vote = rpc == Rpc::PreVote;
         let record = VoteRecord {
-            term: Term::new(request.vote.leader_id.term),
-            is_pre_vote: rpc == Rpc::PreVote,
+            term,
+            is_pre_vote,
             voter: self.name.clone(),
             requested_at: self.now(),
             response: None,
         };
         let history = &self.shared.followers.votes;
         history.record_request(record.clone());
-        let response = self
-            .call(rpc, &messages::encode_vote_request(request), timeout)
-            .await;
-        let &VoteRecord {
-            term, is_pre_vote, ..
-        } = &record;
+
+        let body = messages::encode_vote_request(request);
+        let reply = self.call(rpc, &body, timeout).await;
+
         let transcript = &self.shared.context.transcript;
         let peer = Peer {
             node: self.target,
             name: &self.name,
             url: &self.url(),
         };
-        let response =
-            decode_response(response, messages::decode_vote_response).map_err(|error| {
-                // A node without a majority repeats its pre-votes for as long as that lasts.
+        let response = match decode_response(reply, messages::decode_vote_response) {
+            Ok(response) => response,
+            Err(error) => {
+                // Failed pre-votes are not logged: a node without a majority repeats them forever.
                 if !is_pre_vote {
                     transcript.log(&Event::VoteFailed {
                         peer,
                         error: &error,
                     });
                 }
-                rpc_error(&error)
-            })?;
+                return Err(rpc_error(&error));
+            }
+        };
         let is_granted = response.vote_granted;
         transcript.log(&Event::VoteReceived {
             peer,
@@ -421,8 +448,13 @@ impl PeerClient {
     }
 }
 
-/// While openraft searches for the end of a follower's log, the follower refuses the entries or has
-/// them already. Full messages would waste a thin link.
+fn term_of(vote: &Vote) -> Term {
+    Term::new(vote.leader_id.term)
+}
+
+/// Keeps the first entries, up to [`PROBE_MAX_BYTES`]. While openraft searches for the end of a
+/// follower's log, the follower refuses the entries or has them already, so full messages would
+/// waste a slow link.
 fn shorten_probe(entries: &mut Vec<Entry>) {
     let mut bytes = 0;
     entries.retain(|entry| {
@@ -435,6 +467,10 @@ pub(crate) fn broken_rpc_error(why: impl std::fmt::Display) -> PeerError {
     PeerError::Broken(why.to_string())
 }
 
+/// Decodes the response to a call.
+///
+/// # Errors
+/// Passes on the error of the call, and returns [`PeerError::Broken`] if `decode` fails.
 pub(crate) fn decode_response<T>(
     response: Result<Bytes, PeerError>,
     decode: impl FnOnce(Bytes) -> Result<T, CodecError>,
@@ -444,8 +480,8 @@ pub(crate) fn decode_response<T>(
         .map_err(|error| broken_rpc_error(format_args!("its response cannot be decoded: {error}")))
 }
 
-/// After `Unreachable` openraft pauses before it tries again. After any other error it tries again
-/// at once.
+/// Converts an error for openraft. After `Unreachable` it pauses before it tries again. After any
+/// other error it tries again at once.
 fn rpc_error(error: &PeerError) -> RPCError<TypeConfig> {
     match error {
         PeerError::Unreachable(_) | PeerError::Refused { .. } | PeerError::Timeout(_) => {
@@ -498,21 +534,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             .map(|entry| entry.log_id)
             .or(previous);
         let response = match self.kind {
-            ClientKind::Log => {
-                let sent = self.now();
-                let last = request.entries.last().map(|entry| entry.log_id.index);
-                let count = request.entries.len() as u64;
-                let committed = request.leader_commit;
-                let response = self.append(request).await?;
-                if let (Some(last), Some(committed)) = (last, committed) {
-                    let elapsed = self.now().saturating_sub(sent);
-                    let pause =
-                        self.pacing
-                            .delay_after_entries(last, count, committed.index, elapsed);
-                    super::pacing::pause(pause).await;
-                }
-                response
-            }
+            ClientKind::Log => self.append_paced(request).await?,
             ClientKind::Heartbeat => self.heartbeat(request).await?,
         };
         Ok(match response {
@@ -569,50 +591,55 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let started = self.now();
-        let shared = self.shared.clone();
-        let file = snapshot.snapshot.files.clone();
-        let upto = snapshot.meta.last_log_id.map(position);
-        let transfer =
-            SnapshotProgress::new(upto.map_or(0, |upto| upto.index.get()), file.stream_bytes());
-        let sending = shared
-            .followers
-            .start_snapshot_transfer(self.target, transfer);
+        let followers = &self.shared.followers;
+        let context = &self.shared.context;
+        let files = snapshot.snapshot.files.clone();
+        let last_index = snapshot.meta.last_log_id.map(|id| Index::new(id.index));
+        let progress =
+            SnapshotProgress::new(last_index.map_or(0, Index::get), files.stream_bytes());
+        let sending = followers.start_snapshot_transfer(self.target, progress);
+
         // Cancel-safe: the next attempt continues where this one ended.
         let sent = tokio::select! {
             sent = self.send_snapshot(vote, snapshot, &sending) => sent,
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
-        let result = OkOrError::from_result(&sent);
+
         let now = self.now();
-        let elapsed = now.saturating_sub(started);
-        if let (Ok(theirs), Some(upto)) = (&sent, upto)
-            && *theirs <= vote
+        if let (Ok(follower_vote), Some(index)) = (&sent, last_index)
+            && *follower_vote <= vote
         {
             let upto = Position {
-                term: Term::new(vote.leader_id.term),
-                ..upto
+                term: term_of(&vote),
+                index,
             };
-            shared
-                .followers
-                .record_snapshot_installed(self.target, upto, started, now);
+            followers.record_snapshot_installed(self.target, upto, started, now);
         }
-        let metrics = &shared.context.metrics.state;
+        let result = OkOrError::from_result(&sent);
+        let elapsed = now.saturating_sub(started);
+        let metrics = &context.metrics.state;
         metrics.snapshots.increment(SnapshotOp::Send, result);
         metrics.snapshot_duration.observe(SnapshotOp::Send, elapsed);
-        // With status 400, the receiver reports a corrupt snapshot. Other refusals say nothing
-        // about it.
-        if matches!(sent, Err(PeerError::Refused { status: 400, .. })) {
-            // If the file on this node is corrupt, the next attempt would send the same bytes.
-            let verify = move || file.scrub_checkpoint();
-            let _ = shared
-                .context
-                .tasks
-                .spawn_blocking("snapshot-look", verify)
-                .await;
+
+        // The receiver has found the snapshot corrupt. Other refusals say nothing about it.
+        if let Err(PeerError::Refused {
+            status: STATUS_MALFORMED,
+            ..
+        }) = &sent
+        {
+            // If the file on this node is corrupt, the next attempt would send the same bytes. The
+            // scrub reports the damage itself. A panic in it is reported elsewhere.
+            let scrub = move || files.scrub_checkpoint();
+            let _ = context.tasks.spawn_blocking("snapshot-look", scrub).await;
         }
-        sent.map(|vote| SnapshotResponse { vote }).map_err(|error| {
-            StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
-        })
+
+        match sent {
+            Ok(vote) => Ok(SnapshotResponse { vote }),
+            Err(error) => {
+                let cause = AnyError::error(error.to_string());
+                Err(StreamingError::Unreachable(Unreachable::new(&cause)))
+            }
+        }
     }
 
     async fn transfer_leader(
@@ -621,10 +648,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferResponse, RPCError<TypeConfig>> {
         let body = messages::encode_transfer_leader(&request);
-        match self
-            .call(Rpc::TransferLeader, &body, option.hard_ttl())
-            .await
-        {
+        let call = self.call(Rpc::TransferLeader, &body, option.hard_ttl());
+        match call.await {
             Ok(_) => Ok(Ok(())),
             Err(error) => Err(rpc_error(&error)),
         }

@@ -27,7 +27,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The longest time that all pauses of one snapshot may take.
 const SNAPSHOT_PAUSES_MAX: Duration = Duration::from_secs(10);
 
-/// Most messages need no pause, and a timer of zero would wait for the next millisecond.
+/// Sleeps unless `duration` is zero. Most messages need no pause, and a timer of zero would wait
+/// for the next millisecond.
 pub(crate) async fn pause(duration: Duration) {
     if !duration.is_zero() {
         tokio::time::sleep(duration).await;
@@ -51,15 +52,17 @@ impl CatchUpPacing {
         committed: u64,
         elapsed: Duration,
     ) -> Duration {
-        let Some(before) = self.committed.replace(committed) else {
+        let Some(previously_committed) = self.committed.replace(committed) else {
             return Duration::ZERO;
         };
-        let meanwhile = committed.saturating_sub(before);
-        let is_far = committed.saturating_sub(last) > THROTTLE_LAG_ENTRIES;
-        if is_far && meanwhile > 0 && count >= meanwhile.saturating_mul(CATCH_UP_RATIO_MIN) {
-            return elapsed.min(PAUSE_MAX);
+        let newly_committed = committed.saturating_sub(previously_committed);
+        let is_far_behind = committed.saturating_sub(last) > THROTTLE_LAG_ENTRIES;
+        let is_catching_up = count >= newly_committed.saturating_mul(CATCH_UP_RATIO_MIN);
+        if is_far_behind && newly_committed > 0 && is_catching_up {
+            elapsed.min(PAUSE_MAX)
+        } else {
+            Duration::ZERO
         }
-        Duration::ZERO
     }
 }
 
@@ -68,19 +71,21 @@ impl CatchUpPacing {
 pub(crate) struct SnapshotPacing {
     /// The last entry of the leader's log when the last chunk was sent.
     last: Option<Index>,
+    /// The sum of all pauses so far.
     paused: Duration,
 }
 
 impl SnapshotPacing {
     /// How long to pause after a chunk that took `elapsed`, if `last` is the last entry of the log.
     pub(crate) fn delay_after_chunk(&mut self, last: Option<Index>, elapsed: Duration) -> Duration {
-        let is_idle = std::mem::replace(&mut self.last, last) == last;
-        let left = SNAPSHOT_PAUSES_MAX.saturating_sub(self.paused);
-        let pause = if is_idle {
-            Duration::ZERO
-        } else {
-            elapsed.min(PAUSE_MAX).min(left)
-        };
+        let is_log_idle = self.last == last;
+        self.last = last;
+        if is_log_idle {
+            return Duration::ZERO;
+        }
+
+        let remaining = SNAPSHOT_PAUSES_MAX.saturating_sub(self.paused);
+        let pause = elapsed.min(PAUSE_MAX).min(remaining);
         self.paused = self.paused.saturating_add(pause);
         pause
     }

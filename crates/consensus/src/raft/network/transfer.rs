@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::messages;
-use super::outbound::PeerClient;
+use super::outbound::{PeerClient, STATUS_NOT_READY};
 use crate::followers::links::{Link, Transfer};
 
 /// The deadline of a transfer that never stalls.
@@ -21,10 +21,15 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_hours(6);
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Missed heartbeats to one follower whose responses are still awaited.
 const LATE_HEARTBEATS_MAX: u32 = 20;
+/// How often a transfer is checked for a stall within one stall timeout.
+const STALL_CHECKS: u32 = 8;
 
 impl PeerClient {
     /// Sends a message, and waits for its response unless it stalls. Only a message that
     /// `has_data` shows that the link works.
+    ///
+    /// # Errors
+    /// Returns [`PeerError::Timeout`] if the transfer stalls, and otherwise the error of the call.
     pub(crate) async fn transfer(
         &self,
         span: &Span,
@@ -39,29 +44,35 @@ impl PeerClient {
             bytes: body.len() as u64,
             stall_timeout,
         };
+
         let mut call = self.call_traced(span, rpc, &body, TRANSFER_TIMEOUT);
         drop(body);
         let response = loop {
             // Cancel-safe: `call` is polled again.
-            if let Ok(response) = timeout(stall_timeout / 8, &mut call).await {
+            if let Ok(response) = timeout(stall_timeout / STALL_CHECKS, &mut call).await {
                 break response;
             }
             if links.with(self.target, |link| link.has_stalled(transfer, self.now())) {
-                break Err(PeerError::Timeout(
-                    self.now().saturating_sub(transfer.started_at),
-                ));
+                let elapsed = self.now().saturating_sub(transfer.started_at);
+                break Err(PeerError::Timeout(elapsed));
             }
         };
+
         match &response {
             // The follower's disk is full or slow, which another leader would not change.
-            Ok(_) | Err(PeerError::Refused { status: 503, .. }) => {
+            Ok(_)
+            | Err(PeerError::Refused {
+                status: STATUS_NOT_READY,
+                ..
+            }) => {
                 if has_data {
                     links.with(self.target, Link::record_delivery);
                 }
             }
-            Err(_) => links.with(self.target, |link| {
-                link.record_failure(transfer, self.now())
-            }),
+            Err(_) => {
+                let record = |link: &mut Link| link.record_failure(transfer, self.now());
+                links.with(self.target, record);
+            }
         }
         response
     }
@@ -77,6 +88,7 @@ impl PeerClient {
         let call = self.call(Rpc::Heartbeat, body, limit * LATE_HEARTBEATS_MAX);
         let mut call = Box::pin(async move {
             let response = call.await?;
+            // The caller decodes the same bytes, and reports a response that is not valid.
             if let Ok(report) = messages::decode_link_report(response.clone()) {
                 let times = (sent_at, context.os.clock.monotonic());
                 let record =
@@ -113,6 +125,10 @@ impl IncomingTransfers {
     }
 
     /// Runs the handler of a message that has arrived in full.
+    ///
+    /// # Errors
+    /// Returns the handler's refusal, or refuses the message if the handler takes longer than
+    /// [`STORE_TIMEOUT`].
     pub(crate) async fn store(
         &self,
         handle: impl Future<Output = Result<Bytes, Refusal>>,
@@ -122,7 +138,8 @@ impl IncomingTransfers {
         timeout(STORE_TIMEOUT, handle).await.map_err(late)?
     }
 
-    /// The number for the next report.
+    /// A counter for the next report to the leader. It grows while data arrives, and while a
+    /// message waits for the disk.
     pub(super) fn progress(&self) -> u64 {
         if Arc::strong_count(&self.storing) > 1 {
             self.record_progress();

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use bitacora_os::Os;
-use bitacora_storage::TableReport;
 use bitacora_types::Index;
 
 use super::files;
@@ -31,9 +30,8 @@ pub struct SnapshotReport {
 /// The last index of the newest snapshot in a data directory, according to its manifest.
 /// `None` if there is none, or if it cannot be opened.
 pub fn newest_snapshot_index(os: &Os, data_dir: &Path) -> Option<Index> {
-    Some(Index::new(
-        files::open(os, data_dir, 0).ok()?.1.last_log_id?.index,
-    ))
+    let (_, meta) = files::open(os, data_dir, 0).ok()?;
+    meta.last_log_id.map(|id| Index::new(id.index))
 }
 
 /// Verifies the newest snapshot in a data directory. `None` if there is none. `progress` gets the
@@ -53,30 +51,23 @@ pub fn verify_newest_snapshot(
     let keys = snapshot
         .verify_checkpoint(&|_| Ok(()))
         .map_err(|error| files::checkpoint_error(&storage, &error))?;
-    let name = |path: &Path| {
-        path.file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned()
-    };
+
     let mut tables = 0;
     let mut table_bytes = 0;
     let mut damaged = Vec::new();
-    for TableReport {
-        path,
-        bytes,
-        is_intact,
-    } in snapshot.verify_tables()
-    {
-        tables = tables + 1;
-        table_bytes = table_bytes + bytes;
-        damaged.extend((!is_intact).then(|| name(path)));
-        progress(bytes);
+    for table in snapshot.verify_tables() {
+        tables += 1;
+        table_bytes += table.bytes;
+        if !table.is_intact {
+            damaged.push(file_name(table.path));
+        }
+        progress(table.bytes);
     }
+
     let (path, bytes) = snapshot.checkpoint_file();
     let last = Index::new(meta.last_log_id.map_or(0, |id| id.index));
     Ok(Some(SnapshotReport {
-        file: name(path),
+        file: file_name(path),
         bytes,
         keys,
         last,
@@ -84,4 +75,9 @@ pub fn verify_newest_snapshot(
         table_bytes,
         damaged,
     }))
+}
+
+fn file_name(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bitacora_os::process;
 use bitacora_peer::Refusal;
+use bitacora_storage::OwnTables;
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, RaftId};
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use crate::followers::SnapshotProgress;
 use crate::raft::network::inbound::{SenderRole, check_sender, malformed_refusal, stopped_refusal};
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
 use crate::raft::node::Raft;
-use crate::raft::types::{LogId, TypeConfig, Vote};
+use crate::raft::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 
 /// An installation that takes this long may be queued behind an entry that cannot be applied.
 const QUEUED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +40,11 @@ impl Raft {
     }
 
     /// Handles a snapshot chunk, or a poll for the installation's progress.
+    ///
+    /// # Errors
+    /// Refuses the chunk as malformed if it cannot be decoded, if its vote is not the sender's, or
+    /// if the snapshot is corrupt or contradicts the committed entries. Refuses it as not ready if
+    /// it cannot be stored, or if the installation fails for another reason.
     pub(crate) async fn handle_snapshot_chunk(
         &self,
         from: RaftId,
@@ -48,16 +54,17 @@ impl Raft {
         check_sender(from, &chunk.vote, SenderRole::Leader)?;
         let vote = chunk.vote;
         let total = chunk.total;
-        let known = self.metrics().vote;
-        if vote < known {
+        let own_vote = self.metrics().vote;
+        if vote < own_vote {
             // The sender was deposed. It learns that from this response and stops.
             return Ok(messages::encode_chunk_response(
-                &known,
+                &own_vote,
                 ChunkResponse::Next(total),
             ));
         }
+
         let last = chunk.meta.last_log_id;
-        let progress = if is_covered(vote, last, self.locally_committed())? {
+        let mut progress = if is_covered(vote, last, self.locally_committed())? {
             ChunkResponse::Next(total)
         } else {
             match self.write_chunk(chunk).await? {
@@ -68,15 +75,14 @@ impl Raft {
                 }
             }
         };
+
         // The sender treats `Next(total)` as an acknowledgement. This node may have committed
         // entries in its log that are not on its disk yet: the sender then asks again.
         let is_on_disk = || self.wal().synced_index() >= last.map(|last| Index::new(last.index));
-        let progress = match progress {
-            ChunkResponse::Next(next) if next >= total && !is_on_disk() => {
-                ChunkResponse::Decoding(total)
-            }
-            progress => progress,
-        };
+        let is_complete = matches!(progress, ChunkResponse::Next(next) if next >= total);
+        if is_complete && !is_on_disk() {
+            progress = ChunkResponse::Decoding(total);
+        }
         Ok(messages::encode_chunk_response(&vote, progress))
     }
 
@@ -88,25 +94,23 @@ impl Raft {
     /// `await`. So if the sender disconnects, nothing stays locked and no chunk is lost.
     async fn write_chunk(&self, chunk: SnapshotChunk) -> Result<ChunkOutcome, Refusal> {
         let this = self.clone();
-        let take = move || {
-            let taken = this
-                .inner
-                .incoming
-                .receive_chunk(&chunk, !this.divergence().is_suspect())?;
-            let ChunkOutcome::Complete(file, installation) = taken else {
-                return Ok(taken);
+        let write = move || -> io::Result<ChunkOutcome> {
+            let own_tables = if this.divergence().is_suspect() {
+                OwnTables::Replace
+            } else {
+                OwnTables::Keep
+            };
+            let outcome = this.inner.incoming.receive_chunk(&chunk, own_tables)?;
+            let ChunkOutcome::Complete(files, installation) = outcome else {
+                return Ok(outcome);
             };
             // Started here, because the sender of the last chunk may be gone by now.
-            this.spawn_install(file, installation.clone());
-            Ok::<_, io::Error>(ChunkOutcome::AlreadyComplete(installation))
+            this.spawn_install(files, installation.clone());
+            Ok(ChunkOutcome::AlreadyComplete(installation))
         };
-        let taken = self
-            .inner
-            .context
-            .tasks
-            .spawn_blocking("snapshot-receive", take)
-            .await;
-        taken.map_err(stopped_refusal)?.map_err(refusal)
+        let tasks = &self.inner.context.tasks;
+        let written = tasks.spawn_blocking("snapshot-receive", write).await;
+        written.map_err(stopped_refusal)?.map_err(io_refusal)
     }
 
     /// Installs the snapshot in a task, even if no sender asks for it any more.
@@ -126,27 +130,39 @@ impl Raft {
         received: SnapshotFiles,
         installation: &Arc<Installation>,
     ) -> Result<(), Refusal> {
-        let stop = self.inner.context.tasks.stop_token();
-        let shared = installation.clone();
+        let decoded = self.decode_received(received, installation).await?;
         let meta = installation.id.meta.clone();
+        let vote = *installation.vote();
+        // The node may have received these entries in another way.
+        if is_covered(vote, meta.last_log_id, self.locally_committed())? {
+            return Ok(());
+        }
+        self.truncate_uncommitted(vote, meta.last_log_id).await?;
+        self.install_decoded(vote, meta, decoded).await
+    }
+
+    /// Decodes and verifies a snapshot on another thread.
+    async fn decode_received(
+        &self,
+        received: SnapshotFiles,
+        installation: &Arc<Installation>,
+    ) -> Result<SnapshotFiles, Refusal> {
+        let tasks = &self.inner.context.tasks;
+        let stop = tasks.stop_token();
+        let shared = installation.clone();
         let context = self.inner.context.clone();
         let decode = move || {
             process::run_at_low_priority(|| {
                 context.report_if_oversized(received.files.state_bytes());
-                // The tables need no decoding.
-                let tables = shared
-                    .id
-                    .total
-                    .saturating_sub(received.files.checkpoint_file().1);
-                let progress = |at| shared.report_decoded_bytes(tables + at);
+                // The tables need no decoding, so they count as done from the start.
+                let (_, checkpoint_bytes) = received.files.checkpoint_file();
+                let table_bytes = shared.id.total.saturating_sub(checkpoint_bytes);
+                let progress = |decoded| shared.report_decoded_bytes(table_bytes + decoded);
                 received.into_decoded(&shared.id.meta, &context.memory, &progress)
             })
         };
-        let decoding = self
-            .inner
-            .context
-            .tasks
-            .spawn_blocking("snapshot-decode", decode);
+        let decoding = tasks.spawn_blocking("snapshot-decode", decode);
+
         // Cancel-safe: if the node stops, the decoding must end too.
         let decoded = tokio::select! {
             decoded = decoding => decoded.map_err(stopped_refusal)?,
@@ -155,13 +171,17 @@ impl Raft {
                 return Err(stopped_refusal("this node is stopping"));
             }
         };
-        let snapshot = decoded.map_err(refusal)?;
-        let vote = *installation.vote();
-        // The node may have received these entries in another way.
-        if is_covered(vote, meta.last_log_id, self.locally_committed())? {
-            return Ok(());
-        }
-        self.truncate_uncommitted(vote, meta.last_log_id).await?;
+        decoded.map_err(io_refusal)
+    }
+
+    /// Passes a verified snapshot to openraft, and waits until it is installed.
+    async fn install_decoded(
+        &self,
+        vote: Vote,
+        meta: SnapshotMeta,
+        snapshot: SnapshotFiles,
+    ) -> Result<(), Refusal> {
+        let machine = &self.inner.machine;
         let files = snapshot.files.clone();
         let snapshot = openraft::Snapshot { meta, snapshot };
         let mut install = pin!(self.inner.openraft.install_full_snapshot(vote, snapshot));
@@ -169,15 +189,19 @@ impl Raft {
             if let Ok(installed) = timeout(QUEUED_CHECK_INTERVAL, &mut install).await {
                 break installed;
             }
-            self.inner
-                .machine
-                .set_queued_snapshot((self.metrics().vote >= vote).then(|| files.clone().into()));
+            // The installation may be queued behind a blocked entry. Offer the snapshot to the
+            // state machine directly, but only after openraft has saved the sender's vote.
+            let metrics = self.metrics();
+            let is_vote_saved = metrics.vote >= vote;
+            machine.set_queued_snapshot(is_vote_saved.then(|| files.clone().into()));
         };
-        self.inner.machine.set_queued_snapshot(None);
-        if installed.map_err(stopped_refusal)?.vote == vote {
-            return Ok(());
+        machine.set_queued_snapshot(None);
+
+        let response = installed.map_err(stopped_refusal)?;
+        if response.vote != vote {
+            return Err(stopped_refusal("another leader was elected meanwhile"));
         }
-        Err(stopped_refusal("another leader was elected meanwhile"))
+        Ok(())
     }
 
     /// Removes entries that no leader will ever commit: those that are before the end of the
@@ -191,34 +215,28 @@ impl Raft {
         let Some(covered) = covered else {
             return Ok(());
         };
-        let next = |id: Option<&LogId>| id.map_or(0, |id| id.index.saturating_add(1));
-        let find = move |state: &RaftState<TypeConfig>| {
-            let end = next(state.log_ids.last()).min(covered.index);
+        let index_after = |id: Option<&LogId>| id.map_or(0, |id| id.index.saturating_add(1));
+        let find_first_of_later_term = move |state: &RaftState<TypeConfig>| {
+            let start = index_after(state.local_committed());
+            let end = index_after(state.log_ids.last()).min(covered.index);
             let is_later = |id: LogId| id.leader_id > covered.leader_id;
-            (next(state.local_committed())..end)
-                .find(|index| state.log_ids.get(*index).is_some_and(is_later))
+            (start..end).find(|index| state.log_ids.get(*index).is_some_and(is_later))
         };
-        let found = self
-            .inner
-            .openraft
-            .with_raft_state(find)
-            .await
-            .map_err(stopped_refusal)?;
-        let Some(index) = found else { return Ok(()) };
+        let openraft = &self.inner.openraft;
+        let found = openraft.with_raft_state(find_first_of_later_term).await;
+        let Some(index) = found.map_err(stopped_refusal)? else {
+            return Ok(());
+        };
+
         // A message that names an entry of another term at this index makes openraft truncate its
-        // log.
-        let prev_log_id = Some(LogId { index, ..covered });
-        let entries = Vec::new();
-        let leader_commit = None;
+        // log. The response is then a conflict, which is of no interest.
         let request = AppendEntriesRequest {
             vote,
-            prev_log_id,
-            entries,
-            leader_commit,
+            prev_log_id: Some(LogId { index, ..covered }),
+            entries: Vec::new(),
+            leader_commit: None,
         };
-        let _response = self
-            .inner
-            .openraft
+        let _response = openraft
             .append_entries(request)
             .await
             .map_err(stopped_refusal)?;
@@ -227,26 +245,23 @@ impl Raft {
 
     /// Removes received chunks of a snapshot that this node no longer needs.
     pub(crate) async fn discard_obsolete_chunks(&self, applied: Option<Index>) {
-        if self
-            .incoming_snapshot()
-            .is_none_or(|incoming| Some(Index::new(incoming.upto)) > applied)
-        {
+        let Some(incoming) = self.incoming_snapshot() else {
+            return;
+        };
+        if Some(Index::new(incoming.upto)) > applied {
             return;
         }
+
         let this = self.clone();
-        let forget = move || this.inner.incoming.discard_if_applied(applied);
-        let forgotten = self
-            .inner
-            .context
-            .tasks
-            .spawn_blocking("snapshot-forget", forget)
-            .await;
+        let discard = move || this.inner.incoming.discard_if_applied(applied);
+        let tasks = &self.inner.context.tasks;
         // A panic was already reported.
-        drop(forgotten);
+        let _ = tasks.spawn_blocking("snapshot-forget", discard).await;
     }
 }
 
-fn refusal(error: io::Error) -> Refusal {
+/// Blames the sender for a snapshot that is not valid, and this node for any other error.
+fn io_refusal(error: io::Error) -> Refusal {
     match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::Unsupported => malformed_refusal(error),
         _ => stopped_refusal(error),
@@ -269,13 +284,15 @@ fn is_covered(vote: Vote, last: Option<LogId>, committed: Option<LogId>) -> Resu
     let Some(committed) = committed else {
         return Ok(false);
     };
-    match (last.index <= committed.index, last <= committed) {
-        (true, true) => Ok(true),
-        (false, false) => Ok(false),
-        _ => Err(malformed_refusal(
+
+    // Log ids are ordered by term first. In one log, that is the same order as by index.
+    let is_index_committed = last.index <= committed.index;
+    if is_index_committed != (last <= committed) {
+        return Err(malformed_refusal(
             "the snapshot contradicts the entries that are committed on this node",
-        )),
+        ));
     }
+    Ok(is_index_committed)
 }
 
 #[cfg(test)]

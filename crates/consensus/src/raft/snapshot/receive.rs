@@ -38,11 +38,13 @@ pub(super) struct SnapshotId {
 }
 
 impl SnapshotId {
+    /// The last index that the snapshot covers.
+    fn last_index(&self) -> u64 {
+        self.meta.last_log_id.map_or(0, |last| last.index)
+    }
+
     fn initial_progress(&self) -> SnapshotProgress {
-        SnapshotProgress::new(
-            self.meta.last_log_id.map_or(0, |last| last.index),
-            self.total,
-        )
+        SnapshotProgress::new(self.last_index(), self.total)
     }
 }
 
@@ -93,28 +95,30 @@ impl SnapshotReceiver {
         *self.progress.borrow()
     }
 
-    /// Stores a chunk. With an empty one, the sender only asks for the progress. If a chunk does
-    /// not fit, the result has the offset that does. Blocks.
-    /// After an error the received chunks are removed: an incomplete snapshot must not use the
-    /// space of a full disk, and after a failed sync it is not known which bytes are on the disk.
-    /// See [`OwnTables`] for `keeps_tables`.
+    /// Stores a chunk. With an empty one, the sender only asks for the progress. If the chunk is
+    /// not the next one, the result has the offset at which to continue. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the bytes are not valid or cannot be written. The received chunks are removed then:
+    /// an incomplete snapshot must not use the space of a full disk, and after a failed sync it is
+    /// not known which bytes are on the disk.
     pub(crate) fn receive_chunk(
         &self,
         chunk: &SnapshotChunk,
-        keeps_tables: bool,
+        own_tables: OwnTables,
     ) -> io::Result<ChunkOutcome> {
         let mut receiving = lock(&self.receiving);
-        receiving
-            .add(chunk, keeps_tables, &self.progress)
-            .inspect_err(|_| {
-                self.progress.send_replace(None);
-            })
+        let outcome = receiving.add(chunk, own_tables, &self.progress);
+        if outcome.is_err() {
+            self.progress.send_replace(None);
+        }
+        outcome
     }
 
     /// Removes the received chunks if this node has applied everything that they cover. Blocks.
     pub(super) fn discard_if_applied(&self, applied: Option<Index>) {
         let mut receiving = lock(&self.receiving);
-        let is_covered = |id: &SnapshotId| Some(Index::new(id.initial_progress().upto)) <= applied;
+        let is_covered = |id: &SnapshotId| Some(Index::new(id.last_index())) <= applied;
         if matches!(&receiving.stage, Stage::Partial(id, _) if is_covered(id)) {
             receiving.stage = Stage::Idle;
             self.progress.send_replace(None);
@@ -126,7 +130,7 @@ impl ReceiverState {
     fn add(
         &mut self,
         chunk: &SnapshotChunk,
-        keeps_tables: bool,
+        own_tables: OwnTables,
         progress: &Arc<watch::Sender<Option<SnapshotProgress>>>,
     ) -> io::Result<ChunkOutcome> {
         let id = SnapshotId {
@@ -135,49 +139,43 @@ impl ReceiverState {
             fingerprint: chunk.fingerprint,
         };
         let is_first = chunk.offset == 0;
-        let mut file = match std::mem::replace(&mut self.stage, Stage::Idle) {
+        // The stage stays `Idle` if an error ends this function, which drops the received chunks.
+        let mut incoming = match std::mem::replace(&mut self.stage, Stage::Idle) {
             // After a failure, a sender that starts at the beginning gets another attempt.
             Stage::Complete(known) if known.id == id && !(is_first && known.has_failed()) => {
                 *known.vote() = chunk.vote;
                 self.stage = Stage::Complete(known.clone());
                 return Ok(ChunkOutcome::AlreadyComplete(known));
             }
-            Stage::Partial(current, file) if current == id => file,
-            other if is_first => {
-                // First, because the next snapshot needs the space.
-                abandon(other);
-                let own_tables = if keeps_tables {
-                    OwnTables::Keep
-                } else {
-                    OwnTables::Replace
-                };
-                Box::new(IncomingSnapshot::new(
-                    self.storage.clone(),
-                    id.total,
-                    own_tables,
-                ))
+            Stage::Partial(current, incoming) if current == id => incoming,
+            previous if is_first => {
+                // The new snapshot needs the space of the previous one.
+                abandon(previous);
+                let storage = self.storage.clone();
+                Box::new(IncomingSnapshot::new(storage, id.total, own_tables))
             }
             other => {
                 self.stage = other;
                 return Ok(ChunkOutcome::ContinueAt(0));
             }
         };
-        let complete = if file.position() == chunk.offset {
-            file.append(&chunk.bytes)?
+
+        let complete = if incoming.position() == chunk.offset {
+            incoming.append(&chunk.bytes)?
         } else {
             None
         };
-        let received = file.position();
+        let received = incoming.position();
         progress.send_replace(Some(SnapshotProgress {
             received,
             ..id.initial_progress()
         }));
         let Some(snapshot) = complete else {
-            self.stage = Stage::Partial(id, file);
+            self.stage = Stage::Partial(id, incoming);
             return Ok(ChunkOutcome::ContinueAt(received));
         };
-        let installation = Installation::new(id, chunk.vote, progress.clone());
-        let installation = Arc::new(installation);
+
+        let installation = Arc::new(Installation::new(id, chunk.vote, progress.clone()));
         self.stage = Stage::Complete(installation.clone());
         Ok(ChunkOutcome::Complete(
             Arc::new(snapshot).into(),
@@ -186,7 +184,7 @@ impl ReceiverState {
     }
 }
 
-/// Its files are unused from now on, or when its decoding ends, which is soon.
+/// Gives up a snapshot. Its files are unused from now on, or as soon as its decoding has stopped.
 fn abandon(stage: Stage) {
     if let Stage::Complete(installation) = stage {
         installation.supersede();
@@ -211,16 +209,12 @@ impl Installation {
         vote: Vote,
         progress: Arc<watch::Sender<Option<SnapshotProgress>>>,
     ) -> Self {
-        let decoded = AtomicU64::new(0);
-        let is_superseded = AtomicBool::new(false);
-        let vote = Mutex::new(vote);
-        let outcome = watch::Sender::new(None);
         Self {
             id,
-            vote,
-            decoded,
-            is_superseded,
-            outcome,
+            vote: Mutex::new(vote),
+            decoded: AtomicU64::new(0),
+            is_superseded: AtomicBool::new(false),
+            outcome: watch::Sender::new(None),
             progress,
         }
     }
@@ -263,13 +257,20 @@ impl Installation {
         self.is_superseded.store(true, Ordering::Relaxed);
     }
 
-    /// The response to the sender: the snapshot is installed, its installation has failed, or it is
-    /// still being decoded.
+    /// Waits briefly for the end of the installation, and returns the response to the sender: the
+    /// snapshot is installed, or it is still being decoded.
+    ///
+    /// # Errors
+    /// Returns the refusal with which the installation has failed.
     pub(crate) async fn wait_for_response(&self) -> Result<ChunkResponse, Refusal> {
-        let mut outcome = self.outcome.subscribe();
-        let end = tokio::time::timeout(INSTALL_WAIT_MAX, outcome.wait_for(Option::is_some)).await;
-        // The inner error cannot happen: the watch channel's sender is in `self`.
-        match end.ok().and_then(|end| end.ok()?.clone()) {
+        let mut outcomes = self.outcome.subscribe();
+        let finished = outcomes.wait_for(Option::is_some);
+        let outcome = match tokio::time::timeout(INSTALL_WAIT_MAX, finished).await {
+            Ok(Ok(outcome)) => outcome.clone(),
+            // Only the timeout can happen: the channel stays open, because its sender is in `self`.
+            Ok(Err(_)) | Err(_) => None,
+        };
+        match outcome {
             None => Ok(ChunkResponse::Decoding(
                 self.decoded.load(Ordering::Relaxed),
             )),
@@ -299,7 +300,7 @@ mod tests {
     fn storage(disk: &MemDisk) -> Arc<Storage> {
         recover_on(Arc::new(disk.clone()), Path::new("/data"))
             .unwrap()
-            .0
+            .storage
     }
 
     /// Receives a part of a snapshot that covers the entries up to `last`.
@@ -325,7 +326,7 @@ mod tests {
                 fingerprint: 0,
                 bytes,
             },
-            true,
+            OwnTables::Keep,
         )
     }
 
@@ -337,10 +338,10 @@ mod tests {
     }
 
     fn complete(outcome: io::Result<ChunkOutcome>) -> Arc<Installation> {
-        let ChunkOutcome::Complete(_, it) = outcome.unwrap() else {
+        let ChunkOutcome::Complete(_, installation) = outcome.unwrap() else {
             panic!("it is not complete")
         };
-        it
+        installation
     }
 
     /// Without the manifest and its copy.

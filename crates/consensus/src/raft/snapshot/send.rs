@@ -21,7 +21,9 @@ use bytes::Bytes;
 
 use crate::followers::SnapshotTransferGuard;
 use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
-use crate::raft::network::outbound::{PeerClient, Snapshot, broken_rpc_error, decode_response};
+use crate::raft::network::outbound::{
+    PeerClient, STATUS_NOT_READY, Snapshot, broken_rpc_error, decode_response,
+};
 use crate::raft::network::pacing::{self, SnapshotPacing};
 use crate::raft::types::{Vote, position};
 
@@ -74,9 +76,70 @@ impl<'a> ChunkReader<'a> {
     }
 }
 
+/// Where an attempt to send a snapshot stands.
+struct Attempt {
+    /// Where the next chunk starts.
+    offset: u64,
+    /// The length of the last chunk that was not a probe. A later probe may acknowledge it.
+    chunk_bytes: u64,
+    /// Whether the next message is an empty chunk that asks where to continue.
+    is_probe: bool,
+    has_responded: bool,
+    /// How often the receiver has asked for an earlier offset.
+    restarts: u32,
+    /// The next pause after a message without progress.
+    backoff: Duration,
+    progressed_at: Duration,
+}
+
+impl Attempt {
+    const fn new(now: Duration) -> Self {
+        Self {
+            offset: 0,
+            chunk_bytes: 0,
+            is_probe: true,
+            has_responded: false,
+            restarts: 0,
+            backoff: POLL_INTERVAL,
+            progressed_at: now,
+        }
+    }
+
+    /// Moves to the offset that the receiver asks for. Returns how many bytes of the last chunk
+    /// that acknowledges.
+    fn continue_at(&mut self, next: u64) -> u64 {
+        let acknowledged = next.saturating_sub(self.offset).min(self.chunk_bytes);
+        if next < self.offset {
+            self.restarts += 1;
+        }
+        self.offset = next;
+        acknowledged
+    }
+
+    const fn record_progress(&mut self, now: Duration) {
+        self.progressed_at = now;
+        self.backoff = POLL_INTERVAL;
+    }
+
+    fn has_stalled(&self, now: Duration) -> bool {
+        now.saturating_sub(self.progressed_at) >= STALL_TIMEOUT || self.restarts > RESTARTS_MAX
+    }
+
+    /// Returns the next pause, and doubles the one after it.
+    fn next_backoff(&mut self) -> Duration {
+        let pause = self.backoff;
+        self.backoff = pause.saturating_mul(2).min(BACKOFF_MAX);
+        pause
+    }
+}
+
 impl PeerClient {
     /// Sends a snapshot and waits until it is installed. Returns the receiver's vote. Cancel-safe:
     /// the next attempt continues where this one ended.
+    ///
+    /// # Errors
+    /// Fails if this node's state has diverged or its files cannot be read, if the first message
+    /// fails, if the receiver refuses the snapshot for good, or if it makes no progress.
     pub(crate) async fn send_snapshot(
         &self,
         vote: Vote,
@@ -84,82 +147,85 @@ impl PeerClient {
         sending: &SnapshotTransferGuard<'_>,
     ) -> Result<Vote, PeerError> {
         let meta = snapshot.meta;
-        let file = snapshot.snapshot.files;
-        let shared = &self.shared;
-        let total = file.stream_bytes();
-        let fingerprint = file.fingerprint();
-        let clock = &shared.context.os.clock;
-        // `length` is that of the last chunk with bytes, which a probe may acknowledge.
-        let mut offset = 0;
-        let mut length = 0;
-        let mut is_probe = true;
-        let mut has_responded = false;
-        let mut restarts = 0;
-        let mut pause = POLL_INTERVAL;
-        let mut pacing = SnapshotPacing::default();
-        let mut progressed = clock.monotonic();
-        let mut chunks = ChunkReader::start(&shared.context.tasks, file, 0);
+        let files = snapshot.snapshot.files;
+        let context = &self.shared.context;
+        let clock = &context.os.clock;
+        let total = files.stream_bytes();
+        let fingerprint = files.fingerprint();
         let upto = meta.last_log_id.map(|id| position(id).index);
+        let mut attempt = Attempt::new(clock.monotonic());
+        let mut pacing = SnapshotPacing::default();
+        let mut chunks = ChunkReader::start(&context.tasks, files, 0);
         loop {
-            if !shared.context.divergence.may_send_snapshot(upto) {
+            if !context.divergence.may_send_snapshot(upto) {
                 return Err(broken_rpc_error("the state of this node has diverged"));
             }
+            let has_data = !attempt.is_probe;
             let mut bytes = Bytes::new();
-            if !is_probe {
-                bytes = chunks.read(offset).await?;
-                length = bytes.len() as u64;
+            if has_data {
+                bytes = chunks.read(attempt.offset).await?;
+                attempt.chunk_bytes = bytes.len() as u64;
             }
             let chunk = SnapshotChunk {
                 vote,
                 meta: meta.clone(),
-                offset,
+                offset: attempt.offset,
                 total,
                 fingerprint,
                 bytes,
             };
-            let sent = clock.monotonic();
+
+            let sent_at = clock.monotonic();
             let body = messages::encode_chunk(&chunk);
-            let response = self
-                .transfer(&Span::none(), Rpc::Snapshot, body, !is_probe)
+            let reply = self
+                .transfer(&Span::none(), Rpc::Snapshot, body, has_data)
                 .await;
-            let response = decode_response(response, messages::decode_chunk_response);
+            let response = decode_response(reply, messages::decode_chunk_response);
             let now = clock.monotonic();
+
+            let sent_bytes = &context.metrics.state.snapshot_sent_bytes;
             let has_advanced = match &response {
-                Ok((theirs, _)) if *theirs > vote => return Ok(*theirs),
-                Ok((theirs, progress)) => {
-                    let (next, decoded) = match progress {
-                        ChunkResponse::Next(next) => (*next, 0),
-                        ChunkResponse::Decoding(decoded) => (total, *decoded),
-                    };
-                    let taken = next.saturating_sub(offset).min(length);
-                    shared.context.metrics.state.snapshot_sent_bytes.add(taken);
-                    if matches!(progress, ChunkResponse::Next(next) if *next >= total) {
-                        return Ok(*theirs);
+                Ok((follower_vote, _)) if *follower_vote > vote => return Ok(*follower_vote),
+                Ok((follower_vote, ChunkResponse::Next(next))) => {
+                    sent_bytes.add(attempt.continue_at(*next));
+                    if *next >= total {
+                        return Ok(*follower_vote);
                     }
-                    restarts += u32::from(next < offset);
-                    offset = next;
-                    sending.advance(offset, decoded)
+                    sending.advance(*next, 0)
                 }
-                Err(error) if !has_responded || is_permanent(error) => return Err(error.clone()),
+                Ok((_, ChunkResponse::Decoding(decoded))) => {
+                    sent_bytes.add(attempt.continue_at(total));
+                    sending.advance(total, *decoded)
+                }
+                Err(error) if !attempt.has_responded || is_permanent(error) => {
+                    return Err(error.clone());
+                }
+                // A temporary failure: the next message is a probe.
                 Err(_) => false,
             };
-            has_responded = true;
+            attempt.has_responded = true;
             if has_advanced {
-                progressed = now;
-                pause = POLL_INTERVAL;
-            } else if now.saturating_sub(progressed) >= STALL_TIMEOUT || restarts > RESTARTS_MAX {
+                attempt.record_progress(now);
+            } else if attempt.has_stalled(now) {
                 let stalled = || broken_rpc_error("the receiver makes no progress");
                 return Err(response.err().unwrap_or_else(stalled));
             }
-            let may_continue = has_advanced || (is_probe && response.is_ok());
-            is_probe = response.is_err();
-            if may_continue && offset < total {
-                let last = shared.followers.appended.last_index();
-                pacing::pause(pacing.delay_after_chunk(last, now.saturating_sub(sent))).await;
+
+            let may_continue = has_advanced || (attempt.is_probe && response.is_ok());
+            attempt.is_probe = response.is_err();
+            if may_continue && attempt.offset < total {
+                let log_end = self.shared.followers.appended.last_index();
+                let delay = pacing.delay_after_chunk(log_end, now.saturating_sub(sent_at));
+                pacing::pause(delay).await;
             } else {
+                let backoff = attempt.next_backoff();
                 let is_installing = matches!(response, Ok((_, ChunkResponse::Decoding(_))));
-                tokio::time::sleep(if is_installing { POLL_INTERVAL } else { pause }).await;
-                pause = pause.saturating_mul(2).min(BACKOFF_MAX);
+                tokio::time::sleep(if is_installing {
+                    POLL_INTERVAL
+                } else {
+                    backoff
+                })
+                .await;
             }
         }
     }
@@ -168,7 +234,7 @@ impl PeerClient {
 /// Whether the receiver would refuse the next attempt too: it is another node, or it has found the
 /// snapshot corrupt.
 fn is_permanent(error: &PeerError) -> bool {
-    matches!(error, PeerError::Refused { status, .. } if *status != 503)
+    matches!(error, PeerError::Refused { status, .. } if *status != STATUS_NOT_READY)
 }
 
 #[cfg(test)]
@@ -254,7 +320,7 @@ mod tests {
                 key: Key::new(name).unwrap(),
                 value: Value::new(
                     (0..128_u32 << 10)
-                        .flat_map(|it| crc32c::crc32c(&it.to_le_bytes()).to_le_bytes())
+                        .flat_map(|number| crc32c::crc32c(&number.to_le_bytes()).to_le_bytes())
                         .collect::<Vec<_>>(),
                 )
                 .unwrap(),
@@ -283,8 +349,8 @@ mod tests {
             ..SnapshotMeta::default()
         };
         let disk = Arc::new(MemDisk::new());
-        let (snapshots, _) = recover_on(disk, Path::new("/data")).unwrap();
-        let snapshot = snapshots
+        let storage = recover_on(disk, Path::new("/data")).unwrap().storage;
+        let snapshot = storage
             .checkpoint(&state.view(), Bytes::new())
             .unwrap()
             .into();

@@ -14,6 +14,14 @@ use crate::raft::types::{LogId, log_id, position};
 /// Maximum number of members in a hint. Others are left out.
 const MEMBERS_MAX: usize = 20;
 
+/// A decoded commit hint.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct CommitHint {
+    pub(crate) committed: LogId,
+    /// The last entry that each member is known to have acknowledged.
+    pub(crate) acknowledged: Vec<(RaftId, Position)>,
+}
+
 pub(crate) fn encode(committed: LogId, acknowledged: &[(RaftId, Position)]) -> Bytes {
     let mut out = codec::versioned_buffer(512);
     codec::put_log_id(&mut out, committed);
@@ -24,7 +32,11 @@ pub(crate) fn encode(committed: LogId, acknowledged: &[(RaftId, Position)]) -> B
     out.freeze()
 }
 
-pub(crate) fn decode(mut bytes: Bytes) -> Result<(LogId, Vec<(RaftId, Position)>), CodecError> {
+/// Decodes what [`encode`] has written.
+///
+/// # Errors
+/// Fails if the bytes are truncated, have an unknown version, or contain an invalid position.
+pub(crate) fn decode(mut bytes: Bytes) -> Result<CommitHint, CodecError> {
     codec::check_version(&mut bytes)?;
     let committed = codec::get_log_id(&mut bytes)?;
     let mut acknowledged = Vec::new();
@@ -32,7 +44,10 @@ pub(crate) fn decode(mut bytes: Bytes) -> Result<(LogId, Vec<(RaftId, Position)>
         let node = RaftId::new(bytes.try_get_u64_le()?);
         acknowledged.push((node, position(codec::get_log_id(&mut bytes)?)));
     }
-    Ok((committed, acknowledged))
+    Ok(CommitHint {
+        committed,
+        acknowledged,
+    })
 }
 
 #[cfg(test)]
@@ -42,14 +57,23 @@ mod tests {
     #[test]
     fn a_hint_is_read_back_and_fits_the_log_however_many_members_there_are() {
         let committed = log_id(3, 40);
-        assert_eq!(decode(encode(committed, &[])), Ok((committed, Vec::new())));
+        assert_eq!(
+            decode(encode(committed, &[])),
+            Ok(CommitHint {
+                committed,
+                acknowledged: Vec::new()
+            })
+        );
         let known = |node| (RaftId::new(node), position(log_id(2, node + 5)));
         let known: Vec<_> = (1..=100).map(known).collect();
         let hint = encode(committed, &known);
         assert!(hint.len() <= bitacora_wal::SLOT_MAX_BYTES);
         assert_eq!(
             decode(hint.clone()),
-            Ok((committed, known[..MEMBERS_MAX].to_vec()))
+            Ok(CommitHint {
+                committed,
+                acknowledged: known[..MEMBERS_MAX].to_vec()
+            })
         );
         for length in (0..hint.len()).filter(|length| length % 24 != 17) {
             assert!(decode(hint.slice(..length)).is_err(), "cut at {length}");

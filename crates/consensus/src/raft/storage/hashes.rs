@@ -11,6 +11,7 @@ const HASHES_MAX: usize = 1 << 16;
 #[derive(Default)]
 pub(super) struct RecentHashes {
     newest_first: VecDeque<StateHash>,
+    /// The index of the newest hash.
     last: Index,
 }
 
@@ -19,16 +20,16 @@ impl RecentHashes {
         let Some(applied) = state.applied() else {
             return;
         };
-        // An entry that needs the disk is applied at the second attempt.
+        // An entry that needs the disk takes two attempts, and both record the state before it.
         if self.get(applied.index).is_some() {
             return;
         }
-        let kept = if applied.index == self.last.next() {
-            HASHES_MAX - 1
+        if applied.index == self.last.next() {
+            self.newest_first.truncate(HASHES_MAX - 1);
         } else {
-            0
-        };
-        self.newest_first.truncate(kept);
+            // The hashes must be consecutive, and a snapshot has skipped some indexes.
+            self.newest_first.clear();
+        }
         self.newest_first.push_front(state.hash());
         self.last = applied.index;
     }

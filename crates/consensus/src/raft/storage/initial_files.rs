@@ -16,7 +16,6 @@ use bytes::Bytes;
 
 use crate::raft::codec;
 use crate::raft::error::StartError;
-
 use crate::raft::types::{MemberNode, Membership, SnapshotMeta, StoredMembership, Vote, log_id};
 
 /// The only node of a new cluster.
@@ -28,6 +27,9 @@ pub(crate) struct FirstNode<'a> {
 
 /// Writes the files durably. The log continues after the last entry in `state`. The log is
 /// written before the snapshot, because there may be too little space for it.
+///
+/// # Errors
+/// Fails if `state` has applied no entry, or if the log or the snapshot cannot be written.
 pub(crate) fn write_initial_files(
     os: &Os,
     node: FirstNode<'_>,
@@ -41,19 +43,15 @@ pub(crate) fn write_initial_files(
     let nodes = BTreeMap::from([(id, node.member)]);
     let membership = Membership::new(vec![BTreeSet::from([id])], nodes);
     let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
-    let at = Some(log_id(last.term.get(), last.index.get()));
-    let last_membership = StoredMembership::new(at, membership);
+
     // A term never decreases, so the new cluster continues in the term of the state.
-    write_log(
-        os,
-        node.log_dir,
-        node.address,
-        &Vote::new(last.term.get(), id),
-        last,
-    )?;
+    let vote = Vote::new(last.term.get(), id);
+    write_log(os, node.log_dir, node.address, &vote, last)?;
+
+    let last_log_id = Some(log_id(last.term.get(), last.index.get()));
     let meta = SnapshotMeta {
-        last_log_id: at,
-        last_membership,
+        last_log_id,
+        last_membership: StoredMembership::new(last_log_id, membership),
     };
     storage.checkpoint(state, codec::encode_snapshot_meta(&meta))?;
     Ok(())
@@ -83,12 +81,13 @@ fn write_log(
     let (handle, threads) = thread::spawn(opened, Limits::default()).map_err(StartError::Io)?;
     // Nothing frees space here, so a full disk is an error.
     threads.stop_waiting_for_space();
-    let failed: Arc<Mutex<Option<WalError>>> = Arc::default();
+
+    let first_error: Arc<Mutex<Option<WalError>>> = Arc::default();
     let done = || -> bitacora_wal::Callback {
-        let failed = failed.clone();
+        let first_error = first_error.clone();
         Box::new(move |result| {
             if let Err(error) = result {
-                lock(&failed).get_or_insert(error);
+                lock(&first_error).get_or_insert(error);
             }
         })
     };
@@ -96,7 +95,7 @@ fn write_log(
     handle.save_slot(Slot::Vote, codec::encode_vote(vote), done())?;
     handle.purge(last.index, frontier, done())?;
     threads.close()?;
-    match lock(&failed).take() {
+    match lock(&first_error).take() {
         Some(error) => Err(error.into()),
         None => Ok(()),
     }

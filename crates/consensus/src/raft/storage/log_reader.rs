@@ -3,6 +3,7 @@
 use bitacora_state::command::{Command, Proposal};
 use bitacora_state::{EntryContent, Owner, PendingCutoff};
 use bitacora_types::{Index, Position, WriteId};
+use bytes::Bytes;
 
 use super::log_storage::read_encoded;
 use crate::raft::codec;
@@ -25,15 +26,15 @@ impl Raft {
         let mut pending = PendingCutoff::default();
         while next < end {
             let read = read_encoded(self.wal(), &self.inner.context.tasks, next..end, SCAN_BYTES);
-            // An entry that cannot be read is reported elsewhere.
-            let Some(entries) = read.await.ok().filter(|entries| !entries.is_empty()) else {
+            // An entry that cannot be read or decoded is reported when it is applied.
+            let Ok(entries) = read.await else {
                 break;
             };
+            if entries.is_empty() {
+                break;
+            }
             for entry in entries {
-                let entry = codec::decode_entry(entry)
-                    .ok()
-                    .filter(|it| it.log_id.index == next.get());
-                match entry.and_then(|entry| entry.content().ok()) {
+                match content_at(next, entry) {
                     Some(EntryContent::Proposal(proposal)) => pending.add(&view, next, &proposal),
                     Some(EntryContent::Event { .. }) => {}
                     None => return pending.index(),
@@ -59,11 +60,13 @@ impl Raft {
         }
         let range = upto.index..upto.index.next();
         let found = read_encoded(self.wal(), &self.inner.context.tasks, range, 1).await;
-        match found.map(|found| found.into_iter().next().map(codec::decode_entry)) {
-            Err(_) => false,
-            Ok(Some(Ok(entry))) => position(entry.log_id) != upto,
-            // The entry was purged, or was never in this log.
-            Ok(Some(Err(_)) | None) => !is_applied(),
+        let Ok(found) = found else {
+            return false;
+        };
+        match found.into_iter().next().map(codec::decode_entry) {
+            Some(Ok(entry)) => position(entry.log_id) != upto,
+            // The entry is not valid, was purged, or was never in this log.
+            Some(Err(_)) | None => !is_applied(),
         }
     }
 
@@ -79,7 +82,7 @@ impl Raft {
             return false;
         }
         let entries = read_encoded(self.wal(), &self.inner.context.tasks, next..end, max_bytes);
-        // An entry that cannot be read is reported elsewhere.
+        // An entry that cannot be read or decoded is reported when it is applied.
         let entries = entries.await.unwrap_or_default();
         let content = |entry| codec::decode_entry(entry).ok()?.content().ok();
         entries
@@ -94,4 +97,13 @@ impl Raft {
                 _ => false,
             })
     }
+}
+
+/// The content of an encoded entry. `None` if it cannot be decoded, or is not the entry `index`.
+fn content_at(index: Index, encoded: Bytes) -> Option<EntryContent> {
+    let entry = codec::decode_entry(encoded).ok()?;
+    if entry.log_id.index != index.get() {
+        return None;
+    }
+    entry.content().ok()
 }

@@ -22,14 +22,14 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::oneshot;
 
-use super::commit_hint;
+use super::commit_hint::{self, CommitHint};
 use crate::context::Context;
 use crate::followers::ProgressTracker;
 use crate::raft::codec;
 use crate::raft::election::backoff::ElectionBackoff;
 use crate::raft::entry::Stamp;
 use crate::raft::error::ReadLogError;
-use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote, is_write, position};
+use crate::raft::types::{Entry, LogId, TypeConfig, Vote, is_write, position};
 
 /// Maximum bytes that a reader gets at a time: as much as a message to a follower has.
 pub(super) const READ_MAX_BYTES: u64 = 1 << 20;
@@ -37,7 +37,8 @@ pub(super) const READ_MAX_BYTES: u64 = 1 << 20;
 /// The raft log of one node. Clones are the same log.
 #[derive(Clone)]
 pub(crate) struct LogStorage {
-    /// Whether the replay has ended early. openraft would apply the rest before it starts.
+    /// Set if the replay at the start was blocked. If openraft saw the commit hint then, it would
+    /// apply the remaining entries before it starts, and be blocked too.
     pub(crate) hides_commit_hint: bool,
     pub(crate) wal: bitacora_wal::Handle,
     /// Where this node's own fdatasyncs are reported.
@@ -65,8 +66,8 @@ impl LogStorage {
         })
     }
 
-    /// The part of `range` that is in the log, as `from..end`.
-    fn clamp(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
+    /// The part of `range` that is in the log.
+    fn clamp(&self, range: &impl RangeBounds<u64>) -> Range<u64> {
         let bounds = self.wal.bounds();
         let first = bounds.first.map_or(0, Index::get);
         let after_last = bounds.last.map_or(0, |last| last.next().get());
@@ -80,13 +81,23 @@ impl LogStorage {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        (from.max(first), end.min(after_last))
+        from.max(first)..end.min(after_last)
     }
 
     fn last_purged(&self) -> io::Result<Option<LogId>> {
-        let decode =
-            |(_, note): (Index, Bytes)| codec::decode_log_id(note).map_err(io::Error::from);
-        self.wal.purge_frontier().map(decode).transpose()
+        let Some((_, encoded)) = self.wal.purge_frontier() else {
+            return Ok(None);
+        };
+        Ok(Some(codec::decode_log_id(encoded)?))
+    }
+
+    /// The stamp for an entry without a proposal that this node has created.
+    fn new_stamp(&self, log_id: LogId) -> Stamp {
+        Stamp {
+            node: self.context.name.clone(),
+            wall_unix_ms: self.context.os.clock.wall_unix_ms(),
+            format: (log_id.index == 0).then_some(Format::NEWEST),
+        }
     }
 }
 
@@ -140,9 +151,9 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (from, end) = self.clamp(&range);
+        let Range { start, end } = self.clamp(&range);
         let log = &*self;
-        let chunks = stream::try_unfold(from, move |next| async move {
+        let chunks = stream::try_unfold(start, move |next| async move {
             if next >= end {
                 return Ok::<_, io::Error>(None);
             }
@@ -205,13 +216,14 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // That the candidate has won is no promise, so a crash may lose it.
-        let has_voted = vote.committed
-            && self.read_vote().await?
-                == Some(Vote {
-                    committed: false,
-                    ..*vote
-                });
+        // A vote that only confirms that the candidate has won is no new promise. A crash may lose
+        // it, so it does not wait for the disk.
+        let uncommitted = Vote {
+            committed: false,
+            ..*vote
+        };
+        let has_voted = vote.committed && self.read_vote().await? == Some(uncommitted);
+
         let started = self.context.os.clock.monotonic();
         let (done, saved) = completion();
         self.wal
@@ -243,16 +255,17 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         let Some(saved) = self.wal.saved_slot(Slot::Committed) else {
             return Ok(None);
         };
-        let (hint, known) = commit_hint::decode(saved)?;
-        self.followers.merge_acknowledged(known);
+        let CommitHint {
+            committed,
+            acknowledged,
+        } = commit_hint::decode(saved)?;
+        self.followers.merge_acknowledged(acknowledged);
+
         // Without its entry the hint is useless, and openraft would refuse to start with it.
-        let entry = self
-            .try_get_log_entries(hint.index..=hint.index)
-            .await?
-            .pop();
-        Ok(entry
-            .map(|entry| entry.log_id)
-            .filter(|found| *found == hint && !self.hides_commit_hint))
+        let index = committed.index;
+        let entry = self.try_get_log_entries(index..=index).await?.pop();
+        let has_entry = entry.is_some_and(|entry| entry.log_id == committed);
+        Ok((has_entry && !self.hides_commit_hint).then_some(committed))
     }
 
     async fn append<I>(
@@ -270,50 +283,36 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         for mut entry in entries {
             if !is_write(&entry) && entry.stamp.is_none() {
                 // This node has created it. Replication and applying read it from the log.
-                let Context { name, os, .. } = &*self.context;
-                let node = name.clone();
-                let wall_unix_ms = os.clock.wall_unix_ms();
-                let format = (entry.log_id.index == 0).then_some(Format::NEWEST);
-                entry.stamp = Some(Box::new(Stamp {
-                    node,
-                    wall_unix_ms,
-                    format,
-                }));
+                entry.stamp = Some(Box::new(self.new_stamp(entry.log_id)));
             }
             first.get_or_insert(entry.log_id);
             last = Some(entry.log_id);
             payloads.push(codec::encode_entry(&entry));
-            if let EntryPayload::Normal(Payload {
-                trace: Some(trace), ..
-            }) = entry.payload
+            if let EntryPayload::Normal(payload) = entry.payload
+                && let Some(trace) = payload.trace
             {
+                let index = Index::new(entry.log_id.index);
                 let now = self.context.os.clock.monotonic();
-                self.context.spans.remember_entry_trace(
-                    Index::new(entry.log_id.index),
-                    *trace,
-                    now,
-                );
+                self.context.spans.remember_entry_trace(index, *trace, now);
             }
         }
         let (Some(first), Some(last)) = (first, last) else {
             callback.io_completed(Ok(()));
             return Ok(());
         };
+
         let last = position(last);
         let followers = self.followers.clone();
         let context = self.context.clone();
         let appended_at = self.context.os.clock.monotonic();
         let done: bitacora_wal::Callback = Box::new(move |result| {
             if result.is_ok() {
-                followers.record_durable(
-                    context.me.node,
-                    last,
-                    appended_at,
-                    context.os.clock.monotonic(),
-                );
+                let synced_at = context.os.clock.monotonic();
+                followers.record_durable(context.me.node, last, appended_at, synced_at);
             }
             callback.io_completed(result.map_err(to_io));
         });
+
         let first = Index::new(first.index);
         let bytes = payloads.iter().map(Bytes::len).sum::<usize>();
         self.followers

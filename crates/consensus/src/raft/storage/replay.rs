@@ -19,9 +19,10 @@ use crate::raft::error::StartError;
 use crate::raft::snapshot::files;
 use crate::raft::types::{Entry, SnapshotMeta, StoredMembership, position};
 
+/// The log is read this many bytes at a time.
 const READ_BYTES: u64 = 4 << 20;
 
-/// The cache of values.
+/// The size of the cache of values.
 const CACHE_BYTES: u64 = 8 << 20;
 
 /// What a backup has skipped because of damaged values.
@@ -35,7 +36,8 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Keys that were overwritten since their value was cleared are not lost.
+    /// Removes the keys whose values are cleared or unreadable from `state`. A key that was
+    /// overwritten since its value was cleared is not lost.
     fn remove_lost_keys(&mut self, state: &mut State) {
         let view = state.view().blocking();
         self.lost_keys
@@ -57,45 +59,31 @@ pub(crate) struct ReplayedFiles {
     pub(crate) usage: Usage,
 }
 
-/// The newest snapshot, and the entries that follow it. With `salvage`, damaged values are no error.
+/// Loads the newest snapshot, and applies the entries that follow it. With `salvage`, damaged
+/// values are no error.
+///
+/// # Errors
+/// Fails if the snapshot or the log is unreadable, corrupt or in a newer format, if entries are
+/// missing between them, or if an entry needs a damaged value that is not salvaged.
 pub(crate) fn replay_files(
     os: &Os,
-    (data_dir, log_dir): (&Path, &Path),
+    data_dir: &Path,
+    log_dir: &Path,
     mut salvage: Option<&mut Salvage>,
 ) -> Result<ReplayedFiles, StartError> {
     let (storage, mut meta) = files::open(os, data_dir, CACHE_BYTES)?;
     let mut state = storage
         .load()
         .map_err(|error| files::checkpoint_error(&storage, &error))?;
-    let log = ReadOnlyLog::open(
-        &*os.disk,
-        log_dir,
-        state.current().applied().map(|at| at.index),
-    )?;
+    let applied = state.current().applied().map(|at| at.index);
+    let log = ReadOnlyLog::open(&*os.disk, log_dir, applied)?;
     let next = state.current().next_index();
     if let Some(purged) = log.report.purged.filter(|purged| *purged >= next) {
         return Err(StartError::NoSnapshot(purged));
     }
-    let has_entries = continues_snapshot(&log, &meta)?;
-    while has_entries
-        && let entries = read(&log, state.current().next_index(), READ_BYTES)?
-        && !entries.is_empty()
-    {
-        for entry in entries {
-            let log_id = entry.log_id;
-            let content = entry.content().map_err(invalid)?;
-            meta.last_log_id = Some(log_id);
-            if let EntryPayload::Membership(membership) = entry.payload {
-                meta.last_membership = StoredMembership::new(Some(log_id), membership);
-            }
-            apply(
-                &mut state,
-                position(log_id),
-                &content,
-                salvage.as_deref_mut(),
-            )
-            .map_err(invalid)?;
-        }
+
+    if continues_snapshot(&log, &meta)? {
+        apply_log(&log, &mut state, &mut meta, salvage.as_deref_mut())?;
     }
     if let Some(salvage) = salvage {
         salvage.remove_lost_keys(&mut state);
@@ -107,6 +95,32 @@ pub(crate) fn replay_files(
     })
 }
 
+/// Applies all entries of `log` that follow `state`, and keeps `meta` up to date.
+fn apply_log(
+    log: &ReadOnlyLog,
+    state: &mut State,
+    meta: &mut SnapshotMeta,
+    mut salvage: Option<&mut Salvage>,
+) -> Result<(), StartError> {
+    loop {
+        let entries = read(log, state.current().next_index(), READ_BYTES)?;
+        if entries.is_empty() {
+            return Ok(());
+        }
+        for entry in entries {
+            let log_id = entry.log_id;
+            let content = entry.content().map_err(invalid)?;
+            meta.last_log_id = Some(log_id);
+            if let EntryPayload::Membership(membership) = entry.payload {
+                meta.last_membership = StoredMembership::new(Some(log_id), membership);
+            }
+            apply(state, position(log_id), &content, salvage.as_deref_mut()).map_err(invalid)?;
+        }
+    }
+}
+
+/// Applies one entry. With `salvage`, each damaged value that it reads is cleared, and the entry is
+/// applied again.
 fn apply(
     state: &mut State,
     at: Position,
@@ -114,29 +128,32 @@ fn apply(
     mut salvage: Option<&mut Salvage>,
 ) -> Result<(), ReadError> {
     loop {
-        match (state.apply_blocking(at, content.clone()), &mut salvage) {
-            (Err(ReadError::Damaged(Some(key))), Some(salvage))
-                if !salvage.lost_keys.contains(&key) =>
-            {
+        let Err(error) = state.apply_blocking(at, content.clone()) else {
+            return Ok(());
+        };
+        let Some(salvage) = &mut salvage else {
+            return Err(error);
+        };
+        match error {
+            ReadError::Damaged(Some(key)) if !salvage.lost_keys.contains(&key) => {
                 salvage.first_uncertain.get_or_insert(at.index);
                 state.clear_damaged_value(&key);
                 salvage.lost_keys.insert(key);
             }
-            (applied, _) => return applied.map(drop),
+            error => return Err(error),
         }
     }
 }
 
-/// False if the node has stopped after it installed a snapshot, and before it removed the entries
-/// of a deposed leader.
+/// Whether the entries of the log belong after the snapshot. They do not if the node has stopped
+/// after it installed a snapshot, and before it removed the entries of a deposed leader.
 fn continues_snapshot(log: &ReadOnlyLog, meta: &SnapshotMeta) -> Result<bool, StartError> {
     let is_kept = |index: u64| log.report.purged < Some(Index::new(index));
     let Some(last) = meta.last_log_id.filter(|last| is_kept(last.index)) else {
         return Ok(true);
     };
-    Ok(read(log, Index::new(last.index), 1)?
-        .first()
-        .is_none_or(|entry| entry.log_id == last))
+    let entries = read(log, Index::new(last.index), 1)?;
+    Ok(entries.first().is_none_or(|entry| entry.log_id == last))
 }
 
 fn read(log: &ReadOnlyLog, from: Index, max_bytes: u64) -> Result<Vec<Entry>, StartError> {

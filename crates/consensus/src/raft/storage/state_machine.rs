@@ -47,7 +47,7 @@ use super::outcome_capture::OutcomeCaptures;
 use crate::context::Context;
 use crate::followers::DiskSpace;
 use crate::raft::codec::encode_snapshot_meta;
-use crate::raft::snapshot::files::{SnapshotFiles, snapshot_meta};
+use crate::raft::snapshot::files::{RestoredState, SnapshotFiles, snapshot_meta};
 use crate::raft::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
 
 /// Number of entries that are applied before other tasks may run.
@@ -86,9 +86,11 @@ struct Shared {
     /// Held during a flush.
     flushing: tokio::sync::Mutex<()>,
     flush_due: Notify,
-    /// Each [`SnapshotBuilder`] has a clone. Only one may exist, because each announces its checkpoint.
+    /// Counts the [`SnapshotBuilder`]s, which each hold a clone. Only one may exist, because each
+    /// announces its checkpoint to the storage.
     builders: Arc<()>,
-    /// Whether the newest checkpoint was written without openraft, which purges only up to its own.
+    /// Whether the newest checkpoint was written without openraft. openraft purges the log only up
+    /// to the newest snapshot that it knows.
     has_unreported_checkpoint: AtomicBool,
     blocked: Mutex<Option<BlockedApply>>,
     /// A received snapshot that openraft would install after the blocked entry.
@@ -109,9 +111,11 @@ const CLEANUP_GRACE: Duration = Duration::from_secs(2);
 struct SinceSnapshot {
     /// When it was complete; `None` while it is being written.
     completed_at: Option<Duration>,
-
-    keys: u64,
-    length: u64,
+    /// Number of keys in the snapshot.
+    snapshot_keys: u64,
+    /// Length of its checkpoint.
+    snapshot_bytes: u64,
+    /// Number of entries that were applied since then. A heavy entry also adds its cost.
     entries: u64,
     /// Bytes of the applied proposals.
     bytes: u64,
@@ -119,53 +123,55 @@ struct SinceSnapshot {
 
 impl SinceSnapshot {
     /// Starts to count again after a snapshot of `view`.
-    fn snapshot(view: &StateView, completed_at: Option<Duration>) -> Self {
-        let length = snapshot::encoded_len(view, &[], Form::Checkpoint);
-        let keys = view.len() as u64;
+    fn new(view: &StateView, completed_at: Option<Duration>) -> Self {
         Self {
             completed_at,
-            keys,
-            length,
+            snapshot_keys: view.len() as u64,
+            snapshot_bytes: snapshot::encoded_len(view, &[], Form::Checkpoint),
             entries: 0,
             bytes: 0,
         }
     }
 
-    /// An update without a value is short, but adds a copy of the value.
+    /// Counts an applied entry. A proposal counts at least with the bytes of the values that it has
+    /// added, because an update without a value is short, but adds a copy of the value.
     fn count(&mut self, entry: &Entry, new_value_bytes: u64) {
         self.entries = self.entries.saturating_add(1);
         if let EntryPayload::Normal(payload) = &entry.payload {
-            self.bytes = self
-                .bytes
-                .saturating_add(new_value_bytes.max(payload.bytes.len() as u64));
+            let bytes = new_value_bytes.max(payload.bytes.len() as u64);
+            self.bytes = self.bytes.saturating_add(bytes);
         }
     }
 
-    /// Whether the next snapshot is due. A snapshot costs a write of the whole index, and saves
-    /// reading the log at the next start. The size of the last snapshot is the measure, because the
-    /// state itself may grow as fast as the log.
+    /// Whether the next snapshot is due.
     fn is_due(&self, log: &LogConfig, space: DiskSpace, now: Duration) -> bool {
-        let worth =
-            |one: u64, many: u64| one.saturating_mul(AMORTIZATION_FACTOR).min(one.max(many));
-        let many = log.snapshot_entries.saturating_mul(DEFERRAL_FACTOR_MAX);
         let is_wanted =
             self.entries >= log.snapshot_entries || self.bytes >= log.snapshot_log_bytes;
-        let needed = self
-            .length
-            .saturating_mul(SNAPSHOT_HEADROOM)
-            .saturating_add(space.enough);
-        let is_settled = self
+        let is_cheap = self.snapshot_bytes < SMALL_SNAPSHOT_BYTES;
+        is_wanted && (is_cheap || self.is_space_low(space, now) || self.is_amortized(log))
+    }
+
+    /// Whether the disk has too little space to defer the next snapshot.
+    fn is_space_low(&self, space: DiskSpace, now: Duration) -> bool {
+        let is_cleaned_up = self
             .completed_at
             .is_some_and(|at| now.saturating_sub(at) >= CLEANUP_GRACE);
-        let is_worth_it = self.length < SMALL_SNAPSHOT_BYTES
-            || (is_settled && space.free < needed)
-            || self.entries >= worth(self.keys, many)
-            || self.bytes
-                >= worth(
-                    self.length,
-                    log.snapshot_log_bytes.saturating_mul(AMORTIZATION_FACTOR),
-                );
-        is_wanted && is_worth_it
+        let headroom = self.snapshot_bytes.saturating_mul(SNAPSHOT_HEADROOM);
+        is_cleaned_up && space.free < headroom.saturating_add(space.enough)
+    }
+
+    /// Whether so much was applied that the next snapshot is worth its cost. A snapshot costs a
+    /// write of the whole index, and saves reading the log at the next start. The size of the last
+    /// snapshot is the measure, because the state itself may grow as fast as the log.
+    fn is_amortized(&self, log: &LogConfig) -> bool {
+        let threshold = |snapshot_size: u64, limit: u64| {
+            let amortized = snapshot_size.saturating_mul(AMORTIZATION_FACTOR);
+            amortized.min(limit.max(snapshot_size))
+        };
+        let entries_limit = log.snapshot_entries.saturating_mul(DEFERRAL_FACTOR_MAX);
+        let bytes_limit = log.snapshot_log_bytes.saturating_mul(AMORTIZATION_FACTOR);
+        self.entries >= threshold(self.snapshot_keys, entries_limit)
+            || self.bytes >= threshold(self.snapshot_bytes, bytes_limit)
     }
 }
 
@@ -191,7 +197,8 @@ impl Shared {
             .report_failure(&format_args!("the state cannot be stored: {error}"));
     }
 
-    /// A wrong state must not replace the good snapshot and the log, from which a restart heals it.
+    /// Writes a checkpoint of `view`, unless the state is suspect. A wrong state must not replace
+    /// the good snapshot and the log, from which a restart heals it. Blocks.
     fn write_snapshot(&self, view: &StateView, meta: &SnapshotMeta) -> io::Result<SnapshotFiles> {
         let divergence = &self.context.divergence;
         if !divergence.is_suspect()
@@ -202,10 +209,14 @@ impl Shared {
         if divergence.is_suspect() {
             return Err(io::Error::other(StateSuspect));
         }
-        Ok(self
-            .storage
-            .checkpoint(view, encode_snapshot_meta(meta))?
-            .into())
+        let snapshot = self.storage.checkpoint(view, encode_snapshot_meta(meta))?;
+        Ok(snapshot.into())
+    }
+
+    /// Drops a state on another thread, without waiting. Dropping millions of keys takes seconds.
+    fn drop_in_background(&self, state: State) {
+        let tasks = &self.context.tasks;
+        drop(tasks.spawn_blocking("state-drop", move || drop(state)));
     }
 
     fn count_snapshot(&self, op: SnapshotOp, result: OkOrError, started: Instant) {
@@ -215,7 +226,7 @@ impl Shared {
     }
 }
 
-/// What openraft asks for at the start.
+/// The last applied entry and the last applied membership. openraft asks for them at the start.
 #[derive(Default, Clone)]
 struct AppliedMeta {
     log_id: Option<LogId>,
@@ -224,16 +235,17 @@ struct AppliedMeta {
 
 impl StateMachine {
     /// Starts with the content of the newest snapshot.
-    pub(crate) fn new(
-        storage: Arc<Storage>,
-        (meta, state): (SnapshotMeta, State),
-        context: Arc<Context>,
-    ) -> Self {
-        let log_id = meta.last_log_id;
-        let membership = meta.last_membership;
-        let last = AppliedMeta { log_id, membership };
-        let since_snapshot =
-            SinceSnapshot::snapshot(&state.view(), Some(context.os.clock.monotonic()));
+    pub(crate) fn new(restored: RestoredState, context: Arc<Context>) -> Self {
+        let RestoredState {
+            storage,
+            meta,
+            state,
+        } = restored;
+        let last = AppliedMeta {
+            log_id: meta.last_log_id,
+            membership: meta.last_membership,
+        };
+        let since_snapshot = SinceSnapshot::new(&state.view(), Some(context.os.clock.monotonic()));
         let applied = watch::Sender::new(last.log_id.map(|id| Index::new(id.index)));
         let shared = Shared {
             state: RwLock::new(state),
@@ -258,7 +270,8 @@ impl StateMachine {
         }
     }
 
-    /// For the replay at a start, which must not wait: the node does not vote or repair before it ends.
+    /// A handle for the replay at a start, which fails where it would otherwise wait. The node
+    /// neither votes nor repairs its files before the replay ends.
     pub(crate) fn replaying(&self) -> Self {
         Self {
             is_replaying: true,
@@ -306,21 +319,17 @@ impl StateMachine {
     pub(crate) fn view_with_snapshot_meta(&self) -> (StateView, SnapshotMeta) {
         let state = AbortOnPanicGuard::new(self.shared.state.read());
         let last = self.last();
-        let log_id = last.log_id;
-        let membership = last.membership.clone();
-        (
-            state.view(),
-            SnapshotMeta {
-                last_log_id: log_id,
-                last_membership: membership,
-            },
-        )
+        let meta = SnapshotMeta {
+            last_log_id: last.log_id,
+            last_membership: last.membership.clone(),
+        };
+        (state.view(), meta)
     }
 
-    /// For a snapshot that openraft has requested.
+    /// Begins a snapshot that openraft has requested, and starts to count for the next one.
     fn builder(&self) -> SnapshotBuilder {
         let builder = self.begin_checkpoint();
-        *self.shared.since_snapshot() = SinceSnapshot::snapshot(&builder.view, None);
+        *self.shared.since_snapshot() = SinceSnapshot::new(&builder.view, None);
         builder
     }
 
@@ -354,15 +363,16 @@ impl StateMachine {
         self.shared.since_snapshot().bytes
     }
 
-    /// Whether a new snapshot is due: enough was applied since the last one, or the storage needs one.
+    /// Whether a new snapshot is due: enough was applied since the last one, or the storage needs
+    /// one.
     pub(crate) fn is_snapshot_due(&self, space: DiskSpace) -> bool {
         let context = &self.shared.context;
         let since = *self.shared.since_snapshot();
-        since.is_due(&context.log, space, context.os.clock.monotonic())
-            || self
-                .shared
-                .storage
-                .is_checkpoint_due(self.with_state(StateView::cutoff).index)
+        if since.is_due(&context.log, space, context.os.clock.monotonic()) {
+            return true;
+        }
+        let cutoff = self.with_state(StateView::cutoff);
+        self.shared.storage.is_checkpoint_due(cutoff.index)
     }
 
     fn last(&self) -> LockGuard<'_, AppliedMeta> {
@@ -370,42 +380,60 @@ impl StateMachine {
     }
 
     async fn apply_entry(&self, entry: Entry) -> io::Result<Outcome> {
-        let at = position(entry.log_id);
+        let index = Index::new(entry.log_id.index);
         let content = decode_content(&entry)?;
-        if self.shared.gaps == GapPolicy::Refused
-            && let Some(applied) = self.with_state(StateView::applied)
-            && at.index != applied.index.next()
-        {
-            let why = format!(
-                "entry {} does not follow the last applied entry {}",
-                at.index, applied.index
-            );
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-        }
-        let is_heavy = |command: &Command| {
-            matches!(command.without_write_id(), Command::Txn(_))
-                && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
-        };
-        let tag = match content.command() {
-            Some(Command::Txn(Txn {
-                kind: TxnKind::Tagged(tag),
-                ..
-            })) => Some(*tag),
-            _ => None,
-        };
+        self.check_no_gap(index)?;
+        let tag = capture_tag(&content);
+
+        // The rare paths are boxed, so that the future of the common path stays small.
         if self.with_state(|state| self.shared.storage.is_flush_overdue(state)) {
-            Box::pin(self.wait_for_flush(at.index)).await?;
+            Box::pin(self.wait_for_flush(index)).await?;
         }
-        let is_light = !content.command().is_some_and(is_heavy);
-        let outcome =
-            match is_light.then(|| self.change_state(&entry, |state| state.apply(at, content))) {
-                Some(Ok(outcome)) => outcome,
-                Some(Err(_)) | None => Box::pin(self.apply_blocking(&entry)).await?,
-            };
+        let outcome = match self.try_apply_in_place(&entry, content) {
+            Some(outcome) => outcome,
+            None => Box::pin(self.apply_blocking(&entry)).await?,
+        };
+
         if let Some(tag) = tag {
             self.shared.captures.record(tag, &outcome);
         }
         Ok(outcome)
+    }
+
+    /// Fails if `index` does not follow the last applied entry.
+    fn check_no_gap(&self, index: Index) -> io::Result<()> {
+        if self.shared.gaps == GapPolicy::Refused
+            && let Some(applied) = self.with_state(StateView::applied)
+            && index != applied.index.next()
+        {
+            let why = format!(
+                "entry {index} does not follow the last applied entry {}",
+                applied.index
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        Ok(())
+    }
+
+    /// Applies an entry on this thread. Returns `None` and leaves the state unchanged if the entry
+    /// is heavy, or needs a value that is not in memory.
+    fn try_apply_in_place(&self, entry: &Entry, content: EntryContent) -> Option<Outcome> {
+        if content
+            .command()
+            .is_some_and(|command| self.is_heavy(command))
+        {
+            return None;
+        }
+        let at = position(entry.log_id);
+        // `apply_blocking` repeats a read that has failed, and reports it if it fails again.
+        self.change_state(entry, |state| state.apply(at, content))
+            .ok()
+    }
+
+    /// Whether a command would take too long for the runtime's thread.
+    fn is_heavy(&self, command: &Command) -> bool {
+        matches!(command.without_write_id(), Command::Txn(_))
+            && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
     }
 
     /// Changes the state, and records that `entry` is applied.
@@ -416,21 +444,23 @@ impl StateMachine {
     ) -> Result<T, ReadError> {
         let mut state = AbortOnPanicGuard::new(self.shared.state.write());
         let context = &self.shared.context;
-        let before = state.current().estimated_bytes();
+        let bytes_before = state.current().estimated_bytes();
         lock(&self.shared.hashes).record(state.current());
-        let unflushed = state.current().values().unflushed_bytes();
+        let unflushed_before = state.current().values().unflushed_bytes();
+
         let result = change(&mut state)?;
-        let new_value_bytes = state
-            .current()
-            .values()
-            .unflushed_bytes()
-            .saturating_sub(unflushed);
+
+        let unflushed_after = state.current().values().unflushed_bytes();
+        let new_value_bytes = unflushed_after.saturating_sub(unflushed_before);
         if self.shared.storage.is_flush_due(state.current()) {
             self.shared.flush_due.notify_one();
         }
-        if (before..state.current().estimated_bytes()).contains(&context.oversized_bytes()) {
-            context.report_oversized_state(state.current().estimated_bytes());
+        // Only the entry with which the state crosses the threshold reports it.
+        let bytes_after = state.current().estimated_bytes();
+        if (bytes_before..bytes_after).contains(&context.oversized_bytes()) {
+            context.report_oversized_state(bytes_after);
         }
+
         // Locked before the state is unlocked, so that `view_with_snapshot_meta` returns values
         // that belong together.
         let mut last = self.last();
@@ -443,9 +473,31 @@ impl StateMachine {
         Ok(result)
     }
 
+    /// Replaces the state with that of a snapshot, and returns the previous state.
+    fn replace_state(&self, state: State, meta: &SnapshotMeta) -> State {
+        let mut current = AbortOnPanicGuard::new(self.shared.state.write());
+        *self.last() = AppliedMeta {
+            log_id: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+        };
+        std::mem::replace(&mut *current, state)
+    }
+
+    /// Announces the last applied index to the watchers.
     fn publish(&self) {
         let index = self.last().log_id.map(|id| Index::new(id.index));
         self.shared.applied.send_replace(index);
+    }
+}
+
+/// The tag under which a request may wait for the outcome of an entry (`outcome_capture`).
+fn capture_tag(content: &EntryContent) -> Option<u64> {
+    match content.command()? {
+        Command::Txn(Txn {
+            kind: TxnKind::Tagged(tag),
+            ..
+        }) => Some(*tag),
+        _ => None,
     }
 }
 
@@ -483,6 +535,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 responder.send(outcome);
             }
             applied = applied.saturating_add(1);
+
             // A transaction may take as long as many writes.
             burst = burst.saturating_add(if is_txn { APPLY_BURST } else { 1 });
             if burst >= APPLY_BURST {
@@ -492,6 +545,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
         }
         self.publish();
+
         if let Some(first) = first {
             context.spans.record_apply(first, last, started);
         }
@@ -511,50 +565,33 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: SnapshotFiles,
     ) -> Result<(), io::Error> {
         let started = Instant::now();
-        let shared = self.shared.clone();
+        let shared = &self.shared;
+        let context = &shared.context;
         let installed = loop {
             let snapshot = snapshot.clone();
             let storage = shared.storage.clone();
-            let install = shared
-                .context
-                .tasks
-                .spawn_blocking("snapshot-install", move || snapshot.install(&storage));
-            match install.await.map_err(io::Error::other).flatten() {
+            let install = move || snapshot.install(&storage);
+            let installing = context.tasks.spawn_blocking("snapshot-install", install);
+            match installing.await.map_err(io::Error::other).flatten() {
                 Err(error) if can_retry(&error) => self.pause_before_retry().await?,
                 installed => break installed,
             }
         };
-        shared.count_snapshot(
-            SnapshotOp::Install,
-            OkOrError::from_result(&installed),
-            started,
-        );
-        let state = installed.inspect_err(|error| shared.report_failure(error))?;
-        // For openraft, this is like a crash just after the commit.
-        let state = state.ok_or_else(|| {
-            shared
-                .context
-                .request_restart(RestartReason::SnapshotExceedsMemory)
-        })?;
+        let result = OkOrError::from_result(&installed);
+        shared.count_snapshot(SnapshotOp::Install, result, started);
+        let Some(state) = installed.inspect_err(|error| shared.report_failure(error))? else {
+            // The new state does not fit in memory beside the current one, so a restart must load
+            // it. For openraft, this is like a crash just after the commit.
+            return Err(context.request_restart(RestartReason::SnapshotExceedsMemory));
+        };
+
         shared
             .has_unreported_checkpoint
             .store(false, Ordering::Relaxed);
-        let now = shared.context.os.clock.monotonic();
-        *shared.since_snapshot() = SinceSnapshot::snapshot(&state.view(), Some(now));
-        let before = {
-            let mut current = AbortOnPanicGuard::new(shared.state.write());
-            let log_id = meta.last_log_id;
-            let membership = meta.last_membership.clone();
-            *self.last() = AppliedMeta { log_id, membership };
-            std::mem::replace(&mut *current, state)
-        };
-        // Dropping millions of keys takes seconds. Nothing needs to wait for it.
-        drop(
-            shared
-                .context
-                .tasks
-                .spawn_blocking("state-drop", move || drop(before)),
-        );
+        let now = context.os.clock.monotonic();
+        *shared.since_snapshot() = SinceSnapshot::new(&state.view(), Some(now));
+        let previous = self.replace_state(state, meta);
+        shared.drop_in_background(previous);
         self.publish();
         let index = meta.last_log_id.map(|id| id.index);
         tracing::info!(
@@ -576,6 +613,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
+/// A consistent view of the state that is to be written as a snapshot.
+pub(crate) struct SnapshotBuilder {
+    machine: StateMachine,
+    view: StateView,
+    meta: SnapshotMeta,
+    /// A clone of [`Shared::builders`].
+    _counted: Arc<()>,
+}
+
 impl SnapshotBuilder {
     async fn build(&self) -> io::Result<SnapshotFiles> {
         let started = Instant::now();
@@ -589,22 +635,17 @@ impl SnapshotBuilder {
         };
         let tasks = &self.machine.shared.context.tasks;
         let built = tasks.spawn_blocking("snapshot-build", build).await;
-        let built = built.map_err(io::Error::other).and_then(|result| result);
+        let built = built.map_err(io::Error::other).flatten();
+
         let shared = &self.machine.shared;
         shared.count_snapshot(SnapshotOp::Create, OkOrError::from_result(&built), started);
-        if let Some(error) = built.as_ref().err().filter(|error| !can_retry(error)) {
+        if let Err(error) = &built
+            && !can_retry(error)
+        {
             shared.report_failure(error);
         }
         built
     }
-}
-
-/// A consistent view of the state that is to be written as a snapshot.
-pub(crate) struct SnapshotBuilder {
-    machine: StateMachine,
-    view: StateView,
-    meta: SnapshotMeta,
-    _counted: Arc<()>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -618,7 +659,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                 // Without a snapshot the log only grows. So wait until there is space, until the
                 // system allows another thread, or until the state is confirmed.
                 Err(error) if can_retry(&error) => {
-                    if !std::mem::replace(&mut has_warned, true) {
+                    if !has_warned {
+                        has_warned = true;
                         tracing::warn!(event = "snapshot_waits", %error, "a snapshot must wait");
                     }
                     self.machine.pause_before_retry().await?;
@@ -629,15 +671,17 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                 Err(error) => return Err(error),
             }
         };
+
         let shared = &self.machine.shared;
         shared
             .has_unreported_checkpoint
             .store(false, Ordering::Relaxed);
         shared.since_snapshot().completed_at = Some(shared.context.os.clock.monotonic());
+        let (_, size_bytes) = snapshot.files.checkpoint_file();
         tracing::info!(
             event = "snapshot_created",
             index = self.meta.last_log_id.map(|id| id.index),
-            size_bytes = snapshot.files.checkpoint_file().1,
+            size_bytes,
             "snapshot created"
         );
         Ok(Snapshot {
@@ -666,8 +710,8 @@ mod tests {
             let completed_at = Some(Duration::ZERO);
             let since = SinceSnapshot {
                 completed_at,
-                keys,
-                length,
+                snapshot_keys: keys,
+                snapshot_bytes: length,
                 entries: *entries,
                 bytes: entries * entry,
             };

@@ -61,8 +61,8 @@ fn store_with(
         followers,
         context: context.clone(),
     };
-    let (snapshots, restored) = recover_on(disk, dir).unwrap();
-    let machine = StateMachine::new(snapshots, restored, context);
+    let restored = recover_on(disk, dir).unwrap();
+    let machine = StateMachine::new(restored, context);
     (thread, log, machine.tolerating_gaps())
 }
 

@@ -9,17 +9,17 @@ use std::time::Duration;
 use bitacora_os::panic::AbortOnPanicGuard;
 use bitacora_os::{disk, lock};
 use bitacora_state::command::Outcome;
-use bitacora_state::{ReadError, StateView};
+use bitacora_state::{EntryContent, ReadError, State, StateView};
 use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::RestartReason;
-use bitacora_types::Index;
+use bitacora_types::{Index, Position};
 use tokio::time::{Instant, timeout};
 
 use super::{Shared, StateMachine, decode_content};
 use crate::raft::snapshot::files::{SnapshotFiles, snapshot_meta};
 use crate::raft::types::{Entry, position};
 
-/// No entry changes more keys.
+/// The cost of an entry is counted up to this limit. No entry changes more keys.
 const COST_MAX: u64 = 1 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -68,11 +68,35 @@ pub(crate) fn can_retry(error: &io::Error) -> bool {
     lacks_space || lacks_thread || is_caused_by::<StateSuspect>(error)
 }
 
+/// A clone of the state to which one more entry was applied.
+struct AppliedClone {
+    state: State,
+    outcome: Outcome,
+    /// See [`StateView::apply_cost`].
+    cost: u64,
+}
+
+impl AppliedClone {
+    /// Applies an entry to `state`, and reads the values that it needs from the disk. Blocks.
+    fn new(mut state: State, at: Position, content: EntryContent) -> Result<Self, ReadError> {
+        let cost = content
+            .command()
+            .map_or(0, |command| state.current().apply_cost(command, COST_MAX));
+        let outcome = state.apply_blocking(at, content)?;
+        Ok(Self {
+            state,
+            outcome,
+            cost,
+        })
+    }
+}
+
 impl Shared {
-    /// Blocks.
+    /// Writes the unflushed values and records of `view` to tables. If that finds the state
+    /// corrupt, the node is fenced. Blocks.
     pub(super) fn flush(&self, view: &StateView) -> io::Result<()> {
         self.storage.flush(view).map_err(|error| {
-            let Some(corruption) = error.get_ref().and_then(|it| it.downcast_ref()) else {
+            let Some(corruption) = error.get_ref().and_then(|cause| cause.downcast_ref()) else {
                 return error;
             };
             self.context.divergence.fence_for_corruption(corruption);
@@ -82,21 +106,23 @@ impl Shared {
 }
 
 impl StateMachine {
+    /// Why this node does not apply the next entry, if it cannot.
     pub(crate) fn blocked(&self) -> Option<BlockedApply> {
-        let wanted = self
-            .shared
-            .storage
-            .wanted_bytes(self.with_state(StateView::next_index));
-        lock(&self.shared.blocked)
-            .or(wanted.map(|needed_bytes| BlockedApply::Snapshot { needed_bytes }))
+        let next = self.with_state(StateView::next_index);
+        let wanted_bytes = self.shared.storage.wanted_bytes(next);
+        let blocked_snapshot =
+            wanted_bytes.map(|needed_bytes| BlockedApply::Snapshot { needed_bytes });
+        lock(&self.shared.blocked).or(blocked_snapshot)
     }
 
     /// Lets a snapshot replace a blocked entry. openraft must have accepted it, and saved its vote.
     pub(crate) fn set_queued_snapshot(&self, snapshot: Option<SnapshotFiles>) {
-        let _before = std::mem::replace(&mut *lock(&self.shared.queued_snapshot), snapshot);
+        // The previous snapshot is dropped after the lock is released.
+        let _previous = std::mem::replace(&mut *lock(&self.shared.queued_snapshot), snapshot);
     }
 
-    /// Fails after the commit, so that the node restarts with the snapshot.
+    /// Commits the queued snapshot, if there is one that is newer than the state. Then it returns
+    /// an error, so that the node restarts with the snapshot.
     async fn commit_queued_snapshot(&self) -> io::Result<()> {
         let Some(snapshot) = lock(&self.shared.queued_snapshot).take() else {
             return Ok(());
@@ -104,26 +130,25 @@ impl StateMachine {
         if snapshot_meta(&snapshot.files)?.last_log_id <= self.last().log_id {
             return Ok(());
         }
+
         let storage = self.shared.storage.clone();
-        let tasks = &self.shared.context.tasks;
-        let install = tasks.spawn_blocking("snapshot-install", move || {
-            storage.install(&snapshot.files, None)
-        });
-        match install.await.map_err(io::Error::other).flatten() {
-            Ok(()) => Err(self
-                .shared
-                .context
-                .request_restart(RestartReason::ApplyBlocked)),
+        let context = &self.shared.context;
+        let install = move || storage.install(&snapshot.files, None);
+        let installing = context.tasks.spawn_blocking("snapshot-install", install);
+        match installing.await.map_err(io::Error::other).flatten() {
+            Ok(()) => Err(context.request_restart(RestartReason::ApplyBlocked)),
             Err(error) if can_retry(&error) => Ok(()),
-            failed => failed.inspect_err(|error| self.shared.report_failure(error)),
+            Err(error) => {
+                self.shared.report_failure(&error);
+                Err(error)
+            }
         }
     }
 
     /// Lets the state read from the current tables.
     pub(crate) fn attach_tables(&self) {
-        self.shared
-            .storage
-            .attach(&mut AbortOnPanicGuard::new(self.shared.state.write()));
+        let mut state = AbortOnPanicGuard::new(self.shared.state.write());
+        self.shared.storage.attach(&mut state);
     }
 
     /// Starts the task that flushes before applying has to wait.
@@ -132,18 +157,18 @@ impl StateMachine {
         tasks.spawn("flush", OnError::StopNode, self.clone().run_flusher());
     }
 
-    /// Finishes a flush before it stops, so that the result is recorded or the error reported.
+    /// Flushes whenever a flush is due. It finishes a flush before it stops, so that the result is
+    /// recorded or the error reported.
     async fn run_flusher(self) -> io::Result<()> {
         let stop = self.shared.context.tasks.stop_token();
         while !stop.is_requested() {
-            match self
-                .flush_if(|state| self.shared.storage.is_flush_due(state))
-                .await
-            {
+            let is_due = |state: &StateView| self.shared.storage.is_flush_due(state);
+            match self.flush_if(is_due).await {
+                Ok(()) => {}
                 Err(error) if can_retry(&error) => {
                     stop.sleep(RETRY_DELAY).await;
                 }
-                flushed => flushed?,
+                Err(error) => return Err(error),
             }
             // Both branches are cancel-safe.
             tokio::select! {
@@ -154,26 +179,25 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Checks the condition after the flush that is running.
+    /// Waits for the flush that is running, if any, and then flushes if `is_due` is true of the
+    /// state.
     async fn flush_if(&self, is_due: impl Fn(&StateView) -> bool) -> io::Result<()> {
         let _flushing = self.shared.flushing.lock().await;
         self.attach_tables();
         if !self.with_state(is_due) {
             return Ok(());
         }
+
+        let context = &self.shared.context;
         let shared = self.shared.clone();
         let view = self.view();
         let started = Instant::now();
-        let flush = self
-            .shared
-            .context
+        let flush = context
             .tasks
             .spawn_blocking("flush", move || shared.flush(&view));
         let flushed = flush.await.map_err(io::Error::other).flatten();
         match &flushed {
-            Ok(()) => self
-                .shared
-                .context
+            Ok(()) => context
                 .metrics
                 .state
                 .flush_duration
@@ -185,25 +209,29 @@ impl StateMachine {
         flushed
     }
 
-    /// Bounds the memory of unflushed values, before the entry `next`.
+    /// Flushes before the entry `next` is applied, which bounds the memory of unflushed values. If
+    /// the flush must wait, for example for disk space, applying is blocked until it succeeds.
     pub(super) async fn wait_for_flush(&self, next: Index) -> io::Result<()> {
+        let is_overdue = |state: &StateView| self.shared.storage.is_flush_overdue(state);
         loop {
-            match self
-                .flush_if(|state| self.shared.storage.is_flush_overdue(state))
-                .await
-            {
+            match self.flush_if(is_overdue).await {
+                Ok(()) => {
+                    self.unblock();
+                    return Ok(());
+                }
                 Err(error) if can_retry(&error) => {
                     self.block(BlockedApply::Flush(next), error).await?;
                     self.checkpoint_to_free_space().await?;
                 }
-                flushed => return flushed.map(|()| self.unblock()),
+                Err(error) => return Err(error),
             }
         }
     }
 
-    /// openraft would start a snapshot only after the entries that wait for its space. One that is
-    /// running takes the newest state for each attempt. Fails if only a restart frees more.
+    /// Writes a checkpoint without openraft, which would start a snapshot only after the entries
+    /// that wait for the space. Fails if only a restart can free more space.
     async fn checkpoint_to_free_space(&self) -> io::Result<()> {
+        // A snapshot that is already running takes the newest state for each of its attempts.
         if Arc::strong_count(&self.shared.builders) > 1 {
             return Ok(());
         }
@@ -228,39 +256,35 @@ impl StateMachine {
         let at = position(entry.log_id);
         loop {
             self.attach_tables();
-            let mut next = AbortOnPanicGuard::new(self.shared.state.read()).clone();
+            let state = AbortOnPanicGuard::new(self.shared.state.read()).clone();
             let content = decode_content(entry)?;
-            let apply = move || {
-                let cost = content
-                    .command()
-                    .map_or(0, |it| next.current().apply_cost(it, COST_MAX));
-                Ok::<_, ReadError>((next.apply_blocking(at, content)?, cost, next))
-            };
-            let applied = tasks
-                .spawn_blocking("apply", apply)
-                .await
-                .map_err(io::Error::other)?;
-            let replaced = applied.and_then(|(outcome, cost, next)| {
-                self.change_state(entry, |state| {
-                    Ok((outcome, cost, std::mem::replace(state, next)))
-                })
-            });
-            match replaced {
-                Ok((outcome, cost, before)) => {
-                    drop(tasks.spawn_blocking("state-drop", move || drop(before)));
-                    // A restart would repeat this work, so it brings the next snapshot closer.
-                    self.shared.since_snapshot().entries += cost;
-                    self.unblock();
-                    return Ok(outcome);
-                }
+            let apply = move || AppliedClone::new(state, at, content);
+            let applying = tasks.spawn_blocking("apply", apply);
+            let applied = applying.await.map_err(io::Error::other)?;
+
+            match applied.and_then(|applied| self.adopt(entry, applied)) {
+                Ok(outcome) => return Ok(outcome),
                 Err(error) => {
-                    self.block(BlockedApply::Damaged(at.index), io::Error::other(error))
-                        .await?;
+                    let why = BlockedApply::Damaged(at.index);
+                    self.block(why, io::Error::other(error)).await?;
                 }
             }
         }
     }
 
+    /// Makes a clone to which `entry` was applied the current state.
+    fn adopt(&self, entry: &Entry, applied: AppliedClone) -> Result<Outcome, ReadError> {
+        let replace = |state: &mut State| Ok(std::mem::replace(state, applied.state));
+        let previous = self.change_state(entry, replace)?;
+        self.shared.drop_in_background(previous);
+        // A restart would repeat this work, so it brings the next snapshot closer.
+        self.shared.since_snapshot().entries += applied.cost;
+        self.unblock();
+        Ok(applied.outcome)
+    }
+
+    /// Records why the next entry cannot be applied, and pauses before the next attempt. Fails
+    /// instead during the replay, when a snapshot replaces the entry, or when the node has stopped.
     async fn block(&self, why: BlockedApply, error: io::Error) -> io::Result<()> {
         self.publish();
         if self.is_replaying {
@@ -279,17 +303,15 @@ impl StateMachine {
         }
     }
 
-    /// Fails when consensus has stopped. An earlier error would stop it before the node has finished
-    /// its requests. But the task must end, because it holds the whole state.
+    /// Pauses for [`RETRY_DELAY`], and fails if consensus has stopped. The task must end then,
+    /// because it holds the whole state. It must not fail earlier in a shutdown, because that would
+    /// stop consensus before the node has finished its requests.
     pub(super) async fn pause_before_retry(&self) -> io::Result<()> {
-        let mut stopped = self.shared.context.has_stopped.subscribe();
-        let has_stopped = timeout(RETRY_DELAY, stopped.wait_for(|it| *it))
-            .await
-            .is_ok();
-        if has_stopped {
-            Err(io::Error::other("the node has stopped"))
-        } else {
-            Ok(())
+        let mut has_stopped = self.shared.context.has_stopped.subscribe();
+        let stopped = has_stopped.wait_for(|has_stopped| *has_stopped);
+        if timeout(RETRY_DELAY, stopped).await.is_ok() {
+            return Err(io::Error::other("the node has stopped"));
         }
+        Ok(())
     }
 }
