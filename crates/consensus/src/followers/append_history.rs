@@ -28,8 +28,10 @@ pub(crate) struct AppendHistory(Mutex<Batches>);
 
 #[derive(Default)]
 struct Batches {
+    /// The oldest first.
     batches: VecDeque<Batch>,
-    bytes: u64,
+    /// The bytes of all batches, including those that were merged.
+    total_bytes: u64,
 }
 
 /// Entries that were appended together.
@@ -38,7 +40,7 @@ struct Batch {
     last: Index,
     at: Duration,
     /// Bytes of this batch and of all before it.
-    bytes: u64,
+    total_bytes: u64,
 }
 
 /// The entries after an index.
@@ -63,62 +65,69 @@ impl AppendHistory {
     /// Records that the entries `first..=last` were appended at `at`. They replace all entries from
     /// `first` on.
     pub(crate) fn record_append(&self, first: Index, last: Index, at: Duration, bytes: u64) {
-        let mut batches = self.lock();
-        while batches
-            .batches
-            .back()
-            .is_some_and(|batch| batch.last >= first)
-        {
-            batches.batches.pop_back();
-            batches.bytes = batches.batches.back().map_or(0, |batch| batch.bytes);
+        let mut history = self.lock();
+        history.truncate_from(first);
+        if history.batches.len() >= BATCHES_MAX {
+            history.downsample(at);
         }
-        if batches.batches.len() >= BATCHES_MAX {
-            batches.downsample(at);
-        }
-        batches.bytes = batches.bytes.saturating_add(bytes);
-        let bytes = batches.bytes;
-        batches.batches.push_back(Batch { last, at, bytes });
+        let total_bytes = history.total_bytes.saturating_add(bytes);
+        history.total_bytes = total_bytes;
+        history.batches.push_back(Batch {
+            last,
+            at,
+            total_bytes,
+        });
     }
 
     /// When the entry was appended.
     pub(crate) fn appended_at(&self, index: Index) -> Option<Duration> {
-        let batches = self.lock();
-        let position = batches.position_after(index.get().checked_sub(1).map(Index::new));
-        batches.batches.get(position).map(|batch| batch.at)
+        let previous = index.get().checked_sub(1).map(Index::new);
+        self.lock().first_after(previous).map(|batch| batch.at)
     }
 
     /// The bytes of the entries after `upto`, up to `end`. `None` if some of them may be from
     /// before this process started.
     pub(crate) fn bytes_between(&self, upto: Option<Index>, end: Option<Index>) -> Option<u64> {
-        let batches = self.lock();
-        let total = |at| {
-            batches
-                .batches
-                .get(batches.position_after(at).checked_sub(1)?)
-        };
-        let before = total(upto)?.bytes;
-        Some(total(end).map_or(0, |end| end.bytes.saturating_sub(before)))
+        let history = self.lock();
+        let before = history.total_bytes_upto(upto)?;
+        let total = history.total_bytes_upto(end).unwrap_or(0);
+        Some(total.saturating_sub(before))
     }
 
     /// The entries after `upto`. `None`: all that are known.
     pub(crate) fn backlog_after(&self, upto: Option<Index>) -> Backlog {
-        let batches = self.lock();
-        let position = batches.position_after(upto);
-        let before = position
-            .checked_sub(1)
-            .and_then(|before| batches.batches.get(before));
-        let since = batches.batches.get(position).map(|batch| batch.at);
-        let known = before.map_or(0, |before| before.bytes);
-        let bytes = if since.is_some() {
-            batches.bytes.saturating_sub(known)
-        } else {
-            0
+        let history = self.lock();
+        let Some(oldest) = history.first_after(upto) else {
+            return Backlog::default();
         };
-        Backlog { bytes, since }
+        let before = history.total_bytes_upto(upto).unwrap_or(0);
+        Backlog {
+            bytes: history.total_bytes.saturating_sub(before),
+            since: Some(oldest.at),
+        }
     }
 }
 
 impl Batches {
+    /// Removes the batches that have an entry at `first` or later.
+    fn truncate_from(&mut self, first: Index) {
+        while self.batches.back().is_some_and(|batch| batch.last >= first) {
+            self.batches.pop_back();
+            self.total_bytes = self.batches.back().map_or(0, |batch| batch.total_bytes);
+        }
+    }
+
+    /// The first batch with an entry after `upto`.
+    fn first_after(&self, upto: Option<Index>) -> Option<&Batch> {
+        self.batches.get(self.position_after(upto))
+    }
+
+    /// The bytes of all batches that end at `upto` or earlier. `None` if there is no such batch.
+    fn total_bytes_upto(&self, upto: Option<Index>) -> Option<u64> {
+        let last = self.position_after(upto).checked_sub(1)?;
+        Some(self.batches.get(last)?.total_bytes)
+    }
+
     /// The position of the first batch with an entry after `upto`.
     fn position_after(&self, upto: Option<Index>) -> usize {
         self.batches
@@ -129,15 +138,16 @@ impl Batches {
     fn downsample(&mut self, now: Duration) {
         let mut kept: VecDeque<Batch> = VecDeque::with_capacity(BATCHES_MAX);
         for (position, batch) in self.batches.iter().enumerate() {
-            let next = self
+            let next_at = self
                 .batches
                 .get(position.saturating_add(1))
                 .map_or(now, |next| next.at);
-            let too_far = |before: &Batch| {
-                let gap = next.saturating_sub(before.at);
-                gap > now.saturating_sub(next) / AGE_PRECISION
-            };
-            if position >= BATCHES_MAX / 2 || kept.back().is_none_or(too_far) {
+            let tolerance = now.saturating_sub(next_at) / AGE_PRECISION;
+            let can_merge = kept
+                .back()
+                .is_some_and(|previous| next_at.saturating_sub(previous.at) <= tolerance);
+            let is_recent = position >= BATCHES_MAX / 2;
+            if is_recent || !can_merge {
                 kept.push_back(*batch);
             }
         }

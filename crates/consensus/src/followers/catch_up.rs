@@ -5,30 +5,55 @@ use std::time::Duration;
 use bitacora_api::{CatchUp, CatchUpPhase};
 use bitacora_types::whole_ms;
 
-/// When a phase began, and how much work was left then.
+/// What a member must still do in its current phase.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RemainingWork {
+    pub(super) phase: CatchUpPhase,
+    /// In any unit, which must not change during a phase.
+    pub(super) amount: u64,
+}
+
+/// The observation from which progress is measured.
+#[derive(Debug, Clone, Copy)]
+struct Baseline {
+    at: Duration,
+    work: RemainingWork,
+}
+
+/// Estimates the progress of one member.
 #[derive(Debug, Default)]
-pub(super) struct CatchUpEstimator(Option<(CatchUpPhase, Duration, u64)>);
+pub(super) struct CatchUpEstimator {
+    baseline: Option<Baseline>,
+}
 
 impl CatchUpEstimator {
-    /// `left`: the phase and its remaining work in any unit; `None` if the member has caught up.
+    /// Records the remaining work, `None` if the member has caught up, and returns the estimate.
     pub(super) fn observe(
         &mut self,
-        left: Option<(CatchUpPhase, u64)>,
+        work: Option<RemainingWork>,
         now: Duration,
     ) -> Option<CatchUp> {
-        let start = self.0.take();
-        let (phase, left) = left?;
-        let start = start.filter(|(earlier, _, total)| *earlier == phase && *total > left);
-        let (_, started, total) = *self.0.insert(start.unwrap_or((phase, now, left)));
-        let done = total - left;
-        let elapsed_ms = whole_ms(now.saturating_sub(started));
+        let Some(work) = work else {
+            self.baseline = None;
+            return None;
+        };
+        // The measurement starts again with each phase, and whenever the member has gained nothing.
+        let baseline = match self.baseline {
+            Some(old) if old.work.phase == work.phase && old.work.amount > work.amount => old,
+            _ => Baseline { at: now, work },
+        };
+        self.baseline = Some(baseline);
+
+        let total = baseline.work.amount;
+        let done = total - work.amount;
+        let elapsed_ms = whole_ms(now.saturating_sub(baseline.at));
         Some(CatchUp {
-            phase,
+            phase: work.phase,
             percent: done
                 .saturating_mul(100)
                 .checked_div(total)
                 .unwrap_or_default(),
-            remaining_ms: elapsed_ms.saturating_mul(left).checked_div(done),
+            remaining_ms: elapsed_ms.saturating_mul(work.amount).checked_div(done),
         })
     }
 }
@@ -41,8 +66,9 @@ mod tests {
     #[test]
     fn the_estimate_follows_the_rate_and_restarts_with_each_phase() {
         let mut estimator = CatchUpEstimator::default();
-        let mut observe = |left, seconds| {
-            let progress = estimator.observe(left, Duration::from_secs(seconds));
+        let mut observe = |left: Option<(CatchUpPhase, u64)>, seconds| {
+            let work = left.map(|(phase, amount)| RemainingWork { phase, amount });
+            let progress = estimator.observe(work, Duration::from_secs(seconds));
             progress.map(|progress| (progress.percent, progress.remaining_ms))
         };
         assert_eq!(observe(Some((Snapshot, 800)), 10), Some((0, None)));

@@ -12,7 +12,7 @@ pub(crate) struct LeaderClock {
 }
 
 impl LeaderClock {
-    /// `voters` has the known clocks of the voters, with that of the leader.
+    /// `voters` has the known clocks of the voters, including that of the leader.
     pub(crate) fn new(unix_ms: u64, voters: &[u64]) -> Self {
         let differing = voters
             .iter()

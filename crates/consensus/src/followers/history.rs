@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 /// What a member allows the leader to remove. Times are milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HistoryLimits {
+    /// The size above which the oldest records may be removed.
     pub(crate) max_bytes: u64,
     /// The time of its retention clock.
     pub(crate) now_unix_ms: u64,
@@ -14,7 +15,7 @@ pub(crate) struct HistoryLimits {
 }
 
 impl HistoryLimits {
-    /// Those of a member that has not reported any.
+    /// The limits of a member that has not reported any. They allow no removal.
     pub(crate) const NONE: Self = Self {
         max_bytes: u64::MAX,
         now_unix_ms: 0,
@@ -23,6 +24,7 @@ impl HistoryLimits {
 
     /// The strictest limits that `quorum` of these voters allow.
     pub(crate) fn of_majority(voters: &[Self], quorum: usize) -> Self {
+        // With the strictest value first, `quorum` voters allow the one at this position.
         let position = quorum.saturating_sub(1);
         let smallest = voters
             .iter()

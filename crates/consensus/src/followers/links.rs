@@ -11,7 +11,8 @@ use std::time::Duration;
 use bitacora_os::lock;
 use bitacora_types::RaftId;
 
-/// A message may delay the heartbeats that are queued behind it as on a link of 64 kbit/s.
+/// The slowest link that is expected, 64 kbit/s. At this speed, a message delays the heartbeats
+/// that are queued behind it.
 const QUEUED_BYTES_PER_MS: u64 = 8;
 const QUEUE_DELAY_MAX: Duration = Duration::from_secs(30);
 /// The stall timeout doubles at most this often.
@@ -37,27 +38,35 @@ pub(crate) struct Transfer {
 /// The link from this leader to one follower.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Link {
+    /// The follower's newest report.
     report: LinkReport,
-    /// When the heartbeat of that report was sent, and when its response came.
+    /// When the heartbeat of that report was sent.
     requested_at: Duration,
+    /// When that report arrived.
     reported_at: Duration,
+    /// When a report last showed progress.
     pub(super) progressed_at: Duration,
+    /// How often the stall timeout has doubled since the last delivery.
     backoff_steps: u32,
     /// The end of the first of the attempts that have failed in a row, while heartbeats passed.
     failing_since: Option<Duration>,
+    /// Whether these failures have lasted for a stall timeout.
     is_blocked: bool,
 }
 
 impl Link {
+    /// Records the response to a heartbeat that was sent at `requested_at`.
     pub(crate) fn record_report(
         &mut self,
         report: LinkReport,
-        (requested_at, now): (Duration, Duration),
+        requested_at: Duration,
+        now: Duration,
         stall_timeout: Duration,
     ) {
         if requested_at < self.requested_at {
             return;
         }
+        // The follower was away, which explains the failures so far.
         if now >= self.reported_at + stall_timeout {
             self.record_delivery();
         }
@@ -78,10 +87,12 @@ impl Link {
         } = transfer;
         let timeout = stall_timeout * (1 << self.backoff_steps);
         let queue_delay = Duration::from_millis(bytes / QUEUED_BYTES_PER_MS).min(QUEUE_DELAY_MAX);
-        self.requested_at >= started_at.max(self.progressed_at) + timeout
-            || now >= started_at.max(self.reported_at + queue_delay) + timeout * 2
+        let reports_no_progress = self.requested_at >= started_at.max(self.progressed_at) + timeout;
+        let is_silent = now >= started_at.max(self.reported_at + queue_delay) + timeout * 2;
+        reports_no_progress || is_silent
     }
 
+    /// Records a successful transfer, which clears all earlier failures.
     pub(crate) fn record_delivery(&mut self) {
         self.backoff_steps = 0;
         self.failing_since = None;
@@ -89,11 +100,13 @@ impl Link {
     }
 
     pub(crate) fn record_failure(&mut self, transfer: Transfer, now: Duration) {
-        // On a lossy link, TCP pauses in the middle of each long transfer.
+        // A transfer that made progress for a while gets a longer timeout next time. On a lossy
+        // link, TCP pauses in the middle of each long transfer.
         if self.progressed_at > transfer.started_at + transfer.stall_timeout / 2 {
             self.backoff_steps = BACKOFF_STEPS_MAX.min(self.backoff_steps + 1);
         }
-        self.is_blocked = now >= *self.failing_since.get_or_insert(now) + transfer.stall_timeout;
+        let failing_since = *self.failing_since.get_or_insert(now);
+        self.is_blocked = now >= failing_since + transfer.stall_timeout;
     }
 }
 
@@ -144,7 +157,7 @@ mod tests {
             progress,
             ..LinkReport::default()
         };
-        link.record_report(report, (s(at_s), s(at_s)), s(2));
+        link.record_report(report, s(at_s), s(at_s), s(2));
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! and dashboards all use these rules.
 //!
 //! # Invariants
-//! - A voter counts for writes only if it responds, has space on its disk, and is nearly up to date.
-//!   It counts for the failure tolerance only if it could also lead.
+//! - A voter counts for writes only if it responds, has space on its disk, and is nearly up to
+//!   date. It counts for the failure tolerance only if it could also lead.
 
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ pub struct MemberStatus {
     /// How long it has lacked the first of them. Entries from before this process started do not
     /// count.
     pub lag: Duration,
-    /// The bytes of those that are committed. `None` if some are from before this process started.
+    /// The bytes of the committed entries that it lacks. `None` if some are from before this
+    /// process started.
     pub lag_bytes: Option<u64>,
     /// Heartbeats reach it, but entries do not.
     pub is_blocked: bool,
@@ -140,30 +141,30 @@ pub struct ClusterHealth {
 impl ClusterHealth {
     /// The state of a cluster with these members.
     pub fn from_members(members: &[MemberStatus]) -> Self {
-        let names = |wanted: bool| {
-            let chosen = members
-                .iter()
-                .filter(move |member| member.is_voter == wanted);
-            chosen.map(|member| member.name.clone()).collect::<Vec<_>>()
-        };
-        let voters = names(true);
-        Self {
-            quorum: if voters.is_empty() {
-                0
+        let mut voters = Vec::new();
+        let mut learners = Vec::new();
+        for member in members {
+            if member.is_voter {
+                voters.push(member.name.clone());
             } else {
-                voters.len() / 2 + 1
-            },
+                learners.push(member.name.clone());
+            }
+        }
+        let quorum = if voters.is_empty() {
+            0
+        } else {
+            voters.len() / 2 + 1
+        };
+        let count = |predicate: fn(&MemberStatus) -> bool| {
+            members.iter().filter(|member| predicate(member)).count()
+        };
+        Self {
             voters,
-            learners: names(false),
-            active_voters: members
-                .iter()
-                .filter(|member| member.is_active_voter())
-                .count(),
-            writable_voters: members
-                .iter()
-                .filter(|member| member.stores_writes())
-                .count(),
-            healthy_voters: members.iter().filter(|member| member.is_healthy()).count(),
+            learners,
+            quorum,
+            active_voters: count(MemberStatus::is_active_voter),
+            writable_voters: count(MemberStatus::stores_writes),
+            healthy_voters: count(MemberStatus::is_healthy),
             is_leader_healthy: members
                 .iter()
                 .any(|member| member.is_leader && member.is_healthy()),

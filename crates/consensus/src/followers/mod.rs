@@ -20,6 +20,5 @@ pub(crate) use self::member_status::PROMOTION_LAG_MAX;
 pub use self::member_status::{ClusterHealth, Liveness, MemberStatus, VOTER_LAG_MAX_ENTRIES};
 pub use self::progress::LogSync;
 pub(crate) use self::progress::{PollResult, ProgressTracker, SnapshotTransferGuard};
-pub use self::vote_history::VoteRecord;
-pub use bitacora_api::SnapshotProgress;
-pub use bitacora_api::{CatchUp, CatchUpPhase};
+pub use self::vote_history::{VoteRecord, VoteResponse};
+pub use bitacora_api::{CatchUp, CatchUpPhase, SnapshotProgress};

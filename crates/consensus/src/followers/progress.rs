@@ -17,19 +17,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use bitacora_api::{CatchUp, CatchUpPhase, NodeHealth};
+use bitacora_api::{CatchUp, CatchUpPhase, NodeHealth, SnapshotProgress};
 use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::Format;
 use bitacora_types::{Index, Position, RaftId, Term};
 use tokio::sync::watch;
 
 use super::append_history::AppendHistory;
-use super::catch_up::CatchUpEstimator;
+use super::catch_up::{CatchUpEstimator, RemainingWork};
 use super::disk::DiskSpace;
 use super::history::HistoryLimits;
 use super::links::Links;
 use super::vote_history::VoteHistory;
-use bitacora_api::SnapshotProgress;
 
 /// Acknowledgements kept for each member: some seconds of full load.
 const ACKS_MAX: usize = 8192;
@@ -68,6 +67,14 @@ pub(crate) struct PollResult {
     pub(crate) clock_origin_unix_ms: Option<u64>,
 }
 
+/// When an entry became durable. Each time is `None` while it is not known.
+pub(crate) struct DurableTimes {
+    /// When this node had it on disk.
+    pub(crate) local: Option<Duration>,
+    /// When a majority had it on disk.
+    pub(crate) quorum: Option<Duration>,
+}
+
 /// What this node knows about each member, itself included.
 pub struct ProgressTracker {
     /// When this node's log got its entries: the measure of a follower's lag.
@@ -86,13 +93,26 @@ pub struct ProgressTracker {
 struct ProgressTable {
     /// The term for which times and responses count.
     term: Term,
-    /// When this node was first seen to lead, and in which term.
-    led_since: Option<(Term, Duration)>,
+    /// The last term in which this node was seen to lead.
+    tenure: Option<Tenure>,
     /// The other voters of the newest membership; `None` before one is known.
     other_voters: Option<Vec<RaftId>>,
     members: BTreeMap<RaftId, FollowerProgress>,
-    /// Acknowledgement times of the term before.
-    previous_term: Option<(Term, BTreeMap<RaftId, AckTimeline>)>,
+    previous_term: Option<PreviousTerm>,
+}
+
+/// A term in which this node leads or has led.
+#[derive(Clone, Copy)]
+struct Tenure {
+    term: Term,
+    /// When this node was first seen to lead in it.
+    since: Duration,
+}
+
+/// The acknowledgement times of the term before the current one.
+struct PreviousTerm {
+    term: Term,
+    ack_times: BTreeMap<RaftId, AckTimeline>,
 }
 
 /// The record of one member.
@@ -102,8 +122,8 @@ struct FollowerProgress {
     ack_times: AckTimeline,
     /// When this leader sent the newest message that it has acknowledged.
     last_contact: Option<Duration>,
-    /// How long it took to sync entries: pairs of the time and the duration.
-    sync_latencies: VecDeque<(Duration, Duration)>,
+    /// How long it took to sync entries, the oldest sample first.
+    sync_latencies: VecDeque<LatencySample>,
     /// The newest committed entry that is known to be on its disk, whoever led then.
     acknowledged: Option<Position>,
     /// Its last response to a poll of this leader, however long ago that was.
@@ -131,50 +151,63 @@ impl FollowerProgress {
         self.sync_latencies
             .iter()
             .rev()
-            .find(|(then, _)| *then == at)
-            .map(|(_, elapsed)| *elapsed)
+            .find(|sample| sample.acked_at == at)
+            .map(|sample| sample.elapsed)
     }
 }
 
-/// Growing indexes, each with the time of the first acknowledgement that covers it.
+/// How long a member took to acknowledge one message with entries.
+struct LatencySample {
+    acked_at: Duration,
+    elapsed: Duration,
+}
+
+/// An acknowledgement of all entries up to an index.
+#[derive(Clone, Copy, Default)]
+struct TimedAck {
+    upto: Index,
+    at: Duration,
+}
+
+/// The acknowledgements of one member, in ascending order of their indexes.
 #[derive(Default)]
-struct AckTimeline(VecDeque<(Index, Duration)>);
+struct AckTimeline {
+    acks: VecDeque<TimedAck>,
+}
 
 impl AckTimeline {
+    /// The time of the first acknowledgement that covers `index`.
     fn at(&self, index: Index) -> Option<Duration> {
-        let is_earlier = |(reached, _): &(Index, Duration)| *reached < index;
-        let first = match self.0.iter().rev().take(RECENT_ACKS).position(is_earlier) {
-            Some(later) => self.0.len().saturating_sub(later),
-            None => self.0.partition_point(is_earlier),
+        let is_earlier = |ack: &TimedAck| ack.upto < index;
+        let mut recent = self.acks.iter().rev().take(RECENT_ACKS);
+        let first_covering = match recent.position(is_earlier) {
+            Some(covering_count) => self.acks.len().saturating_sub(covering_count),
+            None => self.acks.partition_point(is_earlier),
         };
-        self.0.get(first).map(|(_, at)| *at)
+        self.acks.get(first_covering).map(|ack| ack.at)
     }
 
-    /// False if an earlier acknowledgement covers `index`.
-    fn add(&mut self, index: Index, at: Duration) -> bool {
-        if self.0.back().is_some_and(|(newest, _)| *newest >= index) {
+    /// Adds an acknowledgement. Returns false if an earlier one already covers `upto`.
+    fn add(&mut self, upto: Index, at: Duration) -> bool {
+        if self.acks.back().is_some_and(|newest| newest.upto >= upto) {
             return false;
         }
-        if self.0.len() >= ACKS_MAX {
-            self.0.pop_front();
+        if self.acks.len() >= ACKS_MAX {
+            self.acks.pop_front();
         }
-        self.0.push_back((index, at));
+        self.acks.push_back(TimedAck { upto, at });
         true
     }
 }
 
 impl Default for ProgressTracker {
     fn default() -> Self {
-        let appended = AppendHistory::default();
-        let table = Mutex::default();
-        let votes = VoteHistory::default();
-        let links = Links::default();
         Self {
-            appended,
-            votes,
-            links,
+            appended: AppendHistory::default(),
+            votes: VoteHistory::default(),
+            links: Links::default(),
             suspended: Mutex::default(),
-            table,
+            table: Mutex::default(),
             changed: watch::Sender::new(0),
         }
     }
@@ -202,9 +235,10 @@ impl ProgressTracker {
         if follower.sync_latencies.len() >= LATENCY_SAMPLES_MAX {
             follower.sync_latencies.pop_front();
         }
-        follower
-            .sync_latencies
-            .push_back((at, at.saturating_sub(sent_at)));
+        follower.sync_latencies.push_back(LatencySample {
+            acked_at: at,
+            elapsed: at.saturating_sub(sent_at),
+        });
         let has_advanced = follower.ack_times.add(upto.index, at);
         follower.last_contact = follower.last_contact.max(Some(sent_at));
         drop(table);
@@ -261,8 +295,9 @@ impl ProgressTracker {
     /// When this leader sent the message with which `node` got the entry at `position`.
     pub(crate) fn sent_at(&self, node: RaftId, position: Position) -> Option<Duration> {
         let table = self.table();
-        let at = table.durable_at(node, position)?;
-        Some(at.saturating_sub(table.members.get(&node)?.sync_latency_at(at)?))
+        let acked_at = table.durable_at(node, position)?;
+        let latency = table.members.get(&node)?.sync_latency_at(acked_at)?;
+        Some(acked_at.saturating_sub(latency))
     }
 
     /// The newest syncs of this node's own log, the oldest first.
@@ -271,46 +306,48 @@ impl ProgressTracker {
         let Some(own) = table.members.get(&me) else {
             return Vec::new();
         };
-        let reached = &own.ack_times.0;
-        let sync = |(position, (last, at)): (usize, &(Index, Duration))| {
-            let before = position
+        let acks = &own.ack_times.acks;
+        let skipped = acks.len().saturating_sub(RECENT_SYNCS_MAX);
+        let mut syncs = Vec::new();
+        for (position, ack) in acks.iter().enumerate().skip(skipped) {
+            let Some(elapsed) = own.sync_latency_at(ack.at) else {
+                continue;
+            };
+            let previous = position
                 .checked_sub(1)
-                .and_then(|before| reached.get(before));
-            let first = before.map_or(*last, |(before, _)| before.next());
-            Some(LogSync {
-                first,
-                last: *last,
-                elapsed: own.sync_latency_at(*at)?,
-            })
-        };
-        let older = reached.len().saturating_sub(RECENT_SYNCS_MAX);
-        reached
-            .iter()
-            .enumerate()
-            .skip(older)
-            .filter_map(sync)
-            .collect()
+                .and_then(|previous| acks.get(previous));
+            syncs.push(LogSync {
+                first: previous.map_or(ack.upto, |previous| previous.upto.next()),
+                last: ack.upto,
+                elapsed,
+            });
+        }
+        syncs
     }
 
-    /// When `me` had the committed entry at `position` on disk, and when a majority had it. Each is
-    /// `None` while it is not known.
+    /// When `me` had the committed entry at `position` on disk, and when a majority had it.
     pub(crate) fn local_and_quorum_durable_at(
         &self,
         me: RaftId,
         position: Position,
-    ) -> (Option<Duration>, Option<Duration>) {
+    ) -> DurableTimes {
         let table = self.table();
-        let mine = table.durable_at(me, position);
-        let others = table.other_voters.iter().flatten();
-        let others = others.filter_map(|node| table.durable_at(*node, position));
-        let mut times: Vec<_> = others.chain(mine).collect();
+        let local = table.durable_at(me, position);
+        let Some(others) = &table.other_voters else {
+            return DurableTimes {
+                local,
+                quorum: None,
+            };
+        };
+        let mut times: Vec<_> = others
+            .iter()
+            .filter_map(|node| table.durable_at(*node, position))
+            .chain(local)
+            .collect();
         times.sort_unstable();
         // Of 2n or 2n+1 voters n+1 are a majority, with this node or without it.
-        let needed = table
-            .other_voters
-            .as_ref()
-            .map(|others| others.len().div_ceil(2));
-        (mine, needed.and_then(|needed| times.get(needed)).copied())
+        let quorum = times.get(others.len().div_ceil(2)).copied();
+        DurableTimes { local, quorum }
     }
 
     /// Changes with each acknowledgement.
@@ -321,11 +358,10 @@ impl ProgressTracker {
     /// When this leader sent the newest message that `node` has acknowledged in `term`.
     pub(crate) fn last_contact(&self, node: RaftId, term: Term) -> Option<Duration> {
         let table = self.table();
-        table
-            .members
-            .get(&node)
-            .filter(|_| table.term == term)?
-            .last_contact
+        if table.term != term {
+            return None;
+        }
+        table.members.get(&node)?.last_contact
     }
 
     /// Updates the members. `others` are the other voters of the newest membership.
@@ -339,7 +375,8 @@ impl ProgressTracker {
                 follower.last_poll = None;
             }
             // Receipts may still name a member that was just removed.
-            is_member(*node) || !follower.ack_times.0.is_empty() || follower.snapshot.is_some()
+            let has_acks = !follower.ack_times.acks.is_empty();
+            is_member(*node) || has_acks || follower.snapshot.is_some()
         });
     }
 
@@ -348,40 +385,42 @@ impl ProgressTracker {
         let table = self.table();
         let others = table.other_voters.as_ref()?;
         // Of 2n+1 or 2n+2 voters, this node and n or n+1 others are a majority.
-        let Some(needed) = others.len().div_ceil(2).checked_sub(1) else {
+        let Some(last_needed) = others.len().div_ceil(2).checked_sub(1) else {
             return Some(Duration::ZERO);
         };
         if table.term != term {
             return None;
         }
-        let response = |other| {
-            table
-                .members
-                .get(other)
-                .and_then(|follower| follower.last_contact)
-        };
-        let mut responses: Vec<_> = others.iter().filter_map(response).collect();
-        responses.sort_unstable_by(|a, b| b.cmp(a));
-        responses.get(needed).map(|at| now.saturating_sub(*at))
+        let mut contacts: Vec<_> = others
+            .iter()
+            .filter_map(|node| table.members.get(node)?.last_contact)
+            .collect();
+        // The newest contact comes first.
+        contacts.sort_unstable_by(|a, b| b.cmp(a));
+        contacts.get(last_needed).map(|at| now.saturating_sub(*at))
     }
 
     /// How long this node has led in `term`, counted from the first call with that term.
     pub(crate) fn time_as_leader(&self, term: Term, now: Duration) -> Duration {
         let mut table = self.table();
-        let started = match table.led_since {
-            Some((known, started)) if known >= term => started,
-            _ => table.led_since.insert((term, now)).1,
+        let tenure = match table.tenure {
+            Some(known) if known.term >= term => known,
+            _ => Tenure { term, since: now },
         };
-        now.saturating_sub(started)
+        table.tenure = Some(tenure);
+        now.saturating_sub(tenure.since)
     }
 
     /// How long `node` usually takes to sync entries: the median of the last seconds. `None` if
     /// too few are known.
     pub(crate) fn median_sync_latency(&self, node: RaftId, now: Duration) -> Option<Duration> {
         let table = self.table();
-        let recent = table.members.get(&node)?.sync_latencies.iter();
-        let recent = recent.filter(|(at, _)| now.saturating_sub(*at) <= LATENCY_WINDOW);
-        let mut elapsed: Vec<_> = recent.map(|(_, elapsed)| *elapsed).collect();
+        let samples = &table.members.get(&node)?.sync_latencies;
+        let mut elapsed: Vec<_> = samples
+            .iter()
+            .filter(|sample| now.saturating_sub(sample.acked_at) <= LATENCY_WINDOW)
+            .map(|sample| sample.elapsed)
+            .collect();
         if elapsed.len() < LATENCY_SAMPLES_MIN {
             return None;
         }
@@ -391,12 +430,11 @@ impl ProgressTracker {
 
     /// How long `node` took to sync its last entries; zero if that is not known.
     pub(crate) fn last_sync_latency(&self, node: RaftId) -> Duration {
-        let last = self
-            .table()
+        self.table()
             .members
             .get(&node)
-            .and_then(|it| it.sync_latencies.back().copied());
-        last.unwrap_or_default().1
+            .and_then(|follower| follower.sync_latencies.back())
+            .map_or(Duration::ZERO, |sample| sample.elapsed)
     }
 
     /// Records committed entries that members are known to have on disk.
@@ -415,7 +453,7 @@ impl ProgressTracker {
         self.table().members.get(&node)?.acknowledged
     }
 
-    /// The same of all members, ordered by id.
+    /// [`Self::last_acked_entry_of`] for all members, ordered by id.
     pub(crate) fn last_acked_entries(&self) -> Vec<(RaftId, Position)> {
         let table = self.table();
         let known = table.members.iter();
@@ -426,20 +464,12 @@ impl ProgressTracker {
 
     /// How full the disk of `node` was when this leader last asked.
     pub(crate) fn disk_space(&self, node: RaftId) -> Option<DiskSpace> {
-        Some(self.table().members.get(&node)?.last_poll.as_ref()?.disk)
+        Some(self.table().last_poll(node)?.disk)
     }
 
     /// The health that `node` has last reported to this leader.
     pub(crate) fn health(&self, node: RaftId) -> Option<NodeHealth> {
-        Some(
-            self.table()
-                .members
-                .get(&node)?
-                .last_poll
-                .as_ref()?
-                .health
-                .clone(),
-        )
+        Some(self.table().last_poll(node)?.health.clone())
     }
 
     /// The newest format that `node` knows. `None` if it has missed the newest poll: it may
@@ -478,17 +508,12 @@ impl ProgressTracker {
 
     /// The format that `node` has last reported to this leader, also if it no longer responds.
     pub(crate) fn last_format(&self, node: RaftId) -> Option<Format> {
-        Some(self.table().members.get(&node)?.last_poll.as_ref()?.format)
+        Some(self.table().last_poll(node)?.format)
     }
 
     /// The limits that `node` has last reported to this leader.
     pub(crate) fn history_limits(&self, node: RaftId) -> Option<HistoryLimits> {
-        self.table()
-            .members
-            .get(&node)?
-            .last_poll
-            .as_ref()?
-            .history_limits
+        self.table().last_poll(node)?.history_limits
     }
 
     /// Clears the polled values: only a leader polls.
@@ -509,7 +534,7 @@ impl ProgressTracker {
         follower.snapshot = Some(snapshot);
         follower.catches_up_from = Some(Index::new(snapshot.upto));
         drop(table);
-        SnapshotTransferGuard(self, to)
+        SnapshotTransferGuard { tracker: self, to }
     }
 
     /// The progress of the snapshot that this leader is sending to `to`.
@@ -526,11 +551,17 @@ impl ProgressTracker {
     ) -> Option<CatchUp> {
         let mut table = self.table();
         let progress = table.members.get_mut(&member)?;
-        let left = match progress.snapshot {
-            Some(snapshot) => lag_entries.and(Some((CatchUpPhase::Snapshot, snapshot.work_left()))),
-            None => lag_entries.map(|entries| (CatchUpPhase::Log, entries)),
-        };
-        progress.catch_up.observe(left, now)
+        let work = lag_entries.map(|entries| match progress.snapshot {
+            Some(snapshot) => RemainingWork {
+                phase: CatchUpPhase::Snapshot,
+                amount: snapshot.work_left(),
+            },
+            None => RemainingWork {
+                phase: CatchUpPhase::Log,
+                amount: entries,
+            },
+        });
+        progress.catch_up.observe(work, now)
     }
 
     /// The last entry up to `upto` that no follower needs. A follower needs all entries after a
@@ -539,62 +570,69 @@ impl ProgressTracker {
     /// entries only while the follower receives the snapshot.
     pub(crate) fn purge_limit(&self, upto: Index, now: Duration, has_ample_space: bool) -> Index {
         let newest = self.appended.last_index();
-        let mut least = upto;
+        let mut limit = upto;
         for (node, follower) in &mut self.table().members {
-            let Some(from) = follower.catches_up_from else {
+            let Some(snapshot_end) = follower.catches_up_from else {
                 continue;
             };
-            let (has, at) = follower.ack_times.0.back().copied().unwrap_or_default();
-            let at = at.max(self.links.with(*node, |link| link.progressed_at));
-            let is_stuck = now.saturating_sub(at) >= STALL_TIMEOUT;
-            let catches_up = has_ample_space && Some(has) < newest && !is_stuck;
-            if follower.snapshot.is_some() || catches_up {
-                least = least.min(from.max(has));
+            let last_ack = follower.ack_times.acks.back().copied().unwrap_or_default();
+            let link_progressed_at = self.links.with(*node, |link| link.progressed_at);
+            let progressed_at = last_ack.at.max(link_progressed_at);
+            let has_stalled = now.saturating_sub(progressed_at) >= STALL_TIMEOUT;
+            let is_catching_up = Some(last_ack.upto) < newest && !has_stalled;
+            if follower.snapshot.is_some() || (has_ample_space && is_catching_up) {
+                limit = limit.min(snapshot_end.max(last_ack.upto));
             } else {
                 follower.catches_up_from = None;
             }
         }
-        least
+        limit
     }
 }
 
-/// A snapshot in progress, until this is dropped.
-pub(crate) struct SnapshotTransferGuard<'a>(&'a ProgressTracker, RaftId);
+/// Marks a snapshot transfer as in progress until it is dropped.
+pub(crate) struct SnapshotTransferGuard<'a> {
+    tracker: &'a ProgressTracker,
+    to: RaftId,
+}
 
 impl SnapshotTransferGuard<'_> {
-    /// Records the progress. True if it is further than before.
+    /// Records the progress. Returns whether it is further than before.
     pub(crate) fn advance(&self, received: u64, decoded: u64) -> bool {
-        let mut table = self.0.table();
-        let snapshot = table
-            .members
-            .get_mut(&self.1)
-            .and_then(|it| it.snapshot.as_mut());
-        let Some(snapshot) = snapshot else {
+        let mut table = self.tracker.table();
+        let follower = table.members.get_mut(&self.to);
+        let Some(snapshot) = follower.and_then(|follower| follower.snapshot.as_mut()) else {
             return false;
         };
-        let before = (snapshot.received, snapshot.decoded);
+        let has_advanced = (received, decoded) > (snapshot.received, snapshot.decoded);
         snapshot.received = received;
         snapshot.decoded = decoded;
-        (received, decoded) > before
+        has_advanced
     }
 }
 
 impl Drop for SnapshotTransferGuard<'_> {
     fn drop(&mut self) {
-        if let Some(follower) = self.0.table().members.get_mut(&self.1) {
+        if let Some(follower) = self.tracker.table().members.get_mut(&self.to) {
             follower.snapshot = None;
         }
     }
 }
 
 impl ProgressTable {
+    fn last_poll(&self, node: RaftId) -> Option<&PollResult> {
+        self.members.get(&node)?.last_poll.as_ref()
+    }
+
     fn durable_at(&self, node: RaftId, position: Position) -> Option<Duration> {
-        let reached = match &self.previous_term {
-            _ if self.term == position.term => &self.members.get(&node)?.ack_times,
-            Some((before, nodes)) if *before == position.term => nodes.get(&node)?,
-            _ => return None,
-        };
-        reached.at(position.index)
+        if position.term == self.term {
+            return self.members.get(&node)?.ack_times.at(position.index);
+        }
+        let previous = self.previous_term.as_ref()?;
+        if position.term != previous.term {
+            return None;
+        }
+        previous.ack_times.get(&node)?.at(position.index)
     }
 
     /// The record of `node` for reports of `term`; `None` if that term is over. A new term starts
@@ -604,11 +642,15 @@ impl ProgressTable {
             return None;
         }
         if term > self.term {
-            let reached = self.members.iter_mut().map(|(node, follower)| {
+            let mut ack_times = BTreeMap::new();
+            for (member, follower) in &mut self.members {
                 follower.last_contact = None;
-                (*node, std::mem::take(&mut follower.ack_times))
+                ack_times.insert(*member, std::mem::take(&mut follower.ack_times));
+            }
+            self.previous_term = Some(PreviousTerm {
+                term: self.term,
+                ack_times,
             });
-            self.previous_term = Some((self.term, reached.collect()));
             self.term = term;
         }
         Some(self.members.entry(node).or_default())
@@ -731,31 +773,21 @@ mod tests {
         let followers = ProgressTracker::default();
         let me = RaftId::new(1);
         let position = at(1, 7);
-        assert_eq!(
-            followers.local_and_quorum_durable_at(me, position),
-            (None, None)
-        );
+        let local_and_quorum = || {
+            let times = followers.local_and_quorum_durable_at(me, position);
+            (times.local, times.quorum)
+        };
+        assert_eq!(local_and_quorum(), (None, None));
         followers.set_members(vec![NODE, OTHER], |_| true);
         followers.record_durable(NODE, position, ms(0), ms(20));
-        assert_eq!(
-            followers.local_and_quorum_durable_at(me, position),
-            (None, None),
-            "one of three"
-        );
+        assert_eq!(local_and_quorum(), (None, None), "one of three");
         followers.record_durable(OTHER, position, ms(0), ms(30));
-        assert_eq!(
-            followers.local_and_quorum_durable_at(me, position),
-            (None, Some(ms(30))),
-            "both followers"
-        );
+        assert_eq!(local_and_quorum(), (None, Some(ms(30))), "both followers");
         followers.record_durable(me, position, ms(0), ms(5));
-        assert_eq!(
-            followers.local_and_quorum_durable_at(me, position),
-            (Some(ms(5)), Some(ms(20)))
-        );
+        assert_eq!(local_and_quorum(), (Some(ms(5)), Some(ms(20))));
         followers.set_members(vec![], |_| true);
         assert_eq!(
-            followers.local_and_quorum_durable_at(me, position),
+            local_and_quorum(),
             (Some(ms(5)), Some(ms(5))),
             "the only voter"
         );
@@ -789,7 +821,7 @@ mod tests {
         let table = followers.table();
         let follower = &table.members[&NODE];
         assert_eq!(
-            (follower.ack_times.0.len(), follower.sync_latencies.len()),
+            (follower.ack_times.acks.len(), follower.sync_latencies.len()),
             (ACKS_MAX, LATENCY_SAMPLES_MAX)
         );
         drop(table);
@@ -817,7 +849,7 @@ mod tests {
         assert_eq!(
             followers
                 .snapshot_progress(NODE)
-                .map(|it| (it.received, it.decoded)),
+                .map(|snapshot| (snapshot.received, snapshot.decoded)),
             Some((50, 1))
         );
         drop((sending, other));

@@ -21,8 +21,25 @@ pub struct VoteRecord {
     pub voter: NodeName,
     /// When it was asked, on this node's monotonic clock.
     pub requested_at: Duration,
-    /// Whether it has granted the vote, and how long its response took. `None`: no response.
-    pub response: Option<(bool, Duration)>,
+    /// `None` if the member has not responded.
+    pub response: Option<VoteResponse>,
+}
+
+impl VoteRecord {
+    /// Whether both ask the same member for the same vote.
+    fn is_same_request(&self, other: &Self) -> bool {
+        self.term == other.term
+            && self.is_pre_vote == other.is_pre_vote
+            && self.voter == other.voter
+    }
+}
+
+/// The response to a request for a vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VoteResponse {
+    pub is_granted: bool,
+    /// The time from the request to the response.
+    pub elapsed: Duration,
 }
 
 /// The most recent vote requests, oldest first.
@@ -34,10 +51,7 @@ impl VoteHistory {
     pub(crate) fn record_request(&self, record: VoteRecord) {
         let mut history = lock(&self.0);
         // A node may repeat a pre-vote many times. The repetitions must not push its votes out.
-        history.retain(|old| {
-            (old.term, old.is_pre_vote, &old.voter)
-                != (record.term, record.is_pre_vote, &record.voter)
-        });
+        history.retain(|old| !old.is_same_request(&record));
         if history.len() >= RECORDS_MAX {
             history.pop_front();
         }
@@ -47,7 +61,10 @@ impl VoteHistory {
     /// Records the response to a request.
     pub(crate) fn record_response(&self, record: &VoteRecord, is_granted: bool, now: Duration) {
         if let Some(kept) = lock(&self.0).iter_mut().find(|kept| *kept == record) {
-            kept.response = Some((is_granted, now.saturating_sub(record.requested_at)));
+            kept.response = Some(VoteResponse {
+                is_granted,
+                elapsed: now.saturating_sub(record.requested_at),
+            });
         }
     }
 
@@ -74,7 +91,10 @@ mod tests {
         history.record_request(vote.clone());
         (1..=100).for_each(|at_ms| history.record_request(record(3, true, at_ms)));
         history.record_response(&vote, true, Duration::from_millis(101));
-        let response = Some((true, Duration::from_millis(101)));
+        let response = Some(VoteResponse {
+            is_granted: true,
+            elapsed: Duration::from_millis(101),
+        });
         assert_eq!(
             history.all(),
             [VoteRecord { response, ..vote }, record(3, true, 100)]

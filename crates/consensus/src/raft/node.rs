@@ -158,12 +158,11 @@ impl Raft {
         let followers = &self.inner.followers;
         let applied_at = self.now();
         let appended = followers.appended.appended_at(position.index);
-        let (logged, replicated) =
-            followers.local_and_quorum_durable_at(self.inner.context.me.node, position);
+        let durable = followers.local_and_quorum_durable_at(self.inner.context.me.node, position);
         let known = KnownTimes {
             appended,
-            logged,
-            replicated,
+            logged: durable.local,
+            replicated: durable.quorum,
         };
         let phases = WritePhases::from_timestamps(proposed_at, known, applied_at);
 

@@ -87,8 +87,8 @@ fn recent_vote(record: &VoteRecord) -> RecentVote {
         pre_vote: record.is_pre_vote,
         voter: record.voter.to_string(),
         at_ms: rounded_ms(record.requested_at),
-        granted: record.response.map(|(is_granted, _)| is_granted),
-        ms: record.response.map(|(_, elapsed)| rounded_ms(elapsed)),
+        granted: record.response.map(|response| response.is_granted),
+        ms: record.response.map(|response| rounded_ms(response.elapsed)),
     }
 }
 

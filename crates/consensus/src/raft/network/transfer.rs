@@ -90,9 +90,10 @@ impl PeerClient {
             let response = call.await?;
             // The caller decodes the same bytes, and reports a response that is not valid.
             if let Ok(report) = messages::decode_link_report(response.clone()) {
-                let times = (sent_at, context.os.clock.monotonic());
-                let record =
-                    |link: &mut Link| link.record_report(report, times, context.stall_timeout());
+                let now = context.os.clock.monotonic();
+                let record = |link: &mut Link| {
+                    link.record_report(report, sent_at, now, context.stall_timeout());
+                };
                 followers.links.with(target, record);
             }
             Ok(response)
