@@ -15,7 +15,7 @@ use crate::status::{Member, Role, Status};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PolledClock {
     pub(super) clock: LeaderClock,
-    /// This node's monotonic time.
+    /// When the poll arrived, on this node's monotonic clock.
     pub(super) received: Duration,
 }
 
@@ -24,27 +24,25 @@ impl DiskSpaceMonitor {
     pub fn voter_clocks(&self, status: &Status) -> Vec<u64> {
         let context = self.raft.context();
         let now_ms = whole_ms(context.os.clock.monotonic());
-        let clock = |voter: &Arc<Member>| {
+        let clock_of = |voter: &Arc<Member>| {
             if voter.node == context.me.node {
                 return Some(context.os.clock.wall_unix_ms());
             }
-            Some(
-                self.raft
-                    .followers()
-                    .clock_origin_unix_ms(voter.node)?
-                    .saturating_add(now_ms),
-            )
+            let origin_unix_ms = self.raft.followers().clock_origin_unix_ms(voter.node)?;
+            Some(origin_unix_ms.saturating_add(now_ms))
         };
         status
             .members
             .iter()
             .filter(|member| member.is_voter)
-            .filter_map(clock)
+            .filter_map(clock_of)
             .collect()
     }
 
-    /// Why this node's wall clock cannot tell the age of a record. After a start, it waits for the first
-    /// poll if there is a leader. Without one, the clock is trusted.
+    /// Why this node's wall clock cannot tell the age of a record; `None` if it can.
+    ///
+    /// After a start, this waits for the first poll of the leader. Without a leader or a poll, the
+    /// clock is trusted.
     pub async fn clock_skew(&self) -> Option<ClockSkew> {
         let deadline = Instant::now() + 2 * PEER_POLL_INTERVAL;
         loop {
@@ -59,25 +57,22 @@ impl DiskSpaceMonitor {
         }
     }
 
+    /// The leader's clock now, extrapolated from its last poll if another node leads.
     fn known_leader_clock(&self, status: &Status) -> Option<LeaderClock> {
         // A new leader knows no other clock yet, except that of the previous leader.
         if status.role == Role::Leader && self.voter_clocks(status).len() >= status.quorum {
             return Some(self.leader_clock(status));
         }
         let PolledClock { clock, received } = (*lock(&self.polled_clock))?;
-        let elapsed = self
-            .raft
-            .context()
-            .os
-            .clock
-            .monotonic()
-            .saturating_sub(received);
+        let now = self.raft.context().os.clock.monotonic();
+        let elapsed = now.saturating_sub(received);
         Some(LeaderClock {
             unix_ms: clock.unix_ms.saturating_add(whole_ms(elapsed)),
             ..clock
         })
     }
 
+    /// This node's clock, as it reports it while it leads.
     pub(super) fn leader_clock(&self, status: &Status) -> LeaderClock {
         LeaderClock::new(
             self.raft.context().os.clock.wall_unix_ms(),

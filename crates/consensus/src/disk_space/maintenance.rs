@@ -9,7 +9,8 @@ use bitacora_tasks::OnError;
 use super::{DiskSpaceMonitor, POLL_INTERVAL};
 use crate::followers::SpaceLevel;
 
-/// More garbage is collected from this many tables before writes are refused.
+/// Garbage is collected more eagerly when less than this many tables fit above the free space that
+/// writes need.
 const COLLECT_MARGIN_TABLES: u64 = 8;
 
 impl DiskSpaceMonitor {
@@ -25,14 +26,16 @@ impl DiskSpaceMonitor {
     /// Finishes its step before it stops, so that a failed write is reported.
     async fn run_maintenance(self) -> io::Result<()> {
         let stop = self.raft.context().tasks.stop_token();
-        let mut value_reads = 0;
+        let mut counted_value_reads = 0;
         while !stop.is_requested() {
             let monitor = self.clone();
             let step = self
                 .raft
-                .write_storage("storage-maintenance", move |it| monitor.maintain(it));
+                .write_storage("storage-maintenance", move |storage| {
+                    monitor.maintain(storage)
+                });
             let has_more = step.await? == Some(true);
-            self.update_metrics(&mut value_reads);
+            self.update_metrics(&mut counted_value_reads);
             if !has_more {
                 stop.sleep(POLL_INTERVAL).await;
             }
@@ -40,19 +43,19 @@ impl DiskSpaceMonitor {
         Ok(())
     }
 
+    /// Resizes the cache and runs one step of the maintenance. Returns whether more steps are due.
     /// Blocks.
     fn maintain(&self, storage: &Storage) -> io::Result<bool> {
         let config = &self.raft.context().log;
         let space = self.local_space();
-        let used = self
+
+        // The cache gets the memory that the index leaves, but at least the size of one table.
+        let index_bytes = self
             .raft
             .with_state(|state: &StateView| state.estimated_bytes() + state.dedup_bytes());
-        storage.set_cache_bytes(
-            config
-                .index_and_cache_bytes
-                .saturating_sub(used)
-                .max(config.table_bytes),
-        );
+        let unused_bytes = config.index_and_cache_bytes.saturating_sub(index_bytes);
+        storage.set_cache_bytes(unused_bytes.max(config.table_bytes));
+
         if !self.raft.divergence().is_suspect() {
             storage.raise_cutoff(self.raft.with_state(StateView::cutoff).index);
         }
@@ -69,7 +72,8 @@ impl DiskSpaceMonitor {
         })
     }
 
-    fn update_metrics(&self, value_reads: &mut u64) {
+    /// `counted_value_reads` is the number of reads from tables that the metrics already include.
+    fn update_metrics(&self, counted_value_reads: &mut u64) {
         let usage = self.raft.storage().usage();
         let metrics = &self.raft.context().metrics.state;
         metrics.history_size.set(usage.history_bytes);
@@ -80,6 +84,7 @@ impl DiskSpaceMonitor {
         metrics.cache_size.set(usage.cache_bytes);
         metrics
             .cache_misses
-            .add(usage.value_reads - std::mem::replace(value_reads, usage.value_reads));
+            .add(usage.value_reads - *counted_value_reads);
+        *counted_value_reads = usage.value_reads;
     }
 }

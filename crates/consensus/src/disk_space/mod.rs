@@ -24,14 +24,14 @@ use bitacora_os::lock;
 use bitacora_peer::{PeerError, Refusal, RefusalReason};
 use bitacora_state::command::Command;
 use bitacora_tasks::OnError;
-use bitacora_types::{Index, RaftId, whole_ms};
+use bitacora_types::{Index, NodeName, RaftId, whole_ms};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 pub use self::tracker::WriteCapacity;
 
 use self::clocks::PolledClock;
-use self::tracker::{SpaceTracker, quorum_space};
+use self::tracker::{SpaceChange, SpaceTracker, quorum_space};
 use super::control::{Poll, PollReport, send_control_request};
 use super::followers::{DiskSpace, HistoryLimits, PollResult, SpaceLevel};
 use super::raft::{BlockedApply, Entry, Raft, is_write};
@@ -43,6 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LOW_SPACE_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a leader asks the other voters for their disk space.
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The checks of this node's disk that use the same report of another voter.
 const CHECKS_PER_PEER_POLL: u64 = 5;
 
 /// The log is purged when it can write fewer files than this before writes are refused. Two of them
@@ -59,6 +60,37 @@ pub struct DiskSpaceMonitor {
     /// What this node reports to its leader.
     history_limits: Arc<Mutex<Option<HistoryLimits>>>,
     polled_clock: Arc<Mutex<Option<PolledClock>>>,
+}
+
+/// What a disk can take until the next check. Ordered by level, then by bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Headroom {
+    level: SpaceLevel,
+    /// The space that writes may take.
+    spare_bytes: u64,
+}
+
+impl Headroom {
+    const UNLIMITED: Self = Self {
+        level: SpaceLevel::Enough,
+        spare_bytes: u64::MAX,
+    };
+
+    /// The headroom of a disk that was just checked: all space above its reserve.
+    const fn of_own_disk(space: DiskSpace) -> Self {
+        Self {
+            level: space.level,
+            spare_bytes: space.free.saturating_sub(space.reserve),
+        }
+    }
+
+    /// The headroom of another voter's disk. Its space must last until its next report.
+    const fn of_peer_disk(space: DiskSpace) -> Self {
+        Self {
+            level: space.level,
+            spare_bytes: space.free.saturating_sub(space.reserve) / CHECKS_PER_PEER_POLL,
+        }
+    }
 }
 
 impl DiskSpaceMonitor {
@@ -121,8 +153,9 @@ impl DiskSpaceMonitor {
         self.space.write_capacity()
     }
 
-    /// Slows large writes down near the reserve, which a burst would take between two checks of the
-    /// disk. A write that `is_refused` neither waits nor counts. Cancel-safe.
+    /// Waits until a write of `bytes` may be proposed. Near the reserve this slows large writes
+    /// down, because a burst could use up the reserve between two checks of the disk. A write that
+    /// `is_refused` neither waits nor counts. Cancel-safe.
     pub async fn pace_write(&self, bytes: u64, is_refused: impl Fn() -> bool) {
         while !is_refused() && !self.space.try_admit(bytes) {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -151,49 +184,66 @@ impl DiskSpaceMonitor {
         entries: &[Entry],
         bytes: u64,
     ) -> Result<(), Refusal> {
-        let space = &self.space;
-        let now = space.current();
-        let log = self.raft.wal().preallocated_bytes();
-        let wanted = bytes.saturating_add(VOTE_RESERVE_BYTES.min(space.segment_size_bytes / 4));
-        let has_writes = || {
-            entries
-                .iter()
-                .any(|entry| is_write(entry) && !raises_cutoff(entry))
-        };
-        let shortage = space.shortage_for_entry(bytes);
-        // The log must not take the space for which applying waits. But a discard may be behind the
-        // writes that were in flight.
-        let is_waiting = now.level != SpaceLevel::Enough
+        let tracker = &self.space;
+        let space = tracker.current();
+        let preallocated_bytes = self.raft.wal().preallocated_bytes();
+        let shortage = tracker.shortage_for_entry(bytes);
+
+        // At the reserve, the entries must fit into the existing log files, and leave room for
+        // votes.
+        let vote_reserve_bytes = VOTE_RESERVE_BYTES.min(tracker.segment_size_bytes / 4);
+        let fits_in_log = space.level != SpaceLevel::Reserve
+            || preallocated_bytes >= bytes.saturating_add(vote_reserve_bytes);
+
+        // While applying waits for space, the log must not take that space. It still accepts one
+        // log file of entries, because a discard may come after the writes that were in flight.
+        let is_apply_waiting = space.level != SpaceLevel::Enough
             && matches!(self.raft.blocked_apply(), Some(BlockedApply::Flush(_)));
-        let waiting_bytes = if is_waiting {
-            space.waiting_bytes.load(Ordering::Relaxed)
+        let waiting_bytes = if is_apply_waiting {
+            tracker.waiting_bytes.load(Ordering::Relaxed)
         } else {
             0
         };
-        let fits = shortage.is_none()
-            && waiting_bytes < space.segment_size_bytes
-            && (now.level != SpaceLevel::Reserve || log >= wanted);
-        if fits || !has_writes() {
-            space.waiting_bytes.store(
-                if is_waiting { waiting_bytes + bytes } else { 0 },
-                Ordering::Relaxed,
-            );
-            if !entries.is_empty() {
-                space.refused_bytes.store(0, Ordering::Relaxed);
-            }
-            return Ok(());
+        let leaves_space_for_apply = waiting_bytes < tracker.segment_size_bytes;
+
+        let fits = shortage.is_none() && fits_in_log && leaves_space_for_apply;
+        if !fits && entries.iter().any(is_refusable) {
+            return Err(self.refuse_entries(bytes, shortage.unwrap_or(space)));
         }
-        let missing_bytes = shortage.unwrap_or(now).bytes_to_free();
-        let why = format!("the disk is full: {missing_bytes} more bytes are needed");
-        let refused = bytes.saturating_add(space.segment_size_bytes);
-        if space.refused_bytes.swap(refused, Ordering::Relaxed) == 0 {
+
+        let waiting_bytes = if is_apply_waiting {
+            waiting_bytes + bytes
+        } else {
+            0
+        };
+        tracker
+            .waiting_bytes
+            .store(waiting_bytes, Ordering::Relaxed);
+        if !entries.is_empty() {
+            tracker.refused_bytes.store(0, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Records that entries of `bytes` do not fit into `space`. Of consecutive refusals, only the
+    /// first is logged.
+    fn refuse_entries(&self, bytes: u64, space: DiskSpace) -> Refusal {
+        let missing_bytes = space.bytes_to_free();
+        let needed_bytes = bytes.saturating_add(self.space.segment_size_bytes);
+        let is_first = self
+            .space
+            .refused_bytes
+            .swap(needed_bytes, Ordering::Relaxed)
+            == 0;
+        if is_first {
             tracing::error!(
                 event = "entries_refused",
                 missing_bytes,
                 "the disk is full: this follower accepts no entries until there is space again"
             );
         }
-        Err(Refusal::new(RefusalReason::NotReady, why))
+        let why = format!("the disk is full: {missing_bytes} more bytes are needed");
+        Refusal::new(RefusalReason::NotReady, why)
     }
 
     /// Checks the disk for the first time, and starts to check it regularly.
@@ -212,31 +262,35 @@ impl DiskSpaceMonitor {
     /// Finishes its round before it stops, so that every change of the level is logged.
     async fn monitor_local_disk(self) {
         let stop = self.raft.context().tasks.stop_token();
-        let mut snapshot = None;
-        let mut covered = None;
-        let mut purged = None;
+        let mut last_snapshot_at = None;
+        let mut vote_repeated_for = None;
+        let mut purged_upto = None;
         while !stop.is_requested() {
-            let (before, now) = self.poll_local_disk().await;
+            let SpaceChange { before, now } = self.poll_local_disk().await;
             if before.level != now.level {
-                log_level_change(before, now);
+                log_new_level(now);
+            }
+            self.update_write_capacity();
+
+            if self.needs_space(now) {
+                self.snapshot_to_free_space(&mut last_snapshot_at).await;
+            } else {
+                last_snapshot_at = None;
             }
 
-            self.update_write_capacity();
-            if self.needs_space(now) {
-                self.snapshot_to_free_space(&mut snapshot).await;
-            } else {
-                snapshot = None;
+            // The vote is saved again after each snapshot, so that damage in older log files cannot
+            // lose it. If the log refuses that, the next round tries again.
+            let snapshot = self.raft.status().snapshot;
+            if snapshot != vote_repeated_for && self.raft.wal().repeat_vote().is_ok() {
+                vote_repeated_for = snapshot;
             }
-            let newest = self.raft.status().snapshot;
-            if newest != covered && self.raft.wal().repeat_vote().is_ok() {
-                covered = newest;
-            }
-            self.purge(now, &mut purged).await;
+
+            self.purge(now, &mut purged_upto).await;
             stop.sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn poll_local_disk(&self) -> (DiskSpace, DiskSpace) {
+    async fn poll_local_disk(&self) -> SpaceChange {
         let space = self.space.clone();
         let reserve = self
             .raft
@@ -250,7 +304,11 @@ impl DiskSpaceMonitor {
             .tasks
             .spawn_blocking("disk-space", poll)
             .await;
-        polled.unwrap_or_else(|_| (self.local_space(), self.local_space()))
+        // The task fails only after a panic, or when the runtime shuts down.
+        polled.unwrap_or_else(|_| SpaceChange {
+            before: self.local_space(),
+            now: self.local_space(),
+        })
     }
 
     /// Whether writes or a snapshot are refused, or soon will be unless the log is purged.
@@ -282,37 +340,40 @@ impl DiskSpaceMonitor {
         }
     }
 
-    /// Purges log entries that a snapshot covers. On a disk that is low on space: all of them.
-    /// Otherwise the newest ones stay, for followers that are behind, and those that a follower
-    /// needs after a snapshot.
-    async fn purge(&self, space: DiskSpace, purged: &mut Option<Index>) {
+    /// Purges log entries that a snapshot covers. `purged_upto` is the end of the previous purge.
+    async fn purge(&self, space: DiskSpace, purged_upto: &mut Option<Index>) {
         let first = self.raft.wal().bounds().first;
-        let snapshot = self.raft.status().snapshot;
-        let upto = match space.level {
-            SpaceLevel::Enough => snapshot.and_then(|snapshot| {
-                let keep_bytes = if self.needs_space(space) {
-                    0
-                } else {
-                    self.space.keep_bytes
-                };
-                let upto = self.raft.wal().entry_before(snapshot, keep_bytes)?;
-                let now = self.raft.context().os.clock.monotonic();
-                let has_ample_space = space.free / 2 >= space.enough;
-                Some(
-                    self.raft
-                        .followers()
-                        .purge_limit(upto, now, has_ample_space),
-                )
-            }),
-            SpaceLevel::Deletes | SpaceLevel::Reserve => snapshot,
+        let Some(upto) = self.last_purgeable_index(space) else {
+            return;
         };
-        if let (Some(upto), Some(first)) = (upto, first)
-            && first <= upto
-            && *purged < Some(upto)
-        {
-            *purged = Some(upto);
+        let is_in_log = first.is_some_and(|first| first <= upto);
+        if is_in_log && *purged_upto < Some(upto) {
+            *purged_upto = Some(upto);
             self.raft.purge_log(upto).await;
         }
+    }
+
+    /// The last entry that may be purged. On a disk that is low on space, that is the last entry of
+    /// the snapshot. Otherwise the newest entries stay, for followers that are behind, and so do
+    /// those that a follower needs after a snapshot.
+    fn last_purgeable_index(&self, space: DiskSpace) -> Option<Index> {
+        let snapshot = self.raft.status().snapshot?;
+        if space.level != SpaceLevel::Enough {
+            return Some(snapshot);
+        }
+        let keep_bytes = if self.needs_space(space) {
+            0
+        } else {
+            self.space.keep_bytes
+        };
+        let upto = self.raft.wal().entry_before(snapshot, keep_bytes)?;
+        let now = self.raft.context().os.clock.monotonic();
+        let has_ample_space = space.free / 2 >= space.enough;
+        Some(
+            self.raft
+                .followers()
+                .purge_limit(upto, now, has_ample_space),
+        )
     }
 
     /// Spawns the task that polls the other voters while this node leads.
@@ -348,18 +409,24 @@ impl DiskSpaceMonitor {
     /// Asks a member for its health, disk space, format and clock, and records the result.
     ///
     /// # Errors
-    /// Why the member has not responded. [`PeerError::Unreachable`] also if another node has.
+    /// The member has not responded. If another node has responded at its address, the error is
+    /// [`PeerError::Unreachable`].
     pub(crate) async fn poll_member(
         &self,
         status: &Status,
         member: &Member,
     ) -> Result<(), PeerError> {
-        let (result, outcome) = match self.request_report(status, member).await {
-            Ok(result) => (Some(result), Ok(())),
-            Err(error) => (None, Err(error)),
-        };
-        self.raft.followers().record_poll(member.node, result);
-        outcome
+        let followers = self.raft.followers();
+        match self.request_report(status, member).await {
+            Ok(report) => {
+                followers.record_poll(member.node, Some(report));
+                Ok(())
+            }
+            Err(error) => {
+                followers.record_poll(member.node, None);
+                Err(error)
+            }
+        }
     }
 
     async fn request_report(
@@ -394,60 +461,76 @@ impl DiskSpaceMonitor {
     /// Recomputes the write capacity from the space on all disks.
     fn update_write_capacity(&self) {
         let status = self.raft.status();
-        let me = self.raft.context().me.node;
-        let own = self.local_space();
-        let mut short = Vec::new();
-        for voter in status.members.iter().filter(|member| member.is_voter) {
-            if let Some(space) = self
-                .member_space(voter.node)
-                .filter(|space| space.level != SpaceLevel::Enough)
-            {
-                short.push((voter.name.clone(), space));
-            }
-        }
-        let member_room = |node: RaftId| {
-            let is_responsive = self
-                .raft
-                .since_last_contact(node)
-                .is_some_and(|it| it < self.raft.leader_lease());
-            // A voter that was not asked yet is not known to be low on space.
-            let room = self
-                .member_space(node)
-                .map(|space| room(space, CHECKS_PER_PEER_POLL));
-            is_responsive.then(|| room.unwrap_or((SpaceLevel::Enough, u64::MAX)))
+        let own_space = self.local_space();
+        let low_space_voters = self.low_space_voters(&status);
+        let own = Headroom::of_own_disk(own_space);
+        let headroom = match self.quorum_headroom(own) {
+            Some(of_quorum) if status.role == Role::Leader => of_quorum,
+            _ => own,
         };
-        // During a change of the voters: for each of the two sets.
-        let rooms = self.raft.voter_sets().into_iter().map(|voters| {
-            let others = voters.into_iter().filter(|node| *node != me);
-            quorum_space(room(own, 1), others.map(member_room).collect())
-        });
-        let least = rooms.min().filter(|_| status.role == Role::Leader);
-        let (level, spare_bytes) = least.unwrap_or_else(|| room(own, 1));
-        let now = WriteCapacity {
-            level,
-            low_space_voters: short.into(),
+        let capacity = WriteCapacity {
+            level: headroom.level,
+            low_space_voters: low_space_voters.into(),
         };
-        let before = self.space.replace_write_capacity(now.clone(), spare_bytes);
-        if own.level == SpaceLevel::Enough
-            && (before.level == SpaceLevel::Enough) != (level == SpaceLevel::Enough)
-        {
-            log_quorum_capacity(&now);
+        let before = self
+            .space
+            .replace_write_capacity(capacity.clone(), headroom.spare_bytes);
+
+        // A shortage on this node's own disk is logged by `log_new_level`.
+        let accepted_writes = before.level == SpaceLevel::Enough;
+        let accepts_writes = capacity.level == SpaceLevel::Enough;
+        if own.level == SpaceLevel::Enough && accepted_writes != accepts_writes {
+            log_quorum_capacity(&capacity);
         }
     }
+
+    fn low_space_voters(&self, status: &Status) -> Vec<(NodeName, DiskSpace)> {
+        let mut voters = Vec::new();
+        for voter in status.members.iter().filter(|member| member.is_voter) {
+            if let Some(space) = self.member_space(voter.node)
+                && space.level != SpaceLevel::Enough
+            {
+                voters.push((voter.name.clone(), space));
+            }
+        }
+        voters
+    }
+
+    /// The headroom that this node and a majority of the voters have. While the voters change, that
+    /// is the smaller one of the two sets. `None` if no voters are known.
+    fn quorum_headroom(&self, own: Headroom) -> Option<Headroom> {
+        let me = self.raft.context().me.node;
+        let voter_sets = self.raft.voter_sets().into_iter();
+        voter_sets
+            .map(|voters| {
+                let others = voters.into_iter().filter(|node| *node != me);
+                quorum_space(own, others.map(|node| self.peer_headroom(node)).collect())
+            })
+            .min()
+    }
+
+    /// The headroom of another voter. `None` if it does not respond.
+    fn peer_headroom(&self, node: RaftId) -> Option<Headroom> {
+        let silence = self.raft.since_last_contact(node)?;
+        if silence >= self.raft.leader_lease() {
+            return None;
+        }
+        // A voter that was not asked yet is not known to be low on space.
+        let space = self.member_space(node);
+        Some(space.map_or(Headroom::UNLIMITED, Headroom::of_peer_disk))
+    }
+}
+
+/// Whether a follower may refuse this entry for lack of space: it is a write that does not raise
+/// the cutoff.
+fn is_refusable(entry: &Entry) -> bool {
+    is_write(entry) && !raises_cutoff(entry)
 }
 
 fn raises_cutoff(entry: &Entry) -> bool {
     entry
         .content()
         .is_ok_and(|content| content.command().is_some_and(Command::raises_cutoff))
-}
-
-/// The level of a disk, and the space above its reserve for each of the `checks` that use this report.
-const fn room(space: DiskSpace, checks: u64) -> (SpaceLevel, u64) {
-    (
-        space.level,
-        space.free.saturating_sub(space.reserve) / checks,
-    )
 }
 
 fn log_quorum_capacity(now: &WriteCapacity) {
@@ -470,17 +553,17 @@ fn log_quorum_capacity(now: &WriteCapacity) {
     }
 }
 
-fn log_level_change(before: DiskSpace, now: DiskSpace) {
+fn log_new_level(now: DiskSpace) {
     let free_bytes = now.free;
     let reserve_bytes = now.reserve;
-    match (before.level, now.level) {
-        (_, SpaceLevel::Enough) => tracing::info!(
+    match now.level {
+        SpaceLevel::Enough => tracing::info!(
             event = "disk_space_recovered",
             free_bytes,
             reserve_bytes,
             "the disk has enough space again: writes are accepted"
         ),
-        (_, SpaceLevel::Deletes) => tracing::warn!(
+        SpaceLevel::Deletes => tracing::warn!(
             event = "disk_short",
             free_bytes,
             reserve_bytes,
@@ -488,7 +571,7 @@ fn log_level_change(before: DiskSpace, now: DiskSpace) {
             "the disk is low on space: only deletes are accepted until there is enough space \
              again"
         ),
-        (_, SpaceLevel::Reserve) => tracing::error!(
+        SpaceLevel::Reserve => tracing::error!(
             event = "disk_full",
             free_bytes,
             reserve_bytes,

@@ -7,7 +7,8 @@
 //! # Invariants
 //! - Writes are refused while less than the reserve is free. They are accepted again when one
 //!   log file more than the reserve is free, so that the node does not switch back and forth.
-//! - Near the reserve, a leader paces large writes, so that at most about one of them takes from it.
+//! - Near the reserve, a leader paces large writes, so that at most about one of them takes from
+//!   it.
 //! - Internal entries (votes, a new leader's first entry, memberships, writes
 //!   that were accepted before) are never refused: the reserve is for them.
 //! - Deletes may use the upper half of the reserve. A discard then frees their space, and is never
@@ -33,9 +34,11 @@ use crate::followers::{DiskSpace, SpaceLevel};
 const RESERVE_SEGMENTS: u64 = 2;
 /// Log files that must be free beyond the reserve before the log may keep many spare files.
 const SEGMENTS_FOR_SPARES: u64 = 16;
-/// A write takes space in the log and in a table, and a check may miss those that are in flight.
+/// The disk space that is assumed for each byte of a write. A write takes space in the log and in a
+/// table, and a check may miss the writes that are in flight.
 const SPACE_PER_WRITTEN_BYTE: u64 = 4;
-/// So that writes do not stall just above the reserve.
+/// The bytes of writes that each check allows at least, so that writes do not stall just above the
+/// reserve.
 const ALLOWANCE_MIN_BYTES: u64 = 256 << 10;
 
 /// What a leader accepts, and which voters are low on space.
@@ -45,6 +48,13 @@ pub struct WriteCapacity {
     pub level: SpaceLevel,
     /// The voters that do not have space for all writes, as far as this node knows.
     pub low_space_voters: Arc<[(NodeName, DiskSpace)]>,
+}
+
+/// The results of two consecutive checks of this node's disk.
+#[derive(Clone, Copy)]
+pub(super) struct SpaceChange {
+    pub(super) before: DiskSpace,
+    pub(super) now: DiskSpace,
 }
 
 /// What this node knows about the space on its disk.
@@ -81,14 +91,12 @@ impl SpaceTracker {
             reserve: 0,
             enough: 0,
         };
-        let reserve_min_bytes = log.disk_reserve_bytes;
-        let segment_size_bytes = log.segment_size_bytes;
         Self {
             disk,
             dir,
             health,
-            reserve_min_bytes,
-            segment_size_bytes,
+            reserve_min_bytes: log.disk_reserve_bytes,
+            segment_size_bytes: log.segment_size_bytes,
             keep_bytes: log.keep_bytes,
             latest: Mutex::new(latest),
             volume_bytes: AtomicU64::new(u64::MAX),
@@ -116,7 +124,8 @@ impl SpaceTracker {
         lock(&self.write_capacity).clone()
     }
 
-    /// Returns the previous value. `spare_bytes`: how much space writes may take until the next check.
+    /// Sets the write capacity, and returns the previous one. `spare_bytes` is how much space
+    /// writes may take until the next check.
     pub(super) fn replace_write_capacity(
         &self,
         capacity: WriteCapacity,
@@ -125,11 +134,13 @@ impl SpaceTracker {
         let allowance = (spare_bytes / SPACE_PER_WRITTEN_BYTE).max(ALLOWANCE_MIN_BYTES);
         let before = std::mem::replace(&mut *lock(&self.write_capacity), capacity);
         let mut left = lock(&self.admissible_bytes);
-        *left = (*left).min(0).saturating_add_unsigned(allowance);
+        // An unused allowance expires, but an overdraft is carried over.
+        let overdraft = (*left).min(0);
+        *left = overdraft.saturating_add_unsigned(allowance);
         before
     }
 
-    /// False if the write must wait for the next check.
+    /// Charges a write to the allowance. Returns false if it must wait for the next check.
     pub(super) fn try_admit(&self, bytes: u64) -> bool {
         let mut left = lock(&self.admissible_bytes);
         let is_admitted = *left > 0;
@@ -146,7 +157,7 @@ impl SpaceTracker {
         storage_reserve_bytes: u64,
         metrics: &Metrics,
         wal: &bitacora_wal::Handle,
-    ) -> (DiskSpace, DiskSpace) {
+    ) -> SpaceChange {
         let needed = self
             .segment_size_bytes
             .saturating_mul(RESERVE_SEGMENTS)
@@ -156,6 +167,7 @@ impl SpaceTracker {
             .max(needed)
             .max(self.refused_bytes.load(Ordering::Relaxed));
         let found = self.free_bytes(reserve.saturating_add(self.segment_size_bytes), wal);
+
         let mut latest = lock(&self.latest);
         let before = *latest;
         if let Ok(free) = found {
@@ -172,15 +184,21 @@ impl SpaceTracker {
                 .disk_short
                 .set_bool(latest.level != SpaceLevel::Enough);
         }
-        (before, *latest)
+        SpaceChange {
+            before,
+            now: *latest,
+        }
     }
 
     /// The disk's space if it is too small for an entry of `bytes` bytes. An entry that is longer
     /// than this node's log files needs a file of its own. Other nodes may have longer log files,
     /// and accept it.
     pub(super) fn shortage_for_entry(&self, bytes: u64) -> Option<DiskSpace> {
+        if bytes <= self.segment_size_bytes {
+            return None;
+        }
         let enough = bytes.saturating_add(self.segment_size_bytes);
-        let space = (bytes > self.segment_size_bytes).then(|| self.current())?;
+        let space = self.current();
         (space.free < enough).then_some(DiskSpace {
             enough: enough.max(space.enough),
             ..space
@@ -193,7 +211,7 @@ impl SpaceTracker {
         self.volume_bytes.store(volume.size, Ordering::Relaxed);
         let free = volume.free;
         let beyond = free.saturating_sub(enough);
-        let released = if beyond < self.segment_size_bytes {
+        let has_deleted_spares = if beyond < self.segment_size_bytes {
             wal.limit_spares(SpareLimit::Few)
         } else if beyond >= self.segment_size_bytes.saturating_mul(SEGMENTS_FOR_SPARES) {
             wal.limit_spares(SpareLimit::Many)
@@ -201,7 +219,7 @@ impl SpaceTracker {
             // Left as it is, so that files are not created and deleted in turn.
             return Ok(free);
         };
-        match released {
+        match has_deleted_spares {
             Ok(false) => Ok(free),
             Ok(true) => Ok(self.disk.space(&self.dir)?.free),
             Err(error) => {
@@ -212,6 +230,8 @@ impl SpaceTracker {
     }
 }
 
+/// The space of a disk with `free` bytes. A disk that was low on space `before` needs one log file
+/// more than the reserve to have enough again.
 fn classify_space(
     before: SpaceLevel,
     free: u64,
@@ -241,16 +261,16 @@ fn classify_space(
 /// a majority. `None` is a voter that does not respond: it accepts nothing. If too few voters
 /// respond, that does not count as a lack of space.
 pub(super) fn quorum_space<T: Ord + Copy>(own: T, mut others: Vec<Option<T>>) -> T {
-    let needed = others.len().div_ceil(2);
-    if others.iter().flatten().count() < needed {
+    let others_needed = others.len().div_ceil(2);
+    if others_needed == 0 {
         return own;
     }
-    // Voters that do not respond come last.
+    // The most space comes first, and voters that do not respond come last.
     others.sort_unstable_by(|a, b| b.cmp(a));
-    let last = needed
-        .checked_sub(1)
-        .and_then(|last| others.get(last).copied().flatten());
-    last.unwrap_or(own).min(own)
+    match others.get(others_needed - 1).copied().flatten() {
+        Some(least_of_majority) => least_of_majority.min(own),
+        None => own,
+    }
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@ use std::time::Duration;
 use bitacora_state::CLOCK_SKEW_MAX_MS;
 use bitacora_types::whole_ms;
 
-/// It advances at most this many times as fast as monotonic time.
+/// The retention clock advances at most this many times as fast as monotonic time.
 const SPEED_MAX: u64 = 2;
-/// A wall clock that has not jumped for this long is right. Otherwise a node that was off for a year
-/// would take another year to catch up.
+/// A wall clock that has not jumped for this long is trusted. Otherwise a node that was off for a
+/// year would take another year to catch up.
 const TRUSTED_AFTER: Duration = Duration::from_hours(24);
 
 /// Both clocks of a node at one moment.
@@ -18,6 +18,7 @@ pub(super) struct Reading {
     pub(super) wall_unix_ms: u64,
 }
 
+/// A clock that follows the wall clock at a limited speed, so that a jump does not expire records.
 /// Times are milliseconds since 1970.
 #[derive(Debug)]
 pub(super) struct RetentionClock {
@@ -37,6 +38,7 @@ impl RetentionClock {
         }
     }
 
+    /// Moves the trusted time towards the wall clock.
     pub(super) fn advance(&mut self, now: Reading) {
         let elapsed_ms = whole_ms(now.monotonic.saturating_sub(self.last.monotonic));
         let expected_unix_ms = self.last.wall_unix_ms.saturating_add(elapsed_ms);
@@ -44,8 +46,10 @@ impl RetentionClock {
             self.steady_since = now.monotonic;
         }
         self.last = now;
+
+        let is_steady = now.monotonic.saturating_sub(self.steady_since) >= TRUSTED_AFTER;
         let fastest_unix_ms = self.trusted_unix_ms.saturating_add(SPEED_MAX * elapsed_ms);
-        self.trusted_unix_ms = if now.monotonic.saturating_sub(self.steady_since) >= TRUSTED_AFTER {
+        self.trusted_unix_ms = if is_steady {
             now.wall_unix_ms
         } else {
             now.wall_unix_ms
@@ -68,7 +72,8 @@ impl RetentionClock {
         self.last.wall_unix_ms
     }
 
-    /// Whether the wall clock has been set back. Right records then seem to be in the future.
+    /// Whether the wall clock has been set back. Records with correct times then seem to be in the
+    /// future.
     pub(super) const fn is_wall_behind(&self) -> bool {
         self.trusted_unix_ms.saturating_sub(self.last.wall_unix_ms) > CLOCK_SKEW_MAX_MS
     }

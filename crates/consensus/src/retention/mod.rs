@@ -8,9 +8,10 @@
 mod clock;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bitacora_os::disk::Disk;
 use bitacora_state::command::{
     Annotation, Command, Cutoff, Format, HistoryLimit, Proposal, Retention,
 };
@@ -35,13 +36,15 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The file in the data directory that has the time of the retention clock.
 const CLOCK_FILE: &str = "clock";
 const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
-/// By default, the history takes this part of the volume, but at most these bytes. Garbage may
-/// double that, and three nodes may share a laptop.
+/// By default, the history takes at most a fifth of the volume. Garbage may double that, and three
+/// nodes may share a laptop.
 const VOLUME_DIVISOR: u64 = 5;
+/// The default limit on a large volume.
 const DEFAULT_MAX_BYTES: u64 = 4 << 30;
 /// For this long, the largest record does not count towards the size.
 const LARGEST_RECORD_GRACE_MS: u64 = 24 * 3_600_000;
-/// Records expire in steps of this part of `history_max_age`, because each step adds a record.
+/// Records expire in this many steps per `history_max_age`. They do not expire one by one, because
+/// each step adds a record.
 const STEPS_PER_MAX_AGE: u64 = 30;
 const STEP_MIN_MS: u64 = 1000;
 const STEP_MAX_MS: u64 = 3_600_000;
@@ -80,22 +83,25 @@ struct RetentionTask {
     leading: Option<Leading>,
 }
 
-/// What this node has done in one term.
+/// What retention has done in a term in which this node leads.
 struct Leading {
     term: Term,
-    /// The monotonic time of its beginning.
+    /// The monotonic time at which retention first saw this node lead.
     since: Duration,
     /// The highest cutoff that may be in the log.
     proposed: Index,
-    /// The records before this time were searched.
+    /// The limit of the last completed search by age: earlier records had expired.
     expired_unix_ms: u64,
 }
 
 /// What a search for a cutoff needs. Times are milliseconds since 1970.
+#[derive(Clone, Copy)]
 struct Search {
     limits: HistoryLimits,
-    /// A later time is from a wrong clock. `u64::MAX` if the leader cannot tell.
+    /// A record with a later time was written with a wrong clock. `u64::MAX` if the leader cannot
+    /// tell.
     now_unix_ms: u64,
+    /// Whether the next step of the expiry by age is due.
     is_age_due: bool,
 }
 
@@ -104,17 +110,15 @@ impl RetentionTask {
         let context = consensus.raft.context();
         let disk = context.os.disk.clone();
         let dir = data_dir.clone();
-        let load = move || {
-            load_checksummed_line(&*disk, &dir, CLOCK_FILE)
-                .ok()??
-                .parse()
-                .ok()
-        };
-        let saved_unix_ms: Option<u64> = context
+        let load = move || load_clock(&*disk, &dir);
+        let saved_unix_ms = context
             .tasks
             .spawn_blocking("retention", load)
             .await
             .map_err(io::Error::other)?;
+
+        // Without a saved time, the clock starts at the newest record, or at the wall clock if that
+        // is earlier.
         let now = read_clocks(&consensus);
         let newest_unix_ms = consensus.raft.with_state(StateView::history_end_unix_ms);
         let first_unix_ms = now.wall_unix_ms.min(newest_unix_ms.unwrap_or(u64::MAX));
@@ -133,50 +137,52 @@ impl RetentionTask {
         self.clock.advance(read_clocks(&self.consensus));
         self.save_clock().await?;
         self.warn_if_late();
-        let own = self.own_limits();
-        self.consensus.disks.set_history_limits(own);
-        let status = self.consensus.raft.status();
-        if status.role != Role::Leader || self.consensus.raft.divergence().is_suspect() {
+        let own_limits = self.own_limits();
+        self.consensus.disks.set_history_limits(own_limits);
+
+        let raft = &self.consensus.raft;
+        let status = raft.status();
+        if status.role != Role::Leader || raft.divergence().is_suspect() {
             self.leading = None;
             return Ok(());
         }
-        let mut leading = self
-            .leading
-            .take()
-            .filter(|it| it.term == status.term)
-            .unwrap_or(Leading {
+        let now = raft.now();
+        let mut leading = match self.leading.take() {
+            Some(leading) if leading.term == status.term => leading,
+            _ => Leading {
                 term: status.term,
-                since: self.consensus.raft.now(),
+                since: now,
                 proposed: Index::default(),
                 expired_unix_ms: 0,
-            });
-        let raft = &self.consensus.raft;
+            },
+        };
+
+        // Applying waits for disk space, which a committed entry after the blocked one may free.
         if matches!(raft.blocked_apply(), Some(BlockedApply::Flush(_))) {
             raft.storage().raise_cutoff(raft.unapplied_cutoff().await);
         }
         if !self.may_stop_a_member(&status, &leading) {
-            self.cut(&mut leading, self.majority_limits(&status, own))
-                .await;
+            let limits = self.majority_limits(&status, own_limits);
+            self.enforce_limits(&mut leading, limits).await;
         }
         self.leading = Some(leading);
         Ok(())
     }
 
-    /// Whether a member may run 0.2.0, which cannot decode the first retention.
+    /// Whether a member may run 0.2.0, which stops at the first retention because it cannot decode
+    /// the entry.
     fn may_stop_a_member(&self, status: &Status, leading: &Leading) -> bool {
         let raft = &self.consensus.raft;
         let is_new_leader = raft.now() < leading.since + FIRST_REPORT_TIMEOUT;
-        let may_be_outdated = |node| {
-            raft.followers()
-                .last_format(node)
-                .map_or(is_new_leader, |it| it < Format::RETENTION)
-        };
-        let mut others = status
-            .members
-            .iter()
-            .filter(|it| it.node != raft.context().me.node);
-        raft.with_state(StateView::format) < Format::RETENTION
-            && others.any(|member| may_be_outdated(member.node))
+        if raft.with_state(StateView::format) >= Format::RETENTION {
+            return false;
+        }
+        let me = raft.context().me.node;
+        let mut others = status.members.iter().filter(|member| member.node != me);
+        others.any(|member| match raft.followers().last_format(member.node) {
+            Some(format) => format < Format::RETENTION,
+            None => is_new_leader,
+        })
     }
 
     /// Tells the operator once why records do not expire.
@@ -198,6 +204,7 @@ impl RetentionTask {
         self.is_late = is_late;
     }
 
+    /// Saves the trusted time, if it has changed by [`CLOCK_SAVE_INTERVAL_MS`] since the last save.
     async fn save_clock(&mut self) -> io::Result<()> {
         let unix_ms = self.clock.trusted_unix_ms();
         if self
@@ -208,21 +215,14 @@ impl RetentionTask {
         }
         let disk = self.consensus.raft.context().os.disk.clone();
         let dir = self.data_dir.clone();
-        let save = move |_: &Storage| {
-            save_checksummed_line(&*disk, &dir, CLOCK_FILE, &unix_ms.to_string()).map_err(|error| {
-                if let IdentityError::Io(error) = error {
-                    error
-                } else {
-                    io::Error::other(error)
-                }
-            })
-        };
+        let save = move |_: &Storage| store_clock(&*disk, &dir, unix_ms);
         // On a full disk the older time stays, which only delays retention after a restart.
         self.consensus.raft.write_storage("retention", save).await?;
         self.saved_unix_ms = Some(unix_ms);
         Ok(())
     }
 
+    /// The limits that follow from this node's options, volume and clock.
     fn own_limits(&self) -> HistoryLimits {
         let config = &self.consensus.raft.context().log;
         let now_unix_ms = self.clock.now_unix_ms();
@@ -237,59 +237,70 @@ impl RetentionTask {
         }
     }
 
+    /// The strictest limits that a majority of the voters allows.
     fn majority_limits(&self, status: &Status, own: HistoryLimits) -> HistoryLimits {
         let raft = &self.consensus.raft;
-        let limits = |node| {
-            let reported = || {
-                raft.followers()
-                    .history_limits(node)
-                    .unwrap_or(HistoryLimits::NONE)
-            };
+        let limits_of = |node| {
             if node == raft.context().me.node {
-                own
-            } else {
-                reported()
+                return own;
             }
+            let reported = raft.followers().history_limits(node);
+            reported.unwrap_or(HistoryLimits::NONE)
         };
-        let voters = status.members.iter().filter(|member| member.is_voter);
-        let voters: Vec<_> = voters.map(|voter| limits(voter.node)).collect();
+        let voters: Vec<_> = status
+            .members
+            .iter()
+            .filter(|member| member.is_voter)
+            .map(|voter| limits_of(voter.node))
+            .collect();
         HistoryLimits::of_majority(&voters, voters.len() / 2 + 1)
     }
 
     /// Proposes a retention if the history is beyond these limits.
-    async fn cut(&self, leading: &mut Leading, limits: HistoryLimits) {
-        let max_age_ms = limits.now_unix_ms.saturating_sub(limits.expired_unix_ms);
-        let step_ms = (max_age_ms / STEPS_PER_MAX_AGE).clamp(STEP_MIN_MS, STEP_MAX_MS);
-        let is_age_due = limits.expired_unix_ms >= leading.expired_unix_ms.saturating_add(step_ms)
-            && !self.clock.is_wall_behind();
-        let now_unix_ms = if self.clock.is_wall_behind() {
-            u64::MAX
-        } else {
-            self.clock.wall_unix_ms().max(limits.now_unix_ms)
-        };
-        let search = Search {
-            limits,
-            now_unix_ms,
-            is_age_due,
-        };
+    async fn enforce_limits(&self, leading: &mut Leading, limits: HistoryLimits) {
+        let search = self.plan_search(leading, limits);
         let raft = self.consensus.raft.clone();
         let find = move || find_retention(&raft.view().blocking(), raft.storage(), &search);
         let tasks = &self.consensus.raft.context().tasks;
+        // The task fails only after a panic, or when the runtime shuts down.
         let Ok(found) = tasks.spawn_blocking("retention", find).await else {
             return;
         };
-        if let Some(retention) = found.filter(|it| it.cutoff.index > leading.proposed) {
-            if !self.propose(retention).await {
+
+        if let Some(retention) = found
+            && retention.cutoff.index > leading.proposed
+        {
+            let may_be_in_log = self.propose(retention).await;
+            if !may_be_in_log {
                 return;
             }
             leading.proposed = retention.cutoff.index;
         }
-        if is_age_due {
+        if search.is_age_due {
             leading.expired_unix_ms = limits.expired_unix_ms;
         }
     }
 
-    /// False if it is not in the log. It is not repeated otherwise: a full disk would not refuse that.
+    fn plan_search(&self, leading: &Leading, limits: HistoryLimits) -> Search {
+        // A wall clock that was set back cannot tell which records have wrong times.
+        if self.clock.is_wall_behind() {
+            return Search {
+                limits,
+                now_unix_ms: u64::MAX,
+                is_age_due: false,
+            };
+        }
+        let max_age_ms = limits.now_unix_ms.saturating_sub(limits.expired_unix_ms);
+        let step_ms = (max_age_ms / STEPS_PER_MAX_AGE).clamp(STEP_MIN_MS, STEP_MAX_MS);
+        Search {
+            limits,
+            now_unix_ms: self.clock.wall_unix_ms().max(limits.now_unix_ms),
+            is_age_due: limits.expired_unix_ms >= leading.expired_unix_ms.saturating_add(step_ms),
+        }
+    }
+
+    /// Proposes a retention, and returns whether it may be in the log. If so, it must not be
+    /// proposed again: a full disk does not refuse a retention, so repetitions would fill the log.
     async fn propose(&self, retention: Retention) -> bool {
         let context = self.consensus.raft.context();
         let was_full = self.consensus.raft.with_state(StateView::is_history_full);
@@ -308,12 +319,31 @@ impl RetentionTask {
                 "the history has reached history_max_bytes: new records now replace the oldest ones"
             );
         }
-        !matches!(
+        let is_refused = matches!(
             proposed,
             Ok(Err(
                 ProposeError::NotProposed(_) | ProposeError::DiskFull(..)
             ))
-        )
+        );
+        !is_refused
+    }
+}
+
+/// The time in [`CLOCK_FILE`]. Blocks.
+fn load_clock(disk: &dyn Disk, data_dir: &Path) -> Option<u64> {
+    // An unreadable or corrupt file counts as missing. The clock then starts from the history, and
+    // the next save replaces the file.
+    let line = load_checksummed_line(disk, data_dir, CLOCK_FILE).ok()??;
+    line.parse().ok()
+}
+
+/// Durably writes [`CLOCK_FILE`]. Blocks.
+fn store_clock(disk: &dyn Disk, data_dir: &Path, unix_ms: u64) -> io::Result<()> {
+    match save_checksummed_line(disk, data_dir, CLOCK_FILE, &unix_ms.to_string()) {
+        Ok(()) => Ok(()),
+        // Not wrapped, so that the caller can recognize a full disk.
+        Err(IdentityError::Io(error)) => Err(error),
+        Err(error) => Err(io::Error::other(error)),
     }
 }
 
@@ -327,35 +357,41 @@ fn read_clocks(consensus: &Consensus) -> Reading {
 
 /// The retention that removes more, if a limit is reached. Blocks.
 fn find_retention(view: &StateView, storage: &Storage, search: &Search) -> Option<Retention> {
-    let size = cutoff_for_size(view, storage, search).map(|it| (it, HistoryLimit::Size));
-    let age = cutoff_for_age(view, search).map(|it| (it, HistoryLimit::Age));
-    let (cutoff, limit) = size
+    let by_size = cutoff_for_size(view, storage, search).map(|cutoff| (cutoff, HistoryLimit::Size));
+    let by_age = cutoff_for_age(view, search).map(|cutoff| (cutoff, HistoryLimit::Age));
+    let (cutoff, limit) = by_size
         .into_iter()
-        .chain(age)
+        .chain(by_age)
         .max_by_key(|(cutoff, _)| cutoff.index)?;
     (cutoff.index > view.cutoff().index).then(|| view.retention(cutoff, limit))
 }
 
+/// The cutoff that brings the history down to its maximum size, if it is larger.
 fn cutoff_for_size(view: &StateView, storage: &Storage, search: &Search) -> Option<Cutoff> {
     let limits = search.limits;
     let recent_unix_ms = limits.now_unix_ms.saturating_sub(LARGEST_RECORD_GRACE_MS);
     let future_unix_ms = search.now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS);
     let mut cutoff =
         storage.cutoff_for_size(limits.max_bytes, &(recent_unix_ms..future_unix_ms))?;
+
+    // The time of the cutoff does not go back, unless the previous one is in the future.
     let earlier_unix_ms = view.cutoff().unix_ms;
     if earlier_unix_ms < future_unix_ms {
         cutoff.unix_ms = cutoff.unix_ms.max(earlier_unix_ms);
     }
+
+    // The record of a retention must not cause the next retention.
     let newest = view.next_index().previous()?..view.next_index();
     (!view.has_only_retention(newest)).then_some(cutoff)
 }
 
+/// The cutoff after the expired records, if there are any and the next step is due.
 fn cutoff_for_age(view: &StateView, search: &Search) -> Option<Cutoff> {
     if !search.is_age_due {
         return None;
     }
     let unix_ms = search.limits.expired_unix_ms;
-    // A damaged table is reported elsewhere. It goes when all its records have expired.
+    // A damaged table is reported elsewhere. It is removed when all its records have expired.
     let index = view.expired_end(unix_ms, search.now_unix_ms).ok()??;
     Some(Cutoff { index, unix_ms })
 }
