@@ -60,13 +60,14 @@ impl Leadership {
     /// The leader that this node follows as a voter, if any.
     fn followed_leader(&self, status: &Status) -> Option<Arc<Member>> {
         let me = self.raft.context().me.node;
-        let votes = status.member(me).is_some_and(|me| me.is_voter) && self.raft.can_campaign();
-        let leader = status.leader().filter(|leader| leader.node != me);
-        leader
-            .filter(|_| votes && status.role == Role::Follower)
-            .cloned()
+        let is_voter = status.member(me).is_some_and(|member| member.is_voter);
+        if !is_voter || !self.raft.can_campaign() || status.role != Role::Follower {
+            return None;
+        }
+        status.leader().filter(|leader| leader.node != me).cloned()
     }
 
+    /// Tries to connect to the leader, and campaigns if its port refuses the connection.
     async fn probe_leader(&self) {
         let status = self.raft.status();
         let Some(leader) = self.followed_leader(&status) else {
@@ -75,10 +76,8 @@ impl Leadership {
         let since = self.raft.now();
         let mut pause = PROBE_BACKOFF_MIN;
         for _ in 0..PROBE_ATTEMPTS {
-            let is_refused = self
-                .raft
-                .context()
-                .transport
+            let transport = &self.raft.context().transport;
+            let is_refused = transport
                 .refuses_connections(&leader.url, PROBE_TIMEOUT)
                 .await;
             if self.raft.last_leader_contact() > Some(since) {
@@ -92,45 +91,43 @@ impl Leadership {
         }
     }
 
+    /// Campaigns in this node's slot of each round, until there is a new leader or a message of a
+    /// leader arrives after `since`. `before` is the status in which `leader` still led.
     async fn campaign_staggered(&self, before: &Status, leader: &Arc<Member>, since: Duration) {
-        if !self
+        let is_expired = self
             .raft
             .expire_leader_lease(before.term, leader.node)
-            .await
-        {
+            .await;
+        if !is_expired {
             return;
         }
-        let gone = Event::LeaderGone {
+        let context = self.raft.context();
+        context.transcript.log(&Event::LeaderGone {
             peer: leader.into(),
             term: before.term,
-        };
-        self.raft.context().transcript.log(&gone);
-        let (slot, slots) = campaign_slot(before, self.raft.context().me.node, leader.node);
+        });
+
+        let slot = campaign_slot(before, context.me.node, leader.node);
         // An election after the election timeout would be over by then.
-        let deadline = Instant::now()
-            + self
-                .raft
-                .context()
-                .timing
-                .election_timeout_max
-                .saturating_mul(2);
+        let deadline = Instant::now() + context.timing.election_timeout_max.saturating_mul(2);
         let lease = self.raft.leader_lease();
-        let has_leader = |status: &Status| {
-            let is_new = |now| now != leader.node || status.term != before.term;
+        let has_new_leader = |status: &Status| {
+            let is_new = |node| node != leader.node || status.term != before.term;
             // Until a majority has responded to this node, another follower may still replace it.
             let is_confirmed = status.role != Role::Leader || status.is_leader_with_quorum(lease);
             status.leader.is_some_and(is_new) && is_confirmed
         };
-        let mut round = Instant::now() + CAMPAIGN_DELAY;
-        let mut length = CAMPAIGN_SLOT;
+
+        let mut round_start = Instant::now() + CAMPAIGN_DELAY;
+        let mut slot_length = CAMPAIGN_SLOT;
         loop {
-            let next = round + length.saturating_mul(slot);
-            if next >= deadline {
+            let slot_start = round_start + slot_length.saturating_mul(slot.position);
+            if slot_start >= deadline {
                 return;
             }
             let term = self.raft.status().term;
-            let status = self.raft.wait_for_status(next, has_leader).await;
-            if has_leader(&status) || self.raft.last_leader_contact() > Some(since) {
+            let status = self.raft.wait_for_status(slot_start, has_new_leader).await;
+            if has_new_leader(&status) || self.raft.last_leader_contact() > Some(since) {
                 return;
             }
             // Another node requests votes, and may still be elected.
@@ -138,21 +135,34 @@ impl Leadership {
             if !has_other_candidate && self.raft.campaign(Campaign::WithPreVote).await.is_err() {
                 return;
             }
-            round += length.saturating_mul(slots);
-            length = length.saturating_mul(2);
+            round_start += slot_length.saturating_mul(slot.slots_per_round);
+            slot_length = slot_length.saturating_mul(2);
         }
     }
 }
 
-/// The position of this node among the voters without `gone`, and the number of these voters.
-fn campaign_slot(status: &Status, me: RaftId, gone: RaftId) -> (u32, u32) {
-    let left = status
+/// The turn of one follower in each round of campaigns.
+struct CampaignSlot {
+    /// The number of followers that campaign before it.
+    position: u32,
+    slots_per_round: u32,
+}
+
+/// The slot of this node. The voters other than `gone` take turns in the order of their ids.
+fn campaign_slot(status: &Status, me: RaftId, gone: RaftId) -> CampaignSlot {
+    let mut voters: Vec<RaftId> = status
         .members
         .iter()
-        .filter(|member| member.is_voter && member.node != gone);
-    let mut left: Vec<RaftId> = left.map(|member| member.node).collect();
-    left.sort_unstable();
-    let position = left.iter().position(|node| *node == me).unwrap_or_default();
-    let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    (number(position), number(left.len()).max(1))
+        .filter(|member| member.is_voter && member.node != gone)
+        .map(|member| member.node)
+        .collect();
+    voters.sort_unstable();
+    let position = voters
+        .iter()
+        .position(|node| *node == me)
+        .unwrap_or_default();
+    CampaignSlot {
+        position: u32::try_from(position).unwrap_or(u32::MAX),
+        slots_per_round: u32::try_from(voters.len()).unwrap_or(u32::MAX).max(1),
+    }
 }

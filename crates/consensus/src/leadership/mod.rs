@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_api::NodeHealth;
+use bitacora_types::Index;
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpaceMonitor;
@@ -55,60 +56,95 @@ impl Leadership {
     /// The members as this leader sees them. Members that responded to a message sent less than
     /// `recent` ago count as responsive now.
     pub fn member_statuses(&self, status: &Status, recent: Duration) -> Vec<MemberStatus> {
-        let followers = self.raft.followers();
-        let me = self.raft.context().me.node;
-        let matched = self.raft.match_indexes();
+        let match_indexes = self.raft.match_indexes();
         let now = self.raft.now();
-        let last = status.last.map_or(0, |last| last.next().get());
-        let tenure = followers.time_as_leader(status.term, now);
-        let member_status = |member: &Arc<Member>| {
-            let is_me = member.node == me;
-            let matched = if is_me {
-                status.last
-            } else {
-                matched.get(&member.node).copied()
-            };
-            let last_contact = followers.last_contact(member.node, status.term);
-            let last_contact = if is_me { Some(now) } else { last_contact };
-            let silence = last_contact.map(|sent_at| now.saturating_sub(sent_at));
-            let lacks_since = followers.appended.backlog_after(matched).since;
-            let liveness = match silence {
-                _ if is_me => Liveness::Alive,
-                Some(silence) if silence < recent => Liveness::Alive,
-                silence if silence.unwrap_or(tenure) >= self.dead_member_timeout() => {
-                    Liveness::Dead
-                }
-                _ => Liveness::Suspect,
-            };
-            let health = if is_me {
-                self.health()
-            } else {
-                followers.health(member.node).unwrap_or_default()
-            };
-            let seen = MemberStatus {
-                node: member.node,
-                name: member.name.clone(),
-                is_voter: member.is_voter,
-                is_leader: is_me,
-                liveness,
-                since_last_contact: silence,
-                health,
-                matched,
-                lag_entries: last.saturating_sub(matched.map_or(0, |has| has.next().get())),
-                lag: lacks_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
-                lag_bytes: followers.appended.bytes_between(matched, status.committed),
-                is_blocked: followers
-                    .links
-                    .is_blocked(member.node, now.saturating_sub(self.raft.leader_lease())),
-                catch_up: None,
-            };
-            let is_behind = seen.is_alive() && seen.lag_entries > 0 && !seen.is_ready_to_vote();
-            let lag = is_behind.then_some(seen.lag_entries);
-            MemberStatus {
-                catch_up: followers.observe_catch_up(member.node, lag, now),
-                ..seen
-            }
+        let survey = Survey {
+            status,
+            now,
+            tenure: self.raft.followers().time_as_leader(status.term, now),
+            recent,
         };
-        status.members.iter().map(member_status).collect()
+        status
+            .members
+            .iter()
+            .map(|member| {
+                let matched = if member.node == self.raft.context().me.node {
+                    status.last
+                } else {
+                    match_indexes.get(&member.node).copied()
+                };
+                self.member_status(member, matched, &survey)
+            })
+            .collect()
     }
+
+    /// The status of a member that has the entries up to `matched`. Also updates the estimate of
+    /// when it will have caught up.
+    fn member_status(
+        &self,
+        member: &Member,
+        matched: Option<Index>,
+        survey: &Survey<'_>,
+    ) -> MemberStatus {
+        let &Survey { status, now, .. } = survey;
+        let followers = self.raft.followers();
+        let is_me = member.node == self.raft.context().me.node;
+
+        let silence = if is_me {
+            Some(Duration::ZERO)
+        } else {
+            let last_contact = followers.last_contact(member.node, status.term);
+            last_contact.map(|sent_at| now.saturating_sub(sent_at))
+        };
+        let liveness = if is_me || silence.is_some_and(|silence| silence < survey.recent) {
+            Liveness::Alive
+        } else if silence.unwrap_or(survey.tenure) >= self.dead_member_timeout() {
+            Liveness::Dead
+        } else {
+            Liveness::Suspect
+        };
+
+        let lacks_since = followers.appended.backlog_after(matched).since;
+        let health = if is_me {
+            self.health()
+        } else {
+            followers.health(member.node).unwrap_or_default()
+        };
+        let lease_ago = now.saturating_sub(self.raft.leader_lease());
+        let mut seen = MemberStatus {
+            node: member.node,
+            name: member.name.clone(),
+            is_voter: member.is_voter,
+            is_leader: is_me,
+            liveness,
+            since_last_contact: silence,
+            health,
+            matched,
+            lag_entries: entry_count(status.last).saturating_sub(entry_count(matched)),
+            lag: lacks_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
+            lag_bytes: followers.appended.bytes_between(matched, status.committed),
+            is_blocked: followers.links.is_blocked(member.node, lease_ago),
+            catch_up: None,
+        };
+
+        let is_behind = seen.is_alive() && seen.lag_entries > 0 && !seen.is_ready_to_vote();
+        let lag_entries = is_behind.then_some(seen.lag_entries);
+        seen.catch_up = followers.observe_catch_up(member.node, lag_entries, now);
+        seen
+    }
+}
+
+/// What is the same for all members in one call of [`Leadership::member_statuses`].
+struct Survey<'a> {
+    status: &'a Status,
+    now: Duration,
+    /// How long this node has led. A member that has never responded has been silent for so long.
+    tenure: Duration,
+    /// A member that has been silent for less than this is alive.
+    recent: Duration,
+}
+
+/// The number of entries in a log that ends at `last`.
+fn entry_count(last: Option<Index>) -> u64 {
+    last.map_or(0, |last| last.next().get())
 }

@@ -29,41 +29,50 @@ impl Leadership {
     /// Cancel-safe: the leader finishes a transfer by itself.
     async fn reclaim_after_each_return(self) {
         let lease = self.raft.leader_lease();
-        // The last contact with a leader, or as a leader with a majority.
+        // Whether this node has returned, and has not had its turn as the leader since.
         let mut has_returned = true;
-        let mut contact = None::<Duration>;
-        // Otherwise the pauses of this loop could look like an absence.
-        let poll = POLL_INTERVAL.min(lease / 5);
-        let retry = RETRY_DELAY.min(lease / 2);
+        // The last contact with a leader, or as a leader with a majority.
+        let mut last_contact: Option<Duration> = None;
+        // The pauses are shorter than a lease, so that they do not look like an absence.
+        let poll_interval = POLL_INTERVAL.min(lease / 5);
+        let retry_delay = RETRY_DELAY.min(lease / 2);
         let mut changes = self.raft.watch_leadership();
         let mut last_term_led = None;
         loop {
             // Both branches are cancel-safe. A poll alone could miss a short leadership.
             tokio::select! {
                 true = changes.next() => {}
-                () = tokio::time::sleep(poll) => {}
+                () = tokio::time::sleep(poll_interval) => {}
             }
             let status = self.raft.status();
-            let before = contact;
-            contact = self.raft.last_leader_contact();
-            has_returned |= before
-                .zip(contact)
-                .is_some_and(|(before, now)| now > before + lease);
+
+            let previous_contact = last_contact;
+            last_contact = self.raft.last_leader_contact();
+            if let (Some(previous), Some(last)) = (previous_contact, last_contact)
+                && last > previous + lease
+            {
+                has_returned = true;
+            }
             if status.role == Role::Leader && last_term_led != Some(status.term) {
                 has_returned = false;
-                contact = None;
+                last_contact = None;
                 last_term_led = Some(status.term);
             }
-            has_returned &=
-                !status.is_leader_with_quorum(lease) && !self.has_stepped_down_recently();
-            let Some(leader) = self.leader_if_caught_up(&status).filter(|_| has_returned) else {
+            if status.is_leader_with_quorum(lease) || self.has_stepped_down_recently() {
+                has_returned = false;
+            }
+
+            let Some(leader) = self.leader_if_caught_up(&status) else {
                 continue;
             };
+            if !has_returned {
+                continue;
+            }
             if self.request_leadership(leader).await {
                 has_returned = false;
-                contact = None;
+                last_contact = None;
             } else {
-                tokio::time::sleep(retry).await;
+                tokio::time::sleep(retry_delay).await;
             }
         }
     }
@@ -75,19 +84,16 @@ impl Leadership {
             .staleness()
             .is_some_and(|age| age < self.raft.leader_lease());
         let is_ready = status.role == Role::Follower && self.raft.can_campaign() && is_fresh;
-        self.raft
-            .active_leader(status)
-            .filter(|_| is_ready && self.health().can_lead())
+        let leader = self.raft.active_leader(status)?;
+        (is_ready && self.health().can_lead()).then_some(leader)
     }
 
-    /// Whether the leader has tried to transfer leadership.
+    /// Asks the leader to transfer leadership to this node. Returns whether it has tried to.
     async fn request_leadership(&self, leader: &Member) -> bool {
         let context = self.raft.context();
-        let cluster_id = context.me.cluster.to_string();
-        let raft_id = context.me.node.get();
         let request = TransferLeadership {
-            cluster_id,
-            raft_id,
+            cluster_id: context.me.cluster.to_string(),
+            raft_id: context.me.node.get(),
         };
         granted(send_control_request(&*context.transport, &leader.url, &request).await).is_ok()
     }

@@ -1,4 +1,5 @@
 //! Transfers leadership to a given voter, or to the best one.
+//!
 //! First the gate closes: this node accepts no new proposals, and those in flight get their
 //! outcomes. Then openraft asks the successor to campaign, and all others to vote for it
 //! although the leader is alive. New requests go to the successor, which refuses them until it
@@ -16,9 +17,11 @@ use std::time::Duration;
 
 use bitacora_api::{HealthProblem, NodeHealth};
 use bitacora_peer::PeerError;
+use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::OkOrError;
 use bitacora_types::{NodeName, RaftId};
 use futures_util::future::join_all;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::Leadership;
@@ -105,7 +108,8 @@ fn rank_successors(mut members: Vec<MemberStatus>, tolerance: Duration) -> Vec<M
 /// cannot lead may do so only if it votes, and the leader is no fitter.
 ///
 /// # Errors
-/// Why none may.
+/// [`TransferError::Unfit`] if none of the voters may, and [`TransferError::NoEligibleVoter`] if
+/// there are none.
 fn fit_successors(
     voters: &[MemberStatus],
     leader: &NodeHealth,
@@ -122,13 +126,13 @@ fn fit_successors(
     if !fit.is_empty() {
         return Ok(fit);
     }
-    let unfit = voters.first().and_then(|best| {
-        Some(TransferError::Unfit {
-            name: best.name.clone(),
-            problem: best.health.worst_problem()?,
-        })
-    });
-    Err(unfit.unwrap_or(TransferError::NoEligibleVoter))
+    if let Some(best) = voters.first()
+        && let Some(problem) = best.health.worst_problem()
+    {
+        let name = best.name.clone();
+        return Err(TransferError::Unfit { name, problem });
+    }
+    Err(TransferError::NoEligibleVoter)
 }
 
 impl Leadership {
@@ -146,11 +150,12 @@ impl Leadership {
         let status = self.raft.status();
         let now = Instant::now();
         if status.role == Role::Leader {
-            let early = now + deadline.saturating_duration_since(now) / 4;
+            let lease_deadline = now + deadline.saturating_duration_since(now) / 4;
             self.raft
-                .wait_for_inherited_leases(status.term, early)
+                .wait_for_inherited_leases(status.term, lease_deadline)
                 .await;
         }
+
         let status = self.raft.status();
         if status.role != Role::Leader {
             return Err(TransferError::NotLeader);
@@ -162,31 +167,42 @@ impl Leadership {
         if !self.raft.proposal_gate().close(*first) {
             return Err(TransferError::InProgress);
         }
-        // In a task of its own: if the caller is cancelled, the gate must still open again.
+        let result = self.spawn_transfer(status, successors, deadline).await;
+        // The task is dropped without a result only when the node stops.
+        result.unwrap_or(Err(TransferError::Timeout))
+    }
+
+    /// Runs the transfer in a task of its own, so that the gate opens again even if the caller is
+    /// cancelled. The gate must be closed.
+    fn spawn_transfer(
+        &self,
+        status: Status,
+        successors: Vec<RaftId>,
+        deadline: Instant,
+    ) -> oneshot::Receiver<Result<RaftId, TransferError>> {
         let this = self.clone();
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        self.raft
-            .context()
-            .tasks
-            .spawn("hand-over", bitacora_tasks::OnError::Log, async move {
-                let done = this.run_transfer(&status, &successors, deadline).await;
-                let result = if done.is_ok() {
-                    OkOrError::Ok
-                } else {
-                    OkOrError::Error
-                };
-                this.raft.context().metrics.raft.transfers.increment(result);
-                // The caller may be gone.
-                drop(sender.send(done));
-                this.reopen_gate(&status).await;
-            });
-        receiver.await.unwrap_or(Err(TransferError::Timeout))
+        let (sender, receiver) = oneshot::channel();
+        let tasks = &self.raft.context().tasks;
+        tasks.spawn("hand-over", OnError::Log, async move {
+            let result = this.run_transfer(&status, &successors, deadline).await;
+            let label = if result.is_ok() {
+                OkOrError::Ok
+            } else {
+                OkOrError::Error
+            };
+            this.raft.context().metrics.raft.transfers.increment(label);
+            // The caller may be gone.
+            drop(sender.send(result));
+            this.reopen_gate(&status).await;
+        });
+        receiver
     }
 
     /// The node that would lead next if [`Leadership::transfer`] were called now.
     ///
     /// # Errors
-    /// The same as for [`Leadership::transfer`].
+    /// This node does not lead, a transfer is in progress, `to` is not another voter, or no
+    /// candidate responds, is up to date and may lead.
     pub fn successor(&self, to: Option<RaftId>) -> Result<RaftId, TransferError> {
         let status = self.raft.status();
         if status.role != Role::Leader {
@@ -237,10 +253,10 @@ impl Leadership {
         deadline: Instant,
     ) -> Result<Vec<RaftId>, TransferError> {
         let candidates = self.candidates(status, to)?;
-        let half = deadline.saturating_duration_since(Instant::now()) / 2;
+        let half_remaining = deadline.saturating_duration_since(Instant::now()) / 2;
         let wait_max = match to {
-            Some(_) => half,
-            None => PROBE_TIMEOUT.min(half),
+            Some(_) => half_remaining,
+            None => PROBE_TIMEOUT.min(half_remaining),
         };
         let probes = candidates
             .iter()
@@ -267,10 +283,13 @@ impl Leadership {
         match timeout(wait_max, poll).await {
             Ok(Ok(())) => Some(Probe::Responded),
             Ok(Err(PeerError::Unreachable(_))) => None,
+            // A timeout, a refusal or a broken connection does not prove that the process is gone.
             Ok(Err(_)) | Err(_) => Some(Probe::Late),
         }
     }
 
+    /// Lets the proposals in flight finish, and then asks one successor after the other, until an
+    /// election begins. Returns the new leader.
     async fn run_transfer(
         &self,
         before: &Status,
@@ -295,14 +314,11 @@ impl Leadership {
             }
             // The successor first syncs the entries that it lacks, and its vote. If it has not
             // started an election after this time, the next one is asked.
-            let sync = self.raft.followers().last_sync_latency(*to);
-            let wait_max = self.raft.timing().election_timeout_min * 2 + sync * 3;
-            if self
-                .raft
-                .transfer_leadership(*to, wait_max * 2)
-                .await
-                .is_err()
-            {
+            let sync_latency = self.raft.followers().last_sync_latency(*to);
+            let wait_max = self.raft.timing().election_timeout_min * 2 + sync_latency * 3;
+            let requested = self.raft.transfer_leadership(*to, wait_max * 2).await;
+            if requested.is_err() {
+                // openraft has stopped.
                 break;
             }
             let status = self
@@ -314,7 +330,10 @@ impl Leadership {
             }
         }
         let status = self.raft.wait_for_status(deadline, is_over).await;
-        match status.leader.filter(|_| is_over(&status)) {
+        if !is_over(&status) {
+            return Err(TransferError::Timeout);
+        }
+        match status.leader {
             Some(leader) if leader == me => Err(TransferError::Reelected),
             Some(leader) => Ok(leader),
             None => Err(TransferError::Timeout),
