@@ -29,12 +29,12 @@ pub struct StateCopy {
     pub cluster: ClusterId,
     pub node: NodeName,
     pub view: StateView,
-    /// That entry.
+    /// The last entry that `view` includes.
     pub applied: Position,
     /// The encoded snapshot meta.
     pub meta: Bytes,
     pub members: Vec<NodeName>,
-    /// About the size of the history on disk.
+    /// The approximate size of the history on disk.
     pub history_bytes: u64,
     /// Whether the node was in contact with a majority, itself or through its leader.
     pub is_current: bool,
@@ -123,7 +123,7 @@ pub fn decode_meta(meta: Bytes) -> io::Result<Option<Position>> {
     Ok(decode_snapshot_meta(meta)?.last_log_id.map(position))
 }
 
-/// Decodes one of the [`read_entries`].
+/// Decodes an entry that [`read_entries`] has returned.
 ///
 /// # Errors
 /// `InvalidData` if the bytes are not valid, or are from a newer release.
@@ -134,8 +134,8 @@ pub fn decode_entry(bytes: Bytes) -> io::Result<(Position, EntryContent)> {
     Ok((position(entry.log_id), content))
 }
 
-/// The first of these entries, and more up to `max_bytes`. Their bytes are the same on all nodes.
-/// Blocks.
+/// Reads the first entry of `indexes`, and further ones up to `max_bytes`. Their bytes are the same
+/// on all nodes. Blocks.
 ///
 /// # Errors
 /// The log does not have the first one, or it is unreadable.
@@ -154,9 +154,10 @@ pub fn read_entries(raft: &Raft, indexes: Range<Index>, max_bytes: u64) -> io::R
 /// Whether the entries after `index` take at least `bytes` in the log on disk.
 pub fn has_entries_after(raft: &Raft, index: Index, bytes: u64) -> bool {
     let wal = raft.wal();
-    wal.synced_index()
-        .and_then(|last| wal.entry_before(last, bytes))
-        > Some(index)
+    let Some(last) = wal.synced_index() else {
+        return false;
+    };
+    wal.entry_before(last, bytes) > Some(index)
 }
 
 /// The hash of the state after the entry `index`, if that is recent and the state is not suspect.
@@ -178,7 +179,8 @@ pub struct RestoreTarget<'a> {
     pub url: NodeUrl,
 }
 
-/// Durably writes the log and the checkpoint of a cluster with a new id, which continues after `view`.
+/// Durably writes the log and the checkpoint of a cluster with a new id, which continues after
+/// `view`.
 ///
 /// The caller saves the identity. No node starts from these files without it, so an incomplete
 /// directory is never used.

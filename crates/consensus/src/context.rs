@@ -56,7 +56,7 @@ pub(crate) struct Context {
     pub(crate) disk_integrity: watch::Sender<DiskIntegrity>,
     pub(crate) divergence: Divergence,
     pub(crate) lease_source: OnceLock<LeaseSource>,
-    /// The last term in which this node has asked for the leases of the leader before.
+    /// The last term in which this node has asked for the leases of the previous leader.
     pub(crate) leases_inherited: watch::Sender<Term>,
     /// Why the state machine has stopped openraft on purpose, if it has.
     pub(crate) requested_restart: OnceLock<RestartReason>,
@@ -80,13 +80,14 @@ impl Context {
             .max(Duration::from_secs(1))
     }
 
-    /// No leader with this node's limit would let the state grow so far. Such a state is reported
-    /// before it is loaded, because the node may not survive that.
+    /// The size above which a state is oversized: no leader with this node's limit would let it
+    /// grow so far.
     pub(crate) const fn oversized_bytes(&self) -> u64 {
         self.state_max_bytes.saturating_mul(2)
     }
 
-    /// Call this before a state of this size is loaded.
+    /// Warns if a state of this size is oversized. Call this before the state is loaded, because
+    /// the node may run out of memory while it loads.
     pub(crate) fn report_if_oversized(&self, state_bytes: u64) {
         if state_bytes > self.oversized_bytes() {
             self.report_oversized_state(state_bytes);

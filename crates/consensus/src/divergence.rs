@@ -16,6 +16,7 @@ use bitacora_types::Index;
 /// What is wrong with this node's state.
 #[derive(Default)]
 pub struct Divergence {
+    /// Why this node is fenced, if it is.
     fenced: OnceLock<String>,
     /// Why a fenced node does not rejoin, or else a difference that no majority decides.
     unresolved: Mutex<Option<String>>,
@@ -34,10 +35,12 @@ impl Divergence {
         self.is_fenced() || lock(&self.unresolved).is_some()
     }
 
+    /// Whether a snapshot that ends at `upto` may be sent to another node.
     pub(crate) fn may_send_snapshot(&self, upto: Option<Index>) -> bool {
         !self.is_suspect() || upto <= *lock(&self.confirmed)
     }
 
+    /// Records that a majority had this node's hash at `index`, which ends a dispute.
     pub(crate) fn confirm(&self, index: Index) {
         *lock(&self.confirmed) = Some(index);
         self.set_unresolved(None);
@@ -51,6 +54,7 @@ impl Divergence {
         }
     }
 
+    /// Fences this node. Only the first reason is kept and logged.
     pub(crate) fn fence(&self, reason: &str, key: Option<&str>) {
         if self.fenced.set(reason.to_owned()).is_ok() {
             *lock(&self.unresolved) = None;
@@ -67,9 +71,12 @@ impl Divergence {
         self.fence("the state in this node's memory is corrupt", key.as_deref());
     }
 
+    /// Sets or clears the unresolved problem, and logs it if it is new.
     pub(crate) fn set_unresolved(&self, reason: Option<String>) {
         let mut unresolved = lock(&self.unresolved);
-        if let Some(reason) = reason.as_ref().filter(|_| *unresolved != reason) {
+        if *unresolved != reason
+            && let Some(reason) = &reason
+        {
             tracing::warn!(event = "state_diverged", "{reason}; run bitacora doctor");
         }
         *unresolved = reason;

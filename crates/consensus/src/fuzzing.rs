@@ -27,7 +27,8 @@ use super::raft::fuzzing::{self as raft, Encodings, check_round_trip, take_lengt
 use super::raft::{SnapshotMeta, StoredMembership, encode_snapshot_meta, log_id};
 use super::{control, identity};
 
-fn byte(input: &mut &[u8]) -> u8 {
+/// Takes the next byte of the input, or 0 at its end.
+fn take_byte(input: &mut &[u8]) -> u8 {
     input.try_get_u8().unwrap_or_default()
 }
 
@@ -37,7 +38,7 @@ fn byte(input: &mut &[u8]) -> u8 {
 /// If an invariant is broken.
 pub fn fuzz_messages(bytes: &[u8]) {
     let mut input = bytes;
-    let kind = byte(&mut input);
+    let kind = take_byte(&mut input);
     let body = Bytes::copy_from_slice(input);
     match kind % 16 {
         kind @ (0..11 | 15) => raft::check_message(kind, &body),
@@ -46,8 +47,8 @@ pub fn fuzz_messages(bytes: &[u8]) {
             check_round_trip(
                 &body,
                 Encodings::Many,
-                |b| control::decode_request(&b),
-                |q| json(q).unwrap_or_default().into(),
+                |body| control::decode_request(&body),
+                |request| json(request).unwrap_or_default().into(),
             );
         }
         12 => check_control_responses(&body),
@@ -119,32 +120,13 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
             term: Term::new(1),
             index: Index::new(index),
         };
-        let takes_snapshot = byte(&mut input) % 8 == 7;
+        let takes_snapshot = take_byte(&mut input) % 8 == 7;
         let encoded = Bytes::copy_from_slice(take_length_prefixed(&mut input));
         let read = decode_proposal(&encoded);
         if let Ok(proposal) = &read {
             assert_eq!(encode_proposal(proposal), encoded, "a proposal");
-            let given: usize = match proposal.command.without_write_id() {
-                Command::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
-                Command::Delete { key, .. } => key.as_bytes().len(),
-                Command::Txn(txn) => {
-                    let bytes = |op: &TxnOp| match op {
-                        TxnOp::Put { key, value, .. } => {
-                            key.as_bytes().len() + value.as_bytes().len()
-                        }
-                        _ => 0,
-                    };
-                    txn.then.iter().map(bytes).sum()
-                }
-                Command::Upgrade { .. }
-                | Command::Idempotent { .. }
-                | Command::Cancel { .. }
-                | Command::Discard(_)
-                | Command::Retention(_)
-                | Command::Token(_) => 0,
-            };
             assert!(
-                given <= encoded.len(),
+                key_and_value_bytes(&proposal.command) <= encoded.len(),
                 "keys and values are no longer than the proposal"
             );
         }
@@ -171,9 +153,29 @@ pub fn fuzz_state_machine(bytes: &[u8]) {
     );
 }
 
+/// The bytes of the keys and values of a put, of a delete, or of the puts in a transaction's
+/// `then` branch. 0 for other commands.
+fn key_and_value_bytes(command: &Command) -> usize {
+    let put_bytes = |op: &TxnOp| match op {
+        TxnOp::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
+        _ => 0,
+    };
+    match command.without_write_id() {
+        Command::Put { key, value, .. } => key.as_bytes().len() + value.as_bytes().len(),
+        Command::Delete { key, .. } => key.as_bytes().len(),
+        Command::Txn(txn) => txn.then.iter().map(put_bytes).sum(),
+        Command::Upgrade { .. }
+        | Command::Idempotent { .. }
+        | Command::Cancel { .. }
+        | Command::Discard(_)
+        | Command::Retention(_)
+        | Command::Token(_) => 0,
+    }
+}
+
 /// The state after it was written to a snapshot and read again.
 fn snapshot_round_trip(state: &State) -> State {
-    let bytes = encoded(state, b"");
+    let bytes = encode_snapshot(state, b"");
     let read = snapshot::decode(&*bytes, snapshot::in_turn).map_err(|error| error.to_string());
     assert!(
         read.is_ok(),
@@ -183,7 +185,8 @@ fn snapshot_round_trip(state: &State) -> State {
     read.map(|(state, _)| state).unwrap_or_default()
 }
 
-fn encoded(state: &State, extra: &[u8]) -> Vec<u8> {
+/// Encodes a snapshot, and checks that it has the announced length.
+fn encode_snapshot(state: &State, extra: &[u8]) -> Vec<u8> {
     let bytes: Vec<u8> = snapshot::encode(state.current(), extra, snapshot::Form::Checkpoint)
         .flatten()
         .flatten()
@@ -203,7 +206,7 @@ fn encoded(state: &State, extra: &[u8]) -> Vec<u8> {
 /// If an invariant is broken.
 pub fn fuzz_data_files(bytes: &[u8]) {
     let mut input = bytes;
-    match byte(&mut input) % 6 {
+    match take_byte(&mut input) % 6 {
         0 => check_snapshot(input),
         1 => check_snapshot(&with_checksum(input)),
         4 => check_identity(input),
@@ -229,7 +232,7 @@ fn with_checksum_line(bytes: &[u8]) -> Vec<u8> {
 
 fn check_snapshot(bytes: &[u8]) {
     if let Ok((state, extra)) = snapshot::decode(bytes, snapshot::in_turn) {
-        assert_eq!(encoded(&state, &extra), bytes, "a snapshot");
+        assert_eq!(encode_snapshot(&state, &extra), bytes, "a snapshot");
     }
 }
 
@@ -271,7 +274,7 @@ fn check_generated_snapshot(bytes: &[u8]) {
             index: Index::new(index),
         };
         assert!(
-            state.apply(at, proposal(&mut input)).is_ok(),
+            state.apply(at, take_proposal(&mut input)).is_ok(),
             "all values are in memory"
         );
     }
@@ -284,9 +287,9 @@ fn check_generated_snapshot(bytes: &[u8]) {
         last_membership: StoredMembership::default(),
     };
     let extra = encode_snapshot_meta(&meta);
-    let intact = encoded(&state, &extra);
+    let intact = encode_snapshot(&state, &extra);
     let read = snapshot::decode(&*intact, snapshot::in_turn)
-        .map(|(read, extra)| (encoded(&read, &extra), extra));
+        .map(|(read, extra)| (encode_snapshot(&read, &extra), extra));
     assert!(
         read.is_ok_and(|(again, read)| again == intact && read == *extra),
         "a snapshot"
@@ -296,16 +299,17 @@ fn check_generated_snapshot(bytes: &[u8]) {
     });
 }
 
-fn proposal(input: &mut &[u8]) -> Option<Proposal> {
-    let kind = byte(input);
+/// Builds a proposal from the next bytes of the input. `None` is an entry without a command.
+fn take_proposal(input: &mut &[u8]) -> Option<Proposal> {
+    let kind = take_byte(input);
     let key = Key::new(vec![b'a' + kind % 5; usize::from(kind % 3) + 1]).ok()?;
     let precondition = match kind >> 5 {
         0 => Precondition::Absent,
         1 => Precondition::Present,
-        2 => Precondition::ModifiedAt(Index::new(u64::from(byte(input)))),
+        2 => Precondition::ModifiedAt(Index::new(u64::from(take_byte(input)))),
         _ => Precondition::None,
     };
-    let length = usize::from(byte(input));
+    let length = usize::from(take_byte(input));
     let (value, rest) = input.split_at(length.min(input.len()));
     *input = rest;
     let value = Value::new(value).ok()?;

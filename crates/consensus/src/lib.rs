@@ -1,4 +1,5 @@
 //! Consensus: one order of proposals on all nodes.
+//!
 //! | directory | content |
 //! |---|---|
 //! | `followers` | one record for each member: what it has acknowledged, its disk, its lag |
@@ -175,7 +176,7 @@ impl Consensus {
                 has_stopped: watch::Sender::default(),
             };
             // The disk of a node with a log may have lost votes. Such a node campaigns only
-            // after its disk is confirmed (`members::lost_entries`).
+            // after its disk is confirmed (`members::recovery::lost_entries`).
             let can_campaign = !identity.has_log;
             let data_dir = config.node.data_dir;
             let raft = Raft::start(Arc::new(context), wal, &data_dir, can_campaign).await?;
@@ -194,11 +195,12 @@ impl Consensus {
                 leadership,
                 cluster,
             };
+
             consensus.spawn_monitor();
             consensus.spawn_repair_task();
             consensus.disks.start_monitoring().await;
-            // This must follow the last `await`. It makes the other members check this node's address,
-            // and this node can respond to them only after `start` has returned.
+            // This must follow the last `await`. It makes the other members check this node's
+            // address, and this node can respond to them only after `start` has returned.
             consensus.cluster.spawn_tasks();
             consensus.spawn_retention_task(data_dir);
             consensus.leadership.spawn_supervisor();
@@ -243,6 +245,7 @@ impl Consensus {
         Ok(committed)
     }
 
+    /// Encodes a proposal, unless this node is fenced or its disk has no space for the entry.
     fn encode(&self, proposal: &Proposal) -> Result<Bytes, ProposeError> {
         if self.raft.divergence().is_fenced() {
             return Err(ProposeError::transferring_leadership());

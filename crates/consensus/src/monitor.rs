@@ -10,7 +10,7 @@ use bitacora_telemetry::metrics::{ElectionResult, MemberRole, RaftState};
 use bitacora_types::{Index, RaftId, Term};
 
 use super::Consensus;
-use super::followers::ClusterHealth;
+use super::followers::{ClusterHealth, MemberStatus};
 use super::status::{Role, Status};
 use super::transcript::{Event, REMINDER_INTERVAL};
 
@@ -55,11 +55,9 @@ impl Consensus {
         }
     }
 
-    fn update_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {
-        let metrics = &self.raft.context().metrics;
-        let raft = &metrics.raft;
-        let state = &metrics.state;
-        let index = |index: Option<Index>| index.map_or(0, Index::get);
+    /// Exports the role of this node, the bounds of its log, and the size of the cluster.
+    fn update_raft_metrics(&self, status: &Status) {
+        let raft = &self.raft.context().metrics.raft;
         raft.is_leader.set_bool(status.role == Role::Leader);
         raft.state.set_one_hot(match status.role {
             Role::Leader => RaftState::Leader,
@@ -68,12 +66,13 @@ impl Consensus {
             Role::Learner => RaftState::Learner,
         });
         raft.term.set(status.term.get());
-        raft.commit_index.set(index(status.committed));
-        raft.applied_index.set(index(status.applied));
+        raft.commit_index.set(index_or_zero(status.committed));
+        raft.applied_index.set(index_or_zero(status.applied));
         raft.first_log_index
             .set(self.raft.wal().bounds().start().get());
-        raft.last_log_index.set(index(status.last));
-        raft.snapshot_index.set(index(status.snapshot));
+        raft.last_log_index.set(index_or_zero(status.last));
+        raft.snapshot_index.set(index_or_zero(status.snapshot));
+
         let voters = status.voter_count();
         raft.members.set(MemberRole::Voter, voters as u64);
         raft.members.set(
@@ -82,6 +81,10 @@ impl Consensus {
         );
         raft.quorum_size
             .set(if voters == 0 { 0 } else { status.quorum as u64 });
+    }
+
+    fn update_state_metrics(&self) {
+        let state = &self.raft.context().metrics.state;
         let view = self.raft.view();
         state.diverged.set_bool(self.raft.divergence().is_suspect());
         state.keys.set(view.len() as u64);
@@ -95,14 +98,17 @@ impl Consensus {
             .history_start
             .set(view.history_start_unix_ms().unwrap_or_default() / 1000);
         state.size.set(self.raft.state_bytes());
-        self.update_peer_metrics(status, now, floor);
     }
 
     /// Exports what this leader knows about its followers. On any other node these series are
     /// removed.
-    fn update_peer_metrics(&self, status: &Status, now: Duration, floor: Option<Index>) {
+    fn update_peer_metrics(
+        &self,
+        status: &Status,
+        now: Duration,
+        committed_at_election: Option<Index>,
+    ) {
         let metrics = &self.raft.context().metrics;
-        let followers = self.raft.followers();
         if status.role != Role::Leader {
             metrics.set_visible_peers(&[]);
             metrics.raft.voters_healthy.set(0);
@@ -115,29 +121,48 @@ impl Consensus {
             .raft
             .voters_healthy
             .set(ClusterHealth::from_members(&statuses).writable_voters as u64);
-        let others = statuses.iter().filter(|member| !member.is_leader);
-        let index = |index: Option<Index>| index.map_or(0, Index::get);
-        for member in others.clone() {
-            let peer = metrics.peer(&member.name);
+
+        let followers = statuses.iter().filter(|member| !member.is_leader);
+        for follower in followers.clone() {
             // If a follower has not responded to this leader yet, it is assumed to have what was
             // committed when this leadership started.
-            let at_least = member.matched.or(floor);
-            let behind = followers.appended.backlog_after(at_least);
-            let age = behind
-                .since
-                .map_or(Duration::ZERO, |since| now.saturating_sub(since));
-            peer.match_index.set(index(member.matched));
-            peer.lag_entries
-                .set(index(status.last).saturating_sub(index(at_least)));
-            peer.lag_seconds.set_duration(age);
-            let snapshot = followers.snapshot_progress(member.node).unwrap_or_default();
-            peer.snapshot_size.set(snapshot.total);
-            peer.snapshot_received.set(snapshot.received);
-            peer.snapshot_decoded.set(snapshot.decoded);
+            let assumed_match = follower.matched.or(committed_at_election);
+            self.update_follower_metrics(follower, assumed_match, status, now);
         }
-        let names: Vec<_> = others.map(|member| &member.name).collect();
+        let names: Vec<_> = followers.map(|follower| &follower.name).collect();
         metrics.set_visible_peers(&names);
     }
+
+    /// Exports the lag of one follower, measured from `assumed_match`, and its snapshot transfer.
+    fn update_follower_metrics(
+        &self,
+        follower: &MemberStatus,
+        assumed_match: Option<Index>,
+        status: &Status,
+        now: Duration,
+    ) {
+        let progress = self.raft.followers();
+        let peer = self.raft.context().metrics.peer(&follower.name);
+        let backlog = progress.appended.backlog_after(assumed_match);
+        let lag = backlog
+            .since
+            .map_or(Duration::ZERO, |since| now.saturating_sub(since));
+        let lag_entries = index_or_zero(status.last).saturating_sub(index_or_zero(assumed_match));
+        peer.match_index.set(index_or_zero(follower.matched));
+        peer.lag_entries.set(lag_entries);
+        peer.lag_seconds.set_duration(lag);
+
+        let snapshot = progress
+            .snapshot_progress(follower.node)
+            .unwrap_or_default();
+        peer.snapshot_size.set(snapshot.total);
+        peer.snapshot_received.set(snapshot.received);
+        peer.snapshot_decoded.set(snapshot.decoded);
+    }
+}
+
+fn index_or_zero(index: Option<Index>) -> u64 {
+    index.map_or(0, Index::get)
 }
 
 /// What the last check found.
@@ -149,7 +174,7 @@ struct Monitor {
     /// The term in which this node leads.
     leader_term: Option<Term>,
     /// The commit index when that leadership started.
-    floor: Option<Index>,
+    committed_at_election: Option<Index>,
     /// The term in which this node requests votes.
     candidate_term: Option<Term>,
     /// While there is no leader: when one was last heard.
@@ -160,18 +185,13 @@ struct Monitor {
 
 impl Monitor {
     fn new(started_at: Duration) -> Self {
-        let leader = None;
-        let leads = None;
-        let floor = None;
-        let candidate_term = None;
-        let leaderless_since = None;
         Self {
-            leader,
+            leader: None,
             warned_at: None,
-            leader_term: leads,
-            floor,
-            candidate_term,
-            leaderless_since,
+            leader_term: None,
+            committed_at_election: None,
+            candidate_term: None,
+            leaderless_since: None,
             started_at,
         }
     }
@@ -179,8 +199,11 @@ impl Monitor {
     fn poll(&mut self, consensus: &Consensus, status: &Status) {
         let now = consensus.raft.now();
         self.count_elections(status, consensus);
+        track_heartbeats(consensus, status, now);
         self.track_leaderless_time(consensus, status, now);
-        consensus.update_metrics(status, now, self.floor);
+        consensus.update_raft_metrics(status);
+        consensus.update_state_metrics();
+        consensus.update_peer_metrics(status, now, self.committed_at_election);
         match self.leaderless_since {
             None => self.log_leader(consensus, status),
             Some(leaderless_since) => {
@@ -193,73 +216,61 @@ impl Monitor {
             .tick(status, raft.heartbeats_received(), now);
     }
 
+    /// Counts the elections that this node has won or lost since the last check.
     fn count_elections(&mut self, status: &Status, consensus: &Consensus) {
         let context = consensus.raft.context();
-        let raft = &context.metrics.raft;
-        let leads = (status.role == Role::Leader).then_some(status.term);
-        let candidate_term = consensus
-            .raft
-            .candidate_term()
-            .filter(|_| status.role == Role::Candidate);
-        if self.candidate_term.is_some()
-            && self.candidate_term != candidate_term
-            && self.candidate_term != leads
-        {
-            raft.elections.increment(ElectionResult::Lost);
+        let metrics = &context.metrics.raft;
+        let leader_term = (status.role == Role::Leader).then_some(status.term);
+        let candidate_term = match status.role {
+            Role::Candidate => consensus.raft.candidate_term(),
+            Role::Leader | Role::Follower | Role::Learner => None,
+        };
+
+        let has_candidacy_ended =
+            self.candidate_term.is_some() && self.candidate_term != candidate_term;
+        if has_candidacy_ended && self.candidate_term != leader_term {
+            metrics.elections.increment(ElectionResult::Lost);
         }
-        if self.leader_term.is_some() && self.leader_term != leads {
-            raft.leader_start.set(0);
+        if self.leader_term != leader_term {
+            if self.leader_term.is_some() {
+                metrics.leader_start.set(0);
+            }
+            if leader_term.is_some() {
+                self.committed_at_election = status.committed;
+                metrics.elections.increment(ElectionResult::Won);
+                metrics
+                    .leader_start
+                    .set_unix_ms(context.os.clock.wall_unix_ms());
+            }
         }
-        if leads.is_some() && self.leader_term != leads {
-            self.floor = status.committed;
-            raft.elections.increment(ElectionResult::Won);
-            raft.leader_start
-                .set_unix_ms(context.os.clock.wall_unix_ms());
-        }
-        self.leader_term = leads;
+        self.leader_term = leader_term;
         self.candidate_term = candidate_term;
     }
 
-    /// Measures the time without a leader, and counts missed heartbeats. openraft reports the last
-    /// leader until it knows another candidate, even after hours of silence. Here a leader is lost
-    /// when it is silent for longer than the longest election timeout.
+    /// Measures the time without a leader. openraft reports the last leader until it knows another
+    /// candidate, even after hours of silence. Here a leader is lost when it is silent for longer
+    /// than the longest election timeout.
     fn track_leaderless_time(&mut self, consensus: &Consensus, status: &Status, now: Duration) {
-        let context = consensus.raft.context();
-        let raft = &context.metrics.raft;
-        let follower = &context.metrics.follower;
-        let leads = status.role == Role::Leader;
-        if leads {
-            let is_alone = status.voter_count() == 1;
-            let age = if is_alone {
-                Some(Duration::ZERO)
-            } else {
-                status.quorum_age
-            };
-            consensus
-                .raft
-                .record_quorum_contact(now, age.map(|age| now.saturating_sub(age)));
-        } else {
-            follower
-                .heartbeat_misses
-                .add(consensus.raft.take_missed_heartbeats(now));
-        }
+        let metrics = &consensus.raft.context().metrics.raft;
         // Also checked on a leader: a leader without a majority keeps its role, but leads nobody.
         let has_leader = consensus.raft.active_leader(status).is_some();
-        raft.has_leader.set_bool(has_leader);
+        metrics.has_leader.set_bool(has_leader);
         if !has_leader {
             let last_contact = consensus.raft.last_leader_contact();
             let leaderless_since = *self
                 .leaderless_since
                 .get_or_insert(last_contact.unwrap_or(self.started_at));
-            raft.leaderless
+            metrics
+                .leaderless
                 .set_duration(now.saturating_sub(leaderless_since));
             return;
         }
-        raft.leaderless.set(0);
+        metrics.leaderless.set(0);
         // The time from the start of this process to its first leader counts too.
-        let first = self.leader.is_none().then_some(self.started_at);
-        if let Some(leaderless_since) = self.leaderless_since.take().or(first) {
-            raft.election_duration
+        let startup = self.leader.is_none().then_some(self.started_at);
+        if let Some(leaderless_since) = self.leaderless_since.take().or(startup) {
+            metrics
+                .election_duration
                 .observe(now.saturating_sub(leaderless_since));
         }
     }
@@ -300,36 +311,53 @@ impl Monitor {
         } else {
             raft.leader_lease() * STARTUP_GRACE_LEASES
         };
-        if since < grace
-            || self
-                .warned_at
-                .is_some_and(|at| now < at + REMINDER_INTERVAL)
-        {
+        let has_warned_recently = self
+            .warned_at
+            .is_some_and(|at| now < at + REMINDER_INTERVAL);
+        if since < grace || has_warned_recently {
             return;
         }
         self.warned_at = Some(now);
+
         // An empty node learns the members, and so the leader, from its snapshot.
-        if let Some(snapshot) = raft
-            .incoming_snapshot()
-            .filter(|_| status.members.is_empty())
+        if let Some(snapshot) = raft.incoming_snapshot()
+            && status.members.is_empty()
         {
-            let received_bytes = snapshot.received;
-            let total_bytes = snapshot.total;
-            let message = "receiving a snapshot from the leader";
-            return tracing::info!(
+            tracing::info!(
                 event = "catching_up",
-                received_bytes,
-                total_bytes,
-                "{message}"
+                received_bytes = snapshot.received,
+                total_bytes = snapshot.total,
+                "receiving a snapshot from the leader"
             );
+            return;
         }
-        let last = self.leader.and_then(|(_, leader)| status.member(leader));
-        raft.context().transcript.log(&match status.role {
-            Role::Leader => Event::MajorityLost { since },
-            _ => Event::LeaderLost {
+
+        let event = if status.role == Role::Leader {
+            Event::MajorityLost { since }
+        } else {
+            let last = self.leader.and_then(|(_, leader)| status.member(leader));
+            Event::LeaderLost {
                 last: last.map(Into::into),
                 since,
-            },
-        });
+            }
+        };
+        raft.context().transcript.log(&event);
     }
+}
+
+/// Counts the heartbeats that this node has missed. A leader expects none, and records its last
+/// contact with a majority instead.
+fn track_heartbeats(consensus: &Consensus, status: &Status, now: Duration) {
+    let raft = &consensus.raft;
+    if status.role != Role::Leader {
+        let missed = raft.take_missed_heartbeats(now);
+        raft.context().metrics.follower.heartbeat_misses.add(missed);
+        return;
+    }
+    let last_contact = if status.voter_count() == 1 {
+        Some(now)
+    } else {
+        status.quorum_age.map(|age| now.saturating_sub(age))
+    };
+    raft.record_quorum_contact(now, last_contact);
 }

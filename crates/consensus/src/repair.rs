@@ -1,7 +1,7 @@
 //! Scrubs the files of the state, and repairs damaged tables with records from the other members.
 //!
 //! # Invariants
-//! - A node whose state may be wrong gives no records: its numbers may mean other values.
+//! - A node whose state may be wrong serves no records: its record ids may refer to other values.
 //! - Damage fences a node only if it blocks applying, and a majority has continued without it.
 
 use std::io;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_peer::{Message, PeerError, Refusal, RefusalReason, Rpc, envelope};
-use bitacora_storage::{RecordsRequest, RecordsResponse, Repair, ScrubbedFile};
+use bitacora_storage::{RecordsRequest, RecordsResponse, Repair, ScrubbedFile, Storage};
 use bitacora_tasks::OnError;
 use bitacora_types::Index;
 use bytes::Bytes;
@@ -19,14 +19,16 @@ use tokio::time::{Instant, sleep};
 use crate::raft::{BlockedApply, Raft};
 use crate::{Consensus, Member};
 
-/// The scrub reads 10 GiB in 90 minutes, and pauses after each pass.
+/// The speed of the scrub: 10 GiB in 90 minutes.
 const SCRUB_BYTES_PER_MS: u64 = 2000;
+/// The pause between two passes of the scrub.
 const SCRUB_PAUSE: Duration = Duration::from_mins(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after an incomplete repair doubles up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// After so many repairs in vain, the other members no longer have the value that an entry needs.
+/// After this many failed repairs, the node concludes that no other member still has the value that
+/// the blocked entry needs.
 const ATTEMPTS_BEFORE_FENCING: u32 = 8;
 
 const _: () = assert!(RecordsResponse::MAX_BYTES <= bitacora_peer::RESPONSE_MAX_BYTES);
@@ -45,81 +47,110 @@ impl Consensus {
     }
 }
 
+/// Verifies all files of the state, pass after pass. The storage records any damage.
 async fn scrub(raft: &Raft) {
+    let tasks = &raft.context().tasks;
     loop {
-        // New files would keep a pass from ever ending.
-        let mut next = 0;
-        let last = raft.storage().last_file_number();
-        while next <= last {
+        // Files that are created during a pass wait for the next one. Otherwise it might never end.
+        let last_file = raft.storage().last_file_number();
+        let mut next_file = 0;
+        while next_file <= last_file {
             let storage = raft.storage().clone();
-            let scrubbed = raft
-                .context()
-                .tasks
-                .spawn_blocking("storage-scrub", move || storage.scrub(next));
+            let scrubbed = tasks.spawn_blocking("storage-scrub", move || storage.scrub(next_file));
+            // The task fails only after a panic, or when the runtime shuts down.
             let Ok(Some(ScrubbedFile { number, bytes })) = scrubbed.await else {
                 break;
             };
-            next = number + 1;
+            next_file = number + 1;
             sleep(Duration::from_millis(bytes / SCRUB_BYTES_PER_MS)).await;
         }
         sleep(SCRUB_PAUSE).await;
     }
 }
 
+/// What is known to be damaged on this node at one moment.
+#[derive(Default, PartialEq, Eq)]
+struct Damage {
+    /// The file numbers of the damaged tables.
+    tables: Vec<u64>,
+    blocked_apply: Option<BlockedApply>,
+}
+
+/// How an attempt to repair a table has ended.
+#[derive(PartialEq, Eq)]
+enum RepairAttempt {
+    /// Nothing more can be done now. The table is still damaged if no member had its records.
+    Finished,
+    /// The disk has no space for the new table.
+    NoSpace,
+}
+
+/// Repairs new damage at once, and retries with a backoff while the same damage remains.
 async fn repair_when_damaged(raft: &Raft) -> io::Result<()> {
-    let mut known = (Vec::new(), None);
-    let mut pause = POLL_INTERVAL;
-    let mut due = Instant::now();
-    let mut attempts = 0;
+    let mut damage = Damage::default();
+    let mut backoff = POLL_INTERVAL;
+    let mut retry_at = Instant::now();
+    let mut failed_attempts = 0;
     loop {
         sleep(POLL_INTERVAL).await;
-        let found = (raft.storage().damaged_tables(), raft.blocked_apply());
-        if found != known {
-            known = found;
-            pause = POLL_INTERVAL;
-            attempts = 0;
-        } else if Instant::now() < due {
+        let current = Damage {
+            tables: raft.storage().damaged_tables(),
+            blocked_apply: raft.blocked_apply(),
+        };
+        if current != damage {
+            damage = current;
+            backoff = POLL_INTERVAL;
+            failed_attempts = 0;
+        } else if Instant::now() < retry_at {
             continue;
         }
+
         let mut has_space = true;
-        for file in &known.0 {
-            has_space &= repair(raft, *file).await?;
+        for file in &damage.tables {
+            if repair_table(raft, *file).await? == RepairAttempt::NoSpace {
+                has_space = false;
+            }
         }
-        if pause == POLL_INTERVAL && !raft.storage().damaged_tables().is_empty() {
-            // Otherwise a restart would replay entries that have read these values.
+
+        let is_first_attempt = backoff == POLL_INTERVAL;
+        if is_first_attempt && !raft.storage().damaged_tables().is_empty() {
+            // Without a new snapshot, a restart would replay entries that read the damaged values.
             raft.trigger_snapshot().await;
         }
-        if let Some(why @ BlockedApply::Damaged(index)) = known.1
+
+        if let Some(blocked @ BlockedApply::Damaged(index)) = damage.blocked_apply
             && has_space
             && has_majority_applied(raft, index).await
         {
-            attempts += 1;
-            if attempts == ATTEMPTS_BEFORE_FENCING {
-                raft.divergence()
-                    .fence(&format!("{why}, and that no member has any more"), None);
+            failed_attempts += 1;
+            if failed_attempts == ATTEMPTS_BEFORE_FENCING {
+                let reason = format!("{blocked}, and that no member has any more");
+                raft.divergence().fence(&reason, None);
             }
         }
-        pause = BACKOFF_MAX.min(2 * pause);
-        due = Instant::now() + pause;
+
+        backoff = BACKOFF_MAX.min(2 * backoff);
+        retry_at = Instant::now() + backoff;
     }
 }
 
-/// False if the disk has no room for the new table.
-async fn repair(raft: &Raft, file: u64) -> io::Result<bool> {
+/// Fetches the damaged records of a table from the other members, and rewrites the table.
+async fn repair_table(raft: &Raft, file: u64) -> io::Result<RepairAttempt> {
     let storage = raft.storage().clone();
     let started = raft
         .context()
         .tasks
         .spawn_blocking("storage-repair", move || storage.start_repair(file));
     let Some(mut repair) = started.await.map_err(io::Error::other)? else {
-        return Ok(true);
+        return Ok(RepairAttempt::Finished);
     };
+
     // The leader is the member that is most likely to respond.
     let leader = raft.status().leader;
     let mut members = other_members(raft);
     members.sort_by_key(|member| Some(member.node) != leader);
     for member in members {
-        if let Err(error) = fetch(raft, &member, &mut repair).await {
+        if let Err(error) = fetch_missing_records(raft, &member, &mut repair).await {
             tracing::warn!(
                 event = "repair_fetch_failed",
                 peer = %member.name,
@@ -128,10 +159,12 @@ async fn repair(raft: &Raft, file: u64) -> io::Result<bool> {
             );
         }
     }
-    Ok(raft
-        .write_storage("storage-repair", move |it| it.finish_repair(&repair))
-        .await?
-        .is_some())
+
+    let finish = move |storage: &Storage| storage.finish_repair(&repair);
+    match raft.write_storage("storage-repair", finish).await? {
+        Some(_) => Ok(RepairAttempt::Finished),
+        None => Ok(RepairAttempt::NoSpace),
+    }
 }
 
 fn other_members(raft: &Raft) -> Vec<Arc<Member>> {
@@ -144,21 +177,26 @@ fn other_members(raft: &Raft) -> Vec<Arc<Member>> {
 }
 
 /// Asks one member for each record that is still missing.
-async fn fetch(raft: &Raft, member: &Member, repair: &mut Repair) -> Result<(), PeerError> {
+async fn fetch_missing_records(
+    raft: &Raft,
+    member: &Member,
+    repair: &mut Repair,
+) -> Result<(), PeerError> {
     let invalid = || PeerError::Broken("it has no records, or a wrong checksum".to_owned());
     let mut next = 0;
     while let Some(request) = repair.request(next) {
-        let response = call(raft, member, &request).await?;
+        let response = request_records(raft, member, &request).await?;
         next = repair.add(&request, response).ok_or_else(invalid)?;
     }
     Ok(())
 }
 
+/// Whether a majority of the voters, not counting this node, has applied the entry at `index`.
 async fn has_majority_applied(raft: &Raft, index: Index) -> bool {
     let mut ahead = Vec::new();
     for member in other_members(raft) {
         // A member that does not respond does not count.
-        let response = call(raft, &member, &RecordsRequest::default()).await;
+        let response = request_records(raft, &member, &RecordsRequest::default()).await;
         if response.is_ok_and(|response| response.next_index > index.get()) {
             ahead.push(member.node);
         }
@@ -166,7 +204,7 @@ async fn has_majority_applied(raft: &Raft, index: Index) -> bool {
     raft.is_quorum(|node| ahead.contains(&node))
 }
 
-async fn call(
+async fn request_records(
     raft: &Raft,
     member: &Member,
     request: &RecordsRequest,

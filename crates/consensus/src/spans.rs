@@ -13,6 +13,7 @@
 //! - While nothing is recorded, a query costs one atomic load.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use bitacora_types::{Index, NodeName};
 use bitacora_wal::SyncEvent;
 
 /// Number of recorded writes that are remembered.
-const MARKS_MAX: usize = 4096;
+const TRACED_ENTRIES_MAX: usize = 4096;
 /// A message that carries an older write is a retry, and not part of that write's trace.
 const RETRY_AGE_THRESHOLD: Duration = Duration::from_secs(2);
 
@@ -32,12 +33,12 @@ const RETRY_AGE_THRESHOLD: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct ReplicationSpans {
     traces: Traces,
-    marks: Arc<TracedEntries>,
+    traced: Arc<TracedEntries>,
 }
 
 #[derive(Default)]
 struct TracedEntries {
-    /// The newest marked index plus one; 0 if there is none.
+    /// The highest index in `ring` plus one; 0 if it is empty. Lets most queries skip the lock.
     end: AtomicU64,
     /// In ascending order of the indexes.
     ring: Mutex<VecDeque<TracedEntry>>,
@@ -59,7 +60,7 @@ impl ReplicationSpans {
     pub fn new(traces: Traces) -> Self {
         Self {
             traces,
-            marks: Arc::default(),
+            traced: Arc::default(),
         }
     }
 
@@ -80,52 +81,54 @@ impl ReplicationSpans {
         if !context.is_sampled || !self.traces.is_enabled() {
             return;
         }
-        let mark = TracedEntry {
+        let entry = TracedEntry {
             index,
             context,
             at,
             batch: None,
         };
-        let mut ring = self.marks.lock();
+        let mut ring = self.traced.lock();
         let position = ring.partition_point(|known| known.index < index);
         match ring.get_mut(position) {
-            Some(known) if known.index == index => *known = mark,
-            // A message that was sent again may carry entries that are older than the newest mark.
-            _ => ring.insert(position, mark),
+            Some(known) if known.index == index => *known = entry,
+            // A message that was sent again may carry entries that are older than the newest one.
+            _ => ring.insert(position, entry),
         }
-        if ring.len() > MARKS_MAX {
+        if ring.len() > TRACED_ENTRIES_MAX {
             ring.pop_front();
         }
-        self.marks.set_end(&ring);
+        self.traced.set_end(&ring);
     }
 
     /// Forgets the entry at `index`: this node has refused it.
     pub(super) fn forget_entry_trace(&self, index: Index, context: TraceContext) {
-        let mut ring = self.marks.lock();
-        ring.retain(|mark| mark.index != index || mark.context != context);
-        self.marks.set_end(&ring);
+        let mut ring = self.traced.lock();
+        ring.retain(|entry| entry.index != index || entry.context != context);
+        self.traced.set_end(&ring);
     }
 
     /// Forgets the entries from `first` on: they were truncated.
     pub(super) fn truncate_from(&self, first: Index) {
-        if self.marks.end.load(Ordering::Relaxed) > first.get() {
-            let mut ring = self.marks.lock();
-            ring.retain(|mark| mark.index < first);
-            self.marks.set_end(&ring);
+        if self.traced.end.load(Ordering::Relaxed) > first.get() {
+            let mut ring = self.traced.lock();
+            ring.retain(|entry| entry.index < first);
+            self.traced.set_end(&ring);
         }
     }
 
     /// Records a batch that the log has made durable.
     pub fn record_sync(&self, synced: &SyncEvent) {
         let Some(upto) = synced.upto else { return };
-        let Some(ahead) = (synced.entries as u64).checked_sub(1) else {
+        let Some(entries_before_last) = (synced.entries as u64).checked_sub(1) else {
             return;
         };
-        let first = Index::new(upto.get().saturating_sub(ahead));
-        let marks = self.marks.within(first, upto);
-        let queued = marks
+        let first = Index::new(upto.get().saturating_sub(entries_before_last));
+        let entries = self.traced.within(first, upto);
+
+        // The span includes the time that its oldest write has waited in the log's queue.
+        let queued = entries
             .iter()
-            .map(|mark| mark.at)
+            .map(|entry| entry.at)
             .min()
             .unwrap_or(synced.started);
         let written = synced.started.saturating_add(synced.write);
@@ -133,23 +136,25 @@ impl ReplicationSpans {
         let started = Some(queued.min(synced.started));
         let span = self
             .traces
-            .child_span(parent(&marks), "raft.append", Kind::Internal, started);
+            .child_span(parent(&entries), "raft.append", Kind::Internal, started);
         let Some(context) = span.context() else {
             return;
         };
-        self.marks.set_batch(&marks, context);
-        annotate(&span, &marks, first, upto);
+        self.traced.set_batch(&entries, context);
+        annotate(&span, &entries, first, upto);
         span.set_attribute("bitacora.wal.bytes", synced.bytes);
-        for (name, started, ended) in [
-            ("wal.append", synced.started, written),
-            ("wal.fsync", written, ended),
-        ] {
-            let part = self
-                .traces
-                .child_span(Some(context), name, Kind::Internal, Some(started));
-            self.traces.end_span_at(&part, ended);
-        }
+
+        self.record_step(context, "wal.append", synced.started..written);
+        self.record_step(context, "wal.fsync", written..ended);
         self.traces.end_span_at(&span, ended);
+    }
+
+    /// Records a finished step of a batch as a child of the batch's span.
+    fn record_step(&self, batch: TraceContext, name: &'static str, time: Range<Duration>) {
+        let span = self
+            .traces
+            .child_span(Some(batch), name, Kind::Internal, Some(time.start));
+        self.traces.end_span_at(&span, time.end);
     }
 
     /// The span of a message with the entries `first..=last` that is about to be sent to `peer`.
@@ -162,40 +167,43 @@ impl ReplicationSpans {
         peer: &NodeName,
         now: Duration,
     ) -> Span {
-        let mut marks = self.marks.within(first, last);
-        marks.retain(|mark| now.saturating_sub(mark.at) <= RETRY_AGE_THRESHOLD);
+        let mut entries = self.traced.within(first, last);
+        entries.retain(|entry| now.saturating_sub(entry.at) <= RETRY_AGE_THRESHOLD);
         let span = self
             .traces
-            .child_span(parent(&marks), "POST /append", Kind::Client, None);
-        annotate(&span, &marks, first, last);
+            .child_span(parent(&entries), "POST /append", Kind::Client, None);
+        annotate(&span, &entries, first, last);
         span.set_attribute("bitacora.peer", peer.as_str());
         span
     }
 
     /// Records that this node has applied the entries `first..=last` since `started`.
     pub(super) fn record_apply(&self, first: Index, last: Index, started: Duration) {
-        let marks = self.marks.within(first, last);
-        let span =
-            self.traces
-                .child_span(parent(&marks), "raft.apply", Kind::Internal, Some(started));
-        annotate(&span, &marks, first, last);
+        let entries = self.traced.within(first, last);
+        let span = self.traces.child_span(
+            parent(&entries),
+            "raft.apply",
+            Kind::Internal,
+            Some(started),
+        );
+        annotate(&span, &entries, first, last);
     }
 
     /// The span of the batch that wrote the entry, if that span is in another write's trace.
     pub(super) fn batch_span(&self, index: Index) -> Option<TraceContext> {
-        self.marks.within(index, index).first()?.batch
+        self.traced.within(index, index).first()?.batch
     }
 }
 
 /// The span of a batch is a child of its first recorded write.
-fn parent(marks: &[TracedEntry]) -> Option<TraceContext> {
-    marks.first().map(|mark| mark.context)
+fn parent(entries: &[TracedEntry]) -> Option<TraceContext> {
+    entries.first().map(|entry| entry.context)
 }
 
 /// Links the recorded writes of a batch, and says which entries it has.
-fn annotate(span: &Span, marks: &[TracedEntry], first: Index, last: Index) {
-    for mark in marks {
-        span.add_link(mark.context);
+fn annotate(span: &Span, entries: &[TracedEntry], first: Index, last: Index) {
+    for entry in entries {
+        span.add_link(entry.context);
     }
     span.set_attribute("bitacora.raft.first_index", first.get());
     span.set_attribute(
@@ -210,30 +218,34 @@ impl TracedEntries {
     }
 
     fn set_end(&self, ring: &VecDeque<TracedEntry>) {
-        let end = ring.back().map_or(0, |mark| mark.index.next().get());
+        let end = ring.back().map_or(0, |entry| entry.index.next().get());
         self.end.store(end, Ordering::Relaxed);
     }
 
+    /// The recorded writes among the entries `first..=last`.
     fn within(&self, first: Index, last: Index) -> Vec<TracedEntry> {
         if self.end.load(Ordering::Relaxed) <= first.get() {
             return Vec::new();
         }
         let ring = self.lock();
-        let from = ring.partition_point(|mark| mark.index < first);
+        let from = ring.partition_point(|entry| entry.index < first);
         ring.range(from..)
-            .take_while(|mark| mark.index <= last)
+            .take_while(|entry| entry.index <= last)
             .copied()
             .collect()
     }
 
-    fn set_batch(&self, marks: &[TracedEntry], batch: TraceContext) {
+    /// Remembers that the span `batch` has written these entries.
+    fn set_batch(&self, entries: &[TracedEntry], batch: TraceContext) {
         // The first write is the parent of the batch, so it needs no link.
-        let Some(second) = marks.get(1) else { return };
+        let Some(second) = entries.get(1) else { return };
         let mut ring = self.lock();
-        let from = ring.partition_point(|mark| mark.index < second.index);
-        let others = ring.range_mut(from..).zip(marks.iter().skip(1));
-        let same = others.filter(|(mark, known)| mark.index == known.index);
-        same.for_each(|(mark, _)| mark.batch = Some(batch));
+        let from = ring.partition_point(|entry| entry.index < second.index);
+        for (stored, written) in ring.range_mut(from..).zip(entries.iter().skip(1)) {
+            if stored.index == written.index {
+                stored.batch = Some(batch);
+            }
+        }
     }
 }
 
@@ -386,9 +398,9 @@ mod tests {
     fn memory_is_bounded() {
         let (traces, _kept) = collecting_traces(Sampler::default());
         let spans = ReplicationSpans::new(traces);
-        for index in 1..=2 * MARKS_MAX as u64 {
+        for index in 1..=2 * TRACED_ENTRIES_MAX as u64 {
             spans.remember_entry_trace(Index::new(index), write(1), ms(1));
         }
-        assert_eq!(spans.marks.lock().len(), MARKS_MAX);
+        assert_eq!(spans.traced.lock().len(), TRACED_ENTRIES_MAX);
     }
 }

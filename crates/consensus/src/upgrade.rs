@@ -30,6 +30,15 @@ use super::status::Role;
 /// How long to wait for each member to report its format. A leader polls once a second.
 const FORMAT_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The members that are not known to support a format.
+#[derive(Default)]
+struct BlockingMembers {
+    /// Those that have reported an older format.
+    outdated: Vec<NodeName>,
+    /// Those that have not responded to the newest poll.
+    unresponsive: Vec<NodeName>,
+}
+
 impl Consensus {
     /// Makes sure that commands of `format` can be proposed.
     ///
@@ -48,10 +57,13 @@ impl Consensus {
                     "this node does not lead".to_owned(),
                 ));
             }
-            let (outdated, unresponsive) = self.members_blocking_upgrade(format);
-            if !outdated.is_empty()
-                || (!unresponsive.is_empty() && Instant::now() + POLL_INTERVAL >= deadline)
-            {
+
+            let BlockingMembers {
+                outdated,
+                unresponsive,
+            } = self.members_blocking_upgrade(format);
+            let is_last_check = || Instant::now() + POLL_INTERVAL >= deadline;
+            if !outdated.is_empty() || (!unresponsive.is_empty() && is_last_check()) {
                 return Err(ProposeError::NotUpgraded {
                     outdated,
                     unresponsive,
@@ -61,6 +73,7 @@ impl Consensus {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
+
             match tokio::time::timeout_at(deadline, self.propose_upgrade(format, deadline)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(full @ ProposeError::DiskFull(..))) => return Err(full),
@@ -81,12 +94,13 @@ impl Consensus {
 
     /// Whether all members have reported that they support `format`.
     fn all_members_support(&self, format: Format) -> bool {
-        let (outdated, unresponsive) = self.members_blocking_upgrade(format);
-        outdated.is_empty() && unresponsive.is_empty()
+        let blocking = self.members_blocking_upgrade(format);
+        blocking.outdated.is_empty() && blocking.unresponsive.is_empty()
     }
 
+    /// Proposes the upgrade, unless it has become needless or a member no longer supports it.
     async fn propose_upgrade(&self, format: Format, deadline: Instant) -> Result<(), ProposeError> {
-        // No node is admitted meanwhile.
+        // The lock keeps a node with an older format from joining between the check and the entry.
         let guard = self.cluster.lock_membership(deadline).await;
         let _guard = guard.map_err(|why| ProposeError::NotProposed(why.to_string()))?;
         if self.is_upgraded(format) || !self.all_members_support(format) {
@@ -109,19 +123,17 @@ impl Consensus {
         Ok(())
     }
 
-    /// The members that do not support the format, and those that have not reported theirs.
-    fn members_blocking_upgrade(&self, format: Format) -> (Vec<NodeName>, Vec<NodeName>) {
+    fn members_blocking_upgrade(&self, format: Format) -> BlockingMembers {
         let members = self.raft.effective_membership();
         let me = self.raft.context().me.node.get();
-        let mut outdated = Vec::new();
-        let mut unresponsive = Vec::new();
+        let mut blocking = BlockingMembers::default();
         for (id, member) in members.membership().nodes().filter(|(id, _)| **id != me) {
             match self.raft.followers().supported_format(RaftId::new(*id)) {
                 Some(known) if known >= format => {}
-                Some(_) => outdated.push(member.name.clone()),
-                None => unresponsive.push(member.name.clone()),
+                Some(_) => blocking.outdated.push(member.name.clone()),
+                None => blocking.unresponsive.push(member.name.clone()),
             }
         }
-        (outdated, unresponsive)
+        blocking
     }
 }

@@ -11,24 +11,28 @@ const KEY_MAX_BYTES: usize = 64;
 
 /// For example `set "a", "b", "c" (+2)`. `None` is an entry without a command.
 pub(super) fn describe_command(command: Option<&Command>, language: LogLanguage) -> String {
-    let (english, spanish, keys): (_, _, Vec<&[u8]>) = match command.map(Command::without_write_id)
-    {
-        Some(Command::Put { key, .. }) => ("set", "guardar", vec![key.as_bytes()]),
-        Some(Command::Delete { key, .. }) => ("delete", "borrar", vec![key.as_bytes()]),
-        Some(Command::Txn(txn)) => match txn.kind {
-            TxnKind::Write => ("set", "guardar", written_keys(txn)),
-            TxnKind::Undo(_) => ("undo", "deshacer", written_keys(txn)),
-            TxnKind::General | TxnKind::Tagged(_) | TxnKind::Batch => {
-                ("transaction", "transacción", written_keys(txn))
-            }
-        },
-        Some(_) => ("internal command", "operación interna", Vec::new()),
-        None => ("new term", "nuevo término", Vec::new()),
+    let translate = |english, spanish| match language {
+        LogLanguage::English => english,
+        LogLanguage::Spanish => spanish,
     };
-    let verb = if language == LogLanguage::Spanish {
-        spanish
-    } else {
-        english
+    let (verb, keys) = match command.map(Command::without_write_id) {
+        Some(Command::Put { key, .. }) => (translate("set", "guardar"), vec![key.as_bytes()]),
+        Some(Command::Delete { key, .. }) => (translate("delete", "borrar"), vec![key.as_bytes()]),
+        Some(Command::Txn(txn)) => {
+            let verb = match txn.kind {
+                TxnKind::Write => translate("set", "guardar"),
+                TxnKind::Undo(_) => translate("undo", "deshacer"),
+                TxnKind::General | TxnKind::Tagged(_) | TxnKind::Batch => {
+                    translate("transaction", "transacción")
+                }
+            };
+            (verb, written_keys(txn))
+        }
+        Some(_) => (
+            translate("internal command", "operación interna"),
+            Vec::new(),
+        ),
+        None => (translate("new term", "nuevo término"), Vec::new()),
     };
     let named: Vec<_> = keys.iter().take(KEYS_MAX).map(|key| quoted(key)).collect();
     match keys.len().saturating_sub(KEYS_MAX) {
@@ -61,10 +65,8 @@ fn written_keys(txn: &Txn) -> Vec<&[u8]> {
 /// Escapes control characters: a key must not forge a line or control the terminal.
 fn quoted(key: &[u8]) -> String {
     let shown = String::from_utf8_lossy(key.get(..KEY_MAX_BYTES).unwrap_or(key));
-    format!(
-        "{shown:?}{}",
-        if key.len() > KEY_MAX_BYTES { "…" } else { "" }
-    )
+    let ellipsis = if key.len() > KEY_MAX_BYTES { "…" } else { "" };
+    format!("{shown:?}{ellipsis}")
 }
 
 #[cfg(test)]

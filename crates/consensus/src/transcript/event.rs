@@ -202,14 +202,32 @@ impl Event<'_> {
         }
     }
 
-    /// The fields `peer` and `term` of the line.
-    pub(super) fn fields(&self) -> (Option<&NodeName>, Option<Term>) {
+    pub(super) const fn is_about_heartbeats(&self) -> bool {
+        matches!(
+            self,
+            Self::HeartbeatsSent { .. } | Self::HeartbeatsReceived { .. }
+        )
+    }
+
+    /// The field `term` of the line.
+    pub(super) const fn term(&self) -> Option<Term> {
         match *self {
-            Self::VoteReceived { peer, term, .. }
-            | Self::VoteCast { peer, term, .. }
-            | Self::LeaderElected { peer, term, .. }
-            | Self::LeaderGone { peer, term } => (Some(peer.name), Some(term)),
-            Self::Response { peer, .. }
+            Self::VoteReceived { term, .. }
+            | Self::VoteCast { term, .. }
+            | Self::LeaderElected { term, .. }
+            | Self::LeaderGone { term, .. } => Some(term),
+            _ => None,
+        }
+    }
+
+    /// The field `peer` of the line.
+    pub(super) const fn peer(&self) -> Option<&NodeName> {
+        match *self {
+            Self::VoteReceived { peer, .. }
+            | Self::VoteCast { peer, .. }
+            | Self::LeaderElected { peer, .. }
+            | Self::LeaderGone { peer, .. }
+            | Self::Response { peer, .. }
             | Self::ReplicationFailed { peer, .. }
             | Self::VoteFailed { peer, .. }
             | Self::LeaderBack { peer, .. }
@@ -218,8 +236,8 @@ impl Event<'_> {
             }
             | Self::PeerLost { peer, .. }
             | Self::PeerBack { peer, .. }
-            | Self::LeadershipTransfer(peer) => (Some(peer.name), None),
-            _ => (None, None),
+            | Self::LeadershipTransfer(peer) => Some(peer.name),
+            _ => None,
         }
     }
 
@@ -248,7 +266,7 @@ impl Event<'_> {
                 format!("entry {index} is committed; follower acks: {count} ({required} needed)"),
             Self::Replicated { index, leader: from, proposal, is_membership } => format!(
                 "entry {index} replicated from {}: {}", from.map_or("the leader", NodeName::as_str),
-                entry(proposal, is_membership, English)),
+                describe_entry(proposal, is_membership, English)),
             Self::Summary(totals) => format!("in the last second: {}", totals.list([
                 "writes received", "committed", "failed", "responses of followers",
                 "replication errors", "entries replicated"])),
@@ -268,7 +286,8 @@ impl Event<'_> {
             Self::LeaderGone { peer, .. } => format!("the process of the leader {peer} is gone"),
             Self::LeaderLost { last, since } => format!(
                 "no message from a leader for {}{}; an election needs a majority of the voters",
-                seconds(since), last.map(|it| format!(", the last was {it}")).unwrap_or_default()),
+                seconds(since),
+                last.map(|leader| format!(", the last was {leader}")).unwrap_or_default()),
             Self::MajorityLost { since } => format!(
                 "no majority has responded for {}: writes fail until it does; check the other \
                  nodes and the network", seconds(since)),
@@ -309,7 +328,7 @@ impl Event<'_> {
                 "Confirmaciones de la entrada {index}: {count} (mínimo requerido: {required})"),
             Self::Replicated { index, leader: from, proposal, is_membership } => format!(
                 "Entrada {index} replicada desde {}: {}", from.map_or("el líder", NodeName::as_str),
-                entry(proposal, is_membership, Spanish)),
+                describe_entry(proposal, is_membership, Spanish)),
             Self::Summary(totals) => format!("Resumen del último segundo: {}", totals.list([
                 "escrituras recibidas", "confirmadas", "fallidas", "respuestas de seguidores",
                 "errores al replicar", "entradas replicadas"])),
@@ -335,7 +354,8 @@ impl Event<'_> {
                 format!("El líder {peer} se ha caído; empieza una elección"),
             Self::LeaderLost { last, since } => format!(
                 "Sin mensajes de un líder desde hace {}{}; una elección necesita la mayoría",
-                seconds(since), last.map(|it| format!(", el último fue {it}")).unwrap_or_default()),
+                seconds(since),
+                last.map(|leader| format!(", el último fue {leader}")).unwrap_or_default()),
             Self::MajorityLost { since } => format!(
                 "La mayoría no responde desde hace {}: las escrituras fallan", seconds(since)),
             Self::PeerLost { peer, error, since, .. } => format!(
@@ -348,7 +368,7 @@ impl Event<'_> {
 }
 
 impl EventTotals {
-    /// The numbers that are not 0, each with its label.
+    /// The numbers that are not 0, each with its label. `labels` is in the order of the fields.
     fn list(self, labels: [&str; 6]) -> String {
         let Self {
             writes,
@@ -358,35 +378,40 @@ impl EventTotals {
             errors,
             replicated,
         } = self;
-        let all = [writes, committed, failed, responses, errors, replicated]
+        [writes, committed, failed, responses, errors, replicated]
             .into_iter()
-            .zip(labels);
-        let shown = all.filter(|(count, _)| *count > 0);
-        shown
+            .zip(labels)
+            .filter(|(count, _)| *count > 0)
             .map(|(count, label)| format!("{count} {label}"))
             .collect::<Vec<_>>()
             .join(", ")
     }
 }
 
-fn entry(proposal: Option<&Bytes>, is_membership: bool, language: LogLanguage) -> String {
+fn describe_entry(proposal: Option<&Bytes>, is_membership: bool, language: LogLanguage) -> String {
     if is_membership {
-        return if language == Spanish {
-            "lista de miembros"
-        } else {
-            "membership"
-        }
-        .to_owned();
+        let text = match language {
+            English => "membership",
+            Spanish => "lista de miembros",
+        };
+        return text.to_owned();
     }
-    match proposal.map(|bytes| decode_proposal(bytes)).transpose() {
-        Ok(proposal) => describe_command(proposal.as_ref().map(|it| &it.command), language),
+    let Some(encoded) = proposal else {
+        return describe_command(None, language);
+    };
+    match decode_proposal(encoded) {
+        Ok(proposal) => describe_command(Some(&proposal.command), language),
         Err(error) => error.to_string(),
     }
 }
 
+/// For example `node2 49 of 50, node3 50 of 50`. `of` is that word in the language of the line.
 fn heartbeats(peers: &BTreeMap<NodeName, Heartbeats>, of: &str) -> String {
-    let one = |(name, it): (_, &Heartbeats)| format!("{name} {} {of} {}", it.acknowledged, it.sent);
-    peers.iter().map(one).collect::<Vec<_>>().join(", ")
+    peers
+        .iter()
+        .map(|(name, counts)| format!("{name} {} {of} {}", counts.acknowledged, counts.sent))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn in_spanish(error: &PeerError) -> String {

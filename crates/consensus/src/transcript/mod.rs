@@ -29,7 +29,7 @@ pub use self::event::{Event, EventTotals, Heartbeats, Peer};
 
 use super::status::{Role, Status};
 
-/// About ten writes on a leader of three nodes.
+/// The most lines about writes in one second: about ten writes on a leader of three nodes.
 const LINES_MAX: u64 = 40;
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -49,12 +49,11 @@ pub struct Transcript {
 impl Transcript {
     /// Creates a transcript that logs with `tracing`.
     pub fn new(language: LogLanguage) -> Self {
-        let (writes, heartbeats, outages) = Default::default();
         Self {
             language,
-            writes,
-            heartbeats,
-            outages,
+            writes: Mutex::default(),
+            heartbeats: Mutex::default(),
+            outages: Mutex::default(),
         }
     }
 
@@ -66,24 +65,22 @@ impl Transcript {
     /// Logs an event, or counts it for the next summary.
     pub fn log(&self, event: &Event<'_>) {
         let level = event.level();
-        if level == Level::DEBUG && !(self.is_detailed() && lock(&self.writes).admit(event)) {
-            return;
+        if level == Level::DEBUG {
+            let is_admitted = self.is_detailed() && lock(&self.writes).admit(event);
+            if !is_admitted {
+                return;
+            }
         }
         let name = event.name();
-        let (peer, term) = event.fields();
-        let peer = peer.map(NodeName::as_str);
-        let term = term.map(Term::get);
+        let peer = event.peer().map(NodeName::as_str);
+        let term = event.term().map(Term::get);
         match (self.language, level) {
             (LogLanguage::Spanish, Level::WARN) => tracing::warn!("{}", event.spanish()),
             (LogLanguage::Spanish, _) => tracing::info!("{}", event.spanish()),
             (_, Level::WARN) => tracing::warn!(event = name, peer, term, "{}", event.english()),
             (_, Level::INFO) => tracing::info!(event = name, peer, term, "{}", event.english()),
             // A target of its own, so that a log filter can show the writes without these lines.
-            _ if matches!(
-                event,
-                Event::HeartbeatsSent { .. } | Event::HeartbeatsReceived { .. }
-            ) =>
-            {
+            _ if event.is_about_heartbeats() => {
                 let text = event.english();
                 tracing::debug!(target: "bitacora_consensus::heartbeats", event = name, "{text}");
             }
@@ -105,15 +102,13 @@ impl Transcript {
             counts.acknowledged += u64::from(error.is_none());
         }
         if let Some(error) = error {
-            let new = || Outage {
+            let mut outages = lock(&self.outages);
+            let outage = outages.entry(peer.node).or_insert_with(|| Outage {
                 since: now,
                 warned_at: None,
                 error: error.clone(),
-            };
-            lock(&self.outages)
-                .entry(peer.node)
-                .or_insert_with(new)
-                .error = error.clone();
+            });
+            outage.error = error.clone();
             return;
         }
         let ended = lock(&self.outages).remove(&peer.node);
@@ -133,15 +128,27 @@ impl Transcript {
             self.log(&Event::Summary(totals));
         }
         self.log_heartbeats(status, received, now);
+        self.warn_about_outages(status, now);
+    }
+
+    /// Warns about lost followers, and forgets the outages of nodes that this one no longer leads.
+    fn warn_about_outages(&self, status: &Status, now: Duration) {
         lock(&self.outages).retain(|node, outage| {
-            let follower = status.member(*node).filter(|_| status.role == Role::Leader);
-            if let Some(warning) = follower.and_then(|it| outage.warning(it.into(), now)) {
+            if status.role != Role::Leader {
+                return false;
+            }
+            let Some(follower) = status.member(*node) else {
+                return false;
+            };
+            if let Some(warning) = outage.warning(follower.into(), now) {
                 self.log(&warning);
             }
-            follower.is_some()
+            true
         });
     }
 
+    /// Logs the heartbeats of the current period when it ends. A new leader starts a new period,
+    /// and the counts of the unfinished one are dropped.
     fn log_heartbeats(&self, status: &Status, received: u64, now: Duration) {
         let mut heartbeats = lock(&self.heartbeats);
         let period = now.saturating_sub(heartbeats.since);
@@ -149,39 +156,36 @@ impl Transcript {
         if is_same_leader && period < HEARTBEAT_LINE_INTERVAL {
             return;
         }
-        let leader = status.leader;
-        let sent = BTreeMap::new();
         let next = HeartbeatCounts {
             since: now,
-            leader,
-            sent,
+            leader: status.leader,
+            sent: BTreeMap::new(),
             received,
         };
-        let HeartbeatCounts {
-            sent,
-            received: before,
-            ..
-        } = replace(&mut *heartbeats, next);
-        let Some(leader) = status.leader().filter(|_| is_same_leader) else {
+        let ended = replace(&mut *heartbeats, next);
+        if !is_same_leader {
+            return;
+        }
+        let Some(leader) = status.leader() else {
             return;
         };
-        if !sent.is_empty() {
+
+        if !ended.sent.is_empty() {
             self.log(&Event::HeartbeatsSent {
-                peers: &sent,
+                peers: &ended.sent,
                 period,
             });
-        } else if received > before {
-            let leader = &leader.name;
-            let count = received - before;
+        } else if received > ended.received {
             self.log(&Event::HeartbeatsReceived {
-                leader,
-                count,
+                leader: &leader.name,
+                count: received - ended.received,
                 period,
             });
         }
     }
 }
 
+/// The heartbeats of the period that began at `since`.
 #[derive(Default)]
 struct HeartbeatCounts {
     since: Duration,
@@ -201,6 +205,7 @@ struct Outage {
 }
 
 impl Outage {
+    /// The warning or reminder that is due now, if any. It then counts as logged.
     fn warning<'a>(&'a mut self, peer: Peer<'a>, now: Duration) -> Option<Event<'a>> {
         let due = self
             .warned_at
@@ -209,12 +214,10 @@ impl Outage {
             return None;
         }
         let is_reminder = self.warned_at.replace(now).is_some();
-        let error = &self.error;
-        let since = now.saturating_sub(self.since);
         Some(Event::PeerLost {
             peer,
-            error,
-            since,
+            error: &self.error,
+            since: now.saturating_sub(self.since),
             is_reminder,
         })
     }
@@ -245,7 +248,9 @@ impl Throttle {
         };
         self.events += 1;
         let is_logged = !self.is_busy && self.events <= LINES_MAX;
-        *omitted += u64::from(!is_logged);
+        if !is_logged {
+            *omitted += 1;
+        }
         is_logged
     }
 
@@ -259,7 +264,8 @@ impl Throttle {
             is_busy: self.events > LINES_MAX,
             ..Self::default()
         };
-        Some(replace(self, next).omitted).filter(|it| *it != EventTotals::default())
+        let omitted = replace(self, next).omitted;
+        (omitted != EventTotals::default()).then_some(omitted)
     }
 }
 
