@@ -3,6 +3,7 @@
 //! A node with an empty disk has no identity, so it never votes under an old id. The file has one
 //! line of JSON, which people can read, and one line with its CRC32C.
 
+use std::fmt;
 use std::io;
 use std::path::Path;
 
@@ -21,15 +22,15 @@ const TEMP_SUFFIX: &str = ".tmp";
 /// Maximum size of the file: enough for 1,000 members.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// A random id, which no node has had before.
-pub(crate) fn random_raft_id(random: &Random) -> RaftId {
-    RaftId::new(RANDOM_ID_MIN + (random.next_u64() & RANDOM_ID_MASK))
-}
-
 /// The smallest random id. The ids of initial members are smaller.
 pub(crate) const RANDOM_ID_MIN: u64 = 1 << 32;
 /// Random bits of an id. JSON numbers represent such an id exactly.
 const RANDOM_ID_MASK: u64 = (1 << 52) - 1;
+
+/// A random id, which no node has had before.
+pub(crate) fn random_raft_id(random: &Random) -> RaftId {
+    RaftId::new(RANDOM_ID_MIN + (random.next_u64() & RANDOM_ID_MASK))
+}
 
 /// The identity of a node in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +50,20 @@ pub struct Identity {
     /// The initial members, with this node. For a node that joined later: the members at that
     /// time.
     pub members: Vec<InitialMember>,
+}
+
+impl Identity {
+    /// This node's entry in [`Self::members`].
+    pub(crate) fn own_member(&self) -> Option<&InitialMember> {
+        self.members.iter().find(|member| member.node == self.node)
+    }
+
+    /// All of [`Self::members`] except this node.
+    pub(crate) fn other_members(&self) -> impl Iterator<Item = &InitialMember> {
+        self.members
+            .iter()
+            .filter(|member| member.node != self.node)
+    }
 }
 
 /// How a node joined an existing cluster.
@@ -94,6 +109,13 @@ pub enum IdentityError {
     OrphanedFile(String),
 }
 
+impl IdentityError {
+    fn corrupt(reason: impl fmt::Display) -> Self {
+        Self::Corrupt(reason.to_string())
+    }
+}
+
+/// The JSON in the first line of the file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct IdentityFile {
@@ -117,6 +139,7 @@ struct Versioned {
     version: u64,
 }
 
+/// A member in JSON, in the identity file and in control messages. Its fields are not validated.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct MemberRecord {
     pub(crate) raft_id: u64,
@@ -176,6 +199,8 @@ pub fn load_checksummed_line(
             "it has {length} bytes, which are too many"
         )));
     }
+
+    // The conversion cannot fail after the check above.
     let length = usize::try_from(length).unwrap_or_default();
     let bytes = disk::read_exact_at(&*file, 0, length)?;
     verify_checksum(&bytes).map(Some)
@@ -235,14 +260,16 @@ fn append_checksum(line: &str) -> Vec<u8> {
     format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into_bytes()
 }
 
+/// Checks the content of a file that [`append_checksum`] has produced, and returns its first line.
 fn verify_checksum(bytes: &[u8]) -> Result<String, IdentityError> {
-    let corrupt = |why: &dyn std::fmt::Display| IdentityError::Corrupt(why.to_string());
-    let text = std::str::from_utf8(bytes).map_err(|error| corrupt(&error))?;
+    let text = std::str::from_utf8(bytes).map_err(IdentityError::corrupt)?;
     let Some((line, checksum)) = text.split_once('\n') else {
-        return Err(corrupt(&"its second line, the checksum, is missing"));
+        return Err(IdentityError::corrupt(
+            "its second line, the checksum, is missing",
+        ));
     };
     if checksum != format!("{:08x}\n", crc32c::crc32c(line.as_bytes())) {
-        return Err(corrupt(&"its checksum does not match"));
+        return Err(IdentityError::corrupt("its checksum does not match"));
     }
     Ok(line.to_owned())
 }
@@ -263,29 +290,33 @@ fn encode(identity: &Identity) -> Result<String, IdentityError> {
 }
 
 fn decode(line: &str) -> Result<Identity, IdentityError> {
-    let corrupt = |why: &dyn std::fmt::Display| IdentityError::Corrupt(why.to_string());
-    let Versioned { version } = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
+    let Versioned { version } = serde_json::from_str(line).map_err(IdentityError::corrupt)?;
     Format::supported(version)?;
-    let file: IdentityFile = serde_json::from_str(line).map_err(|error| corrupt(&error))?;
+
+    let file: IdentityFile = serde_json::from_str(line).map_err(IdentityError::corrupt)?;
     let joined = match (file.joined_at, file.join_as) {
         (None, None) => None,
         (Some(at), Some(join_as)) => Some(JoinInfo {
             at: Index::new(at),
             join_as,
         }),
-        _ => return Err(corrupt(&"it has only one of joined_at and join_as")),
+        _ => {
+            return Err(IdentityError::corrupt(
+                "it has only one of joined_at and join_as",
+            ));
+        }
     };
     let members = file.members.into_iter().map(InitialMember::try_from);
+    let members: Result<_, _> = members.collect();
+
     Ok(Identity {
-        cluster: file.cluster_id.parse().map_err(|error| corrupt(&error))?,
-        name: file.node.parse().map_err(|error| corrupt(&error))?,
+        cluster: file.cluster_id.parse().map_err(IdentityError::corrupt)?,
+        name: file.node.parse().map_err(IdentityError::corrupt)?,
         node: RaftId::new(file.raft_id),
         is_bootstrap_node: file.bootstrap_node,
         has_log: file.has_log,
         joined,
-        members: members
-            .collect::<Result<_, _>>()
-            .map_err(|error| corrupt(&error))?,
+        members: members.map_err(IdentityError::corrupt)?,
     })
 }
 

@@ -1,4 +1,6 @@
-//! Whether this node's disk still has what the node acknowledged. `members::recovery` finds out.
+//! Whether this node's disk still has all entries that the node has acknowledged.
+//!
+//! `members::recovery` determines this by asking the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,14 +21,14 @@ pub(crate) enum DiskIntegrity {
     Unconfirmed(BTreeMap<RaftId, VoterSets>),
     /// The disk has all that the node acknowledged, as far as any member knows.
     Intact,
-    /// The disk is intact, but the node is about to quarantine it, and promises nothing more.
+    /// The disk is intact, but the node is about to quarantine it, and takes no part in raft.
     Withdrawn,
     /// The disk has lost entries.
     Lost(LostEntries),
 }
 
 impl DiskIntegrity {
-    /// A new log cannot have lost anything.
+    /// The state of a node that has just started. A new log cannot have lost anything.
     pub(crate) fn at_start(identity: &Identity) -> Self {
         if identity.has_log {
             Self::Unconfirmed(BTreeMap::new())
@@ -61,13 +63,9 @@ pub struct LostEntries {
 impl LostEntries {
     /// The number of lost entries; at least one.
     pub fn count(&self) -> u64 {
-        let has = self.last.map_or(0, |last| last.next().get());
-        self.acknowledged
-            .index
-            .next()
-            .get()
-            .saturating_sub(has)
-            .max(1)
+        let acknowledged = self.acknowledged.index.next().get();
+        let present = self.last.map_or(0, |last| last.next().get());
+        acknowledged.saturating_sub(present).max(1)
     }
 }
 
