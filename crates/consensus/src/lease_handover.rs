@@ -106,14 +106,18 @@ pub(crate) fn remaining_leases(raft: &Raft, term: u64, from: u64) -> Vec<LeaseRe
     };
     source(Term::new(term), from, PAGE_LEN)
         .into_iter()
-        .map(|lease| LeaseRecord(lease.id.get(), lease.granted.get(), lease.remaining_ms))
+        .map(|lease| LeaseRecord {
+            id: lease.id.get(),
+            granted: lease.granted.get(),
+            remaining_ms: lease.remaining_ms,
+        })
         .collect()
 }
 
 /// The first id to request after `page`, which was requested from the id `from` on. `None` if the
 /// page is not full, and so the last one.
 fn next_page_start(page: &[LeaseRecord], from: u64) -> Option<u64> {
-    let &LeaseRecord(last_id, ..) = page.get(PAGE_LEN - 1)?;
+    let last_id = page.get(PAGE_LEN - 1)?.id;
     // A wrong response must not cause an endless loop.
     if last_id < from {
         return None;
@@ -121,10 +125,10 @@ fn next_page_start(page: &[LeaseRecord], from: u64) -> Option<u64> {
     last_id.checked_add(1)
 }
 
-fn from_record(&LeaseRecord(id, granted, remaining_ms): &LeaseRecord) -> Option<RemainingLease> {
+fn from_record(record: &LeaseRecord) -> Option<RemainingLease> {
     Some(RemainingLease {
-        id: LeaseId::new(id)?,
-        granted: Index::new(granted),
-        remaining_ms,
+        id: LeaseId::new(record.id)?,
+        granted: Index::new(record.granted),
+        remaining_ms: record.remaining_ms,
     })
 }

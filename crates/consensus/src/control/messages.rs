@@ -31,8 +31,11 @@ pub(crate) struct Introduction {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Join {
     pub(crate) cluster_id: String,
+    /// The sender's URL.
     pub(crate) bootstrap_node: String,
+    /// All initial members.
     pub(crate) members: Vec<MemberRecord>,
+    /// The receiver's raft id.
     pub(crate) assigned_id: u64,
 }
 
@@ -45,6 +48,7 @@ pub(crate) struct Done {}
 pub(crate) struct Admit {
     pub(crate) cluster_id: String,
     pub(crate) raft_id: u64,
+    /// The sender's name.
     pub(crate) node: String,
     pub(crate) url: String,
 }
@@ -100,7 +104,7 @@ pub(crate) struct MembershipReport {
     pub(crate) objection: Option<String>,
 }
 
-/// From a leader, once a second: asks a member how it is.
+/// From a leader, once a second: asks a member for its disk space and its health.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Poll {
     pub(crate) cluster_id: String,
@@ -115,7 +119,7 @@ pub(crate) struct Poll {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct PollReport {
     pub(crate) disk: DiskSpace,
-    /// 0.2.0 reports only its disk.
+    /// Absent in responses of release 0.2.0, which reports only its disk.
     #[serde(default)]
     pub(crate) health: NodeHealth,
     /// How much history the member wants to keep.
@@ -142,9 +146,31 @@ pub(crate) struct LeasePage {
     pub(crate) leases: Vec<LeaseRecord>,
 }
 
-/// The id of a lease, the index of its grant, and its remaining TTL in milliseconds.
+/// The remaining TTL of a lease. In JSON, it is an array of the three fields.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct LeaseRecord(pub(crate) u64, pub(crate) u64, pub(crate) u64);
+#[serde(from = "[u64; 3]", into = "[u64; 3]")]
+pub(crate) struct LeaseRecord {
+    pub(crate) id: u64,
+    /// The index of the entry that has granted the lease.
+    pub(crate) granted: u64,
+    pub(crate) remaining_ms: u64,
+}
+
+impl From<[u64; 3]> for LeaseRecord {
+    fn from([id, granted, remaining_ms]: [u64; 3]) -> Self {
+        Self {
+            id,
+            granted,
+            remaining_ms,
+        }
+    }
+}
+
+impl From<LeaseRecord> for [u64; 3] {
+    fn from(lease: LeaseRecord) -> Self {
+        [lease.id, lease.granted, lease.remaining_ms]
+    }
+}
 
 /// Sends what this node knows about all disks, and asks what the receiver knows. A node sends it
 /// when it has just started, and regularly while it leads.
@@ -241,14 +267,34 @@ pub(crate) struct DurabilityReport {
     pub(crate) url: String,
     /// The voters in its log: one set, or two while the voters change.
     pub(crate) voters: Vec<BTreeSet<u64>>,
-    /// The term and the index of the newest membership that it has applied.
+    /// The position of the newest membership that it has applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) membership: Option<(u64, u64)>,
+    pub(crate) membership: Option<PositionRecord>,
     /// The newest leader that the node has followed. It may be the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) leader: Option<TermLeader>,
     /// The newest committed entry that each member has acknowledged.
     pub(crate) acknowledged: Vec<Acknowledgement>,
+}
+
+/// The position of an entry, not yet validated. In JSON, it is the array `[term, index]`.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
+pub(crate) struct PositionRecord {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+impl From<(u64, u64)> for PositionRecord {
+    fn from((term, index): (u64, u64)) -> Self {
+        Self { term, index }
+    }
+}
+
+impl From<PositionRecord> for (u64, u64) {
+    fn from(position: PositionRecord) -> Self {
+        (position.term, position.index)
+    }
 }
 
 /// The leader of a term.

@@ -170,7 +170,8 @@ impl Responder {
 #[derive(Serialize, Deserialize)]
 #[serde(untagged, expecting = "the request is neither granted nor declined")]
 pub(crate) enum Decision<T> {
-    // The first variant that matches counts, so a reason to retry always wins.
+    // Serde tries the variants in this order, so a response with a reason to retry is never taken
+    // for a grant.
     Declined(Retry),
     Granted(T),
 }
@@ -195,7 +196,7 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    /// A reason that does not depend on which member is asked.
+    /// Declines a request without naming a leader to ask instead.
     pub(crate) fn because(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
@@ -229,6 +230,7 @@ pub(crate) async fn send_control_request<R: Request>(
     let request: ControlRequest = request.clone().into();
     let body = serde_json::to_vec(&request).map_err(broken)?;
     let message = Message::new(Rpc::Control, body.into());
+
     let response = transport.call(url, message, R::TIMEOUT).await?;
     let response: Response<R::Response> = serde_json::from_slice(&response).map_err(broken)?;
     if response.responder.format() < Format::OLDEST {
@@ -258,6 +260,17 @@ mod tests {
         let responder = responder.as_object().unwrap().clone();
         fields.as_object_mut().unwrap().extend(responder);
         serde_json::from_value::<Response<T>>(fields).map(|response| response.body)
+    }
+
+    #[test]
+    fn leases_and_positions_are_arrays_in_json() {
+        let lease: LeaseRecord = serde_json::from_str("[1,2,3]").unwrap();
+        assert_eq!([lease.id, lease.granted, lease.remaining_ms], [1, 2, 3]);
+        assert_eq!(serde_json::to_string(&lease).unwrap(), "[1,2,3]");
+
+        let position: PositionRecord = serde_json::from_str("[1,2]").unwrap();
+        assert_eq!([position.term, position.index], [1, 2]);
+        assert_eq!(serde_json::to_string(&position).unwrap(), "[1,2]");
     }
 
     #[test]

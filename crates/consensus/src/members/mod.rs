@@ -41,12 +41,18 @@ struct Inner {
     may_be_single_voter: AtomicBool,
     /// Held while the members change: one change at a time.
     change_lock: tokio::sync::Mutex<()>,
-    /// The fenced member that this leader has last allowed to rejoin, and when.
-    rejoining: Mutex<Option<(RaftId, Instant)>>,
+    /// The fenced member that this leader has last allowed to rejoin.
+    rejoining: Mutex<Option<RejoiningMember>>,
     /// What this node waits for while it has no leader, as text.
     wait_reason: watch::Sender<String>,
     /// Set when this node learns that it must exit.
     removal: watch::Sender<Option<RemovalReason>>,
+}
+
+/// A fenced member that the leader has allowed to rejoin. Only one member may do so at a time.
+struct RejoiningMember {
+    node: RaftId,
+    reserved_at: Instant,
 }
 
 impl Cluster {

@@ -24,14 +24,15 @@ use std::time::Duration;
 use bitacora_os::lock;
 use bitacora_peer::{Refusal, RefusalReason, Rpc};
 use bitacora_tasks::OnError;
-use bitacora_types::{NodeUrl, Position, RaftId, Term};
+use bitacora_types::{Index, NodeUrl, Position, RaftId, Term};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::control::{
-    Acknowledgement, DurabilityReport, ExchangeDurability, TermLeader, send_control_request,
+    Acknowledgement, DurabilityReport, ExchangeDurability, PositionRecord, TermLeader,
+    send_control_request,
 };
 use crate::integrity::{DiskIntegrity, LostEntries, VoterSets};
 use crate::members::Cluster;
@@ -41,11 +42,11 @@ use crate::status::Role;
 
 /// Interval between a leader's durability reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// The initial backoff between rounds, the initial timeout of a round, and their maximums.
-/// They double with each round.
+/// The first and the longest pause between two rounds. The pause doubles with each round.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const ROUND_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The first and the longest timeout of a round. The timeout doubles with each round.
+const ROUND_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// How long an RPC waits for this node's disk to be confirmed.
 const RPC_HOLD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -69,37 +70,39 @@ impl Cluster {
         matches!(known, Ok(Ok(disk)) if *disk == DiskIntegrity::Intact)
     }
 
-    /// Waits until this node may respond to a message. Refuses the message if it may not.
+    /// Waits until this node may respond to a message, at most [`RPC_HOLD_TIMEOUT`].
+    ///
+    /// # Errors
+    /// [`RefusalReason::NotReady`] if the disk has lost entries or is still not confirmed, if the
+    /// node has withdrawn in order to rejoin, or if it knows no other voter.
     pub(crate) async fn wait_until_rpc_allowed(
         &self,
         from: RaftId,
         rpc: Rpc,
     ) -> Result<(), Refusal> {
-        // A learner may ask the only voter, and only a node that leads gives a read index.
+        // Reads skip the checks below: a learner may send them to the only voter, and only a node
+        // that leads gives a read index.
         if matches!(rpc, Rpc::ReadIndex | Rpc::Records) && self.lost_entries().is_none() {
             return Ok(());
         }
-        if self.inner.may_be_single_voter.load(Ordering::Relaxed) {
-            if self
-                .inner
-                .raft
-                .query_membership()
-                .await
-                .is_some_and(|it| self.is_single_voter(&it))
-            {
+
+        let may_be_single_voter = &self.inner.may_be_single_voter;
+        if may_be_single_voter.load(Ordering::Relaxed) {
+            let membership = self.inner.raft.query_membership().await;
+            if membership.is_some_and(|membership| self.is_single_voter(&membership)) {
                 // This node elects itself. But the sender shows that other members have joined, so
                 // this node's disk is an older copy. Until the sender tells this node what it had
                 // acknowledged, this node must not mix its entries with those of others.
                 let why = "this node knows no other voter";
                 return Err(Refusal::new(RefusalReason::NotReady, why));
             }
-            self.inner
-                .may_be_single_voter
-                .store(false, Ordering::Relaxed);
+            may_be_single_voter.store(false, Ordering::Relaxed);
         }
+
         if self.disk_integrity().borrow().allows_rpc(from, rpc) {
             return Ok(());
         }
+
         let mut disk = self.disk_integrity().subscribe();
         let is_decided = |disk: &DiskIntegrity| {
             disk.allows_rpc(from, rpc) || !matches!(disk, DiskIntegrity::Unconfirmed(_))
@@ -133,6 +136,7 @@ impl Cluster {
         loop {
             let started = Instant::now();
             self.check_disk_integrity(round_timeout).await;
+
             let is_intact = *disk.borrow_and_update() == DiskIntegrity::Intact;
             let wait = if is_intact {
                 REPORT_INTERVAL.saturating_sub(started.elapsed())
@@ -144,6 +148,7 @@ impl Cluster {
             if is_intact && !self.has_suspended_members() {
                 round_timeout = ROUND_TIMEOUT_MIN;
             }
+
             // Cancel-safe. A change means that another member has just started: ask it now.
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
@@ -152,11 +157,13 @@ impl Cluster {
         }
     }
 
+    /// Runs one round, which depends on what is known about the disk.
     async fn check_disk_integrity(&self, round_timeout: Duration) {
         let disk = self.disk_integrity().borrow().clone();
         let raft = &self.inner.raft;
         let status = raft.status();
-        // Without a leader that tells it, a member would not learn that its disk is an old copy.
+        // A member that follows a leader gets its reports. Any other member must ask, or it would
+        // not learn that its disk is an old copy.
         let has_leader = status.role != Role::Leader && raft.active_leader(&status).is_some();
         match disk {
             DiskIntegrity::Intact if has_leader => {}
@@ -177,18 +184,18 @@ impl Cluster {
     /// Tells the other members what this node knows about all disks, and learns what they know.
     /// Waits at most `round_timeout` for the responses.
     async fn exchange_reports(&self, round_timeout: Duration) {
-        let cluster_id = self.inner.identity.cluster.to_string();
-        let known = self.durability_report();
         let request = &ExchangeDurability {
-            cluster_id,
-            durability: known,
+            cluster_id: self.inner.identity.cluster.to_string(),
+            durability: self.durability_report(),
         };
         let ask = async |url: NodeUrl| {
             send_control_request(&*self.inner.raft.context().transport, &url, request).await
         };
         let mut responses: FuturesUnordered<_> = self.peer_urls().into_iter().map(ask).collect();
+
         let deadline = Instant::now() + round_timeout;
         while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
+            // A member that does not respond is asked again in the next round.
             if let Ok(response) = response {
                 self.handle_durability_report(&response.body.durability)
                     .await;
@@ -196,6 +203,8 @@ impl Cluster {
         }
     }
 
+    /// Records that `node` has sent a report. While the disk is unconfirmed, the report counts
+    /// towards a majority. Later, it ends the suspension of that member.
     fn record_reporter(&self, node: RaftId, voters: VoterSets) {
         self.disk_integrity().send_if_modified(|disk| match disk {
             DiskIntegrity::Unconfirmed(reports) => reports.insert(node, voters).is_none(),
@@ -209,13 +218,13 @@ impl Cluster {
 
     fn has_suspended_members(&self) -> bool {
         let raft = &self.inner.raft;
-        let status = self.inner.raft.status();
+        let status = raft.status();
         lock(&raft.followers().suspended)
             .iter()
             .any(|node| status.member(*node).is_some())
     }
 
-    /// Sends no Raft message to the other members, unless they have reported.
+    /// Stops sending Raft messages to the other members, except to those that have reported.
     fn suspend_members(&self, members: &StoredMembership, has_reported: impl Fn(&RaftId) -> bool) {
         let all = members.nodes().map(|(id, _)| RaftId::new(*id));
         let others = all.filter(|node| *node != self.inner.identity.node && !has_reported(node));
@@ -229,44 +238,56 @@ impl Cluster {
     /// The reporter's committed membership, if this node is a single voter and lacks it. Nothing
     /// is committed without a single voter, so this node had acknowledged it.
     async fn lost_membership(&self, report: &DurabilityReport) -> Option<Position> {
-        let (term, index) = report.membership?;
-        let lacks = |own: &StoredMembership| own.log_id().is_none_or(|own| own.index < index);
-        // The status may lag, but spares a query for nearly every report.
-        if !lacks(&self.inner.raft.effective_membership()) {
+        let PositionRecord { term, index } = report.membership?;
+        let is_older = |own: &StoredMembership| own.log_id().is_none_or(|own| own.index < index);
+        // The status may lag, but checking it first avoids the query for nearly every report.
+        if !is_older(&self.inner.raft.effective_membership()) {
             return None;
         }
         let own = self.inner.raft.query_membership().await?;
-        checked_position(term, index).filter(|_| self.is_single_voter(&own) && lacks(&own))
+        if !self.is_single_voter(&own) || !is_older(&own) {
+            return None;
+        }
+        checked_position(term, index)
     }
 
     /// What this node knows about all disks.
     pub(crate) fn durability_report(&self) -> DurabilityReport {
         let raft = &self.inner.raft;
-        let ids = |voters: BTreeSet<RaftId>| voters.into_iter().map(RaftId::get).collect();
-        let elected = |(term, node): (Term, RaftId)| TermLeader {
+        let voters = raft
+            .voter_sets()
+            .into_iter()
+            .map(|voters| voters.into_iter().map(RaftId::get).collect())
+            .collect();
+        let membership = raft
+            .committed_membership()
+            .log_id()
+            .map(|log_id| PositionRecord {
+                term: log_id.leader_id.term,
+                index: log_id.index,
+            });
+        let leader = raft.last_known_leader().map(|(term, node)| TermLeader {
             term: term.get(),
             raft_id: node.get(),
-        };
-        let acknowledged = |(node, upto): (RaftId, Position)| Acknowledgement {
-            raft_id: node.get(),
-            term: upto.term.get(),
-            index: upto.index.get(),
-        };
+        });
+        let acknowledged = raft
+            .followers()
+            .last_acked_entries()
+            .into_iter()
+            .map(|(node, upto)| Acknowledgement {
+                raft_id: node.get(),
+                term: upto.term.get(),
+                index: upto.index.get(),
+            })
+            .collect();
+
         DurabilityReport {
             raft_id: self.inner.identity.node.get(),
             url: self.inner.advertised.url().to_string(),
-            voters: raft.voter_sets().into_iter().map(ids).collect(),
-            membership: raft
-                .committed_membership()
-                .log_id()
-                .map(|at| (at.leader_id.term, at.index)),
-            leader: raft.last_known_leader().map(elected),
-            acknowledged: raft
-                .followers()
-                .last_acked_entries()
-                .into_iter()
-                .map(acknowledged)
-                .collect(),
+            voters,
+            membership,
+            leader,
+            acknowledged,
         }
     }
 
@@ -275,44 +296,42 @@ impl Cluster {
         let raft = &self.inner.raft;
         let me = self.inner.identity.node;
         if let Some(upto) = self.lost_membership(report).await {
-            return self.mark_entries_lost(upto, report);
+            self.mark_entries_lost(upto, report);
+            return;
         }
-        let acknowledged = report.acknowledged.iter().filter_map(|it| {
-            let upto = checked_position(it.term, it.index)?;
-            Some((RaftId::new(it.raft_id), upto))
-        });
-        let (mine, others): (Vec<_>, Vec<_>) = acknowledged.partition(|(node, _)| *node == me);
-        for (_, upto) in mine {
-            if raft.is_entry_missing(upto).await {
-                return self.mark_entries_lost(upto, report);
+
+        let mut acknowledged_by_others = Vec::new();
+        for acknowledgement in &report.acknowledged {
+            let Some(upto) = checked_position(acknowledgement.term, acknowledgement.index) else {
+                continue;
+            };
+            let node = RaftId::new(acknowledgement.raft_id);
+            if node != me {
+                acknowledged_by_others.push((node, upto));
+            } else if raft.is_entry_missing(upto).await {
+                self.mark_entries_lost(upto, report);
+                return;
             }
         }
-        self.merge_committed(others, report.leader);
+        self.merge_committed(acknowledged_by_others, report.leader);
+
         // A disk that lost entries may have lost votes too. This node votes again for the leader
         // that was elected then, and so for no other node in that term.
         if let Some(leader) = report.leader
-            && let Some(newest) = checked_position(leader.term, 0)
-            && matches!(
-                &*self.disk_integrity().borrow(),
-                DiskIntegrity::Unconfirmed(_)
-            )
+            && let Some(Position { term, .. }) = checked_position(leader.term, 0)
+            && self.is_disk_unconfirmed()
         {
-            raft.restore_vote(newest.term, RaftId::new(leader.raft_id))
-                .await;
+            raft.restore_vote(term, RaftId::new(leader.raft_id)).await;
         }
-        let ids = |voters: &BTreeSet<u64>| voters.iter().map(|id| RaftId::new(*id)).collect();
-        // A learner may still be reading entries from before it joined.
-        let is_outdated = report
-            .voters
-            .iter()
-            .all(|voters| !voters.contains(&report.raft_id));
-        let voters = report
-            .voters
-            .iter()
-            .filter(|_| !is_outdated)
-            .map(ids)
-            .collect();
-        self.record_reporter(RaftId::new(report.raft_id), voters);
+
+        self.record_reporter(RaftId::new(report.raft_id), reported_voters(report));
+    }
+
+    fn is_disk_unconfirmed(&self) -> bool {
+        matches!(
+            *self.disk_integrity().borrow(),
+            DiskIntegrity::Unconfirmed(_)
+        )
     }
 
     /// Records what other members have acknowledged, as far as this node knows it to be committed.
@@ -322,9 +341,10 @@ impl Cluster {
         let Some(committed) = raft.committed() else {
             return;
         };
+
         // Old copies of disks may have elected a leader of their own. A member that is ahead then
         // lacks this node's last entry, and must not be told that it has lost that entry.
-        let leader = leader.map(|it| (Term::new(it.term), RaftId::new(it.raft_id)));
+        let leader = leader.map(|leader| (Term::new(leader.term), RaftId::new(leader.raft_id)));
         let is_same_log = leader.is_some() && leader == raft.last_known_leader();
         let is_older = |at: &Position| at.term <= committed.term && at.index <= committed.index;
         let known = acknowledged
@@ -341,42 +361,50 @@ impl Cluster {
         let Some(membership) = self.inner.raft.query_membership().await else {
             return;
         };
-        let sets = membership.membership().get_joint_config().iter();
-        let mut sets: VoterSets = sets
-            .map(|ids| ids.iter().copied().map(RaftId::new).collect())
-            .collect();
-        if sets.is_empty() {
-            // The log contains no membership yet.
-            let members = self.inner.identity.members.iter().map(|member| member.node);
-            sets.push(members.collect());
-        }
+        let own_sets = self.voter_sets_or_initial(&membership);
         let me = self.inner.identity.node;
+
         self.disk_integrity().send_if_modified(|disk| {
             let DiskIntegrity::Unconfirmed(reports) = disk else {
                 return false;
             };
-            let has_reported = |id: &&RaftId| **id == me || reports.contains_key(id);
-            let is_majority = |voters: &BTreeSet<RaftId>| {
-                voters.iter().filter(has_reported).count() > voters.len() / 2
-            };
-            let known = std::iter::once(&sets).chain(reports.values().filter(|it| !it.is_empty()));
-            let is_enough = known.into_iter().any(|sets| sets.iter().all(is_majority));
-            if is_enough {
-                if self.is_single_voter(&membership) {
-                    self.suspend_members(&membership, |node| reports.contains_key(node));
-                }
-                *disk = DiskIntegrity::Intact;
-                // Under the lock: if a loss is found at the same time, the loss wins.
-                self.inner.raft.allow_elections(true);
+            let has_reported = |node: &RaftId| *node == me || reports.contains_key(node);
+            let is_confirmed = is_majority_of_all(&own_sets, has_reported)
+                || reports
+                    .values()
+                    .any(|sets| is_majority_of_all(sets, has_reported));
+            if !is_confirmed {
+                return false;
             }
-            is_enough
+
+            if self.is_single_voter(&membership) {
+                self.suspend_members(&membership, has_reported);
+            }
+            *disk = DiskIntegrity::Intact;
+            // This happens under the channel's lock, so that it cannot undo the effect of a loss
+            // that is found at the same time.
+            self.inner.raft.allow_elections(true);
+            true
         });
     }
 
+    /// The voters of `membership`, or the members in the identity if the log has no membership yet.
+    fn voter_sets_or_initial(&self, membership: &StoredMembership) -> VoterSets {
+        let sets = membership.membership().get_joint_config();
+        if sets.is_empty() {
+            let members = self.inner.identity.members.iter();
+            return vec![members.map(|member| member.node).collect()];
+        }
+        sets.iter().map(raft_ids).collect()
+    }
+
+    /// Stops this node from taking part, because `report` shows that it had acknowledged the entry
+    /// at `upto`, which its disk lacks.
     fn mark_entries_lost(&self, upto: Position, report: &DurabilityReport) {
         let raft = &self.inner.raft;
         raft.followers()
             .merge_acknowledged([(self.inner.identity.node, upto)]);
+
         // An old copy may be from a time when this node was the only member: then it knows no other
         // address. It keeps that of every reporter, because only the leader lets it rejoin.
         let reporter = RaftId::new(report.raft_id);
@@ -385,13 +413,12 @@ impl Cluster {
         {
             raft.address_book().record_observed(reporter, &url);
         }
+
+        let last_in_log = raft.wal().bounds().last;
+        let last_applied = raft.view().applied().map(|applied| applied.index);
         let lost = LostEntries {
             acknowledged: upto,
-            last: raft
-                .wal()
-                .bounds()
-                .last
-                .or(raft.view().applied().map(|at| at.index)),
+            last: last_in_log.or(last_applied),
         };
         let membership = raft.effective_membership();
         let is_new = self.disk_integrity().send_if_modified(|disk| {
@@ -407,21 +434,49 @@ impl Cluster {
         if !is_new {
             return;
         }
+
         let is_active = matches!(raft.status().role, Role::Leader | Role::Candidate);
         if is_active && !self.is_single_voter(&membership) {
-            // Members that lost the same entries elected it. After a restart it takes part only as
-            // far as this module allows. A single voter would elect itself again.
+            // Members that lost the same entries may have elected this node, so it must restart.
+            // Then it takes part only as far as this module allows. A restart does not help a
+            // single voter, which would elect itself again.
             self.inner
                 .removal
                 .send_replace(Some(RemovalReason::ElectedWithLostEntries));
         }
+
         raft.context().metrics.wal.lost_entries.set(lost.count());
         tracing::error!(
             event = "entries_lost",
             acknowledged = upto.index.get(),
-            last = lost.last.map(bitacora_types::Index::get),
+            last = lost.last.map(Index::get),
             "{lost}. It takes no part in the cluster until it has joined again with an empty disk. \
              It does so by itself as soon as the cluster works without it"
         );
     }
+}
+
+/// The voters that the sender of `report` knows. Empty if it is not among them: as a learner, it
+/// may still be reading entries from before it joined.
+fn reported_voters(report: &DurabilityReport) -> VoterSets {
+    let is_voter = report
+        .voters
+        .iter()
+        .any(|voters| voters.contains(&report.raft_id));
+    if !is_voter {
+        return VoterSets::new();
+    }
+    report.voters.iter().map(raft_ids).collect()
+}
+
+/// Whether `includes` is true of a majority of each set of voters. False if there is no set.
+fn is_majority_of_all(sets: &[BTreeSet<RaftId>], includes: impl Fn(&RaftId) -> bool) -> bool {
+    let is_majority = |voters: &BTreeSet<RaftId>| {
+        voters.iter().filter(|node| includes(node)).count() > voters.len() / 2
+    };
+    !sets.is_empty() && sets.iter().all(is_majority)
+}
+
+fn raft_ids(ids: &BTreeSet<u64>) -> BTreeSet<RaftId> {
+    ids.iter().copied().map(RaftId::new).collect()
 }

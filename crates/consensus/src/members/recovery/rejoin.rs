@@ -41,18 +41,12 @@ impl Bootstrapper {
         corruption: &'a str,
     ) -> BoxFuture<'a, Option<RemovalReason>> {
         Box::pin(async move {
-            let met = identity
-                .members
-                .iter()
-                .filter(|member| member.node != identity.node);
-            let urls = met
-                .map(|member| member.url.clone())
-                .chain(configured_peer_urls(&self.config));
-            let urls: Vec<_> = urls.collect::<BTreeSet<_>>().into_iter().collect();
+            let urls = self.known_peer_urls(identity);
             if urls.is_empty() {
                 return None;
             }
             tracing::error!(event = "corrupt", "{corruption}");
+
             // Nobody can tell from a corrupt log what the member had acknowledged.
             let request = rejoin_request(identity, None);
             let mut pause = BACKOFF_MIN;
@@ -66,18 +60,29 @@ impl Bootstrapper {
                         Err(reason) => reasons.push(format!("{url}: {reason}")),
                     }
                 }
-                let what = format!(
+
+                let text = format!(
                     "the data of this node is corrupt. It joins again by itself with an empty disk \
                      when the cluster works without it: {}",
                     reasons.join("; ")
                 );
-                if self.set_progress(StartupPhase::DataCorrupt, &what) {
-                    tracing::info!(event = "waiting", "{what}");
+                if self.set_progress(StartupPhase::DataCorrupt, &text) {
+                    tracing::info!(event = "waiting", "{text}");
                 }
                 tokio::time::sleep(pause).await;
                 pause = pause.saturating_mul(2).min(BACKOFF_MAX);
             }
         })
+    }
+
+    /// The addresses of other members in the identity and in the options, without duplicates.
+    fn known_peer_urls(&self, identity: &Identity) -> Vec<NodeUrl> {
+        let urls: BTreeSet<_> = identity
+            .other_members()
+            .map(|member| member.url.clone())
+            .chain(configured_peer_urls(&self.config))
+            .collect();
+        urls.into_iter().collect()
     }
 
     /// Asks the leader, through the member at `url`. The error says why there is no permit.
@@ -160,12 +165,16 @@ impl Cluster {
     }
 
     /// On the leader: permits a member to rejoin if the cluster works without it.
+    ///
+    /// # Errors
+    /// Declines if this node does not lead, if a process with the id of the requester still
+    /// responds, or if the entries would not be safe on a majority without the requester.
     pub(crate) async fn handle_rejoin_check(
         &self,
         request: &CheckRejoin,
     ) -> Result<RejoinPermit, Retry> {
         let node = RaftId::new(request.raft_id);
-        self.check_quorum_without_node(node, request.term, request.index)
+        self.check_quorum_without_requester(request)
             .await
             .map_err(|reason| self.retry_at_leader(&reason))?;
         let voter_sets = self.inner.raft.voter_sets();
@@ -177,48 +186,51 @@ impl Cluster {
         })
     }
 
-    /// On the leader: whether a majority without `requester` follows this leader and has all
-    /// committed entries, among them the one at `(term, index)`, which `requester` has lost.
-    async fn check_quorum_without_node(
-        &self,
-        requester: RaftId,
-        term: u64,
-        index: u64,
-    ) -> Result<(), String> {
+    /// On the leader: checks that a majority without the requester follows this leader and has all
+    /// committed entries, among them the one in `request`, which the requester has lost.
+    async fn check_quorum_without_requester(&self, request: &CheckRejoin) -> Result<(), String> {
         let raft = &self.inner.raft;
+        let requester = RaftId::new(request.raft_id);
         let me = self.inner.identity.node;
         if raft.status().role != Role::Leader {
             return Err("this node does not lead".to_owned());
         }
+
         let is_responsive = raft
             .since_last_contact(requester)
             .is_some_and(|silence| silence < raft.leader_lease());
         if requester == me || is_responsive {
             return Err(
                 "a process with the id of this node responded to the leader a moment ago. If \
-                        this lasts, the data is a copy: stop one of the two processes"
+                 this lasts, the data is a copy: stop one of the two processes"
                     .to_owned(),
             );
         }
+
         raft.confirm_leadership()
             .await
             .map_err(|error| error.to_string())?;
-        match checked_position(term, index) {
-            Some(upto) if !raft.is_entry_missing(upto).await => {}
-            _ => return Err("the leader does not have that entry".to_owned()),
+        let has_entry = match checked_position(request.term, request.index) {
+            Some(upto) => !raft.is_entry_missing(upto).await,
+            None => false,
+        };
+        if !has_entry {
+            return Err("the leader does not have that entry".to_owned());
         }
-        let committed = raft.committed().map(|at| at.index);
+
+        let committed = raft.committed().map(|position| position.index);
         let matched = raft.match_indexes();
-        let has = |node| node == me || matched.get(&node).copied() >= committed;
-        let is_kept = raft.is_quorum(|node| node != requester && has(node));
-        is_kept.then_some(()).ok_or_else(|| {
-            "without the requesting node, no majority has all committed entries".to_owned()
-        })
+        let has_all_committed = |node| node == me || matched.get(&node).copied() >= committed;
+        if !raft.is_quorum(|node| node != requester && has_all_committed(node)) {
+            let why = "without the requesting node, no majority has all committed entries";
+            return Err(why.to_owned());
+        }
+        Ok(())
     }
 }
 
-/// Does the cluster work without this member? `upto`: the last entry that the member had
-/// acknowledged, if that is known.
+/// The request that asks whether the cluster works without this member. `upto` is the last entry
+/// that the member had acknowledged, if that is known.
 fn rejoin_request(identity: &Identity, upto: Option<Position>) -> CheckRejoin {
     CheckRejoin {
         cluster_id: identity.cluster.to_string(),
@@ -228,7 +240,8 @@ fn rejoin_request(identity: &Identity, upto: Option<Position>) -> CheckRejoin {
     }
 }
 
-/// How a member joins again through `members`, and why: its data is quarantined.
+/// Plans how a member joins again through `members` after its data is quarantined. A voter becomes
+/// a voter again, and any other member asks for the role that it wanted before.
 fn plan_rejoin(
     identity: &Identity,
     why: String,
@@ -238,6 +251,7 @@ fn plan_rejoin(
     let others = members
         .iter()
         .filter(|member| member.raft_id != identity.node.get());
+    // A URL that is not valid cannot be asked, so it is skipped.
     let urls = others
         .filter_map(|member| member.url.parse::<NodeUrl>().ok())
         .collect();
@@ -256,10 +270,10 @@ fn plan_rejoin(
 pub(crate) fn is_superseded_by_rejoin(
     identity: &Identity,
     members: &[MemberRecord],
-    at: &NodeUrl,
+    own_url: &NodeUrl,
 ) -> bool {
     let has_same_name = |member: &MemberRecord| member.name == identity.name.as_str();
     members
         .iter()
-        .any(|member| has_same_name(member) && member.url == at.as_str())
+        .any(|member| has_same_name(member) && member.url == own_url.as_str())
 }

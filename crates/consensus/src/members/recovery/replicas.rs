@@ -25,12 +25,12 @@ use crate::control::{
     RejoinReservation, ReplicaHash, ReserveRejoin, Retry, StateHash, granted, send_control_request,
 };
 use crate::integrity::DiskIntegrity;
-use crate::members::Cluster;
 use crate::members::change::AUTOMATIC_CHANGE_TIMEOUT;
+use crate::members::{Cluster, RejoiningMember};
 use crate::status::{Member, Role, Status};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Keys and values that are checked in each interval.
+/// Bytes of keys and values that are checked in each interval.
 const SCRUB_BYTES: u64 = 16 << 20;
 /// How long a request for a hash waits until its index is applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,6 +42,7 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_mins(1);
 /// The hashes at one index, of the nodes that have reported one.
 type Hashes = BTreeMap<RaftId, ReplicaHash>;
 
+/// What the hashes of the voters say about this node's state.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     /// A majority has this node's hash.
@@ -54,25 +55,36 @@ enum Verdict {
     Unknown,
 }
 
+/// Compares this node's hash with those of the voters. `is_quorum` tells whether a predicate is
+/// true of a majority of the voters.
 fn judge(
     own: &ReplicaHash,
     hashes: &Hashes,
     is_quorum: impl Fn(&dyn Fn(RaftId) -> bool) -> bool,
 ) -> Verdict {
-    if is_quorum(&|node| hashes.get(&node).is_some_and(|it| it.hash == own.hash)) {
+    let agrees = |node| {
+        hashes
+            .get(&node)
+            .is_some_and(|other| other.hash == own.hash)
+    };
+    if is_quorum(&agrees) {
         return Verdict::Confirmed;
     }
-    let mut same_build = hashes.values().filter(|it| it.build == own.build);
-    if same_build.any(|other| is_quorum(&|node| hashes.get(&node) == Some(other))) {
+
+    let has_majority = |hash: &ReplicaHash| is_quorum(&|node| hashes.get(&node) == Some(hash));
+    let mut same_build = hashes.values().filter(|other| other.build == own.build);
+    if same_build.any(has_majority) {
         return Verdict::Outvoted;
     }
-    if hashes.values().any(|it| it.hash != own.hash) {
+
+    if hashes.values().any(|other| other.hash != own.hash) {
         Verdict::Disputed
     } else {
         Verdict::Unknown
     }
 }
 
+/// The version and the revision of this binary.
 fn build() -> String {
     format!(
         "{} {}",
@@ -82,48 +94,48 @@ fn build() -> String {
 }
 
 impl Cluster {
-    /// Starts to check this node's state. `is_repeat`: the node has quarantined data before.
-    pub fn spawn_replica_checker(&self, is_repeat: impl Fn() -> bool + Send + 'static) {
+    /// Spawns the task that checks this node's state. `has_quarantined` tells whether the node has
+    /// quarantined data before, in which case it does not do so again.
+    pub fn spawn_replica_checker(&self, has_quarantined: impl Fn() -> bool + Send + 'static) {
         let this = self.clone();
         let tasks = &self.inner.raft.context().tasks;
         tasks.spawn_until_stopped("replica-check", OnError::StopNode, async move {
             // Cancel-safe: the node stops.
             tokio::select! {
                 () = this.scrub() => {}
-                () = this.compare_and_heal(is_repeat) => {}
+                () = this.compare_and_heal(has_quarantined) => {}
             }
         });
     }
 
+    /// Checks all values against their digests, a part in each interval, again and again. Fences
+    /// this node if one is corrupt.
     async fn scrub(&self) {
         let raft = &self.inner.raft;
-        let mut next = None;
+        let tasks = &raft.context().tasks;
+        let mut next_key = None;
         loop {
             sleep(CHECK_INTERVAL).await;
             let view = raft.view();
-            let first = next.take();
-            let check = move || view.check_values(first.as_ref(), SCRUB_BYTES);
-            match raft
-                .context()
-                .tasks
-                .spawn_blocking("state-scrub", check)
-                .await
-            {
+            let first_key = next_key.take();
+            let check = move || view.check_values(first_key.as_ref(), SCRUB_BYTES);
+            match tasks.spawn_blocking("state-scrub", check).await {
+                Ok(Ok(key)) => next_key = key,
                 Ok(Err(corruption)) => raft.divergence().fence_for_corruption(&corruption),
-                Ok(Ok(key)) => next = key,
-                // The node stops.
+                // The task fails only when the node stops.
                 Err(_) => {}
             }
         }
     }
 
-    async fn compare_and_heal(&self, is_repeat: impl Fn() -> bool) {
+    /// Compares the hashes in each interval, and tries to rejoin while this node is fenced.
+    async fn compare_and_heal(&self, has_quarantined: impl Fn() -> bool) {
         let divergence = self.inner.raft.divergence();
         loop {
             sleep(CHECK_INTERVAL).await;
             self.compare().await;
             if divergence.is_fenced()
-                && let Err(why) = self.heal(is_repeat()).await
+                && let Err(why) = self.heal(has_quarantined()).await
             {
                 divergence.set_unresolved(Some(format!(
                     "the node cannot repair itself, because {why}"
@@ -135,18 +147,16 @@ impl Cluster {
     /// This node's hash after the entry `index`, if others can rely on it.
     pub(crate) async fn replica_hash(&self, index: Index) -> Option<ReplicaHash> {
         let raft = &self.inner.raft;
-        let mut applied = self.inner.raft.watch_applied();
-        drop(
-            timeout(
-                APPLY_TIMEOUT,
-                applied.wait_for(|applied| *applied >= Some(index)),
-            )
-            .await,
-        );
+        let mut applied = raft.watch_applied();
+        let reached = applied.wait_for(|applied| *applied >= Some(index));
+        // After a timeout, `hash_at` finds no hash.
+        drop(timeout(APPLY_TIMEOUT, reached).await);
+
         let is_intact = *self.disk_integrity().borrow() == DiskIntegrity::Intact;
-        let hash = raft
-            .hash_at(index)
-            .filter(|_| is_intact && !raft.divergence().is_fenced())?;
+        let hash = raft.hash_at(index)?;
+        if !is_intact || raft.divergence().is_fenced() {
+            return None;
+        }
         Some(ReplicaHash {
             hash: hash.to_string(),
             build: build(),
@@ -157,20 +167,22 @@ impl Cluster {
         self.inner
             .raft
             .with_state(StateView::applied)
-            .map(|at| at.index)
+            .map(|applied| applied.index)
             .unwrap_or_default()
     }
 
+    /// A member's hash after the entry `index`. `None` if it does not respond or reports none.
     async fn request_hash(&self, member: &Member, index: Index) -> Option<ReplicaHash> {
         let context = self.inner.raft.context();
         if member.node == context.me.node {
             return self.replica_hash(index).await;
         }
-        let cluster_id = context.me.cluster.to_string();
+
         let request = StateHash {
-            cluster_id,
+            cluster_id: context.me.cluster.to_string(),
             index: index.get(),
         };
+        // A member that does not respond is asked again in the next interval.
         let response = send_control_request(&*context.transport, &member.url, &request)
             .await
             .ok()?;
@@ -181,37 +193,47 @@ impl Cluster {
         response.body.replica
     }
 
+    /// Asks all voters at the same time for their hashes after the entry `index`.
     async fn voter_hashes(&self, index: Index) -> Hashes {
         let members = self.inner.raft.members();
-        let request = async |it: &Arc<Member>| Some((it.node, self.request_hash(it, index).await?));
+        let request = async |voter: &Arc<Member>| {
+            let hash = self.request_hash(voter, index).await?;
+            Some((voter.node, hash))
+        };
         let requests: Vec<_> = members
             .iter()
-            .filter(|it| it.is_voter)
+            .filter(|member| member.is_voter)
             .map(request)
             .collect();
         join_all(requests).await.into_iter().flatten().collect()
     }
 
+    /// Compares this node's newest hash with those of the voters, and acts on the verdict.
     async fn compare(&self) {
         let raft = &self.inner.raft;
-        let divergence = self.inner.raft.divergence();
+        let divergence = raft.divergence();
         let index = self.applied_index();
         let Some(own) = self.replica_hash(index).await else {
             return;
         };
         let hashes = self.voter_hashes(index).await;
+
         let members = raft.members();
-        let differs =
-            |it: &&Arc<Member>| hashes.get(&it.node).is_some_and(|it| it.hash != own.hash);
+        let differs = |node| {
+            hashes
+                .get(&node)
+                .is_some_and(|other| other.hash != own.hash)
+        };
         let others: Vec<_> = members
             .iter()
-            .filter(differs)
-            .map(|it| it.name.as_str())
+            .filter(|member| differs(member.node))
+            .map(|member| member.name.as_str())
             .collect();
         let difference = format!(
             "this node's state hash differs from that of {}",
             others.join(", ")
         );
+
         match judge(&own, &hashes, |includes| raft.is_quorum(includes)) {
             Verdict::Confirmed => divergence.confirm(index),
             Verdict::Outvoted => divergence.fence(&format!("{difference} at index {index}"), None),
@@ -223,7 +245,7 @@ impl Cluster {
     }
 
     /// Takes the next step of a fenced node. The error says why it does not rejoin.
-    async fn heal(&self, is_repeat: bool) -> Result<(), String> {
+    async fn heal(&self, has_quarantined: bool) -> Result<(), String> {
         let raft = &self.inner.raft;
         // A fenced leader transfers leadership by itself (`leadership::policy`).
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
@@ -232,24 +254,26 @@ impl Cluster {
         if status.role == Role::Leader {
             return Err("no intact voter has taken over".to_owned());
         }
-        if is_repeat {
+        if has_quarantined {
             return Err("it has data in quarantine/ already".to_owned());
         }
+
         let leader = raft.active_leader(&status).ok_or("there is no leader")?;
         let me = raft.context().me;
-        let cluster_id = me.cluster.to_string();
-        let raft_id = me.node.get();
         let request = ReserveRejoin {
-            cluster_id,
-            raft_id,
+            cluster_id: me.cluster.to_string(),
+            raft_id: me.node.get(),
             build: build(),
         };
         granted(send_control_request(&*raft.context().transport, &leader.url, &request).await)?;
         self.withdraw_and_rejoin().await
     }
 
-    /// While this node acknowledges entries, the leader cannot know that a majority has all of them
-    /// without it.
+    /// Stops taking part in raft, and asks for a permit to rejoin. If none is granted in time,
+    /// takes part again.
+    ///
+    /// The node must withdraw first: while it acknowledges entries, the leader cannot know that a
+    /// majority has all of them without it.
     async fn withdraw_and_rejoin(&self) -> Result<(), String> {
         let raft = &self.inner.raft;
         if !self.change_integrity(&DiskIntegrity::Intact, DiskIntegrity::Withdrawn) {
@@ -257,6 +281,7 @@ impl Cluster {
         }
         raft.divergence().set_unresolved(None);
         let why = raft.divergence().describe().unwrap_or_default();
+
         for _ in 0..WITHDRAWAL_LEASES {
             sleep(raft.leader_lease()).await;
             self.rejoin_if_safe(&why, raft.committed()).await;
@@ -264,10 +289,12 @@ impl Cluster {
                 return Ok(());
             }
         }
+
         self.change_integrity(&DiskIntegrity::Withdrawn, DiskIntegrity::Intact);
         Err("no majority has all committed entries without it".to_owned())
     }
 
+    /// Sets the integrity of the disk to `to` if it is `from`, and returns whether it did.
     fn change_integrity(&self, from: &DiskIntegrity, to: DiskIntegrity) -> bool {
         self.disk_integrity().send_if_modified(|disk| {
             let is_expected = disk == from;
@@ -280,6 +307,10 @@ impl Cluster {
     }
 
     /// On the leader: lets the requesting node, and no other fenced node, rejoin.
+    ///
+    /// # Errors
+    /// Declines if the nodes run different builds, if this node does not lead, if no majority
+    /// without the requester has the hash of this node, or if another node is rejoining.
     pub(crate) async fn reserve_rejoin(
         &self,
         request: &ReserveRejoin,
@@ -287,28 +318,38 @@ impl Cluster {
         let requester = RaftId::new(request.raft_id);
         let raft = &self.inner.raft;
         let hashes = self.voter_hashes(self.applied_index()).await;
-        if hashes.values().any(|it| it.build != request.build) {
+        if hashes.values().any(|hash| hash.build != request.build) {
             return Err(Retry::because("the nodes run different builds"));
         }
+
         let status = raft.status();
-        let own = hashes
-            .get(&self.inner.identity.node)
-            .filter(|_| status.role == Role::Leader);
-        if own.is_none() || !raft.is_quorum(|node| node != requester && hashes.get(&node) == own) {
+        let majority_agrees = status.role == Role::Leader
+            && hashes.get(&self.inner.identity.node).is_some_and(|own| {
+                raft.is_quorum(|node| node != requester && hashes.get(&node) == Some(own))
+            });
+        if !majority_agrees {
             return Err(Retry::because(
                 "no majority of the voters agrees on the state without it",
             ));
         }
-        // A node that rejoins has two ids until it votes again.
-        let names: BTreeSet<_> = status.members.iter().map(|it| &it.name).collect();
+
+        // A node that rejoins is a member under two ids until it votes again.
+        let names: BTreeSet<_> = status.members.iter().map(|member| &member.name).collect();
+        let has_duplicate_name = names.len() < status.members.len();
         let mut rejoining = lock(&self.inner.rejoining);
-        let is_reserved = rejoining.is_some_and(|(node, at)| {
-            node != requester && status.member(node).is_some() && at.elapsed() < RESERVATION_TIMEOUT
+        let is_reserved = rejoining.as_ref().is_some_and(|holder| {
+            holder.node != requester
+                && status.member(holder.node).is_some()
+                && holder.reserved_at.elapsed() < RESERVATION_TIMEOUT
         });
-        if is_reserved || names.len() < status.members.len() {
+        if is_reserved || has_duplicate_name {
             return Err(Retry::because("another node is rejoining"));
         }
-        *rejoining = Some((requester, Instant::now()));
+
+        *rejoining = Some(RejoiningMember {
+            node: requester,
+            reserved_at: Instant::now(),
+        });
         Ok(RejoinReservation {
             granted_to: request.raft_id,
         })
@@ -328,11 +369,12 @@ mod tests {
         };
         let hashes = words
             .iter()
-            .filter(|it| it.1 != "-")
-            .map(|it| (it.0, parse(it.1)))
+            .filter(|(_, word)| *word != "-")
+            .map(|(node, word)| (*node, parse(word)))
             .collect();
-        judge(&parse(words[0].1), &hashes, |includes| {
-            words.iter().filter(|it| includes(it.0)).count() > words.len() / 2
+        let (_, own) = words[0];
+        judge(&parse(own), &hashes, |includes| {
+            words.iter().filter(|(node, _)| includes(*node)).count() > words.len() / 2
         })
     }
 
