@@ -1,5 +1,6 @@
-//! Evaluates the responses of a new cluster's nodes: which ones are missing, and which
-//! options conflict. No I/O.
+//! Evaluates the responses of a new cluster's nodes: which ones are missing, and which options
+//! conflict. No I/O.
+//!
 //! Used by `new_cluster`. A node is identified by its name and by the [`InstanceId`] that responds,
 //! never by its address: `localhost`, `127.0.0.1` and the name of the machine may all lead to the
 //! same node.
@@ -19,7 +20,7 @@ impl From<&Bootstrap> for BootstrapMode {
     fn from(bootstrap: &Bootstrap) -> Self {
         match bootstrap {
             Bootstrap::Static { members, .. } => {
-                let mut names: Vec<_> = members.iter().map(|one| one.name.to_string()).collect();
+                let mut names: Vec<_> = members.iter().map(|peer| peer.name.to_string()).collect();
                 names.sort();
                 Self::Peers(names)
             }
@@ -127,31 +128,39 @@ pub(super) struct ReadyPeer {
     instance: Option<u64>,
 }
 
+/// A node that has reported that it belongs to a cluster.
+pub(super) struct ClusterMember {
+    pub(super) url: NodeUrl,
+    /// The id of the cluster.
+    pub(super) cluster: String,
+}
+
 /// The responses of one round of requests.
 #[derive(Default)]
 pub(super) struct DiscoveryRound {
     pub(super) ready: Vec<ReadyPeer>,
     /// Nodes that are missing, each with the reason.
     pub(super) absent: Vec<String>,
-    /// Those of them that have not responded at all.
+    /// The absent nodes that have not responded at all.
     pub(super) silent: Vec<NodeUrl>,
-    /// Those of them that do not find this bootstrap node, or have not looked for it yet.
+    /// The absent nodes that do not find this bootstrap node, or have not looked for it yet.
     pub(super) misdirected: Vec<NodeUrl>,
-    /// Whether DNS may be why they are missing.
+    /// Whether DNS may be why nodes are missing.
     pub(super) uses_dns: bool,
     /// Nodes that respond but cannot take part, each with the reason and what to change.
     pub(super) misconfigured: Vec<String>,
     /// Addresses that lead to this node itself.
     pub(crate) own_urls: Vec<NodeUrl>,
-    /// A node of a cluster whose bootstrap was never completed, and that cluster.
-    pub(super) orphan: Option<(NodeUrl, String)>,
-    /// Nodes of existing clusters, and these clusters.
-    initialized: Vec<(NodeUrl, String)>,
+    /// A node of a cluster whose bootstrap was never completed.
+    pub(super) orphan: Option<ClusterMember>,
+    /// Nodes of existing clusters.
+    initialized: Vec<ClusterMember>,
     /// What is wrong with an existing cluster that knows none of the initial members.
     foreign_cluster: Option<String>,
 }
 
 impl DiscoveryRound {
+    /// Records the response of a node that must take part in the bootstrap.
     pub(crate) fn record_response(
         &mut self,
         me: &LocalNode,
@@ -164,40 +173,51 @@ impl DiscoveryRound {
             Ok(response) => response,
             Err(error) => {
                 self.silent.push(url.clone());
-                return self.absent.push(format!("{url} ({error})"));
+                self.absent.push(format!("{url} ({error})"));
+                return;
             }
         };
+
         let peer = &response.responder;
         let is_me = peer.instance == Some(me.instance.get());
         // Another node may have this address now, maybe one of another cluster.
-        if let Some(name) = other
-            .name
-            .as_ref()
-            .filter(|name| name.as_str() != peer.name)
+        if let Some(name) = &other.name
+            && name.as_str() != peer.name
         {
             let found = if is_me {
                 "this node itself"
             } else {
                 &peer.name
             };
-            return self
-                .absent
+            self.absent
                 .push(format!("{url} (it is {found}, not {name})"));
+            return;
         }
         if is_me {
-            return self.own_urls.push(url.clone());
+            self.own_urls.push(url.clone());
+            return;
         }
-        match (&peer.cluster_id, peer.name.parse()) {
-            (Some(cluster), _) if peer.is_initialized => {
-                self.initialized.push((url.clone(), cluster.clone()));
+
+        if let Some(cluster) = &peer.cluster_id {
+            let member = ClusterMember {
+                url: url.clone(),
+                cluster: cluster.clone(),
+            };
+            if peer.is_initialized {
+                self.initialized.push(member);
+            } else {
+                self.orphan = Some(member);
             }
-            (Some(cluster), _) => self.orphan = Some((url.clone(), cluster.clone())),
-            (None, Ok(name)) => self.record_ready_peer(me, name, url, &response),
-            (None, Err(error)) => self.absent.push(format!("{url} ({error})")),
+            return;
+        }
+        match peer.name.parse() {
+            Ok(name) => self.record_peer_without_cluster(me, name, url, &response),
+            Err(error) => self.absent.push(format!("{url} ({error})")),
         }
     }
 
-    fn record_ready_peer(
+    /// Records a node that belongs to no cluster: as ready, or with the reason why it is not.
+    fn record_peer_without_cluster(
         &mut self,
         me: &LocalNode,
         name: NodeName,
@@ -207,21 +227,24 @@ impl DiscoveryRound {
         let instance = response.responder.instance;
         if let Some(mode) = &response.body.bootstrap_mode {
             if let Some(why) = me.mode.conflict_with(mode) {
-                return self.misconfigured.push(format!("{name} at {url} {why}"));
+                self.misconfigured.push(format!("{name} at {url} {why}"));
+                return;
             }
             // The node would refuse this bootstrap node, because it does not find it at the address
             // that it knows.
             if me.is_bootstrap_node && response.body.bootstrap_node != Some(me.instance.get()) {
-                let at = match mode {
+                let expected = match mode {
                     BootstrapMode::Follow(url) => format!("its URL_LIDER, {url}"),
                     _ => format!("the URL of {} in its peers", me.name),
                 };
                 self.misdirected.push(url.clone());
-                return self
-                    .absent
-                    .push(format!("{url} ({name} does not find this node at {at})"));
+                self.absent.push(format!(
+                    "{url} ({name} does not find this node at {expected})"
+                ));
+                return;
             }
         }
+
         // Several addresses may lead to the same node.
         let is_same = |other: &ReadyPeer| other.instance.is_some() && other.instance == instance;
         if !self.ready.iter().any(is_same) {
@@ -244,25 +267,26 @@ impl DiscoveryRound {
         others: &[ExpectedPeer],
         me: &LocalNode,
     ) {
+        // An optional node need not respond.
         let Ok(Response { responder, body }) = response else {
             return;
         };
         let Some(cluster) = responder.initialized_cluster() else {
             return;
         };
+
         let members = body.members;
-        let initial_members = others.iter().map(|other| (other.name.as_ref(), &other.url));
-        let mut initial_members = initial_members.chain([(Some(&me.name), &me.url)]);
-        let knows = |(name, at): (Option<&NodeName>, &NodeUrl)| {
-            let is_name =
-                |member: &MemberRecord| name.is_some_and(|name| name.as_str() == member.name);
-            members
-                .iter()
-                .any(|member| is_name(member) || member.url == at.as_str())
-        };
-        if initial_members.any(knows) {
-            return self.initialized.push((url.clone(), cluster.to_owned()));
+        let knows_other = others
+            .iter()
+            .any(|other| contains_node(&members, other.name.as_ref(), &other.url));
+        if knows_other || contains_node(&members, Some(&me.name), &me.url) {
+            self.initialized.push(ClusterMember {
+                url: url.clone(),
+                cluster: cluster.to_owned(),
+            });
+            return;
         }
+
         let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
         self.foreign_cluster = Some(match names.as_slice() {
             [] => format!("{url} belongs to cluster {cluster}, but does not know its members yet"),
@@ -275,17 +299,28 @@ impl DiscoveryRound {
         });
     }
 
-    /// The existing cluster, if there is one. An error says what is wrong: there are two, or it
-    /// knows none of the initial members.
+    /// The id of the existing cluster, if there is one.
+    ///
+    /// # Errors
+    /// A message for the operator, if the nodes belong to two clusters, or if the only cluster that
+    /// was found knows none of the initial members.
     pub(crate) fn existing_cluster(&self) -> Result<Option<String>, String> {
-        let Some((at, cluster)) = self.initialized.first() else {
-            return self.foreign_cluster.clone().map_or(Ok(None), Err);
+        let Some(first) = self.initialized.first() else {
+            return match &self.foreign_cluster {
+                Some(problem) => Err(problem.clone()),
+                None => Ok(None),
+            };
         };
-        match self.initialized.iter().find(|other| other.1 != *cluster) {
-            None => Ok(Some(cluster.clone())),
-            Some((elsewhere, other)) => Err(format!(
-                "{at} belongs to cluster {cluster} and {elsewhere} to cluster {other}; this node \
-                 waits until all addresses that it was given belong to the same cluster"
+        match self
+            .initialized
+            .iter()
+            .find(|other| other.cluster != first.cluster)
+        {
+            None => Ok(Some(first.cluster.clone())),
+            Some(other) => Err(format!(
+                "{} belongs to cluster {} and {} to cluster {}; this node waits until all \
+                 addresses that it was given belong to the same cluster",
+                first.url, first.cluster, other.url, other.cluster
             )),
         }
     }
@@ -297,23 +332,29 @@ impl DiscoveryRound {
 
     /// Why the cluster cannot be bootstrapped yet, and which option to correct. `None` if it can.
     pub(crate) fn blockers(&self, mode: &BootstrapMode) -> Option<String> {
-        let absent = match self.absent.as_slice() {
-            [] => None,
-            absent => Some(format!(
-                "waiting for {}; start the nodes that do not run{} correct {}",
-                absent.join(", "),
-                if self.uses_dns {
-                    DNS_CACHE_HINT
-                } else {
-                    ", or"
-                },
+        // Wrong options come first, because only an operator can correct them.
+        let mut blockers = self.misconfigured.clone();
+        if !self.absent.is_empty() {
+            let conjunction = if self.uses_dns {
+                DNS_CACHE_HINT
+            } else {
+                ", or"
+            };
+            blockers.push(format!(
+                "waiting for {}; start the nodes that do not run{conjunction} correct {}",
+                self.absent.join(", "),
                 mode.option_name()
-            )),
-        };
-        // First, what an operator must change.
-        let blockers: Vec<_> = self.misconfigured.iter().cloned().chain(absent).collect();
+            ));
+        }
         (!blockers.is_empty()).then(|| blockers.join("; "))
     }
+}
+
+/// Whether one of `members` has this name or this URL.
+fn contains_node(members: &[MemberRecord], name: Option<&NodeName>, url: &NodeUrl) -> bool {
+    members.iter().any(|member| {
+        name.is_some_and(|name| name.as_str() == member.name) || member.url == url.as_str()
+    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
 //! How a node with an empty disk joins an existing cluster.
+//!
 //! The node generates an id that no node has had before, and asks a member to admit it under this
 //! id. It writes its identity only after the admission is committed. It then receives the log as a
 //! learner, and requests promotion when it has caught up (`reconcile`). Every step is idempotent:
@@ -20,7 +21,12 @@ use crate::control::{
 use crate::identity::{Identity, InitialMember, JoinInfo};
 
 impl Bootstrapper {
-    /// Waits for an existing cluster at one of these addresses.
+    /// Waits for an existing cluster at one of these addresses, and joins it. `None` if that
+    /// cluster is gone before it has admitted this node.
+    ///
+    /// # Errors
+    /// [`BootstrapError::SelfReference`] if all addresses lead to this node, and those of
+    /// [`Self::join`].
     pub(super) async fn wait_to_join(
         &self,
         urls: &[NodeUrl],
@@ -29,7 +35,7 @@ impl Bootstrapper {
         self.report_progress(&format!("waiting for a cluster at {}", names.join(", ")));
         loop {
             let mut reasons = Vec::new();
-            let mut own = Vec::new();
+            let mut own_urls = Vec::new();
             for (url, response) in urls.iter().zip(self.probe_all(urls).await) {
                 let peer = match response {
                     Ok(response) => response.responder,
@@ -39,7 +45,7 @@ impl Bootstrapper {
                     }
                 };
                 if self.is_me(&peer) {
-                    own.push(url.clone());
+                    own_urls.push(url.clone());
                     continue;
                 }
                 let Some(cluster) = peer.initialized_cluster() else {
@@ -47,14 +53,17 @@ impl Bootstrapper {
                     continue;
                 };
                 match self.previous_cluster {
-                    Some(mine) if mine.to_string() != cluster => {
-                        reasons.push(format!("{url} belongs to cluster {cluster}, not to {mine}"));
+                    Some(previous) if previous.to_string() != cluster => {
+                        reasons.push(format!(
+                            "{url} belongs to cluster {cluster}, not to {previous}"
+                        ));
                     }
                     _ => return self.join(cluster, urls).await,
                 }
             }
-            if !own.is_empty() && own.len() == urls.len() {
-                return Err(self.self_reference_error(&own));
+
+            if !own_urls.is_empty() && own_urls.len() == urls.len() {
+                return Err(self.self_reference_error(&own_urls));
             }
             if !reasons.is_empty() {
                 self.report_progress(&format!(
@@ -67,6 +76,10 @@ impl Bootstrapper {
     }
 
     /// Joins `cluster`, which exists already, through one of `urls`. `None` if the cluster is gone.
+    ///
+    /// # Errors
+    /// [`BootstrapError::InvalidResponse`] if the admission is not valid,
+    /// [`BootstrapError::Identity`] if the identity cannot be written.
     pub(crate) async fn join(
         &self,
         cluster: &str,
@@ -85,6 +98,7 @@ impl Bootstrapper {
             node: self.config.name.to_string(),
             url: self.config.advertise.to_string(),
         };
+
         let mut others = self.probe_peer_urls(urls).await;
         loop {
             let mut reasons = Vec::new();
@@ -101,6 +115,7 @@ impl Bootstrapper {
                     Err(reason) => reasons.push(reason),
                 }
             }
+
             if !any_responded {
                 let responses = self.probe_all(urls).await;
                 if is_cluster_gone(cluster, &responses) {
@@ -108,7 +123,9 @@ impl Bootstrapper {
                 }
                 others = self.select_peer_urls(urls, &responses);
             }
-            // One line for each round, because each member may have another reason.
+
+            // The members may give different reasons. Reported one by one, they would alternate and
+            // be logged again in every round.
             reasons.sort_unstable();
             reasons.dedup();
             self.report_progress(&format!(
@@ -139,24 +156,32 @@ impl Bootstrapper {
         self.select_peer_urls(urls, &self.probe_all(urls).await)
     }
 
+    /// Like [`Self::probe_peer_urls`], with the `responses` that `urls` have given already.
     fn select_peer_urls(
         &self,
         urls: &[NodeUrl],
         responses: &[Result<Response<Introduction>, PeerError>],
     ) -> Vec<NodeUrl> {
-        let mut there = Vec::new();
+        let mut responding = Vec::new();
         let mut silent = Vec::new();
         for (url, response) in urls.iter().zip(responses) {
             match response {
                 Ok(response) if self.is_me(&response.responder) => {}
-                Ok(_) => there.push(url.clone()),
+                Ok(_) => responding.push(url.clone()),
                 Err(_) => silent.push(url.clone()),
             }
         }
-        if there.is_empty() { silent } else { there }
+        if responding.is_empty() {
+            silent
+        } else {
+            responding
+        }
     }
 
     /// Asks a member, and then the leader if the member has named it.
+    ///
+    /// # Errors
+    /// Those of [`send_control_request`], for either of the two requests.
     pub(crate) async fn send_to_leader<T>(
         &self,
         url: &NodeUrl,
@@ -171,6 +196,7 @@ impl Bootstrapper {
         Ok(response)
     }
 
+    /// The identity of this node after `cluster` has admitted it.
     fn joined_identity(
         &self,
         cluster: &str,

@@ -1,4 +1,5 @@
 //! Bootstraps a new cluster: once, with all its initial members present.
+//!
 //! The bootstrap node asks every other member who it is, generates the cluster's id, writes its own
 //! identity, and gives every member an identity (`startup`). Consensus starts only after all of
 //! them have it on disk. So a node with an empty disk either takes part in a bootstrap or joins
@@ -20,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_api::StartupPhase;
-use bitacora_config::{Bootstrap, NodeConfig};
+use bitacora_config::{Bootstrap, NodeConfig, Peer};
 use bitacora_os::{Os, lock};
 use bitacora_peer::{BoxFuture, Handler, Message, Refusal, RefusalReason, Transport};
 use bitacora_types::{ClusterId, InstanceId, NodeName, NodeUrl, RaftId};
@@ -28,21 +29,25 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::discovery::{DiscoveryRound, ExpectedPeer, LocalNode, ReadyPeer};
+use super::discovery::{ClusterMember, DiscoveryRound, ExpectedPeer, LocalNode, ReadyPeer};
 use crate::control::{
     self, BootstrapMode, ControlRequest, Done, Hello, Introduction, Join, Responder,
     send_control_request,
 };
-use crate::identity::{self, Identity, IdentityError, InitialMember, MemberRecord, random_raft_id};
+use crate::identity::{self, Identity, IdentityError, InitialMember, random_raft_id};
 
 /// Pause before absent members are asked again.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Pause after a restore that has failed.
 const RESTORE_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How long a node waits before it trusts DNS that others do not run. Kubernetes caches for 30 s.
+/// How long a node waits before it concludes that silent members do not run. Until then, DNS may
+/// give outdated answers: Kubernetes caches them for 30 s.
 const ABSENCE_WAIT: Duration = Duration::from_secs(45);
 /// How long a probe may take, and how long its result counts.
 const ABSENCE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the bootstrap node does not report that another node fails to find it. A node that has
+/// just started needs a moment for that.
+const LOOKUP_GRACE: Duration = Duration::from_secs(3);
 
 /// Why this node cannot get into a cluster. Waiting does not help.
 #[derive(Debug, thiserror::Error)]
@@ -91,17 +96,20 @@ pub struct StartupProgress {
 
 /// Starts a cluster of one from a backup, which the other initial members then join.
 pub trait Restore: Sync {
-    /// Fills the empty data directory, except for the identity. Returns that identity, `None` if
-    /// the cluster may start empty, or why it must wait.
+    /// Fills the empty data directory, except for the identity. Returns that identity, or `None` if
+    /// the cluster may start empty.
+    ///
+    /// # Errors
+    /// A message for the operator if the backup cannot be restored. The node tries again later.
     fn write_files(&self, members: &[InitialMember])
     -> BoxFuture<Result<Option<Identity>, String>>;
 
     /// Keeps these files if the directory now has an identity, and otherwise removes them.
+    ///
+    /// # Errors
+    /// Fails if the identity cannot be read, or if a file cannot be removed or a directory synced.
     fn finish(&self) -> Result<(), IdentityError>;
 }
-
-/// A node that has just started needs a moment to find its bootstrap node.
-const LOOKUP_GRACE: Duration = Duration::from_secs(3);
 
 /// A node without an identity, until it gets one.
 pub struct Bootstrapper {
@@ -109,6 +117,7 @@ pub struct Bootstrapper {
     pub(crate) os: Os,
     pub(crate) transport: Arc<dyn Transport>,
     progress: watch::Sender<StartupProgress>,
+    /// The identity that a bootstrap node has given to this node, once it is on disk.
     joined: watch::Sender<Option<Identity>>,
     /// The id of this disk if it joins a cluster. Generated once, so that a repeated request has
     /// the same id.
@@ -120,22 +129,22 @@ pub struct Bootstrapper {
     pub(super) previous_cluster: Option<ClusterId>,
     /// Held while an identity is written, so that two bootstraps cannot both write one.
     write_lock: Mutex<()>,
-    /// When this node began to wait, and when it last found that only absent members hold it up.
-    absence: Mutex<(Duration, Option<Duration>)>,
+    /// When this node began to wait for a cluster.
+    started_at: Duration,
+    /// When this node last found that all silent members refuse connections.
+    absence_confirmed_at: Mutex<Option<Duration>>,
 }
 
 /// Waits for the identity that a bootstrap node gives to this node. A function of its own, so that
 /// the guard from `wait_for` is dropped here.
 async fn assigned_identity(joined: &mut watch::Receiver<Option<Identity>>) -> Identity {
-    match joined
-        .wait_for(Option::is_some)
-        .await
-        .map(|assigned_identity| assigned_identity.clone())
+    if let Ok(current) = joined.wait_for(Option::is_some).await
+        && let Some(identity) = &*current
     {
-        Ok(Some(identity)) => identity,
-        // The caller owns the sender, so this cannot happen. Waiting would do no harm.
-        Ok(None) | Err(_) => std::future::pending().await,
+        return identity.clone();
     }
+    // Not reached: the caller owns the sender, so the channel stays open.
+    std::future::pending().await
 }
 
 impl Bootstrapper {
@@ -152,7 +161,7 @@ impl Bootstrapper {
         let name = config.name.clone();
         let url = config.advertise.clone();
         let is_bootstrap_node = match &mode {
-            // The names are sorted.
+            // The names are sorted, and the node with the first name bootstraps the cluster.
             BootstrapMode::Peers(names) => {
                 names.first().is_some_and(|first| first == name.as_str())
             }
@@ -170,7 +179,8 @@ impl Bootstrapper {
             },
             bootstrap_instance: Mutex::default(),
             previous_cluster,
-            absence: Mutex::new((os.clock.monotonic(), None)),
+            started_at: os.clock.monotonic(),
+            absence_confirmed_at: Mutex::new(None),
             config,
             os,
             transport,
@@ -192,30 +202,26 @@ impl Bootstrapper {
     /// found no cluster. Then a rollout must go on to them, and cannot harm anything.
     pub fn waits_for_absent_members(&self) -> bool {
         let now = self.os.clock.monotonic();
-        let (_, found_at) = *lock(&self.absence);
-        found_at.is_some_and(|at| now.saturating_sub(at) < ABSENCE_PROBE_TIMEOUT)
+        let confirmed_at = *lock(&self.absence_confirmed_at);
+        confirmed_at.is_some_and(|at| now.saturating_sub(at) < ABSENCE_PROBE_TIMEOUT)
     }
 
+    /// Checks whether the silent members of `round` certainly do not run, and records the result
+    /// for [`Self::waits_for_absent_members`].
     async fn probe_absence(&self, round: &DiscoveryRound) {
-        let waited = self
-            .os
-            .clock
-            .monotonic()
-            .saturating_sub(lock(&self.absence).0);
-        let is_new = self.previous_cluster.is_none() && round.has_found_no_cluster();
-        if waited < ABSENCE_WAIT || !is_new || round.silent.is_empty() {
+        let waited = self.os.clock.monotonic().saturating_sub(self.started_at);
+        let is_new_cluster = self.previous_cluster.is_none() && round.has_found_no_cluster();
+        if waited < ABSENCE_WAIT || !is_new_cluster || round.silent.is_empty() {
             return;
         }
+
         let probe = |url| {
             self.transport
                 .refuses_connections(url, ABSENCE_PROBE_TIMEOUT)
         };
-        if join_all(round.silent.iter().map(probe))
-            .await
-            .into_iter()
-            .all(|refuses| refuses)
-        {
-            lock(&self.absence).1 = Some(self.os.clock.monotonic());
+        let refusals = join_all(round.silent.iter().map(probe)).await;
+        if refusals.into_iter().all(|refuses| refuses) {
+            *lock(&self.absence_confirmed_at) = Some(self.os.clock.monotonic());
         }
     }
 
@@ -230,8 +236,8 @@ impl Bootstrapper {
     ) -> futures_util::future::BoxFuture<'a, Result<Identity, BootstrapError>> {
         Box::pin(async move {
             let mut joined = self.joined.subscribe();
-            // All branches are cancel-safe: what `find_cluster` has done is on disk or can be repeated,
-            // and `wait_for` has no side effects.
+            // All branches are cancel-safe: what `find_cluster` has done is on disk or can be
+            // repeated, and `wait_for` has no side effects.
             tokio::select! {
                 found = self.find_cluster(restore) => found,
                 assigned = assigned_identity(&mut joined) => Ok(assigned),
@@ -239,6 +245,7 @@ impl Bootstrapper {
         })
     }
 
+    /// Repeats [`Self::bootstrap_or_join`] until this node has an identity.
     async fn find_cluster(
         &self,
         restore: Option<&dyn Restore>,
@@ -251,53 +258,46 @@ impl Bootstrapper {
         }
     }
 
-    /// `None` if the cluster that this node was joining is gone, or the restore has failed.
+    /// Makes one attempt to get an identity, in the way that the options prescribe. `None` if the
+    /// cluster that this node was joining is gone, or the restore has failed.
     async fn bootstrap_or_join(
         &self,
         restore: Option<&dyn Restore>,
     ) -> Result<Option<Identity>, BootstrapError> {
-        let me = (self.config.name.clone(), self.config.advertise.clone());
+        let me = Peer {
+            name: self.config.name.clone(),
+            url: self.config.advertise.clone(),
+        };
         let members = match &self.config.bootstrap {
             Bootstrap::SingleNode => vec![me],
-            Bootstrap::Static {
-                members,
-                join_urls: ask,
-            } => {
-                let others = members
+            Bootstrap::Static { members, join_urls } => {
+                let others: Vec<_> = members
                     .iter()
-                    .filter(|member| member.name != self.config.name);
-                let others: Vec<_> = others.map(ExpectedPeer::from).collect();
+                    .filter(|member| member.name != self.config.name)
+                    .map(ExpectedPeer::from)
+                    .collect();
                 if !self.me.is_bootstrap_node {
-                    return self.wait_for_bootstrap(&others, ask).await;
+                    return self.wait_for_bootstrap(&others, join_urls).await;
                 }
                 if let DiscoveryResult::ExistingCluster(cluster) =
-                    self.discover_peers(&others, ask).await?
+                    self.discover_peers(&others, join_urls).await?
                 {
-                    return self.join(&cluster, &all_peer_urls(&others, ask)).await;
+                    return self
+                        .join(&cluster, &all_peer_urls(&others, join_urls))
+                        .await;
                 }
-                let mut members: Vec<_> = members
-                    .iter()
-                    .map(|one| (one.name.clone(), one.url.clone()))
-                    .collect();
+                let mut members = members.clone();
                 members.sort();
                 members
             }
             Bootstrap::LegacyLeader(urls) => {
-                let mut members = vec![me];
                 let others: Vec<_> = urls.iter().map(ExpectedPeer::from).collect();
-                let free = match self.discover_peers(&others, &[]).await? {
+                match self.discover_peers(&others, &[]).await? {
                     DiscoveryResult::ExistingCluster(cluster) => {
                         return self.join(&cluster, urls).await;
                     }
-                    DiscoveryResult::AllReady(free) => free,
-                };
-                for ReadyPeer { name, url, .. } in free {
-                    if members.iter().any(|(other, _)| *other == name) {
-                        return Err(BootstrapError::DuplicateName(name));
-                    }
-                    members.push((name, url));
+                    DiscoveryResult::AllReady(ready) => discovered_members(me, ready)?,
                 }
-                members
             }
             Bootstrap::LegacyFollower(url) => {
                 return self
@@ -306,6 +306,7 @@ impl Bootstrapper {
             }
             Bootstrap::Join(urls) => return self.wait_to_join(urls).await,
         };
+
         let identity = self.generate_identity(members);
         let Some(restore) = restore else {
             self.persist_identity(&identity)?;
@@ -316,7 +317,9 @@ impl Bootstrapper {
         restored
     }
 
-    /// `empty` is the identity for a cluster without a backup. `None`: discovery must start again.
+    /// Restores the backup, or starts an empty cluster with the identity `empty` if there is no
+    /// backup. Returns `None` if the restore has failed or an existing cluster has appeared. Then
+    /// discovery must start again.
     async fn restore_or_bootstrap(
         &self,
         restore: &dyn Restore,
@@ -335,13 +338,16 @@ impl Bootstrapper {
                 return Ok(None);
             }
         };
-        // A restore takes long enough for the other members to get their old disks back.
-        let others = empty.members.iter().filter(|it| it.node != empty.node);
-        let expect = |it: &InitialMember| ExpectedPeer {
-            url: it.url.clone(),
-            name: Some(it.name.clone()),
-        };
-        let others: Vec<_> = others.map(expect).collect();
+
+        // Ask the other members again: a restore takes long enough for them to get their old disks
+        // back.
+        let others: Vec<_> = empty
+            .other_members()
+            .map(|member| ExpectedPeer {
+                url: member.url.clone(),
+                name: Some(member.name.clone()),
+            })
+            .collect();
         let optional_peers = match &self.config.bootstrap {
             Bootstrap::Static { join_urls, .. } => join_urls.as_slice(),
             _ => &[],
@@ -351,6 +357,7 @@ impl Bootstrapper {
         {
             return Ok(None);
         }
+
         self.persist_identity(restored.as_ref().unwrap_or(&empty))?;
         if restored.is_some() {
             tracing::warn!(
@@ -362,20 +369,24 @@ impl Bootstrapper {
         Ok(restored.or(Some(empty)))
     }
 
-    fn generate_identity(&self, members: Vec<(NodeName, NodeUrl)>) -> Identity {
-        let members = (1..).zip(members).map(|(id, (name, url))| InitialMember {
-            node: RaftId::new(id),
-            name,
-            url,
-        });
-        let members: Vec<_> = members.collect();
-        let mine = members
+    /// The identity of this node as the bootstrap node of a new cluster. The members get the ids
+    /// from 1 on, in the given order.
+    fn generate_identity(&self, members: Vec<Peer>) -> Identity {
+        let members: Vec<_> = (1..)
+            .zip(members)
+            .map(|(id, peer)| InitialMember {
+                node: RaftId::new(id),
+                name: peer.name,
+                url: peer.url,
+            })
+            .collect();
+        let me = members
             .iter()
             .find(|member| member.name == self.config.name);
         Identity {
             cluster: ClusterId::from_bytes(self.os.random.next_bytes16()),
             name: self.config.name.clone(),
-            node: mine.map_or(RaftId::new(1), |member| member.node),
+            node: me.map_or(RaftId::new(1), |member| member.node),
             is_bootstrap_node: true,
             has_log: false,
             joined: None,
@@ -383,6 +394,11 @@ impl Bootstrapper {
         }
     }
 
+    /// Writes this node's identity durably.
+    ///
+    /// # Errors
+    /// [`IdentityError::AlreadyExists`] if the data directory has an identity, and those of
+    /// [`identity::load`] and [`identity::save`].
     pub(super) fn persist_identity(&self, identity: &Identity) -> Result<(), IdentityError> {
         let _writing = lock(&self.write_lock);
         if identity::load(&*self.os.disk, &self.config.data_dir)?.is_some() {
@@ -418,10 +434,12 @@ impl Bootstrapper {
                 }
                 Ok(_) => match round.blockers(&self.me.mode) {
                     Some(blockers) => self.report_round(&round, &format!("{waiting}: {blockers}")),
-                    None if self.set_progress(StartupPhase::FindingCluster, &waiting) => {
-                        tracing::info!(event = "waiting", absent = names.join(", "), "{waiting}");
+                    None => {
+                        if self.set_progress(StartupPhase::FindingCluster, &waiting) {
+                            let absent = names.join(", ");
+                            tracing::info!(event = "waiting", absent, "{waiting}");
+                        }
                     }
-                    None => {}
                 },
                 Err(conflict) => self.report_progress(&conflict),
             }
@@ -463,6 +481,7 @@ impl Bootstrapper {
             join_all(others.iter().map(|other| hello(&other.url))),
             join_all(optional_peers.iter().map(hello)),
         );
+
         let mut round = DiscoveryRound::default();
         for (other, response) in others.iter().zip(responses) {
             if self.bootstrap_node_url() == Some(&other.url) {
@@ -503,58 +522,76 @@ impl Bootstrapper {
                     continue;
                 }
             }
+
             let Some(blockers) = round.blockers(&self.me.mode) else {
                 // Only after all nodes have responded is it known that none of them belongs to an
                 // existing cluster.
                 return match round.orphan {
-                    Some((url, cluster)) => Err(BootstrapError::Orphaned { url, cluster }),
+                    Some(ClusterMember { url, cluster }) => {
+                        Err(BootstrapError::Orphaned { url, cluster })
+                    }
                     None => Ok(DiscoveryResult::AllReady(round.ready)),
                 };
             };
+
             let now = tokio::time::Instant::now();
-            misdirected_since = misdirected_since
-                .or(Some(now))
-                .filter(|_| !round.misdirected.is_empty());
-            if misdirected_since.is_none_or(|since| now >= since + LOOKUP_GRACE) {
-                let what =
+            if round.misdirected.is_empty() {
+                misdirected_since = None;
+            } else if misdirected_since.is_none() {
+                misdirected_since = Some(now);
+            }
+            let is_in_grace = misdirected_since.is_some_and(|since| now < since + LOOKUP_GRACE);
+            if !is_in_grace {
+                let text =
                     format!("a new cluster starts when all its members are present: {blockers}");
-                self.report_round(&round, &what);
+                self.report_round(&round, &text);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Reports a step of the start.
-    pub fn report_step(&self, what: &str) {
-        self.set_progress(StartupPhase::Loading, what);
-        tracing::info!(event = "starting", "{what}");
+    pub fn report_step(&self, text: &str) {
+        self.set_progress(StartupPhase::Loading, text);
+        tracing::info!(event = "starting", "{text}");
     }
 
     /// Reports what this node waits for.
-    pub(crate) fn report_progress(&self, what: &str) {
-        self.report_round(&DiscoveryRound::default(), what);
+    pub(crate) fn report_progress(&self, text: &str) {
+        self.report_round(&DiscoveryRound::default(), text);
     }
 
-    /// The fields name the nodes that this one waits for, unless it has another reason too.
-    fn report_round(&self, round: &DiscoveryRound, what: &str) {
-        let list = |urls: &[NodeUrl]| {
-            let urls: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
-            (!urls.is_empty() && round.misconfigured.is_empty()).then(|| urls.join(", "))
-        };
-        if self.set_progress(StartupPhase::FindingCluster, what) {
-            let absent = list(&round.silent);
-            let misdirected = list(&round.misdirected);
-            tracing::info!(event = "waiting", absent, misdirected, "{what}");
+    /// Reports what this node waits for after a round of discovery, and logs it if it is new.
+    ///
+    /// The fields of the log event list the nodes that this one waits for. They are left out if a
+    /// node is misconfigured, because then waiting is not enough.
+    fn report_round(&self, round: &DiscoveryRound, text: &str) {
+        if !self.set_progress(StartupPhase::FindingCluster, text) {
+            return;
         }
+        let list = |urls: &[NodeUrl]| {
+            if urls.is_empty() || !round.misconfigured.is_empty() {
+                return None;
+            }
+            let urls: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
+            Some(urls.join(", "))
+        };
+        let absent = list(&round.silent);
+        let misdirected = list(&round.misdirected);
+        tracing::info!(event = "waiting", absent, misdirected, "{text}");
     }
 
-    /// Returns whether the progress has changed.
+    /// Publishes the progress without logging it. Returns whether it has changed.
     pub(crate) fn set_progress(&self, phase: StartupPhase, text: &str) -> bool {
-        let text = text.to_owned();
-        let progress = StartupProgress { phase, text };
-        self.progress.send_replace(progress.clone()) != progress
+        let progress = StartupProgress {
+            phase,
+            text: text.to_owned(),
+        };
+        let previous = self.progress.send_replace(progress.clone());
+        previous != progress
     }
 
+    /// Handles a control request while this node has no identity.
     async fn handle_request(&self, request: &Bytes) -> Result<Bytes, Refusal> {
         let me = Responder {
             instance: Some(self.me.instance.get()),
@@ -583,9 +620,7 @@ impl Bootstrapper {
         if let Some(identity) = &*self.joined.borrow() {
             return check_repeated_join(identity, &offer);
         }
-        let identity = self
-            .validate_offered_identity(&offer.cluster_id, offer.members, offer.assigned_id)
-            .await?;
+        let identity = self.validate_offer(offer).await?;
         self.persist_identity(&identity)
             .map_err(|error| Refusal::new(RefusalReason::NotReady, error))?;
         self.joined.send_replace(Some(identity));
@@ -593,59 +628,34 @@ impl Bootstrapper {
     }
 
     /// Checks the identity that a bootstrap node offers against this node's options.
-    async fn validate_offered_identity(
-        &self,
-        cluster: &str,
-        members: Vec<MemberRecord>,
-        you: u64,
-    ) -> Result<Identity, Refusal> {
-        let malformed = |why: &dyn std::fmt::Display| Refusal::new(RefusalReason::Malformed, why);
-        let wrong_cluster = |why: String| Refusal::new(RefusalReason::WrongCluster, why);
-        let members = members.into_iter().map(InitialMember::try_from);
-        let members: Vec<_> = members
-            .collect::<Result<_, _>>()
-            .map_err(|e| malformed(&e))?;
-        let node = RaftId::new(you);
+    async fn validate_offer(&self, offer: Join) -> Result<Identity, Refusal> {
+        let malformed = |error| Refusal::new(RefusalReason::Malformed, error);
+        let members = offer.members.into_iter().map(InitialMember::try_from);
+        let members: Vec<_> = members.collect::<Result<_, _>>().map_err(malformed)?;
+
+        let node = RaftId::new(offer.assigned_id);
         let me = members.iter().find(|member| member.node == node);
         if me.is_none_or(|me| me.name != self.config.name) {
-            return Err(wrong_cluster(format!(
+            return Err(wrong_cluster(&format!(
                 "this node is {}, but the identity is for another node",
                 self.config.name
             )));
         }
-        let Some(bootstrap_node) = self
-            .bootstrap_node_url()
-            .filter(|_| !self.me.is_bootstrap_node)
-        else {
-            return Err(wrong_cluster(
-                "this node does not wait for a bootstrap node".to_owned(),
-            ));
-        };
-        if let BootstrapMode::Peers(expected) = &self.me.mode {
-            let mut offered: Vec<_> = members.iter().map(|one| one.name.to_string()).collect();
-            offered.sort();
-            if *expected != offered {
-                let why = "this node has another list of peers than the bootstrap node; give every \
-                           node the same list";
-                return Err(wrong_cluster(why.to_owned()));
+
+        let bootstrap_node = match self.bootstrap_node_url() {
+            Some(url) if !self.me.is_bootstrap_node => url,
+            _ => {
+                return Err(wrong_cluster(
+                    "this node does not wait for a bootstrap node",
+                ));
             }
-        }
-        // The bootstrap node's address may be written in several ways. What counts is that its
-        // cluster responds at the address that this node knows.
-        let response = send_control_request(&*self.transport, bootstrap_node, &Hello {}).await;
-        let response = response.map_err(|error| {
-            let why = format!("this node expects its bootstrap node at {bootstrap_node}: {error}");
-            Refusal::new(RefusalReason::NotReady, why)
-        })?;
-        if response.responder.cluster_id.as_deref() != Some(cluster) {
-            let there = response.responder.cluster_id.as_deref().unwrap_or("none");
-            return Err(wrong_cluster(format!(
-                "this node expects its bootstrap node at {bootstrap_node}, but the cluster there \
-                 is {there}"
-            )));
-        }
+        };
+        self.check_same_peers(&members)?;
+        self.check_cluster_at(bootstrap_node, &offer.cluster_id)
+            .await?;
+
         Ok(Identity {
-            cluster: cluster.parse().map_err(|e| malformed(&e))?,
+            cluster: offer.cluster_id.parse().map_err(malformed)?,
             name: self.config.name.clone(),
             node,
             is_bootstrap_node: false,
@@ -654,6 +664,65 @@ impl Bootstrapper {
             members,
         })
     }
+
+    /// Checks that the offered members have the names in this node's `peers`, if that is set.
+    fn check_same_peers(&self, members: &[InitialMember]) -> Result<(), Refusal> {
+        let BootstrapMode::Peers(expected) = &self.me.mode else {
+            return Ok(());
+        };
+        let mut offered: Vec<_> = members
+            .iter()
+            .map(|member| member.name.to_string())
+            .collect();
+        offered.sort();
+        if *expected != offered {
+            return Err(wrong_cluster(
+                "this node has another list of peers than the bootstrap node; give every node the \
+                 same list",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that the node at `bootstrap_node` belongs to `cluster`. Comparing URLs would not do,
+    /// because one address may be written in several ways.
+    async fn check_cluster_at(
+        &self,
+        bootstrap_node: &NodeUrl,
+        cluster: &str,
+    ) -> Result<(), Refusal> {
+        let response = send_control_request(&*self.transport, bootstrap_node, &Hello {}).await;
+        let response = response.map_err(|error| {
+            let why = format!("this node expects its bootstrap node at {bootstrap_node}: {error}");
+            Refusal::new(RefusalReason::NotReady, why)
+        })?;
+
+        let found = response.responder.cluster_id.as_deref();
+        if found != Some(cluster) {
+            return Err(wrong_cluster(&format!(
+                "this node expects its bootstrap node at {bootstrap_node}, but the cluster there \
+                 is {}",
+                found.unwrap_or("none")
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn wrong_cluster(why: &str) -> Refusal {
+    Refusal::new(RefusalReason::WrongCluster, why)
+}
+
+/// The initial members when the options give only addresses: this node, then those that it found.
+fn discovered_members(me: Peer, ready: Vec<ReadyPeer>) -> Result<Vec<Peer>, BootstrapError> {
+    let mut members = vec![me];
+    for ReadyPeer { name, url, .. } in ready {
+        if members.iter().any(|member| member.name == name) {
+            return Err(BootstrapError::DuplicateName(name));
+        }
+        members.push(Peer { name, url });
+    }
+    Ok(members)
 }
 
 /// The addresses of all nodes that may admit this one.
@@ -700,22 +769,22 @@ pub(crate) fn check_repeated_join(identity: &Identity, offer: &Join) -> Result<(
     let cluster = identity.cluster.to_string();
     if cluster != offer.cluster_id {
         let why = format!("this node belongs to cluster {cluster} already");
-        return Err(Refusal::new(RefusalReason::WrongCluster, why));
+        return Err(wrong_cluster(&why));
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use bitacora_config::JoinAs;
     use std::collections::BTreeMap;
 
-    use bitacora_config::Peer;
+    use bitacora_config::JoinAs;
     use bitacora_os::fake::MemDisk;
     use bitacora_os::random::Random;
     use bitacora_peer::PeerError;
 
     use super::*;
+    use crate::identity::MemberRecord;
     use crate::members::bootstrap::startup::distribute_identities;
 
     /// Nodes by their ports. The host in an address does not matter, because a machine has many
@@ -792,10 +861,10 @@ mod tests {
                 let response = node.ok_or_else(nobody)?.handle_control(message.body).await;
                 let status = 421;
                 let code = "refused".to_owned();
-                response.map_err(|no| PeerError::Refused {
+                response.map_err(|refusal| PeerError::Refused {
                     status,
                     code,
-                    detail: no.detail,
+                    detail: refusal.detail,
                 })
             })
         }
@@ -1002,7 +1071,7 @@ mod tests {
         node
     }
 
-    fn join(cluster: u8, names: [&str; 2], you: u64) -> Bytes {
+    fn join(cluster: u8, names: [&str; 2], assigned_id: u64) -> Bytes {
         let cluster = ClusterId::from_bytes([cluster; 16]);
         let member = |id: u16, name: &str| MemberRecord {
             raft_id: u64::from(id),
@@ -1013,7 +1082,7 @@ mod tests {
             cluster_id: cluster.to_string(),
             bootstrap_node: url(1).to_string(),
             members: vec![member(1, names[0]), member(2, names[1])],
-            assigned_id: you,
+            assigned_id,
         };
         serde_json::to_vec(&ControlRequest::Join(request))
             .unwrap()
@@ -1064,8 +1133,8 @@ mod tests {
     #[tokio::test]
     async fn offer_with_other_peers_or_for_another_node_is_refused() {
         let node = waiting(7);
-        for (names, you) in [(["other", "node2"], 2), (NAMES, 1)] {
-            let refused = send(&node, join(7, names, you)).await.unwrap_err();
+        for (names, assigned_id) in [(["other", "node2"], 2), (NAMES, 1)] {
+            let refused = send(&node, join(7, names, assigned_id)).await.unwrap_err();
             assert_eq!(refused.reason, RefusalReason::WrongCluster);
         }
         let garbage = send(&node, Bytes::from_static(b"{")).await.unwrap_err();

@@ -21,6 +21,10 @@ use crate::status::Status;
 /// How long a bootstrap node waits until the other members can vote. On a busy disk, they need
 /// seconds to create their logs.
 const VOTERS_READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// For how many leader leases after its start a former leader tries to be elected again.
+const REELECTION_LEASES: u32 = 2;
+/// How often a former leader requests votes during the shortest election timeout.
+const CAMPAIGNS_PER_ELECTION_TIMEOUT: u32 = 8;
 
 impl Cluster {
     /// For a node that was started with `join` although it has an identity: logs that `join` is
@@ -47,10 +51,11 @@ impl Cluster {
         };
         let responses = join_all(urls.into_iter().map(hello)).await;
         for (response, url) in responses {
-            let other = response
-                .ok()
-                .and_then(|response| response.responder.cluster_id);
-            if let Some(other) = other.filter(|other| *other != cluster.to_string()) {
+            // This is only advice, so an address that does not respond is skipped.
+            if let Ok(response) = response
+                && let Some(other) = response.responder.cluster_id
+                && other != cluster.to_string()
+            {
                 tracing::warn!(
                     event = "join_elsewhere",
                     cluster_id = %cluster,
@@ -65,19 +70,25 @@ impl Cluster {
 
     /// Completes a bootstrap: gives every member its identity, then initializes the cluster. Does
     /// neither if the cluster is initialized, or if another node bootstraps it.
+    ///
+    /// # Errors
+    /// [`StartError::Raft`] if openraft has stopped or refuses the initial membership.
     pub(crate) async fn initialize(&self) -> Result<(), StartError> {
         let raft = &self.inner.raft;
         let identity = &self.inner.identity;
         let is_initialized = raft.is_initialized().await.map_err(StartError::Raft)?;
         if is_initialized {
             self.campaign_if_former_leader();
-        }
-        if is_initialized || !identity.is_bootstrap_node {
             return Ok(());
         }
-        let report = |what: &str| self.set_leaderless_reason(what);
+        if !identity.is_bootstrap_node {
+            return Ok(());
+        }
+
+        let report = |reason: &str| self.set_leaderless_reason(reason);
         distribute_identities(identity, &*raft.context().transport, report).await;
         self.wait_for_voters().await;
+
         let members = identity.members.iter().map(|member| {
             let name = member.name.clone();
             let url = member.url.clone();
@@ -95,48 +106,61 @@ impl Cluster {
         let raft = &self.inner.raft;
         let me = self.inner.identity.node;
         let status = raft.status();
-        let mut voters = status.members.iter().filter(|member| member.is_voter);
-        let is_single_voter =
-            voters.next().is_some_and(|first| first.node == me) && voters.next().is_none();
+        let voters = status.members.iter().filter(|member| member.is_voter);
+        let is_single_voter = voters.map(|voter| voter.node).eq([me]);
         let term = raft.term_led_before_restart();
         if !is_single_voter && term.is_none() {
             return;
         }
+
         let this = self.clone();
+        let campaign = async move {
+            let timeout = this
+                .inner
+                .raft
+                .leader_lease()
+                .saturating_mul(REELECTION_LEASES);
+            let deadline = Instant::now() + timeout;
+            if !this.wait_until_disk_confirmed(deadline).await {
+                return;
+            }
+            if is_single_voter {
+                // An error means that consensus has stopped, which `wait_for_failure` reports.
+                let _ = this.inner.raft.campaign(Campaign::WithoutPreVote).await;
+            } else if let Some(term) = term {
+                this.campaign_until_leader_known(term, deadline).await;
+            }
+        };
         // Cancel-safe: a node that stops need not lead.
-        raft.context()
-            .tasks
-            .spawn_until_stopped("lead-again", OnError::Log, async move {
-                let deadline = Instant::now() + this.inner.raft.leader_lease().saturating_mul(2);
-                if !this.wait_until_disk_confirmed(deadline).await {
-                    return;
-                }
-                if is_single_voter {
-                    // An error means that consensus has stopped, which `wait_for_failure` reports.
-                    let _ = this.inner.raft.campaign(Campaign::WithoutPreVote).await;
-                } else if let Some(term) = term {
-                    this.campaign_until_leader_known(term, deadline).await;
-                }
-            });
+        let tasks = &raft.context().tasks;
+        tasks.spawn_until_stopped("lead-again", OnError::Log, campaign);
     }
 
     /// Requests votes repeatedly, because the other members may still be starting.
     async fn campaign_until_leader_known(&self, term: Term, deadline: Instant) {
         let raft = &self.inner.raft;
         let timing = &raft.context().timing;
-        // Long enough for the responses.
-        let pause = timing.election_timeout_min / 8;
-        let has_leader = |status: &Status| status.leader.is_some() || status.term != term;
+        // The pause is long enough for the responses to arrive.
+        let pause = timing.election_timeout_min / CAMPAIGNS_PER_ELECTION_TIMEOUT;
+        let is_decided = |status: &Status| status.leader.is_some() || status.term != term;
+
         while Instant::now() < deadline {
             // A newer term means that an election is in progress, which must not start again.
-            if raft.query_term().await.is_some_and(|now| now != term)
-                || raft.campaign(Campaign::WithPreVote).await.is_err()
-                || has_leader(
-                    &raft
-                        .wait_for_status(Instant::now() + pause, has_leader)
-                        .await,
-                )
+            if raft
+                .query_term()
+                .await
+                .is_some_and(|current| current != term)
             {
+                return;
+            }
+            // An error means that consensus has stopped, which `wait_for_failure` reports.
+            if raft.campaign(Campaign::WithPreVote).await.is_err() {
+                return;
+            }
+            let status = raft
+                .wait_for_status(Instant::now() + pause, is_decided)
+                .await;
+            if is_decided(&status) {
                 return;
             }
         }
@@ -149,11 +173,7 @@ impl Cluster {
         let identity = &self.inner.identity;
         let request = encode_pre_vote_probe(identity.node);
         let deadline = Instant::now() + VOTERS_READY_TIMEOUT;
-        for member in identity
-            .members
-            .iter()
-            .filter(|member| member.node != identity.node)
-        {
+        for member in identity.other_members() {
             loop {
                 let sealed = envelope::seal(context.me, member.node, &request);
                 let message = Message::new(Rpc::PreVote, sealed);
@@ -178,18 +198,11 @@ pub(super) async fn distribute_identities(
     transport: &dyn Transport,
     report: impl Fn(&str),
 ) {
-    let me = identity
-        .members
-        .iter()
-        .find(|member| member.node == identity.node);
+    let me = identity.own_member();
     let bootstrap_node = me.map(|me| me.url.to_string()).unwrap_or_default();
     loop {
-        let mut failed = None;
-        for member in identity
-            .members
-            .iter()
-            .filter(|member| member.node != identity.node)
-        {
+        let mut last_failure = None;
+        for member in identity.other_members() {
             let request = Join {
                 cluster_id: identity.cluster.to_string(),
                 bootstrap_node: bootstrap_node.clone(),
@@ -197,10 +210,11 @@ pub(super) async fn distribute_identities(
                 assigned_id: member.node.get(),
             };
             if let Err(error) = send_control_request(transport, &member.url, &request).await {
-                failed = Some((member, error));
+                last_failure = Some((member, error));
             }
         }
-        let Some((member, error)) = failed else {
+
+        let Some((member, error)) = last_failure else {
             return;
         };
         let name = &member.name;
