@@ -11,7 +11,7 @@ use super::{Role, Status, Store};
 pub use bitacora_consensus::followers::{ClusterHealth, Liveness, MemberStatus};
 pub use bitacora_consensus::leadership::transfer::TransferError;
 pub use bitacora_consensus::members::change::ChangeError;
-pub use bitacora_consensus::members::plan::{ChangePlan, MembershipChange};
+pub use bitacora_consensus::members::plan::{ChangePlan, Force, MembershipChange};
 
 impl Store {
     /// This node's identity, and changes of the members.

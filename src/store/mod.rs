@@ -50,7 +50,8 @@ pub use self::error::{
 pub use self::leases::LeaseReport;
 pub use self::locks::{LockRequest, lock_key_range};
 pub use self::members::{
-    ChangeError, ChangePlan, ClusterHealth, Liveness, MemberStatus, MembershipChange, TransferError,
+    ChangeError, ChangePlan, ClusterHealth, Force, Liveness, MemberStatus, MembershipChange,
+    TransferError,
 };
 pub use self::read::{Consistency, ListPage, ListQuery, ReadOutput, StateHead};
 pub use self::retained::RetainedValues;

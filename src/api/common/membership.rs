@@ -12,7 +12,8 @@ use super::plan;
 use super::route::RETRY_DELAY;
 use crate::api::App;
 use crate::store::{
-    ChangeError, ChangePlan, ErrorCode, MembershipChange, StoreError, TransferError, WriteOutcome,
+    ChangeError, ChangePlan, ErrorCode, Force, MembershipChange, StoreError, TransferError,
+    WriteOutcome,
 };
 
 /// How a change is made.
@@ -21,6 +22,16 @@ pub(crate) struct ChangeMode {
     pub is_dry_run: bool,
     /// Make the change even if it stops writes.
     pub is_forced: bool,
+}
+
+impl ChangeMode {
+    pub(crate) const fn force(self) -> Force {
+        if self.is_forced {
+            Force::Yes
+        } else {
+            Force::No
+        }
+    }
 }
 
 /// What a change has done, or would do.
@@ -90,7 +101,7 @@ async fn change_locally(
         });
     }
     let changed = cluster
-        .change_membership(change, mode.is_forced, deadline)
+        .change_membership(change, mode.force(), deadline)
         .await?;
     Ok(ChangeReport {
         plan: changed.plan,
@@ -152,7 +163,7 @@ impl From<ChangeError> for ApiError {
                 Self::new(ErrorCode::ChangeRefused, text)
             }
             ChangeError::Refused(plan) => {
-                let may_be_forced = plan.is_allowed(true);
+                let may_be_forced = plan.is_allowed(Force::Yes);
                 let hint = if may_be_forced {
                     "; to do it anyway, add force=true"
                 } else {

@@ -16,7 +16,7 @@ pub(crate) fn to_json(plan: &ChangePlan, mode: ChangeMode, applied_at: Option<In
         dry_run: mode.is_dry_run,
         done: applied_at.is_some(),
         index: applied_at.map(Index::get),
-        allowed: plan.is_allowed(mode.is_forced),
+        allowed: plan.is_allowed(mode.force()),
         objections: objections.collect(),
         notes: plan.notes.clone(),
         before: health_json(&plan.before),

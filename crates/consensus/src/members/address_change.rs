@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bitacora_peer::PeerError;
-use bitacora_types::{Index, NodeUrl, RaftId};
+use bitacora_types::{Index, NodeName, NodeUrl, RaftId};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
@@ -28,15 +28,15 @@ use super::reconcile::Reconciler;
 use super::recovery::rejoin::is_superseded_by_rejoin;
 use crate::control::{
     CheckMembership, Hello, MembershipReport, MembershipStatus, ReportedAddress, Responder,
-    Response, send_control_request,
+    send_control_request,
 };
-use crate::raft::{ChangeMembers, MemberAddress, MemberNode, position};
+use crate::raft::{ChangeMembers, MemberAddress, MemberNode, StoredMembership, position};
 use crate::status::{Role, Status};
 
 /// Timeout for finding out which node is at an address. The member that asked is waiting.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of addresses from other members that are asked in the next round. No cluster has
-/// more members.
+/// Maximum number of new addresses that are taken from one response, and asked in the next round.
+/// No cluster has more members.
 const GOSSIPED_URLS_MAX: usize = 64;
 const UNREACHABLE_HINT: &str = "other members do not find this node at its address. DNS may cache \
                                 an old answer for a minute; if this lasts longer, correct its own \
@@ -50,29 +50,76 @@ enum AddressRejection {
     DuplicateIdentity(NodeUrl),
 }
 
+/// The result of one round of [`CheckMembership`] requests.
+#[derive(Default)]
+struct CheckRound<'a> {
+    /// The other members that have responded, each with the addresses at which it did.
+    found: BTreeMap<RaftId, Vec<&'a NodeUrl>>,
+    /// The addresses from which no response came.
+    silent: BTreeMap<&'a NodeUrl, PeerError>,
+    /// Whether a member has confirmed this node's membership without an objection.
+    is_confirmed: bool,
+    /// Why members do not use the address that this node has reported.
+    objections: Vec<String>,
+}
+
+impl<'a> CheckRound<'a> {
+    /// Records the response of the member `node`, which is called `name`.
+    fn record(&mut self, node: RaftId, name: &str, url: &'a NodeUrl, report: &MembershipReport) {
+        self.found.entry(node).or_default().push(url);
+        if let Some(why) = &report.objection {
+            self.objections.push(format!("{name} says: {why}"));
+        } else if report.membership == MembershipStatus::Member {
+            self.is_confirmed = true;
+        }
+    }
+
+    /// All objections in one text, or `None` if there are none.
+    fn describe_objections(&mut self) -> Option<String> {
+        if self.objections.is_empty() {
+            return None;
+        }
+        // The members respond in any order. The same objections must give the same text, so that
+        // they are logged only once.
+        self.objections.sort();
+        Some(self.objections.join("; "))
+    }
+
+    /// Names a voter that was not found, with the error if its address was silent.
+    fn describe_missing(&self, voter: &Voter<'_>) -> String {
+        let Voter { name, url, .. } = voter;
+        match self.silent.get(url) {
+            Some(error) => format!("{name} at {url} ({error})"),
+            None => format!("{name} at {url}"),
+        }
+    }
+}
+
+/// A voter, from the membership or from this node's identity.
+struct Voter<'a> {
+    node: RaftId,
+    name: &'a NodeName,
+    url: &'a NodeUrl,
+}
+
 impl Cluster {
     /// Where this node is reached. A guessed address is used only if the address in the membership
     /// does not lead to this node.
     async fn effective_address(&self, reconciler: &mut Reconciler) -> MemberAddress {
         let advertised = &self.inner.advertised;
-        let identity = &self.inner.identity;
-        // Until the first entries arrive, only the identity has the address.
-        let first = identity
-            .members
-            .iter()
-            .find(|member| member.node == identity.node);
-        let recorded = self
-            .recorded_address()
-            .map(|it| it.url)
-            .or_else(|| first.map(|it| it.url.clone()));
-        let Some(recorded) =
-            recorded.filter(|url| !advertised.is_explicit && *url != advertised.address.url)
-        else {
+        let Some(recorded) = self.recorded_url() else {
             return advertised.address.clone();
         };
+        if advertised.is_explicit || recorded == advertised.address.url {
+            return advertised.address.clone();
+        }
+
         if reconciler.verified_alias.as_ref() != Some(&recorded) {
-            let there = self.identify_peer(&recorded).await;
-            if !there.is_ok_and(|there| there.instance == Some(advertised.instance.get())) {
+            let leads_to_this_node = self
+                .identify_peer(&recorded)
+                .await
+                .is_ok_and(|peer| peer.instance == Some(advertised.instance.get()));
+            if !leads_to_this_node {
                 return advertised.address.clone();
             }
             reconciler.verified_alias = Some(recorded.clone());
@@ -81,6 +128,16 @@ impl Cluster {
             url: recorded,
             client_url: advertised.address.client_url.clone(),
         }
+    }
+
+    /// The URL under which the cluster knows this node.
+    fn recorded_url(&self) -> Option<NodeUrl> {
+        if let Some(address) = self.recorded_address() {
+            return Some(address.url);
+        }
+        // Until the first entries arrive, only the identity has the address.
+        let member = self.inner.identity.own_member()?;
+        Some(member.url.clone())
     }
 
     /// This node's addresses in the newest membership.
@@ -105,6 +162,9 @@ impl Cluster {
     }
 
     /// Asks which node responds at `url`.
+    ///
+    /// # Errors
+    /// [`PeerError::Timeout`] after [`PROBE_TIMEOUT`], and those of [`send_control_request`].
     pub(crate) async fn identify_peer(&self, url: &NodeUrl) -> Result<Responder, PeerError> {
         let pending = send_control_request(&*self.inner.raft.context().transport, url, &Hello {});
         match tokio::time::timeout(PROBE_TIMEOUT, pending).await {
@@ -126,16 +186,10 @@ impl Cluster {
             .iter()
             .filter(|member| member.node != identity.node);
         let mut others: BTreeSet<_> = members.map(|member| member.url.clone()).collect();
+
         if status.role != Role::Leader || others.is_empty() || self.lost_entries().is_some() {
-            let met = identity
-                .members
-                .iter()
-                .filter(|member| member.node != identity.node);
-            others.extend(
-                met.map(|member| &member.url)
-                    .chain(&self.inner.advertised.peer_urls)
-                    .cloned(),
-            );
+            others.extend(identity.other_members().map(|member| member.url.clone()));
+            others.extend(self.inner.advertised.peer_urls.iter().cloned());
             others.extend(self.inner.raft.address_book().observed_urls());
         }
         others
@@ -163,160 +217,177 @@ impl Cluster {
         };
         let mut urls = self.peer_urls();
         urls.append(&mut reconciler.gossiped_urls);
+
+        let round = self
+            .run_check_round(&urls, &request, &address, reconciler)
+            .await;
+        let Some(mut round) = round else {
+            return;
+        };
+
+        let objections = round.describe_objections();
+        self.report_missing_voters(status, &round, objections.as_deref());
+        self.observe_found_members(&round);
+
+        let is_alone = status
+            .members
+            .iter()
+            .all(|member| member.node == identity.node);
+        if let Some(objections) = objections {
+            record_objections(&address, objections, reconciler);
+        } else if round.is_confirmed || is_alone {
+            self.record_agreed_address(address, reconciler);
+        }
+    }
+
+    /// Sends `request`, which reports `address`, to all `urls`, and collects the responses.
+    ///
+    /// If a response says that this node can no longer take part, signals its removal and returns
+    /// `None` at once.
+    async fn run_check_round<'a>(
+        &self,
+        urls: &'a BTreeSet<NodeUrl>,
+        request: &CheckMembership,
+        address: &MemberAddress,
+        reconciler: &mut Reconciler,
+    ) -> Option<CheckRound<'a>> {
         let transport = &*self.inner.raft.context().transport;
-        let request = &request;
         // All at the same time, so that a silent member does not delay the others.
         let mut pending: FuturesUnordered<_> = urls
             .iter()
             .map(|url| async move { (url, send_control_request(transport, url, request).await) })
             .collect();
-        let mut found = BTreeMap::<RaftId, Vec<&NodeUrl>>::new();
-        let mut confirmations = 0_usize;
-        let mut objections = Vec::new();
-        let mut silent = BTreeMap::new();
+
+        let mut round = CheckRound::default();
         while let Some((url, response)) = pending.next().await {
-            let Response {
-                responder,
-                body: report,
-            } = match response {
+            let response = match response {
                 Ok(response) => response,
                 Err(error) => {
-                    silent.insert(url, error);
+                    round.silent.insert(url, error);
                     continue;
                 }
             };
-            let node = responder
-                .raft_id
-                .map(RaftId::new)
-                .filter(|node| *node != identity.node);
-            if let Some(removal_reason) = self.removal_reason(url, &report, &address) {
-                self.inner.removal.send_replace(Some(removal_reason));
-                return;
+            let report = &response.body;
+            if let Some(reason) = self.removal_reason(url, report, address) {
+                self.inner.removal.send_replace(Some(reason));
+                return None;
             }
-            let Some(node) = node else { continue };
-            found.entry(node).or_default().push(url);
-            match report.objection {
-                Some(why) => objections.push(format!("{} says: {why}", responder.name)),
-                None if report.membership == MembershipStatus::Member => confirmations += 1,
-                None => {}
+
+            let Some(node) = response.responder.raft_id.map(RaftId::new) else {
+                continue;
+            };
+            if node == self.inner.identity.node {
+                continue;
             }
-            let gossiped = report
+            round.record(node, &response.responder.name, url, report);
+
+            // A URL that is not valid cannot be asked, so it is skipped.
+            let new_urls = report
                 .members
                 .iter()
-                .filter_map(|member| member.url.parse::<NodeUrl>().ok());
-            let gossiped =
-                gossiped.filter(|reported| !urls.contains(reported) && *reported != address.url);
+                .filter_map(|member| member.url.parse::<NodeUrl>().ok())
+                .filter(|reported| !urls.contains(reported) && *reported != address.url);
             reconciler
                 .gossiped_urls
-                .extend(gossiped.take(GOSSIPED_URLS_MAX));
+                .extend(new_urls.take(GOSSIPED_URLS_MAX));
         }
-        drop(pending);
-        // The members respond in any order, and the same objections are logged once.
-        objections.sort();
-        let objections = (!objections.is_empty()).then(|| objections.join("; "));
-        self.report_missing_voters(
-            status,
-            |node| found.contains_key(&node),
-            &silent,
-            objections.as_deref(),
-        );
-        for (node, urls) in &found {
-            // A member that responds at its known address has not moved.
+        Some(round)
+    }
+
+    /// Records the new address of each member that has not responded at its known address.
+    fn observe_found_members(&self, round: &CheckRound<'_>) {
+        for (node, urls) in &round.found {
             let known = self.inner.raft.address_book().resolve(*node);
-            let is_there = known.is_some_and(|known| urls.contains(&&known));
+            if known.is_some_and(|known| urls.contains(&&known)) {
+                continue;
+            }
             // At an address of `join` there may be a load balancer, and another member each time.
-            let own = urls
-                .iter()
-                .find(|url| !self.inner.advertised.join_urls.contains(url));
-            if let Some(url) = own.filter(|_| !is_there) {
+            let join_urls = &self.inner.advertised.join_urls;
+            if let Some(url) = urls.iter().find(|url| !join_urls.contains(url)) {
                 self.observe_address(*node, url);
             }
         }
-        let is_alone = status
-            .members
-            .iter()
-            .all(|member| member.node == identity.node);
-        self.record_address_check(
-            address,
-            confirmations > 0 || is_alone,
-            objections,
-            reconciler,
-        );
     }
 
     /// Records which members do not respond: without a leader, this node is waiting for them.
     fn report_missing_voters(
         &self,
         status: &Status,
-        is_found: impl Fn(RaftId) -> bool,
-        silent: &BTreeMap<&NodeUrl, PeerError>,
+        round: &CheckRound<'_>,
         objections: Option<&str>,
     ) {
         let identity = &self.inner.identity;
-        let members = status.members.iter().filter(|member| member.is_voter);
-        let mut voters: Vec<_> = members.map(|one| (one.node, &one.name, &one.url)).collect();
+        let mut voters: Vec<_> = status
+            .members
+            .iter()
+            .filter(|member| member.is_voter)
+            .map(|member| Voter {
+                node: member.node,
+                name: &member.name,
+                url: &member.url,
+            })
+            .collect();
         let is_initialized = !voters.is_empty();
         if !is_initialized {
             if identity.is_bootstrap_node {
                 // The bootstrap node reports more exactly what is missing.
                 return;
             }
-            voters.extend(
-                identity
-                    .members
-                    .iter()
-                    .map(|one| (one.node, &one.name, &one.url)),
-            );
+            voters.extend(identity.members.iter().map(|member| Voter {
+                node: member.node,
+                name: &member.name,
+                url: &member.url,
+            }));
         }
-        let is_missing = |(node, ..): &&(RaftId, _, _)| *node != identity.node && !is_found(*node);
-        let missing =
-            voters
-                .iter()
-                .filter(is_missing)
-                .map(|(_, name, url)| match silent.get(url) {
-                    Some(error) => format!("{name} at {url} ({error})"),
-                    None => format!("{name} at {url}"),
-                });
-        let missing: Vec<_> = missing.collect();
-        let all = voters.len();
-        let majority = voters.len() / 2 + 1;
-        let responding = all.saturating_sub(missing.len());
-        if let Some(objections) = objections.filter(|_| is_initialized && responding >= majority) {
-            return self.set_leaderless_reason(&format!("{UNREACHABLE_HINT}. {objections}"));
-        }
-        self.set_leaderless_reason(&match missing.as_slice() {
-            [] if is_initialized => format!(
-                "all {all} voters respond. An election takes a few seconds; if there is still no \
-                 leader then, run bitacora doctor"
-            ),
-            [] => "this node has no entry of the cluster yet. If this lasts, either the bootstrap \
-                   node still waits for other members, or the leader cannot reach this node at the \
-                   URL in its option advertise"
-                .to_owned(),
-            missing => format!(
-                "{responding} of {all} voters respond, and {majority} are a majority; missing: {}. \
-                 Check that they run, and the network. A node with a new address finds the others \
-                 by its peers or its join",
+
+        let missing: Vec<_> = voters
+            .iter()
+            .filter(|voter| voter.node != identity.node && !round.found.contains_key(&voter.node))
+            .map(|voter| round.describe_missing(voter))
+            .collect();
+        let total = voters.len();
+        let majority = total / 2 + 1;
+        let responding = total.saturating_sub(missing.len());
+
+        let reason = if let Some(objections) = objections
+            && is_initialized
+            && responding >= majority
+        {
+            format!("{UNREACHABLE_HINT}. {objections}")
+        } else if !missing.is_empty() {
+            format!(
+                "{responding} of {total} voters respond, and {majority} are a majority; missing: \
+                 {}. Check that they run, and the network. A node with a new address finds the \
+                 others by its peers or its join",
                 missing.join(", ")
-            ),
-        });
+            )
+        } else if is_initialized {
+            format!(
+                "all {total} voters respond. An election takes a few seconds; if there is still no \
+                 leader then, run bitacora doctor"
+            )
+        } else {
+            "this node has no entry of the cluster yet. If this lasts, either the bootstrap node \
+             still waits for other members, or the leader cannot reach this node at the URL in its \
+             option advertise"
+                .to_owned()
+        };
+        self.set_leaderless_reason(&reason);
     }
 
     /// Sets what this node waits for while it has no leader.
-    pub(super) fn set_leaderless_reason(&self, what: &str) {
-        let is_changed = self.inner.wait_reason.send_if_modified(|known| {
-            let is_changed = known != what;
-            what.clone_into(known);
+    pub(super) fn set_leaderless_reason(&self, reason: &str) {
+        let is_changed = self.inner.wait_reason.send_if_modified(|current| {
+            let is_changed = current != reason;
+            reason.clone_into(current);
             is_changed
         });
-        if is_changed
-            && self
-                .inner
-                .raft
-                .active_leader(&self.inner.raft.status())
-                .is_none()
-        {
-            tracing::info!(event = "waiting_for_leader", "waiting for a leader: {what}");
+        let raft = &self.inner.raft;
+        if is_changed && raft.active_leader(&raft.status()).is_none() {
+            tracing::info!(
+                event = "waiting_for_leader",
+                "waiting for a leader: {reason}"
+            );
         }
     }
 
@@ -325,6 +396,8 @@ impl Cluster {
         self.inner.wait_reason.borrow().clone()
     }
 
+    /// Why this node can no longer take part, if the report from `url` says so. `address` is this
+    /// node's own.
     fn removal_reason(
         &self,
         url: &NodeUrl,
@@ -353,43 +426,29 @@ impl Cluster {
         }
     }
 
-    /// Records whether the others found this node at its address.
-    fn record_address_check(
-        &self,
-        address: MemberAddress,
-        is_seen: bool,
-        objections: Option<String>,
-        reconciler: &mut Reconciler,
-    ) {
-        if let Some(why) = objections {
-            if reconciler.objections.as_ref() != Some(&why) {
-                let url = &address.url;
-                tracing::warn!(event = "not_found", %url, %why, "{UNREACHABLE_HINT}");
-                reconciler.objections = Some(why);
-            }
-            reconciler.agreed_address = None;
-        } else if is_seen {
-            self.inner
-                .raft
-                .address_book()
-                .record_reported(self.inner.identity.node, address.clone());
-            if reconciler.agreed_address.as_ref() != Some(&address)
-                && self.recorded_address().as_ref() != Some(&address)
-            {
-                // The others must learn soon that the leader may record the address.
-                reconciler.checked_at = None;
-            }
-            reconciler.agreed_address = Some(address);
+    /// Records that all members that respond have found this node at `address`.
+    fn record_agreed_address(&self, address: MemberAddress, reconciler: &mut Reconciler) {
+        let address_book = self.inner.raft.address_book();
+        address_book.record_reported(self.inner.identity.node, address.clone());
+
+        let is_newly_agreed = reconciler.agreed_address.as_ref() != Some(&address);
+        if is_newly_agreed && self.recorded_address().as_ref() != Some(&address) {
+            // Check again in the next round, which tells the leader that it may record the address.
+            reconciler.checked_at = None;
         }
+        reconciler.agreed_address = Some(address);
     }
 
+    /// Sends the messages for `node` to `url` from now on, because it has responded there.
     fn observe_address(&self, node: RaftId, url: &NodeUrl) {
-        let was_known = self.inner.raft.address_book().resolve(node).is_some();
-        if self.inner.raft.address_book().record_observed(node, url) {
-            self.inner.raft.refresh_members();
-            if !was_known {
-                return;
-            }
+        let raft = &self.inner.raft;
+        let was_known = raft.address_book().resolve(node).is_some();
+        let is_new_address = raft.address_book().record_observed(node, url);
+        if !is_new_address {
+            return;
+        }
+        raft.refresh_members();
+        if was_known {
             tracing::info!(
                 event = "member_found",
                 raft_id = node.get(),
@@ -410,7 +469,9 @@ impl Cluster {
             members: self.member_records(),
             objection: None,
         };
-        // In the newest membership: without a leader, a node may not know which one is committed.
+
+        // This uses the newest membership, because a node without a leader may not know which one
+        // is committed.
         let is_member = self.inner.raft.status().member(node).is_some();
         if !is_member || report.membership == MembershipStatus::Removed {
             return report;
@@ -418,6 +479,7 @@ impl Cluster {
         let Some(address) = request.address else {
             return report;
         };
+
         report.membership = MembershipStatus::Member;
         match self.verify_reported_address(node, &address).await {
             Ok(()) => {}
@@ -430,61 +492,64 @@ impl Cluster {
         report
     }
 
+    /// Checks that the process that has reported an address responds there, and that no other
+    /// process has its id. If so, messages for `node` go to that address from now on.
     async fn verify_reported_address(
         &self,
         node: RaftId,
-        at: &ReportedAddress,
+        reported: &ReportedAddress,
     ) -> Result<(), AddressRejection> {
+        let advertised = &self.inner.advertised;
         if node == self.inner.identity.node {
-            let is_me = at.instance == self.inner.advertised.instance.get();
-            let copied =
-                || AddressRejection::DuplicateIdentity(self.inner.advertised.address.url.clone());
-            return if is_me { Ok(()) } else { Err(copied()) };
+            if reported.instance == advertised.instance.get() {
+                return Ok(());
+            }
+            return Err(AddressRejection::DuplicateIdentity(
+                advertised.url().clone(),
+            ));
         }
+
         let parse = |url: &str| {
             url.parse::<NodeUrl>()
                 .map_err(|why| AddressRejection::Unreachable(why.to_string()))
         };
-        let url = parse(&at.url)?;
-        let client_url = at.client_url.as_deref().map(parse).transpose()?;
-        let before = self
-            .inner
-            .raft
-            .address_book()
-            .resolve(node)
-            .filter(|before| *before != url);
-        let probe_previous = async {
-            match &before {
-                Some(before) => self.identify_peer(before).await.ok(),
-                None => None,
-            }
+        let url = parse(&reported.url)?;
+        let client_url = reported.client_url.as_deref().map(parse).transpose()?;
+
+        let address_book = self.inner.raft.address_book();
+        let old_url = address_book.resolve(node).filter(|known| *known != url);
+        let probe_old_url = async {
+            // An error is the normal case: the member has left that address.
+            self.identify_peer(old_url.as_ref()?).await.ok()
         };
-        let (there, previous) = tokio::join!(self.identify_peer(&url), probe_previous);
+        let (at_new_url, at_old_url) = tokio::join!(self.identify_peer(&url), probe_old_url);
+
         let cluster = self.inner.identity.cluster.to_string();
-        let is_expected =
+        let has_same_id =
             |peer: &Responder| peer.is_member(node) && peer.cluster_id.as_ref() == Some(&cluster);
-        let is_other = |peer: &Responder| is_expected(peer) && peer.instance != Some(at.instance);
-        if let Some(before) = before.filter(|_| previous.as_ref().is_some_and(is_other)) {
-            return Err(AddressRejection::DuplicateIdentity(before));
+        let is_duplicate =
+            |peer: &Responder| has_same_id(peer) && peer.instance != Some(reported.instance);
+        if let Some(old_url) = old_url
+            && at_old_url.as_ref().is_some_and(is_duplicate)
+        {
+            return Err(AddressRejection::DuplicateIdentity(old_url));
         }
-        match there {
-            Ok(there) if is_other(&there) => Err(AddressRejection::DuplicateIdentity(url)),
-            Ok(there) if is_expected(&there) => {
-                self.observe_address(node, &url);
-                if at.is_agreed {
-                    self.inner
-                        .raft
-                        .address_book()
-                        .record_reported(node, MemberAddress { url, client_url });
-                }
-                Ok(())
-            }
-            Ok(there) => Err(AddressRejection::Unreachable(format!(
-                "{} responds at {url}",
-                there.name
-            ))),
-            Err(error) => Err(AddressRejection::Unreachable(format!("{url}: {error}"))),
+
+        let peer =
+            at_new_url.map_err(|error| AddressRejection::Unreachable(format!("{url}: {error}")))?;
+        if is_duplicate(&peer) {
+            return Err(AddressRejection::DuplicateIdentity(url));
         }
+        if !has_same_id(&peer) {
+            let why = format!("{} responds at {url}", peer.name);
+            return Err(AddressRejection::Unreachable(why));
+        }
+
+        self.observe_address(node, &url);
+        if reported.is_agreed {
+            address_book.record_reported(node, MemberAddress { url, client_url });
+        }
+        Ok(())
     }
 
     /// On a leader with a majority: writes the addresses that members have reported into the
@@ -499,25 +564,20 @@ impl Cluster {
         let Ok(_guard) = self.inner.change_lock.try_lock() else {
             return;
         };
+
+        // Wait until the newest membership and an entry of this term are committed. Before that,
+        // openraft refuses a change, and logs the refusal as an error.
         let members = self.inner.raft.effective_membership();
-        // openraft refuses an earlier change, and logs that as an error.
-        let committed = self
-            .inner
-            .raft
-            .committed()
-            .filter(|it| it.term == status.term);
-        if members.log_id().map(position) > committed {
+        let committed = self.inner.raft.committed();
+        let committed_in_term = committed.filter(|entry| entry.term == status.term);
+        if members.log_id().map(position) > committed_in_term {
             return;
         }
-        // A member that reports its client URL for the first time has not moved.
-        let is_first = |(id, after): &(&u64, &MemberNode)| {
-            let before = members.membership().get_node(id);
-            before.is_some_and(|it| it.url == after.url && it.client_url.is_none())
-        };
-        let reported: Vec<_> = changed
+
+        let moved: Vec<_> = changed
             .iter()
-            .filter(|it| !is_first(it))
-            .map(|it| it.1.clone())
+            .filter(|(id, member)| has_moved(&members, **id, member))
+            .map(|(_, member)| member.clone())
             .collect();
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
         match self
@@ -525,7 +585,7 @@ impl Cluster {
             .await
         {
             Ok(_) => {
-                for member in reported {
+                for member in moved {
                     let name = member.name;
                     let url = member.url;
                     let client_url = member.client_url.map(|url| url.to_string());
@@ -541,14 +601,29 @@ impl Cluster {
     /// Waits until this node learns that it can no longer take part, and returns the reason.
     pub async fn wait_for_removal(&self) -> RemovalReason {
         let mut removal = self.inner.removal.subscribe();
-        // `self` owns the sender, so this cannot happen. Waiting would do no harm.
-        match removal
-            .wait_for(Option::is_some)
-            .await
-            .map(|removal_reason| removal_reason.clone())
+        if let Ok(current) = removal.wait_for(Option::is_some).await
+            && let Some(reason) = &*current
         {
-            Ok(Some(removal_reason)) => removal_reason,
-            Ok(None) | Err(_) => std::future::pending().await,
+            return reason.clone();
         }
+        // Not reached: `self` owns the sender, so the channel stays open.
+        std::future::pending().await
     }
+}
+
+/// Records that some members do not find this node at `address`, and logs new objections.
+fn record_objections(address: &MemberAddress, why: String, reconciler: &mut Reconciler) {
+    if reconciler.objections.as_ref() != Some(&why) {
+        let url = &address.url;
+        tracing::warn!(event = "not_found", %url, %why, "{UNREACHABLE_HINT}");
+        reconciler.objections = Some(why);
+    }
+    reconciler.agreed_address = None;
+}
+
+/// Whether the change of a member's addresses to `after` is a move. A member that only reports its
+/// client URL for the first time has not moved.
+fn has_moved(members: &StoredMembership, id: u64, after: &MemberNode) -> bool {
+    let before = members.membership().get_node(&id);
+    before.is_none_or(|before| before.url != after.url || before.client_url.is_some())
 }

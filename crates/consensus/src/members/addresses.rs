@@ -20,20 +20,21 @@ pub struct AdvertisedAddresses {
 }
 
 impl AdvertisedAddresses {
-    /// From the options.
+    /// Takes the addresses from the options. `instance` identifies this process.
     pub fn new(config: &NodeConfig, instance: InstanceId) -> Self {
-        let others = configured_peer_urls(config);
-        let url = config.advertise.clone();
-        let client_url = config.advertise_client.clone();
-        let address = MemberAddress { url, client_url };
+        let address = MemberAddress {
+            url: config.advertise.clone(),
+            client_url: config.advertise_client.clone(),
+        };
         let join_urls = match &config.bootstrap {
             Bootstrap::Join(urls) => urls.clone(),
-            Bootstrap::Static {
-                members,
-                join_urls: ask,
-            } => {
-                let is_peers = |url: &&NodeUrl| members.iter().any(|member| member.url == **url);
-                ask.iter().filter(|url| !is_peers(url)).cloned().collect()
+            Bootstrap::Static { members, join_urls } => {
+                let is_in_peers = |url: &NodeUrl| members.iter().any(|member| member.url == *url);
+                join_urls
+                    .iter()
+                    .filter(|url| !is_in_peers(url))
+                    .cloned()
+                    .collect()
             }
             Bootstrap::LegacyLeader(_) | Bootstrap::LegacyFollower(_) | Bootstrap::SingleNode => {
                 Vec::new()
@@ -43,7 +44,7 @@ impl AdvertisedAddresses {
             instance,
             address,
             is_explicit: config.is_advertised,
-            peer_urls: others,
+            peer_urls: configured_peer_urls(config),
             join_urls,
         }
     }
@@ -57,14 +58,11 @@ impl AdvertisedAddresses {
 /// The addresses of other members in the options.
 pub fn configured_peer_urls(config: &NodeConfig) -> Vec<NodeUrl> {
     match &config.bootstrap {
-        Bootstrap::Static {
-            members,
-            join_urls: ask,
-        } => {
+        Bootstrap::Static { members, join_urls } => {
             let others = members.iter().filter(|member| member.name != config.name);
             others
                 .map(|member| &member.url)
-                .chain(ask)
+                .chain(join_urls)
                 .cloned()
                 .collect()
         }

@@ -19,8 +19,8 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use super::Cluster;
-use super::plan::{self, ChangePlan, MemberNotFound, MembershipChange};
-use crate::followers::{Liveness, MemberStatus};
+use super::plan::{self, ChangePlan, Force, MemberNotFound, MembershipChange};
+use crate::followers::Liveness;
 use crate::leadership::transfer::TransferError;
 use crate::raft::{
     ChangeMembers, ChangeMembersError, MemberNode, POLL_INTERVAL, StoredMembership, is_joint,
@@ -30,6 +30,8 @@ use crate::status::Role;
 
 /// Timeout of a change that no operator requested. Such a change is retried.
 pub(super) const AUTOMATIC_CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// For how many heartbeat intervals a plan waits for the members to respond.
+const CONTACT_HEARTBEATS: u32 = 3;
 
 /// Why a change was not made.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +84,8 @@ impl Cluster {
     /// `deadline`.
     ///
     /// # Errors
-    /// [`ChangeError::NotLeader`], [`ChangeError::MemberNotFound`].
+    /// [`ChangeError::NotLeader`] if this node does not lead, [`ChangeError::MemberNotFound`] if
+    /// the change names a node that is not a member.
     pub async fn plan_change(
         &self,
         change: &MembershipChange,
@@ -92,14 +95,9 @@ impl Cluster {
         let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
         // A live member responds to one of the next heartbeats. A dead one must not delay a change
         // that is allowed without it.
-        let contact_deadline = started
-            + self
-                .inner
-                .raft
-                .context()
-                .timing
-                .heartbeat_interval
-                .saturating_mul(3);
+        let heartbeat_interval = self.inner.raft.context().timing.heartbeat_interval;
+        let contact_deadline = started + heartbeat_interval.saturating_mul(CONTACT_HEARTBEATS);
+
         loop {
             let status = self.inner.raft.status();
             // A leader that was removed continues for a moment, until another node takes over. It
@@ -108,6 +106,7 @@ impl Cluster {
             if status.role != Role::Leader || !is_member {
                 return Err(ChangeError::NotLeader);
             }
+
             // A member that responded a moment ago may be dead by now. So only responses to
             // messages that were sent since then count.
             let statuses = self
@@ -115,15 +114,19 @@ impl Cluster {
                 .leadership
                 .member_statuses(&status, started.elapsed());
             let plan = plan::plan(change, &statuses)?;
-            let is_known = |member: &MemberStatus| member.liveness != Liveness::Suspect;
+
             let now = Instant::now();
-            let is_allowed = plan.objections.is_empty();
+            let is_allowed = plan.is_allowed(Force::No);
             let has_waited = now >= contact_deadline;
-            // A new leader hears from a member before it knows that the member is up to date.
-            let is_final = if statuses.iter().all(is_known) {
-                is_allowed || has_waited
-            } else {
+            let has_suspects = statuses
+                .iter()
+                .any(|member| member.liveness == Liveness::Suspect);
+            let is_final = if has_suspects {
                 is_allowed && has_waited
+            } else {
+                // An objection may still go away: a new leader hears from a member before it knows
+                // that the member is up to date.
+                is_allowed || has_waited
             };
             if is_final || now + POLL_INTERVAL >= deadline {
                 return Ok(plan);
@@ -135,26 +138,32 @@ impl Cluster {
     /// Changes the members.
     ///
     /// # Errors
-    /// Only after [`ChangeError::Unknown`] and [`ChangeError::Deposed`] may the change still take
-    /// effect.
+    /// Fails if this node does not lead, if another change is in progress until `deadline`, if the
+    /// change names an unknown member, if its plan does not allow it, or if it removes this node
+    /// and leadership cannot be transferred. Then the change was not made. After
+    /// [`ChangeError::Unknown`] and [`ChangeError::Deposed`], it may still take effect.
     pub fn change_membership<'a>(
         &'a self,
         change: &'a MembershipChange,
-        is_forced: bool,
+        force: Force,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<AppliedChange, ChangeError>> {
         Box::pin(async move {
             let _guard = self.lock_membership(deadline).await?;
-            let changed = self
-                .execute_change(change, is_forced, deadline, steps)
+            let applied = self
+                .execute_change(change, force, deadline, openraft_steps)
                 .await?;
-            let change = &changed.plan.change;
+            let change = &applied.plan.change;
             tracing::info!(event = "members_changed", %change, "the members changed");
-            Ok(changed)
+            Ok(applied)
         })
     }
 
     /// Admits a node as a learner. `format` is the newest one that it knows.
+    ///
+    /// # Errors
+    /// [`ChangeError::OldRelease`] if the cluster uses a newer format, and otherwise those of
+    /// [`Self::change_membership`].
     pub(super) async fn admit_learner(
         &self,
         node: RaftId,
@@ -166,6 +175,7 @@ impl Cluster {
         if format < self.inner.raft.view().format() {
             return Err(ChangeError::OldRelease);
         }
+
         let change = MembershipChange::Admit {
             name: member.name.clone(),
             node,
@@ -176,8 +186,10 @@ impl Cluster {
                 ChangeMembers::AddNodes(BTreeMap::from([(node.get(), member.clone())])),
             ]
         };
-        let AppliedChange { index, .. } =
-            self.execute_change(&change, false, deadline, steps).await?;
+        let AppliedChange { index, .. } = self
+            .execute_change(&change, Force::No, deadline, steps)
+            .await?;
+
         let MemberNode { name, url, .. } = member;
         tracing::info!(event = "admitted", %name, %url, raft_id = node.get(), "admitted a node");
         Ok(index)
@@ -189,13 +201,13 @@ impl Cluster {
     async fn execute_change(
         &self,
         change: &MembershipChange,
-        is_forced: bool,
+        force: Force,
         deadline: Instant,
         steps: impl Fn(&ChangePlan) -> Vec<ChangeMembers>,
     ) -> Result<AppliedChange, ChangeError> {
         loop {
-            match self.try_change(change, is_forced, deadline, &steps).await {
-                Ok(Some(changed)) => return Ok(changed),
+            match self.try_change(change, force, deadline, &steps).await {
+                Ok(Some(applied)) => return Ok(applied),
                 Ok(None) => {}
                 Err(ChangeError::InProgress) if Instant::now() + POLL_INTERVAL < deadline => {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -210,20 +222,19 @@ impl Cluster {
     async fn try_change(
         &self,
         change: &MembershipChange,
-        is_forced: bool,
+        force: Force,
         deadline: Instant,
         steps: impl Fn(&ChangePlan) -> Vec<ChangeMembers>,
     ) -> Result<Option<AppliedChange>, ChangeError> {
         let members = self.inner.raft.effective_membership();
         // A plan counts the majority of one set of voters.
         if is_joint(&members) {
-            return self
-                .leave_joint_config(&members, deadline)
-                .await
-                .map(|_| None);
+            self.leave_joint_config(&members, deadline).await?;
+            return Ok(None);
         }
+
         let plan = self.plan_change(change, deadline).await?;
-        if !plan.is_allowed(is_forced) {
+        if !plan.is_allowed(force) {
             return Err(ChangeError::Refused(Box::new(plan)));
         }
         if plan.removes_leader {
@@ -233,6 +244,7 @@ impl Cluster {
                 Err(why) => ChangeError::TransferFailed(why),
             });
         }
+
         let steps = ChangeMembers::Batch(steps(&plan));
         let index = self.propose_change(steps, &members, deadline).await?;
         Ok(Some(AppliedChange { plan, index }))
@@ -249,8 +261,9 @@ impl Cluster {
             event = "change_resumed",
             "finishing an earlier membership change"
         );
-        let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-        self.propose_change(nothing, members, deadline)
+        // Any change, even an empty one, makes openraft leave the joint membership.
+        let empty_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+        self.propose_change(empty_change, members, deadline)
             .await
             .map_err(|error| match error {
                 ChangeError::Deposed => ChangeError::NotLeader,
@@ -259,15 +272,24 @@ impl Cluster {
     }
 
     /// Waits until no other change is in progress. Until the guard is dropped, none starts.
+    ///
+    /// # Errors
+    /// [`ChangeError::InProgress`] if another change still holds the lock at `deadline`.
     pub(crate) async fn lock_membership(
         &self,
         deadline: Instant,
     ) -> Result<MutexGuard<'_, ()>, ChangeError> {
-        let waited = tokio::time::timeout_at(deadline, self.inner.change_lock.lock()).await;
-        waited.map_err(|_| ChangeError::InProgress)
+        tokio::time::timeout_at(deadline, self.inner.change_lock.lock())
+            .await
+            .map_err(|_elapsed| ChangeError::InProgress)
     }
 
-    /// Proposes a change of `members`.
+    /// Proposes a change of `members`, and returns the index of its last entry.
+    ///
+    /// # Errors
+    /// [`ChangeError::InProgress`] if `members` is no longer the newest membership, or if it or the
+    /// first entry of this leader is not committed. [`ChangeError::Deposed`] or
+    /// [`ChangeError::Unknown`] if the outcome is not known.
     pub(super) async fn propose_change(
         &self,
         change: ChangeMembers,
@@ -296,10 +318,9 @@ impl Cluster {
         let Ok(_guard) = self.inner.change_lock.try_lock() else {
             return;
         };
-        if let Err(error) = self
-            .leave_joint_config(&members, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
-            .await
-        {
+
+        let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
+        if let Err(error) = self.leave_joint_config(&members, deadline).await {
             tracing::warn!(event = "change_resumed", %error, "the change is not finished yet");
         }
     }
@@ -310,8 +331,8 @@ impl Cluster {
     }
 }
 
-/// The changes that openraft must make.
-fn steps(plan: &ChangePlan) -> Vec<ChangeMembers> {
+/// The changes that openraft must make for a promotion, a removal or a replacement.
+fn openraft_steps(plan: &ChangePlan) -> Vec<ChangeMembers> {
     let mut steps = Vec::new();
     if !plan.promoted.is_empty() {
         steps.push(ChangeMembers::AddVoterIds(ids(&plan.promoted)));

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Cluster;
 use super::bootstrap::new_cluster;
 use super::change::AUTOMATIC_CHANGE_TIMEOUT;
-use super::plan::MembershipChange;
+use super::plan::{Force, MembershipChange};
 use crate::control::{
     self, Admission, Admit, CheckMembership, CheckRejoin, ControlRequest, Done, DurabilityResponse,
     ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage, MembershipStatus, Poll,
@@ -21,7 +21,7 @@ use crate::control::{
     TransferLeadership,
 };
 use crate::health::local_health;
-use crate::identity::{InitialMember, MemberRecord, RANDOM_ID_MIN};
+use crate::identity::{MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
 use crate::lease_handover::remaining_leases;
 use crate::raft::{MemberNode, POLL_INTERVAL};
@@ -67,7 +67,8 @@ impl Cluster {
     /// Handles a control request. These have no envelope.
     ///
     /// # Errors
-    /// Refuses a request that is malformed or belongs to another cluster.
+    /// [`RefusalReason::Malformed`] if the request is not valid, [`RefusalReason::WrongCluster`] if
+    /// it is for another cluster, [`RefusalReason::NotReady`] if the response cannot be encoded.
     pub(crate) async fn handle_control_request(&self, body: Bytes) -> Result<Bytes, Refusal> {
         let request = control::decode_request(&body)?;
         self.check_cluster(&request)?;
@@ -132,7 +133,8 @@ impl Cluster {
 
     /// This node, as it describes itself in every response.
     fn responder(&self) -> Responder {
-        // From the log itself: the status is empty until openraft's first report.
+        // Only the log tells reliably whether the cluster is initialized: the status is empty until
+        // openraft's first report.
         let bounds = self.inner.raft.wal().bounds();
         let identity = &self.inner.identity;
         Responder {
@@ -145,14 +147,16 @@ impl Cluster {
     }
 
     async fn handle_poll(&self, poll: &Poll) -> PollReport {
-        // Otherwise the leader would count a node that has just started as unwell until its next
-        // poll.
+        // Without this wait, the leader would count a node that has just started as unhealthy until
+        // the next poll.
         self.wait_until_disk_confirmed(Instant::now() + CONFIRMATION_GRACE)
             .await;
         let health = local_health(&self.inner.raft, &self.inner.disks);
         self.inner.disks.handle_poll(poll, health)
     }
 
+    /// Admits a node as a learner, unless it is a member already, and waits until the admission is
+    /// applied here.
     async fn handle_admit(&self, joiner: Joiner) -> Result<Admission, Retry> {
         let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
         let Joiner { node, name, url } = joiner;
@@ -165,6 +169,7 @@ impl Cluster {
                 .await
                 .map_err(|error| self.retry_at_leader(&error))?;
         }
+
         // The leader has committed the admission, but this node may not have applied it yet.
         loop {
             if let Some(joined_at) = self.admitted_at(node) {
@@ -223,7 +228,7 @@ impl Cluster {
     /// Asks the node that wants to join at the address that it gives. Returns the newest format
     /// that it knows, or why it cannot be admitted: another node responds there, or none.
     async fn probe_joining_node(&self, name: &NodeName, url: &NodeUrl) -> Result<Format, String> {
-        let next = format!(
+        let advice = format!(
             "start {name} with --advertise and a URL at which the other nodes reach it, not {url}"
         );
         match self.identify_peer(url).await {
@@ -231,10 +236,10 @@ impl Cluster {
                 Ok(peer.format())
             }
             Ok(peer) => Err(format!(
-                "{} responds at {url}, not {name}; {next}",
+                "{} responds at {url}, not {name}; {advice}",
                 peer.name
             )),
-            Err(error) => Err(format!("no response from {url}: {error}; {next}")),
+            Err(error) => Err(format!("no response from {url}: {error}; {advice}")),
         }
     }
 
@@ -248,13 +253,12 @@ impl Cluster {
         if member.is_voter {
             return Ok(Done {});
         }
+
         let change = MembershipChange::Promote {
             name: member.name.clone(),
         };
-        match self
-            .change_membership(&change, false, Instant::now() + AUTOMATIC_CHANGE_TIMEOUT)
-            .await
-        {
+        let deadline = Instant::now() + AUTOMATIC_CHANGE_TIMEOUT;
+        match self.change_membership(&change, Force::No, deadline).await {
             Ok(_) => Ok(Done {}),
             Err(error) => Err(self.retry_at_leader(&error)),
         }
@@ -281,14 +285,16 @@ impl Cluster {
         }
     }
 
+    /// The members of the newest membership, as they are sent to other nodes.
     pub(super) fn member_records(&self) -> Vec<MemberRecord> {
         let members = self.inner.raft.members();
-        let records = members.iter().map(|member| {
-            let node = member.node;
-            let name = member.name.clone();
-            let url = member.url.clone();
-            MemberRecord::from(&InitialMember { node, name, url })
-        });
-        records.collect()
+        members
+            .iter()
+            .map(|member| MemberRecord {
+                raft_id: member.node.get(),
+                name: member.name.to_string(),
+                url: member.url.to_string(),
+            })
+            .collect()
     }
 }

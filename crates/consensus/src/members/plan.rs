@@ -33,6 +33,15 @@ pub enum MembershipChange {
     },
 }
 
+/// Whether the operator forces a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Force {
+    /// Any objection prevents the change.
+    No,
+    /// Objections with [`Objection::may_be_forced`] do not prevent the change.
+    Yes,
+}
+
 /// An objection to a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Objection {
@@ -66,27 +75,40 @@ pub struct ChangePlan {
 }
 
 impl ChangePlan {
-    /// Whether the change may be made. `is_forced`: the operator forces it.
-    pub fn is_allowed(&self, is_forced: bool) -> bool {
-        self.objections
-            .iter()
-            .all(|objection| is_forced && objection.may_be_forced)
+    /// Whether the change may be made.
+    pub fn is_allowed(&self, force: Force) -> bool {
+        match force {
+            Force::No => self.objections.is_empty(),
+            Force::Yes => self
+                .objections
+                .iter()
+                .all(|objection| objection.may_be_forced),
+        }
     }
 
     /// All objections in one text.
     pub fn refusal_reason(&self) -> String {
-        let reason: Vec<_> = self
+        let reasons: Vec<_> = self
             .objections
             .iter()
             .map(|objection| objection.reason.as_str())
             .collect();
-        reason.join("; ")
+        reasons.join("; ")
     }
 
-    fn add_objection(&mut self, may_be_forced: bool, reason: impl Into<String>) {
+    /// Adds an objection that prevents the change even if it is forced.
+    fn forbid(&mut self, reason: impl Into<String>) {
         self.objections.push(Objection {
             reason: reason.into(),
-            may_be_forced,
+            may_be_forced: false,
+        });
+    }
+
+    /// Adds an objection that prevents the change unless it is forced.
+    fn require_force(&mut self, reason: impl Into<String>) {
+        self.objections.push(Objection {
+            reason: reason.into(),
+            may_be_forced: true,
         });
     }
 }
@@ -104,7 +126,8 @@ pub struct MemberNotFound {
 /// Plans a change.
 ///
 /// # Errors
-/// If it names a node that is not a member.
+/// [`MemberNotFound`] if the change names a node that is not a member. All other obstacles are
+/// objections in the plan.
 pub fn plan(
     change: &MembershipChange,
     members: &[MemberStatus],
@@ -114,6 +137,7 @@ pub fn plan(
         before: ClusterHealth::from_members(members),
         ..ChangePlan::default()
     };
+
     let after = match change {
         MembershipChange::Admit { name, node } => plan.admit(members, name, *node),
         MembershipChange::Promote { name } => plan.promote(members, name)?,
@@ -136,6 +160,7 @@ fn describe(change: &MembershipChange) -> String {
     }
 }
 
+/// The members with this name. There are two while a learner replaces a voter that lost its disk.
 fn find_by_name<'a>(
     members: &'a [MemberStatus],
     name: &NodeName,
@@ -155,30 +180,30 @@ fn find_by_name<'a>(
 }
 
 impl ChangePlan {
+    /// Plans the admission of a learner. Like the three methods below, it returns the members after
+    /// the change.
     fn admit(
         &mut self,
         members: &[MemberStatus],
         name: &NodeName,
         node: RaftId,
     ) -> Vec<MemberStatus> {
-        let mut after = members.to_vec();
-        for other in members
+        let namesakes = members
             .iter()
-            .filter(|member| member.name == *name && member.node != node)
-        {
+            .filter(|member| member.name == *name && member.node != node);
+        for other in namesakes {
             if !other.is_dead() {
-                self.add_objection(
-                    false,
-                    format!(
-                        "a member called {name} responds; give the new node another name, or stop \
-                         the old one first"
-                    ),
-                );
+                self.forbid(format!(
+                    "a member called {name} responds; give the new node another name, or stop \
+                     the old one first"
+                ));
             }
             if !other.is_voter {
                 self.removed_learners.insert(other.node);
             }
         }
+
+        let mut after = members.to_vec();
         after.retain(|member| !self.removed_learners.contains(&member.node));
         after.push(joining_member(name, node));
         after
@@ -191,16 +216,17 @@ impl ChangePlan {
     ) -> Result<Vec<MemberStatus>, MemberNotFound> {
         let found = find_by_name(members, name)?;
         let Some(learner) = found.iter().find(|member| !member.is_voter) else {
-            self.add_objection(false, format!("{name} is a voter already"));
+            self.forbid(format!("{name} is a voter already"));
             return Ok(members.to_vec());
         };
+
         for old in found.iter().filter(|member| member.is_voter) {
             if !old.is_dead() {
                 let reason = format!(
                     "another voter called {name} responds, and only a lost voter can be replaced \
                      like this; stop one of the two"
                 );
-                self.add_objection(false, reason);
+                self.forbid(reason);
             }
             self.notes.push(format!(
                 "the lost voter {name} is removed in the same step: its disk is gone"
@@ -208,7 +234,7 @@ impl ChangePlan {
             self.removed_voters.insert(old.node);
         }
         self.check_caught_up(learner);
-        Ok(self.with_voter(members, learner.node))
+        Ok(self.apply_promotion(members, learner.node))
     }
 
     fn remove(
@@ -217,17 +243,18 @@ impl ChangePlan {
         name: &NodeName,
     ) -> Result<Vec<MemberStatus>, MemberNotFound> {
         let found = find_by_name(members, name)?;
-        if found.iter().any(|member| member.is_voter)
-            && found
-                .iter()
-                .any(|member| !member.is_voter && !member.is_dead())
-        {
+        let has_voter = found.iter().any(|member| member.is_voter);
+        let has_live_learner = found
+            .iter()
+            .any(|member| !member.is_voter && !member.is_dead());
+        if has_voter && has_live_learner {
             let reason = format!(
                 "two members are called {name}: a voter that has lost its disk, and a learner that \
                  replaces it by itself when it has caught up; this would remove both"
             );
-            self.add_objection(true, reason);
+            self.require_force(reason);
         }
+
         for member in found {
             let removed = if member.is_voter {
                 &mut self.removed_voters
@@ -254,22 +281,21 @@ impl ChangePlan {
         old: &NodeName,
         new: &NodeName,
     ) -> Result<Vec<MemberStatus>, MemberNotFound> {
-        let going = find_by_name(members, old)?;
-        let coming = find_by_name(members, new)?;
-        let voter = going.iter().find(|member| member.is_voter);
-        let learner = coming.iter().find(|member| !member.is_voter);
-        let Some(voter) = voter else {
-            self.add_objection(false, format!("{old} does not vote; remove it instead"));
+        let named_old = find_by_name(members, old)?;
+        let named_new = find_by_name(members, new)?;
+        let Some(voter) = named_old.iter().find(|member| member.is_voter) else {
+            self.forbid(format!("{old} does not vote; remove it instead"));
             return Ok(members.to_vec());
         };
-        let Some(learner) = learner else {
+        let Some(learner) = named_new.iter().find(|member| !member.is_voter) else {
             let reason = format!(
                 "{new} is a voter already; add a new node as a learner (join_as = learner), and \
                  replace {old} with that one"
             );
-            self.add_objection(false, reason);
+            self.forbid(reason);
             return Ok(members.to_vec());
         };
+
         if voter.is_leader {
             self.removes_leader = true;
             self.notes
@@ -277,25 +303,30 @@ impl ChangePlan {
         }
         self.removed_voters.insert(voter.node);
         self.check_caught_up(learner);
-        Ok(self.with_voter(members, learner.node))
+        Ok(self.apply_promotion(members, learner.node))
     }
 
-    fn with_voter(&mut self, members: &[MemberStatus], node: RaftId) -> Vec<MemberStatus> {
+    /// Records the promotion of `node`. Returns the members with `node` as a voter, and without the
+    /// voters that the plan removes.
+    fn apply_promotion(&mut self, members: &[MemberStatus], node: RaftId) -> Vec<MemberStatus> {
         self.promoted.insert(node);
-        let stays = |member: &&MemberStatus| !self.removed_voters.contains(&member.node);
-        let vote = |member: &MemberStatus| MemberStatus {
-            is_voter: member.is_voter || member.node == node,
-            ..member.clone()
-        };
-        members.iter().filter(stays).map(vote).collect()
+        members
+            .iter()
+            .filter(|member| !self.removed_voters.contains(&member.node))
+            .map(|member| MemberStatus {
+                is_voter: member.is_voter || member.node == node,
+                ..member.clone()
+            })
+            .collect()
     }
 
+    /// Objects to the promotion of a learner that could not do the work of a voter yet.
     fn check_caught_up(&mut self, learner: &MemberStatus) {
         let name = &learner.name;
         if !learner.is_alive() {
-            self.add_objection(true, format!("{name} does not respond"));
+            self.require_force(format!("{name} does not respond"));
         } else if !learner.has_space() {
-            self.add_objection(true, format!("the disk of {name} is full"));
+            self.require_force(format!("the disk of {name} is full"));
         } else if !learner.is_ready_to_vote() {
             let entries = learner.lag_entries;
             let size = learner
@@ -305,46 +336,43 @@ impl ChangePlan {
                 "{name} lacks {entries} entries{}; it becomes a voter when it has caught up",
                 size.unwrap_or_default()
             );
-            self.add_objection(true, reason);
+            self.require_force(reason);
         }
     }
 
+    /// Objects if no majority is available before or after the change, and notes how the change
+    /// affects the tolerance of failures.
     fn check_quorum(&mut self) {
         let before = self.before.clone();
         let after = self.after.clone();
         if before.active_voters < before.quorum {
-            self.add_objection(
-                false,
-                format!(
-                    "{} of {} voters respond, are up to date and have disk space, and {} are a \
-                     majority: no change is possible until more of them are back",
-                    before.active_voters,
-                    before.voters.len(),
-                    before.quorum
-                ),
-            );
+            self.forbid(format!(
+                "{} of {} voters respond, are up to date and have disk space, and {} are a \
+                 majority: no change is possible until more of them are back",
+                before.active_voters,
+                before.voters.len(),
+                before.quorum
+            ));
         }
         if after.voters.is_empty() {
-            self.add_objection(false, "a cluster needs at least one voter");
+            self.forbid("a cluster needs at least one voter");
             return;
         }
         if after.active_voters < after.quorum {
-            self.add_objection(
-                true,
-                format!(
-                    "afterwards {} of {} voters would respond, be up to date and have disk space, \
-                     and {} are a majority: writes would stop",
-                    after.active_voters,
-                    after.voters.len(),
-                    after.quorum
-                ),
-            );
+            self.require_force(format!(
+                "afterwards {} of {} voters would respond, be up to date and have disk space, \
+                 and {} are a majority: writes would stop",
+                after.active_voters,
+                after.voters.len(),
+                after.quorum
+            ));
         }
+
         if after.failure_tolerance() < before.failure_tolerance() {
-            let less = after.failure_tolerance();
-            let more = before.failure_tolerance();
             self.notes.push(format!(
-                "afterwards {less} more voter failures can be tolerated, now {more}"
+                "afterwards {} more voter failures can be tolerated, now {}",
+                after.failure_tolerance(),
+                before.failure_tolerance()
             ));
         }
         if after.voters.len() != before.voters.len() && after.voters.len().is_multiple_of(2) {
@@ -359,7 +387,7 @@ impl ChangePlan {
     }
 }
 
-/// A node that joins counts as responsive, because it has asked to be admitted.
+/// The status of a node that joins. It counts as responsive, because it has asked to be admitted.
 fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
     MemberStatus {
         node,
@@ -389,25 +417,25 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn remove(who: &str, of: &str) -> ChangePlan {
+    fn remove(member: &str, cluster: &str) -> ChangePlan {
         plan(
-            &MembershipChange::Remove { name: name(who) },
-            &MemberStatus::parse_shorthand_list(of),
+            &MembershipChange::Remove { name: name(member) },
+            &MemberStatus::parse_shorthand_list(cluster),
         )
         .unwrap()
     }
 
     #[test]
     fn removal_needs_a_live_majority_afterwards() {
-        assert!(remove("n3", "n1* n2 n3").is_allowed(false));
-        assert!(remove("n3", "n1* n2 n3!").is_allowed(false));
+        assert!(remove("n3", "n1* n2 n3").is_allowed(Force::No));
+        assert!(remove("n3", "n1* n2 n3!").is_allowed(Force::No));
         assert!(
-            !remove("n2", "n1* n2 n3?").is_allowed(false),
+            !remove("n2", "n1* n2 n3?").is_allowed(Force::No),
             "it is not known whether n3 answers"
         );
         let risky = remove("n2", "n1* n2 n3!");
         assert!(
-            !risky.is_allowed(false) && risky.is_allowed(true),
+            !risky.is_allowed(Force::No) && risky.is_allowed(Force::Yes),
             "{}",
             risky.refusal_reason()
         );
@@ -421,7 +449,10 @@ mod tests {
     #[test]
     fn nothing_is_tried_that_a_majority_cannot_commit() {
         let stuck = remove("n3", "n1* n2! n3!");
-        assert!(!stuck.is_allowed(true), "force does not make a majority");
+        assert!(
+            !stuck.is_allowed(Force::Yes),
+            "force does not make a majority"
+        );
         assert!(
             stuck.refusal_reason().contains("1 of 3 voters respond"),
             "{}",
@@ -431,8 +462,8 @@ mod tests {
 
     #[test]
     fn the_last_voter_is_never_removed() {
-        assert!(!remove("n1", "n1*").is_allowed(true));
-        assert!(!remove("n1", "n1* +n2").is_allowed(true));
+        assert!(!remove("n1", "n1*").is_allowed(Force::Yes));
+        assert!(!remove("n1", "n1* +n2").is_allowed(Force::Yes));
     }
 
     #[test]
@@ -459,7 +490,7 @@ mod tests {
         let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3! +n3");
         let promote = MembershipChange::Promote { name: name("n3") };
         let ready = plan(&promote, &statuses).unwrap();
-        assert!(ready.is_allowed(false), "{}", ready.refusal_reason());
+        assert!(ready.is_allowed(Force::No), "{}", ready.refusal_reason());
         assert_eq!(ready.promoted, BTreeSet::from([RaftId::new(4)]));
         assert_eq!(ready.removed_voters, BTreeSet::from([RaftId::new(3)]));
         assert_eq!(
@@ -471,23 +502,23 @@ mod tests {
             statuses[3].lag_bytes = bytes;
             statuses[3].lag = Duration::from_secs(seconds);
             assert!(
-                !plan(&promote, &statuses).unwrap().is_allowed(false),
+                !plan(&promote, &statuses).unwrap().is_allowed(Force::No),
                 "{bytes:?} {seconds}"
             );
         }
         let again = plan(&MembershipChange::Promote { name: name("n2") }, &statuses).unwrap();
-        assert!(!again.is_allowed(true), "it votes already");
+        assert!(!again.is_allowed(Force::Yes), "it votes already");
     }
 
     #[test]
     fn a_voter_that_is_not_lost_is_not_replaced_by_a_learner_of_its_name() {
         let promote = MembershipChange::Promote { name: name("n3") };
-        for of in ["n1* n2 n3 +n3", "n1* n2 n3? +n3", "n1 n2 n3* +n3"] {
+        for cluster in ["n1* n2 n3 +n3", "n1* n2 n3? +n3", "n1 n2 n3* +n3"] {
             assert!(
-                !plan(&promote, &MemberStatus::parse_shorthand_list(of))
+                !plan(&promote, &MemberStatus::parse_shorthand_list(cluster))
                     .unwrap()
-                    .is_allowed(true),
-                "{of}"
+                    .is_allowed(Force::Yes),
+                "{cluster}"
             );
         }
     }
@@ -496,12 +527,12 @@ mod tests {
     fn a_lost_voter_is_not_removed_together_with_its_successor_by_accident() {
         let both = remove("n3", "n1* n2 n3! +n3");
         assert!(
-            !both.is_allowed(false) && both.is_allowed(true),
+            !both.is_allowed(Force::No) && both.is_allowed(Force::Yes),
             "{}",
             both.refusal_reason()
         );
         assert!(
-            remove("n3", "n1* n2 n3! +n3!").is_allowed(false),
+            remove("n3", "n1* n2 n3! +n3!").is_allowed(Force::No),
             "both are gone"
         );
     }
@@ -511,12 +542,12 @@ mod tests {
         let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3");
         statuses[2].lag_entries = VOTER_LAG_MAX_ENTRIES + 1;
         let change = MembershipChange::Remove { name: name("n2") };
-        assert!(!plan(&change, &statuses).unwrap().is_allowed(false));
+        assert!(!plan(&change, &statuses).unwrap().is_allowed(Force::No));
         statuses[2].lag_entries -= 1;
-        assert!(plan(&change, &statuses).unwrap().is_allowed(false));
+        assert!(plan(&change, &statuses).unwrap().is_allowed(Force::No));
         statuses[2].health.extend([HealthProblem::DiskFull]);
         assert!(
-            !plan(&change, &statuses).unwrap().is_allowed(false),
+            !plan(&change, &statuses).unwrap().is_allowed(Force::No),
             "its disk is full"
         );
     }
@@ -525,23 +556,26 @@ mod tests {
     fn a_learner_with_a_full_disk_does_not_become_a_voter() {
         let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3 +n4");
         let promote = MembershipChange::Promote { name: name("n4") };
-        assert!(plan(&promote, &statuses).unwrap().is_allowed(false));
+        assert!(plan(&promote, &statuses).unwrap().is_allowed(Force::No));
         statuses[3].health.extend([HealthProblem::DiskFull]);
-        assert!(!plan(&promote, &statuses).unwrap().is_allowed(false));
+        assert!(!plan(&promote, &statuses).unwrap().is_allowed(Force::No));
     }
 
     #[test]
     fn no_node_joins_under_the_name_of_a_live_member() {
-        let admit = |of| {
+        let admit = |cluster| {
             let change = MembershipChange::Admit {
                 name: name("n3"),
                 node: RaftId::new(99),
             };
-            plan(&change, &MemberStatus::parse_shorthand_list(of)).unwrap()
+            plan(&change, &MemberStatus::parse_shorthand_list(cluster)).unwrap()
         };
-        assert!(!admit("n1* n2 n3").is_allowed(true));
-        assert!(!admit("n1* n2 n3?").is_allowed(true), "it may still answer");
-        assert!(admit("n1* n2 n3!").is_allowed(false));
+        assert!(!admit("n1* n2 n3").is_allowed(Force::Yes));
+        assert!(
+            !admit("n1* n2 n3?").is_allowed(Force::Yes),
+            "it may still answer"
+        );
+        assert!(admit("n1* n2 n3!").is_allowed(Force::No));
         let second_try = admit("n1* n2 n3! +n3!");
         assert_eq!(
             second_try.removed_learners,
@@ -552,21 +586,21 @@ mod tests {
 
     #[test]
     fn a_learner_can_replace_a_voter_in_one_step_and_a_voter_cannot() {
-        let replace = |old: &str, new: &str, of: &str| {
+        let replace = |old: &str, new: &str, cluster: &str| {
             plan(
                 &MembershipChange::Replace {
                     old: name(old),
                     new: name(new),
                 },
-                &MemberStatus::parse_shorthand_list(of),
+                &MemberStatus::parse_shorthand_list(cluster),
             )
             .unwrap()
         };
         let good = replace("n3", "n4", "n1* n2 n3! +n4");
-        assert!(good.is_allowed(false), "{}", good.refusal_reason());
+        assert!(good.is_allowed(Force::No), "{}", good.refusal_reason());
         assert_eq!(good.after.voters, [name("n1"), name("n2"), name("n4")]);
-        assert!(!replace("n3", "n2", "n1* n2 n3!").is_allowed(true));
-        assert!(!replace("n4", "n4", "n1* n2 n3 +n4").is_allowed(true));
+        assert!(!replace("n3", "n2", "n1* n2 n3!").is_allowed(Force::Yes));
+        assert!(!replace("n4", "n4", "n1* n2 n3 +n4").is_allowed(Force::Yes));
         assert!(replace("n1", "n4", "n1* n2 n3 +n4").removes_leader);
     }
 
@@ -578,7 +612,7 @@ mod tests {
             &MemberStatus::parse_shorthand_list("n1* n2 n3 +n4"),
         )
         .unwrap();
-        assert!(four.is_allowed(false));
+        assert!(four.is_allowed(Force::No));
         assert_eq!(
             (
                 four.after.quorum,

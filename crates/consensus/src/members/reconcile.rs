@@ -24,13 +24,13 @@ pub(super) struct Reconciler {
     started_at: Duration,
     /// When the others were last asked about this node.
     pub(super) checked_at: Option<Duration>,
-    /// The entries that were committed at a recent time, and that time.
-    target: Option<(u64, Duration)>,
-    /// The last refusal of a promotion that was logged, and when.
-    last_refusal: Option<(String, Duration)>,
+    /// What this node must apply before it requests promotion.
+    target: Option<CatchUpTarget>,
+    /// The last refusal of a promotion that was logged.
+    last_refusal: Option<LoggedRefusal>,
     /// The leader has promoted this node. Its own log may not say so yet.
     is_promoted: bool,
-    /// Another address than this node's own guess that also leads to this node.
+    /// An address that is known to lead to this node, although it differs from the guessed one.
     pub(super) verified_alias: Option<NodeUrl>,
     /// The address at which all members that respond have found this node.
     pub(super) agreed_address: Option<MemberAddress>,
@@ -38,6 +38,20 @@ pub(super) struct Reconciler {
     pub(super) objections: Option<String>,
     /// Addresses of members that other members have reported.
     pub(super) gossiped_urls: BTreeSet<NodeUrl>,
+}
+
+/// What the cluster had committed at a recent time. A learner that has applied it has caught up.
+#[derive(Clone, Copy)]
+struct CatchUpTarget {
+    /// The number of committed entries.
+    entries: u64,
+    set_at: Duration,
+}
+
+/// A refused promotion. It is kept so that the log does not repeat it in every round.
+struct LoggedRefusal {
+    reason: String,
+    logged_at: Duration,
 }
 
 impl Reconciler {
@@ -52,6 +66,54 @@ impl Reconciler {
             agreed_address: None,
             objections: None,
             gossiped_urls: BTreeSet::new(),
+        }
+    }
+
+    /// Returns whether this learner has reached its target. A target that has expired is replaced
+    /// for the next round, and the progress is logged if it was missed.
+    fn track_catch_up(&mut self, status: &Status, now: Duration) -> bool {
+        let applied = status.applied.map_or(0, |index| index.next().get());
+        let committed = status
+            .cluster_committed
+            .map_or(0, |index| index.next().get());
+
+        let newest = CatchUpTarget {
+            entries: committed,
+            set_at: now,
+        };
+        let target = *self.target.get_or_insert(newest);
+        if now.saturating_sub(target.set_at) >= PROMOTION_LAG_MAX {
+            self.target = Some(newest);
+            if applied < target.entries {
+                let percent = applied
+                    .saturating_mul(100)
+                    .checked_div(committed)
+                    .unwrap_or(0);
+                tracing::info!(
+                    event = "catching_up",
+                    has = applied,
+                    of = committed,
+                    percent,
+                    "catching up"
+                );
+            }
+        }
+
+        // A learner that has applied nothing has never caught up.
+        applied >= target.entries.max(1)
+    }
+
+    /// Logs why the promotion was refused, unless the last logged reason is the same or is recent.
+    fn log_refusal(&mut self, why: String, now: Duration) {
+        let should_log = self.last_refusal.as_ref().is_none_or(|last| {
+            last.reason != why && now.saturating_sub(last.logged_at) >= PROMOTION_LAG_MAX
+        });
+        if should_log {
+            tracing::info!(event = "not_promoted", %why, "this node does not vote yet");
+            self.last_refusal = Some(LoggedRefusal {
+                reason: why,
+                logged_at: now,
+            });
         }
     }
 }
@@ -79,13 +141,16 @@ impl Cluster {
     async fn reconcile_once(&self, reconciler: &mut Reconciler) {
         let status = self.inner.raft.status();
         let now = self.inner.raft.now();
-        // A follower calls the others only in an election, when DNS may be down too.
+
+        // Keep the addresses of the other members resolved. A follower needs them only in an
+        // election, when DNS may be down too.
         let others = status
             .members
             .iter()
-            .filter(|it| it.node != self.inner.identity.node);
+            .filter(|member| member.node != self.inner.identity.node);
         let urls: Vec<_> = others.map(|member| member.url.clone()).collect();
         self.inner.raft.context().transport.refresh_addresses(&urls);
+
         match status.role {
             Role::Leader => {
                 self.resume_joint_change().await;
@@ -94,28 +159,38 @@ impl Cluster {
             Role::Learner => self.request_promotion(&status, reconciler).await,
             Role::Follower | Role::Candidate => {}
         }
-        let last_contact = self
-            .inner
-            .raft
-            .last_leader_contact()
-            .unwrap_or(reconciler.started_at);
-        let is_silent = now.saturating_sub(last_contact) >= self.inner.raft.leader_lease();
-        // The first time is before this node can have asked for a vote: its data may be a copy of
-        // another node's data.
-        let is_due = reconciler
-            .checked_at
-            .is_none_or(|at| now.saturating_sub(at) >= MEMBERSHIP_CHECK_INTERVAL);
-        let is_first = reconciler.checked_at.is_none();
-        if self.is_leaving()
-            || (is_due
-                && (is_first
-                    || is_silent
-                    || self.is_missing_from_membership(&status)
-                    || self.has_address_changed(reconciler).await))
-        {
+
+        if self.should_check_membership(&status, now, reconciler).await {
             reconciler.checked_at = Some(now);
             self.ask_peers_if_still_member(&status, reconciler).await;
         }
+    }
+
+    /// Whether this round asks the other members if this node is still a member.
+    async fn should_check_membership(
+        &self,
+        status: &Status,
+        now: Duration,
+        reconciler: &mut Reconciler,
+    ) -> bool {
+        let raft = &self.inner.raft;
+        let last_contact = raft.last_leader_contact().unwrap_or(reconciler.started_at);
+        let is_leader_silent = now.saturating_sub(last_contact) >= raft.leader_lease();
+
+        if self.is_leaving() {
+            return true;
+        }
+        // The first check comes before this node can have asked for a vote, because its data may be
+        // a copy of another node's data.
+        let Some(checked_at) = reconciler.checked_at else {
+            return true;
+        };
+        if now.saturating_sub(checked_at) < MEMBERSHIP_CHECK_INTERVAL {
+            return false;
+        }
+        is_leader_silent
+            || self.is_missing_from_membership(status)
+            || self.has_address_changed(reconciler).await
     }
 
     /// A learner logs its progress, and requests promotion when it has applied what was committed
@@ -125,26 +200,15 @@ impl Cluster {
         let Some(leader) = status.leader() else {
             return;
         };
-        let has = status.applied.map_or(0, |applied| applied.next().get());
-        let all = status
-            .cluster_committed
-            .map_or(0, |committed| committed.next().get());
         let now = self.inner.raft.now();
-        let is_old = |at: Duration| now.saturating_sub(at) >= PROMOTION_LAG_MAX;
-        let (target, set_at) = *reconciler.target.get_or_insert((all, now));
-        if is_old(set_at) {
-            reconciler.target = Some((all, now));
-            if has < target {
-                let percent = has.saturating_mul(100).checked_div(all).unwrap_or_default();
-                tracing::info!(event = "catching_up", has, of = all, percent, "catching up");
-            }
-        }
-        let wants = identity
+        let has_caught_up = reconciler.track_catch_up(status, now);
+        let wants_to_vote = identity
             .joined
             .is_some_and(|joined| joined.join_as == JoinAs::Voter);
-        if !wants || reconciler.is_promoted || has < target.max(1) {
+        if !wants_to_vote || reconciler.is_promoted || !has_caught_up {
             return;
         }
+
         let request = Promote {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
@@ -155,13 +219,7 @@ impl Cluster {
                 reconciler.is_promoted = true;
                 tracing::info!(event = "promoted", "this node votes from now on");
             }
-            Err(why) => {
-                let is_news = |(last, at): &(String, Duration)| *last != why && is_old(*at);
-                if reconciler.last_refusal.as_ref().is_none_or(is_news) {
-                    tracing::info!(event = "not_promoted", %why, "this node does not vote yet");
-                    reconciler.last_refusal = Some((why, now));
-                }
-            }
+            Err(why) => reconciler.log_refusal(why, now),
         }
     }
 
