@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bitacora_os::disk::{self, Disk, DiskFile, OpenMode, SYNC_INTERVAL_BYTES};
+use bitacora_os::disk::{self, Disk, DiskFile, FileMetadata, OpenMode, SYNC_INTERVAL_BYTES};
 use bitacora_types::Index;
 use serde::{Deserialize, Serialize};
 
@@ -90,8 +90,7 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
         locked => locked,
     };
-    // The file may not exist yet.
-    let found = disk.metadata(path).ok();
+    let found = metadata_if_exists(disk, path)?;
     if found.is_some_and(|metadata| !metadata.is_file) {
         return Err(io::Error::other(
             "it must be a regular file, not a directory, device or link",
@@ -124,10 +123,7 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
 
 /// Renames a file to the first free one of `NAME.1`, `NAME.2` and so on.
 fn rotate(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let mut names = (1..u16::MAX).map(|number| path.with_added_extension(number.to_string()));
-    let free = names
-        .find(|name| disk.metadata(name).is_err())
-        .ok_or(io::ErrorKind::AlreadyExists)?;
+    let free = first_free_name(disk, path)?;
     disk.rename(path, &free)?;
     tracing::warn!(
         event = "journal_moved",
@@ -136,6 +132,24 @@ fn rotate(disk: &dyn Disk, path: &Path) -> io::Result<()> {
         free.display()
     );
     Ok(())
+}
+
+fn first_free_name(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
+    for number in 1..u16::MAX {
+        let name = path.with_added_extension(number.to_string());
+        if metadata_if_exists(disk, &name)?.is_none() {
+            return Ok(name);
+        }
+    }
+    Err(io::ErrorKind::AlreadyExists.into())
+}
+
+fn metadata_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<Option<FileMetadata>> {
+    match disk.metadata(path) {
+        Ok(metadata) => Ok(Some(metadata)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 fn owner_name(path: &Path) -> String {
@@ -344,5 +358,13 @@ mod tests {
         let bytes = |path| disk.file_content(Path::new(path)).unwrap();
         assert_eq!(bytes("/registro.log.1"), b"of the original program\n");
         assert_eq!(bytes("/registro.log.2"), line(7, 1));
+    }
+
+    #[test]
+    fn a_name_whose_metadata_cannot_be_read_is_not_free() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let below_file = file.path().join("registro.log");
+        let error = first_free_name(&disk::SystemDisk, &below_file).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::NotADirectory);
     }
 }
