@@ -146,6 +146,8 @@ pub enum Corruption {
     WrongLength { expected: u64, found: u64 },
     #[error("the header says that this is segment {0}: the file was renamed or copied")]
     WrongSegmentNumber(u64),
+    #[error("the header says that the log begins at index {first}, but ends before index {next}")]
+    ReversedRange { first: Index, next: Index },
     /// A segment number is missing between the others.
     #[error("the file is missing")]
     MissingFile,

@@ -69,8 +69,9 @@ impl LogState {
         self.purged_upto().is_some_and(|upto| index <= upto)
     }
 
-    /// Whether W1 holds. Recovery takes the range from the header of a segment, so a forged file
-    /// can break W1 from the start. Changes are therefore only asserted to preserve it.
+    /// Whether W1 holds. After damage, recovery takes the range from the header of a segment, and
+    /// a forged one can begin before the purge frontier. Changes are therefore only asserted to
+    /// preserve W1.
     fn is_ordered(&self) -> bool {
         self.range
             .is_none_or(|range| range.first <= range.last && !self.is_purged(range.first))

@@ -101,6 +101,11 @@ impl LoadedSegment {
                 found,
             }));
         }
+        if let (Some(first), Some(next)) = (header.first_index, header.next_index)
+            && first >= next
+        {
+            return Err(corrupt(Corruption::ReversedRange { first, next }));
+        }
         Ok(Self {
             file,
             bytes,
@@ -601,4 +606,69 @@ fn bytes_before_end_mark(bytes: &[u8]) -> u64 {
         .take_while(|chunk| chunk.iter().any(|byte| *byte != 0))
         .map(|chunk| chunk.len() as u64)
         .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use bitacora_os::fake::MemDisk;
+
+    use super::*;
+    use crate::SEGMENT_MIN_BYTES;
+    use crate::format::{BatchBuilder, BatchLink};
+
+    fn header() -> SegmentHeader {
+        SegmentHeader {
+            cluster: ClusterId::from_bytes([1; 16]),
+            node: RaftId::new(1),
+            segment: 1,
+            first_index: None,
+            next_index: None,
+            salt: 7,
+            size: SEGMENT_MIN_BYTES,
+            chain: 0,
+        }
+    }
+
+    /// Scans a segment that has valid checksums and one record. Returns why it is refused.
+    fn refusal(header: &SegmentHeader, kind: RecordKind, payload_len: usize) -> Option<Corruption> {
+        let (mut bytes, header_crc) = header.encode();
+        let segment_ref = SegmentRef {
+            salt: header.salt,
+            segment: header.segment,
+        };
+        let link = BatchLink {
+            previous: header_crc,
+            synced_offset: 0,
+            synced: None,
+        };
+        let mut builder = BatchBuilder::default();
+        builder.push(kind, Index::default(), &vec![1; payload_len]);
+        let (batch, _) = builder.finish(segment_ref, HEADER_BYTES, link);
+        bytes.extend_from_slice(batch);
+        bytes.resize(usize::try_from(header.size).unwrap(), 0);
+
+        let disk = MemDisk::new();
+        let dir = Path::new("log");
+        disk.put(&dir.join(segment_name(1)), &bytes);
+        let mut scanner = LogScanner::new(None, None);
+        match scanner.read_segments(&disk, dir, &[1], OpenMode::Read, |_, _| ()) {
+            Ok(()) => None,
+            Err(WalError::Corrupt { corruption, .. }) => Some(corruption),
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    #[test]
+    fn a_header_whose_first_entry_follows_its_last_is_refused_w1() {
+        let first = Index::new(5);
+        let reversed = SegmentHeader {
+            first_index: Some(first),
+            next_index: Some(first),
+            ..header()
+        };
+        assert_eq!(
+            refusal(&reversed, RecordKind::Marker, 0),
+            Some(Corruption::ReversedRange { first, next: first })
+        );
+    }
 }
