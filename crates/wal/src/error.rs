@@ -160,6 +160,10 @@ pub enum Corruption {
     CorruptDurableBatch { later: u64 },
     #[error("the segment has no seal, although the next segment contains data")]
     Unsealed,
+    #[error("the file has only {0} bytes, which is less than any segment")]
+    TooSmall(u64),
+    #[error("the segment has no room for its seal")]
+    NoRoomForSeal,
     /// The oldest segment is empty. Older segments are removed only after the next one repeats
     /// their votes and purge frontier.
     #[error("the oldest segment has no valid batch")]

@@ -21,12 +21,13 @@ use bytes::Bytes;
 
 use super::error::{Corruption, WalError};
 use super::format::{
-    ALIGNMENT, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, HEADER_BYTES, HeaderError, Record,
-    RecordKind, SegmentHeader, SegmentRef, VERSION, records,
+    ALIGNMENT, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, CONTROL_BATCH_BYTES, HEADER_BYTES,
+    HeaderError, Record, RecordKind, SegmentHeader, SegmentRef, VERSION, records,
 };
 use super::log_state::{EntryRange, LogState};
 use super::request::Slot;
 use super::segment::{FileName, OffsetChange, OffsetIndex, Segment, segment_name};
+use super::{SEGMENT_MIN_BYTES, SLOT_MAX_BYTES};
 
 /// The files in the log directory.
 #[derive(Debug, Default)]
@@ -100,6 +101,9 @@ impl LoadedSegment {
                 expected: header.size,
                 found,
             }));
+        }
+        if found < SEGMENT_MIN_BYTES {
+            return Err(corrupt(Corruption::TooSmall(found)));
         }
         if let (Some(first), Some(next)) = (header.first_index, header.next_index)
             && first >= next
@@ -264,6 +268,10 @@ impl LogScanner {
         }
 
         let scan = self.scan(loaded)?;
+        // The writer always leaves this room, and writes the seal without a check (W5).
+        if scan.end.saturating_add(CONTROL_BATCH_BYTES) > header.size {
+            return Err(self.corrupt(header.segment, scan.end, Corruption::NoRoomForSeal));
+        }
         if previous.is_none() && header.segment > 1 && scan.batches == 0 {
             self.skip(self.corrupt(header.segment, scan.end, Corruption::NoValidBatch))?;
         }
@@ -469,6 +477,10 @@ impl LogScanner {
         offset: u32,
         scan: &mut SegmentScan,
     ) -> Result<(), &'static str> {
+        // A new segment has only this much room to repeat a slot or the note of a purge (W5).
+        if record.kind != RecordKind::Entry && record.payload.len() > SLOT_MAX_BYTES {
+            return Err("a record that is not an entry is too long");
+        }
         let payload = || Bytes::copy_from_slice(record.payload);
         match record.kind {
             RecordKind::Entry => {
@@ -613,8 +625,7 @@ mod tests {
     use bitacora_os::fake::MemDisk;
 
     use super::*;
-    use crate::SEGMENT_MIN_BYTES;
-    use crate::format::{BatchBuilder, BatchLink};
+    use crate::format::{BatchBuilder, BatchLink, RECORD_HEADER_BYTES};
 
     fn header() -> SegmentHeader {
         SegmentHeader {
@@ -669,6 +680,30 @@ mod tests {
         assert_eq!(
             refusal(&reversed, RecordKind::Marker, 0),
             Some(Corruption::ReversedRange { first, next: first })
+        );
+    }
+
+    #[test]
+    fn a_segment_that_would_make_the_writer_extend_a_file_is_refused_w5() {
+        let room = SEGMENT_MIN_BYTES - HEADER_BYTES - CONTROL_BATCH_BYTES;
+        let longest = usize::try_from(room).unwrap() - BATCH_HEADER_BYTES - RECORD_HEADER_BYTES;
+        assert_eq!(refusal(&header(), RecordKind::Entry, longest), None);
+        assert_eq!(
+            refusal(&header(), RecordKind::Entry, longest + 1),
+            Some(Corruption::NoRoomForSeal)
+        );
+
+        assert_eq!(refusal(&header(), RecordKind::Vote, SLOT_MAX_BYTES), None);
+        assert!(matches!(
+            refusal(&header(), RecordKind::Vote, SLOT_MAX_BYTES + 1),
+            Some(Corruption::InvalidRecords(_))
+        ));
+
+        let size = HEADER_BYTES + 2 * CONTROL_BATCH_BYTES;
+        let small = SegmentHeader { size, ..header() };
+        assert_eq!(
+            refusal(&small, RecordKind::Marker, 0),
+            Some(Corruption::TooSmall(size))
         );
     }
 }
