@@ -1654,6 +1654,25 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
 }
 
 #[test]
+fn a_snapshot_with_a_write_of_an_earlier_term_and_a_later_index_is_refused() {
+    let mut state = State::new();
+    let id = "a".parse().unwrap();
+    state
+        .apply(at(5), Some(proposal(Command::Cancel { id })))
+        .unwrap();
+    let mut decode_at = |index| {
+        state.current.advance_applied(Position {
+            term: Term::new(9),
+            index: Index::new(index),
+        });
+        snapshot::decode(&*snapshot_bytes(state.current(), b""), in_turn)
+    };
+    decode_at(5).unwrap();
+    let error = decode_at(4).unwrap_err().to_string();
+    assert!(error.contains("a write with an id is not valid"), "{error}");
+}
+
+#[test]
 fn a_snapshot_keeps_tokens_and_refuses_invalid_ones() {
     let admin = Rights {
         read: vec![Prefix::from(*b"a/")],

@@ -397,7 +397,10 @@ impl<'a, R: Read> Decoder<'a, R> {
             let owner = Owner(self.u64("write")?);
             let (id, record) = self.write()?;
             let order = Some((owner, record.position.index));
-            let is_applied = Some(record.position) <= applied;
+            // The order of positions is not enough: it ignores the index if the terms differ.
+            let is_applied = applied.is_some_and(|applied| {
+                record.position.term <= applied.term && record.position.index <= applied.index
+            });
             if order <= last || !is_applied || decode_outcome(&record.outcome).is_err() {
                 return Err(INVALID_WRITE);
             }
