@@ -237,7 +237,7 @@ pub struct Security {
     pub expiring_tokens: Vec<ExpiringToken>,
     /// When the first certificate of the chain in `tls_cert` expires.
     pub tls_cert_expires_unix_ms: Option<u64>,
-    /// When the next authority in `client_ca` expires; the last one if all have expired.
+    /// The earliest expiry of an authority in `client_ca`, even if it has passed.
     pub client_ca_expires_unix_ms: Option<u64>,
     /// Why files with keys or certificates cannot be reloaded.
     pub reload_errors: Vec<String>,

@@ -354,8 +354,8 @@ table! {
             "Who may use this node without authentication: 0 nobody, 1 clients, 2 clients and \
              nodes. A node that only its own machine can reach has 0.";
         certificate_expires: Gauge [CertificateOption] = "bitacora_tls_certificate_expires_seconds"
-            "Unix time at which the first certificate of the chain in `tls_cert`, or the next \
-             authority in `client_ca`, expires; 0 if the option is not set.";
+            "Unix time at which the first certificate of the chain in `tls_cert`, or the first \
+             authority in `client_ca`, expires or has expired; 0 if the option is not set.";
         token_expires: Gauge [] = "bitacora_token_expires_seconds"
             "Unix time at which the next token with a TTL of more than 7 days expires; 0 without \
              one.";
