@@ -161,8 +161,16 @@ fn rotate(file: &Path, step: RotationStep) -> Result<String, CliError> {
     // The file keeps its owner and mode, because the nodes may run as another user.
     let before = fs::metadata(file).map_err(failed)?;
     write(file, &changed)?;
-    chown(file, Some(before.uid()), Some(before.gid())).map_err(failed)?;
-    fs::set_permissions(file, before.permissions()).map_err(failed)?;
+    let not_restored = |error| {
+        let context = format!(
+            "{} was changed, so do not repeat this step, but set its former owner and mode by \
+             hand; cannot restore them",
+            file.display()
+        );
+        CliError::io(context, error)
+    };
+    chown(file, Some(before.uid()), Some(before.gid())).map_err(not_restored)?;
+    fs::set_permissions(file, before.permissions()).map_err(not_restored)?;
     let name = shell_quote(&file.to_string_lossy());
     Ok(match step {
         RotationStep::Add => format!(
