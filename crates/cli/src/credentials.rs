@@ -71,14 +71,18 @@ impl SavedLogin {
         replace_file(&SystemDisk, &config_dir, LOGIN_FILE, &bytes).map_err(failed)
     }
 
-    /// The login, if there is one that this user can read.
-    fn load() -> Result<Option<Self>, Error> {
-        let Some(file) = config_dir().map(|config_dir| config_dir.join(LOGIN_FILE)) else {
-            return Ok(None);
-        };
-        // Usually there is no such file. One that this user cannot read counts as no login too.
-        let Ok(bytes) = read_file(&file) else {
-            return Ok(None);
+    /// The login in this directory, if there is one.
+    fn load(config_dir: &Path) -> Result<Option<Self>, Error> {
+        let file = config_dir.join(LOGIN_FILE);
+        let bytes = match read_file(&file) {
+            Ok(bytes) => bytes,
+            Err(error) if means_no_login(&error, config_dir) => return Ok(None),
+            Err(error) => {
+                let file = file.display();
+                return Err(Error::NotSent(format!(
+                    "cannot read {file}: {error}; make it readable, or remove it"
+                )));
+            }
         };
         serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             let file = file.display();
@@ -106,6 +110,17 @@ impl SavedLogin {
     }
 }
 
+/// Whether this error of reading the login means that the user has none.
+fn means_no_login(error: &io::Error, config_dir: &Path) -> bool {
+    match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => true,
+        // A process that has changed its user may still have the `HOME` of the former one, which it
+        // cannot enter.
+        io::ErrorKind::PermissionDenied => !config_dir.exists(),
+        _ => false,
+    }
+}
+
 /// Resolves the node URLs and credentials. `named` holds the URLs that the user passed.
 pub(super) fn resolve_urls_and_credentials(
     named: &[String],
@@ -119,12 +134,12 @@ pub(super) fn resolve_urls_and_credentials(
         Some(file) => admin_credentials(&file).map_err(|reason| Error::NotSent(reason.to_string())),
         None => Ok(Credentials::default()),
     };
-    merge_sources(
-        named,
-        Credentials::from_env()?,
-        SavedLogin::load()?,
-        from_node_secret,
-    )
+    let from_env = Credentials::from_env()?;
+    let login = match config_dir() {
+        Some(config_dir) => SavedLogin::load(&config_dir)?,
+        None => None,
+    };
+    merge_sources(named, from_env, login, from_node_secret)
 }
 
 /// Combines the sources of credentials. The environment has precedence. The rest comes from the
@@ -226,5 +241,16 @@ mod tests {
         .unwrap();
         assert_eq!(found, (urls_or_default(Vec::new()), credentials("node")));
         assert_eq!(found.0.join(","), LOCAL_NODES);
+    }
+
+    #[test]
+    fn a_missing_login_is_none_and_an_unreadable_one_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        for without_login in [dir.path(), Path::new("/dev/null/.config/bitacora")] {
+            assert!(SavedLogin::load(without_login).unwrap().is_none());
+        }
+        std::fs::create_dir(dir.path().join(LOGIN_FILE)).unwrap();
+        let error = SavedLogin::load(dir.path()).err().unwrap().to_string();
+        assert!(error.contains("cannot read"), "{error}");
     }
 }
