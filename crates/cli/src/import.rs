@@ -170,10 +170,13 @@ fn read_export(file: &Path) -> Result<Export, CliError> {
 
 fn parse_export(reader: impl BufRead) -> Result<Export, String> {
     let mut lines = reader.lines().zip(1_u64..);
-    // Input whose first line cannot be read as text is no export either.
     let first = match lines.next() {
         Some((Ok(line), _)) => line,
-        _ => String::new(),
+        Some((Err(error), _)) if error.kind() != io::ErrorKind::InvalidData => {
+            return Err(format!("line 1: {error}"));
+        }
+        // Input that is not text, or empty, is refused below.
+        Some((Err(_), _)) | None => String::new(),
     };
     let header = match serde_json::from_str::<Header>(&first) {
         Ok(header) if header.format == FORMAT => header,
@@ -260,5 +263,15 @@ mod tests {
                 .unwrap();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn a_read_error_in_the_first_line_is_not_blamed_on_the_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let unreadable = BufReader::new(File::open(dir.path()).unwrap());
+        let error = parse_export(unreadable).err().unwrap();
+        assert!(error.starts_with("line 1: "), "{error}");
+        let error = parse_export(&b"\xff\n"[..]).err().unwrap();
+        assert!(error.contains("not the output"), "{error}");
     }
 }
