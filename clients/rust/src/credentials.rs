@@ -27,7 +27,7 @@ pub struct Credentials {
 /// Redacts the token.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Access").finish_non_exhaustive()
+        f.debug_struct("Credentials").finish_non_exhaustive()
     }
 }
 
@@ -174,7 +174,7 @@ mod tests {
             };
             let error = credentials.tls_config(true).err().unwrap().to_string();
             assert!(error.contains("bitacora secret ca"), "{error}");
-            assert!(!format!("{credentials:?}").contains("secret"));
+            assert_eq!(format!("{credentials:?}"), "Credentials { .. }");
         }
     }
 
