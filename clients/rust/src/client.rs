@@ -315,6 +315,9 @@ impl Client {
         self.send_with_failover(request, |_| true).await
     }
 
+    /// Sends a request in the way that is safe for its kind: a write is retried with an
+    /// `Idempotency-Key`, a `GET` is hedged until a response `is_acceptable`, and anything else is
+    /// sent at most once.
     async fn send_with_failover(
         &self,
         request: &Request,
@@ -380,6 +383,7 @@ impl Client {
                 (result, None) => {
                     return result.map_err(|attempts| Error::Unreachable { attempts, kind });
                 }
+                // An attempt may still apply the write, and there will be no retry to find out.
                 (Ok((url, reply)), _) if is_last_round && reply.outcome() == Outcome::Unknown => {
                     return Err(error_from_response(url, &reply, kind));
                 }
@@ -584,7 +588,8 @@ impl Client {
                 self.urls.push(url);
             }
             if is_member {
-                // Outside of a container, the URL that the member advertises may not work.
+                // This member already has a URL that works, so its advertised URL is not added
+                // below. That one may not work outside of a container.
                 cluster.members.retain(|member| member.name != node);
             }
         }

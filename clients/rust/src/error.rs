@@ -7,7 +7,7 @@ use bitacora_api::{Outcome, Problem};
 /// What kind of request it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
-    /// It changes nothing.
+    /// It changes nothing, or nothing whose outcome an error has to report.
     Read,
     /// It changes keys.
     Write,

@@ -140,7 +140,7 @@ impl ResumableStream {
             {
                 return Ok(line);
             }
-            match self.read().await {
+            match self.read_and_advance().await {
                 Ok(line) => self.pending.extend(line),
                 Err(error) if error.is_transient() => self.fail_over(error).await?,
                 Err(error) => return Err(error),
@@ -148,8 +148,9 @@ impl ResumableStream {
         }
     }
 
-    /// The next line of one node; `None` if it has no data.
-    async fn read(&mut self) -> Result<Option<StreamEvent>, Error> {
+    /// Opens a stream if none is open, reads one line, and advances the index at which to resume.
+    /// Returns `None` if it is not a data line.
+    async fn read_and_advance(&mut self) -> Result<Option<StreamEvent>, Error> {
         if self.stream.is_none() {
             if !self.knows_all_members {
                 self.knows_all_members = self.client.discover_members().await;
@@ -174,9 +175,11 @@ impl ResumableStream {
             return Ok(None);
         }
         let text = line.slice(SSE_DATA_PREFIX.len()..);
+        // The status was sent when the stream began, so a later error arrives as an event.
         if let Ok(stream_error) = serde_json::from_slice(&text) {
             return Err(convert_stream_error(url, stream_error));
         }
+        // A node is sending again, so the next failure gets the full timeout.
         self.deadline = None;
         let event = StreamEvent { url, text };
         self.advance_past(&event)?;
@@ -217,6 +220,7 @@ impl ResumableStream {
             urls.rotate_left(position.saturating_add(1));
         }
 
+        // A stream that outlived the idle timeout has received data, even if no index was new.
         let made_progress =
             self.next != self.next_when_opened || self.opened_at.elapsed() > IDLE_TIMEOUT;
         self.empty_streak = if made_progress {

@@ -28,6 +28,8 @@ where
     F: Future<Output = Result<T, TransportError>>,
 {
     let started = Instant::now();
+    // The time is split into one share more than there are nodes, so that even the last node is
+    // tried well before the deadline.
     let shares = u32::try_from(urls.len())
         .unwrap_or(u32::MAX)
         .saturating_add(1);

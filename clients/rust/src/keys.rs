@@ -155,7 +155,8 @@ fn parse_event(line: &[u8]) -> serde_json::Result<Vec<LogEvent>> {
     Ok(vec![serde_json::from_slice(line)?])
 }
 
-/// The changes in a line of a watch.
+/// The changes in a line of a watch. Each key of the initial state becomes a put at the index of
+/// its last change.
 fn parse_changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
     let WatchEvent {
         index,

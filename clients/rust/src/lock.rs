@@ -17,7 +17,8 @@ use bitacora_api::Item;
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// Pause after a request that failed.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// A free lock can be taken within this time.
+/// The shortest timeout of a request for the lock, so that a free lock is acquired even if the
+/// deadline has passed.
 const WAIT_MIN: Duration = Duration::from_secs(1);
 /// The longest interval between keep-alives, so that a revoked lock is noticed soon.
 const KEEP_ALIVE_INTERVAL_MAX: Duration = Duration::from_secs(3);
@@ -123,7 +124,8 @@ impl Lock {
         let mut has_warned = false;
         loop {
             if let Err(error) = self.grant_lease().await {
-                if self.lease.is_none() {
+                let is_first_lease = self.lease.is_none();
+                if is_first_lease {
                     return Err(error);
                 }
                 self.back_off(error, deadline, &mut has_warned).await?;
@@ -132,11 +134,12 @@ impl Lock {
             // Cancel-safe: when a lease expires, its key leaves the queue.
             tokio::select! {
                 token = self.wait_in_queue(deadline) => {
+                    // Without a token, the lease has expired, and the loop queues with a new one.
                     if let Some(token) = token? {
                         return Ok(token);
                     }
                 }
-                // The cluster was unreachable for a while. Queue again.
+                // The lease may have expired, and its place in the queue with it. Queue again.
                 _ = self.keep_alive_until_lost() => {}
             }
         }
@@ -163,13 +166,15 @@ impl Lock {
     /// Waits for the lock and returns the fencing token; `None` if the client is no longer queued.
     async fn wait_in_queue(&self, deadline: Option<Instant>) -> Result<Option<u64>, Error> {
         let timeout = self.client.timeout;
-        // A busy cluster gets more time to say whether others have the lock.
+        // Transient errors are retried for at least one `timeout`, even past `deadline`. Otherwise
+        // a short wait would end before a busy cluster has said whether the lock is free.
         let retry_deadline = deadline.map(|deadline| deadline.max(Instant::now() + timeout));
         let mut has_warned = false;
         loop {
             let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let wait = left.map_or(timeout, |left| left.max(WAIT_MIN));
-            // The request is idempotent for the same lease.
+            // The request joins the queue, but is idempotent for the same lease. So it is marked as
+            // a read, whose errors do not report an unknown outcome.
             let request = Request::new(Method::POST, &self.path)
                 .query("lease", self.lease.as_ref())
                 .query("slots", Some(self.slots))
@@ -202,7 +207,7 @@ impl Lock {
         let Some(lease) = &self.lease else {
             return "it was not taken".to_owned();
         };
-        // A node that hangs must leave time to ask others.
+        // With a timeout well below the TTL, there is time to retry if a node hangs.
         let client = self
             .client
             .with_timeout(self.client.timeout.min(self.ttl / 4));
@@ -259,7 +264,8 @@ impl Lock {
         }
     }
 
-    /// Sleeps before a retry if the error is transient. Reports only the first failure.
+    /// Sleeps before a retry, and warns of the first failure only. Returns the error instead if it
+    /// is not transient or `deadline` has passed.
     async fn back_off(
         &self,
         error: Error,

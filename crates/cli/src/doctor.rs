@@ -72,7 +72,8 @@ pub async fn run_diagnosis(
         return Ok(exit_code(&Diagnosis::default()));
     };
 
-    // Not every default URL has a node. A member that is silent has a finding anyway.
+    // Silent URLs are reported only if the user listed them, because a default URL may have no
+    // node. The diagnosis has a finding for each silent member anyway.
     if is_explicit_node_list(client.urls()) {
         for nodes in &unresponsive {
             output::print_stderr(&format!("no diagnosis from {nodes}"));
@@ -157,7 +158,7 @@ async fn query_all_nodes(
         .collect();
     let mut views = Vec::new();
     let mut denied = None;
-    // Each request has its own, shorter deadline.
+    // Until a node names a leader, this is only an upper bound: each request has its own timeout.
     let mut deadline = Instant::now() + Duration::from_mins(1);
     while let Ok(Some((url, response))) = timeout_at(deadline, pending.next()).await {
         match response.and_then(|response| NodeView::parse(&response)) {

@@ -280,6 +280,7 @@ impl<'a> KeyReader<'a> {
         }
     }
 
+    /// Appends the selected keys of one page to `lines`, and queues the request for the next page.
     async fn read_page(&mut self, mut request: Request) -> Result<(), Error> {
         let response = self
             .client
@@ -301,6 +302,7 @@ impl<'a> KeyReader<'a> {
             self.requests
                 .push_front(request.query("cursor", page.next_cursor));
         }
+        // All further pages are read at the index of this one, so that they form one snapshot.
         self.index = page.index.unwrap_or_default();
         self.at = Some(self.index.to_string());
         self.cluster_id = page.cluster_id;
@@ -333,7 +335,8 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     while let Some(line) = next {
         text.push_str(&to_line(&line));
         if text.len() >= OUTPUT_BUFFER_BYTES {
-            if !output::print_bytes(text.as_bytes()) {
+            let is_stdout_open = output::print_bytes(text.as_bytes());
+            if !is_stdout_open {
                 return Ok(Exit::Ok);
             }
             text.clear();
@@ -346,7 +349,8 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     }
     drop(progress);
 
-    if !output::print_bytes(text.as_bytes()) {
+    let is_stdout_open = output::print_bytes(text.as_bytes());
+    if !is_stdout_open {
         return Ok(Exit::Ok);
     }
     output::print_stderr(&format!("exported {keys} keys at index {}", header.index));

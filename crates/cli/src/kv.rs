@@ -608,6 +608,7 @@ fn format_receipt(receipt: &Receipt, effect: Option<String>, detail: ReceiptDeta
     let effect = effect
         .map(|effect| format!(", {effect}"))
         .unwrap_or_default();
+    // A transaction that only reads is not written to the log, so no node acknowledges it.
     if receipt.acks.is_empty() {
         return format!("read at index {index}, term {term}{effect}");
     }

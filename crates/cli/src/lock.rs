@@ -136,7 +136,8 @@ async fn run_child(command: &[String], lock: &Lock, token: u64) -> Result<Exit, 
                 let reason = format!("the lock is lost, so the command was killed: {reason}");
                 return Err(CliError::NotRun(reason));
             }
-            // Ctrl-C in a terminal reaches the command too.
+            // Forwards the signal, except for Ctrl-C in a shared group: the terminal has already
+            // sent that to the command.
             Ok(signal) = wait_for_stop_signal() => {
                 if group == ProcessGroup::Own || signal == StopSignal::Terminate {
                     signal_child(&child, group, Termination::Terminate);

@@ -110,13 +110,14 @@ fn parse_last_index(text: &str) -> Result<u64, String> {
 pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
     args.key = args.key.or(args.key_option.take());
     let mut client = args.client.client()?;
+    // With `--from`, the stream itself begins with the earlier records, so no pages are read.
     if args.follow && (args.from.is_some() || args.client.curl) {
         let request = args
             .request(args.since.as_ref())
             .query("from", args.from.as_ref());
         return args.follow(client, request, None).await;
     }
-    // The node may be gone after the first page.
+    // Finds the other members now, because the only known node may be gone when the stream begins.
     if args.follow && !is_explicit_node_list(client.urls()) {
         client.discover_members().await;
     }
@@ -225,7 +226,7 @@ struct Pages<'a> {
     since: Option<String>,
     /// Where the next page begins. `None` after the last one.
     from: Option<String>,
-    /// The node's last entry at the first page.
+    /// The index that the node had applied at the first page. `--follow` continues after it.
     applied: Option<u64>,
 }
 
@@ -313,8 +314,10 @@ impl<'a> Pages<'a> {
         ));
     }
 
+    /// Reads one page, and moves `from` to the next one.
     async fn next_page(&mut self, limit: u64) -> Result<Response, Error> {
         let response = match self.client.send(&self.request(limit)).await {
+            // `--since` is before the oldest record. Says so, and shows the records that remain.
             Err(Error::Refused { problem, .. })
                 if problem.code == "compacted" && self.is_reverse && self.since.is_some() =>
             {

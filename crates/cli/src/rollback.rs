@@ -259,13 +259,16 @@ impl RollbackArgs {
         Ok(OldKeys { header, lines })
     }
 
+    /// Writes the plan, in one transaction if possible and otherwise in batches, and prints the
+    /// summary.
     async fn apply(
         &self,
         client: &Client,
         plan: &mut Plan,
         old: &mut OldKeys,
     ) -> Result<Exit, CliError> {
-        // The writes of a large rollback can push the old values out of the history.
+        // Saves the old values in a file first, because the writes of a large rollback can push
+        // them out of the history.
         let copy = old.save().map_err(spool::failed)?;
         let urls = self.client.url_option();
         let mut writer = Writer::new(client, self.client.timeout, plan);
@@ -276,7 +279,8 @@ impl RollbackArgs {
                 .await
                 .inspect_err(|_| remove_copy(&copy))?;
         }
-        if receipt.is_some() {
+        let was_written_atomically = receipt.is_some();
+        if was_written_atomically {
             remove_copy(&copy);
         } else {
             self.apply_in_batches(&mut writer, plan, &copy).await?;

@@ -194,6 +194,7 @@ fn is_empty_delete(writes: &WriteMap<'_>, number: usize) -> bool {
 }
 
 /// Finds the operation of an entry: by its value, or by the index of an acknowledged delete.
+/// Reports a violation if the entry sets a value that no client requested.
 fn find_operation(
     writes: &WriteMap<'_>,
     index: u64,

@@ -285,6 +285,7 @@ fn check_read(key_changes: &KeyChanges, operation: &Operation) -> Option<Mismatc
             Some(Mismatch::new(message, last))
         }
         (None, Some(known)) if known.after == Presence::Present => {
+            // A delete with an unknown outcome may have removed the key since.
             if key_changes.may_have_presence(Presence::Absent, operation.return_ns) {
                 return None;
             }

@@ -130,12 +130,12 @@ fn count(history: &History) -> OperationCounts {
     };
     let mut clients = BTreeSet::new();
     let mut keys = BTreeSet::new();
-    let mut acknowledged = Vec::new();
+    let mut ack_times_ns = Vec::new();
     for operation in &history.operations {
         clients.insert(operation.client);
         keys.extend(operation.keys());
         let is_change = operation.change().is_some();
-        let requests = match &operation.action {
+        let request_counter = match &operation.action {
             Action::Get {
                 consistency: Consistency::Stale,
                 ..
@@ -148,10 +148,10 @@ fn count(history: &History) -> OperationCounts {
             }
             Action::Change(Change::Put { .. }) => &mut counts.conditional_puts,
         };
-        *requests += 1;
-        let outcomes = match operation.outcome {
+        *request_counter += 1;
+        let outcome_counter = match operation.outcome {
             Outcome::Changed { .. } => {
-                acknowledged.push(operation.return_ns);
+                ack_times_ns.push(operation.return_ns);
                 &mut counts.acknowledged
             }
             Outcome::Read { .. } => &mut counts.read,
@@ -160,7 +160,7 @@ fn count(history: &History) -> OperationCounts {
             Outcome::Unknown if is_change => &mut counts.unknown,
             Outcome::Unknown => &mut counts.unanswered,
         };
-        *outcomes += 1;
+        *outcome_counter += 1;
     }
     counts.clients = clients.len();
     counts.keys = keys.len();
@@ -171,8 +171,9 @@ fn count(history: &History) -> OperationCounts {
     let start_ns = calls.min().unwrap_or(0);
     let end_ns = returns.max().unwrap_or(0);
     counts.lasted_ns = end_ns.saturating_sub(start_ns);
-    acknowledged.extend([start_ns, end_ns]);
-    counts.longest_pause_ns = longest_gap(acknowledged);
+    // The times before the first and after the last acknowledgement are pauses too.
+    ack_times_ns.extend([start_ns, end_ns]);
+    counts.longest_pause_ns = longest_gap(ack_times_ns);
     counts
 }
 

@@ -32,6 +32,8 @@ pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), 
         };
         let spec = shared.workload.random_spec(&shared.random);
         let request = shared.workload.build_request(host, spec)?;
+        // In an open loop, latency counts from when the request was due, so it includes the time
+        // that the request waited for a free client.
         let started = if shared.pacer.is_open_loop() {
             due
         } else {
@@ -46,6 +48,7 @@ pub async fn run_client(shared: Arc<BenchContext>, number: usize) -> Result<(), 
     Ok(())
 }
 
+/// Counts a response or a failure, and returns what it says about the connection.
 fn record_response(
     shared: &BenchContext,
     access: Access,

@@ -53,8 +53,8 @@ impl NodeRouter {
         let client = build_client(&args.urls, LOOKUP_TIMEOUT)?;
         let cluster = client.cluster().await?;
         let members = resolve_member_urls(&client, &cluster).await;
-        let is_selection = is_explicit_node_list(client.urls()) || members.is_empty();
-        let known = if is_selection {
+        let uses_given_urls = is_explicit_node_list(client.urls()) || members.is_empty();
+        let known = if uses_given_urls {
             client.urls().to_vec()
         } else {
             members.values().cloned().collect()
@@ -105,6 +105,7 @@ impl NodeRouter {
             return self.round_robin_target(client, generation);
         }
         let mut leader = self.leader.lock().await;
+        // If the shared target is newer than `failed`, another client has found the leader already.
         while leader.generation < generation {
             if Instant::now() >= deadline {
                 return None;

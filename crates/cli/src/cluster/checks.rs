@@ -73,6 +73,8 @@ fn voters(cluster: &Cluster) -> impl Iterator<Item = &ClusterMember> {
         .filter(|member| member.role == "voter")
 }
 
+/// Checks that a majority of the voters still works without the node `name`, or without any one
+/// node if there is no name.
 fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
     if cluster.view != "leader" {
         return Err("no leader with a majority has responded".to_owned());

@@ -110,6 +110,7 @@ impl<'a> Writer<'a> {
                 (Ok(receipt), _) if receipt.effect.succeeded == Some(true) => {
                     self.count_applied(part);
                 }
+                // The condition has failed: the key no longer has the version that was compared.
                 (Ok(_), [change]) => {
                     self.summary.conflicts += 1;
                     self.report(change, "another client has changed it meanwhile");
@@ -155,7 +156,7 @@ impl<'a> Writer<'a> {
     }
 
     async fn send(&mut self, changes: &[Change]) -> Result<Receipt, Error> {
-        self.find_leases(changes).await?;
+        self.renew_or_grant_leases(changes).await?;
         let conditions: Vec<_> = changes.iter().map(condition).collect();
         let operations: Vec<_> = changes
             .iter()
@@ -190,8 +191,9 @@ impl<'a> Writer<'a> {
         json!(fields)
     }
 
-    /// Makes sure that each lease of these changes has one in this cluster.
-    async fn find_leases(&mut self, changes: &[Change]) -> Result<(), Error> {
+    /// Adds the leases of these changes to `self.leases`. A lease that still exists in this cluster
+    /// is renewed; any other is replaced by a new one.
+    async fn renew_or_grant_leases(&mut self, changes: &[Change]) -> Result<(), Error> {
         let mut unknown = BTreeMap::new();
         for put in changes.iter().filter_map(|change| change.put.as_ref()) {
             if let Expiry::Lease { id, ttl_ms } = &put.expiry

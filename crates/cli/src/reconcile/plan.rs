@@ -150,6 +150,7 @@ impl Planner {
         }
         let has_lease = |entry: &Entry| matches!(entry.expiry, Expiry::Lease { .. });
         let is_leased = old.into_iter().chain(new).any(has_lease);
+        // In another cluster, the same id does not mean the same lease.
         let is_comparable = !is_leased || self.plan.is_same_cluster;
         let is_equal = old
             .zip(new)
@@ -172,13 +173,15 @@ impl Planner {
                 &entry.item,
             );
         } else {
-            self.push(entry, old, new)?;
+            self.queue_change(entry, old, new)?;
             self.show_diff(old, new);
         }
         Ok(())
     }
 
-    fn push(
+    /// Adds the change from `old` to `new` to the plan. `entry` is either of them, and gives the
+    /// key.
+    fn queue_change(
         &mut self,
         entry: &Entry,
         old: Option<&Entry>,
@@ -195,6 +198,8 @@ impl Planner {
         let put_len = put
             .as_ref()
             .map_or(0, |put| put.value_base64.len() + 2 * put.content_type.len());
+        // The key is in the condition and in the operation. The request holds the new value, and
+        // its undo the old one.
         let bytes = CHANGE_OVERHEAD_BYTES + 2 * key_base64.len() + put_len.max(stored_len(old));
         let modify_index = old.and_then(|old| old.item.modify_index).unwrap_or(0);
         let change = Change {

@@ -36,8 +36,10 @@ pub(super) async fn write_barrier(run: &VerifyRun<'_>) -> Result<u64, CliError> 
                 value,
                 condition,
             });
+            // The clients of the traffic are numbered from 0, so none of them has this number.
+            let client_number = run.args.clients;
             if let Outcome::Changed { index, .. } =
-                run.send_and_record(run.args.clients, node, put).await?
+                run.send_and_record(client_number, node, put).await?
             {
                 // An earlier attempt may have a lower index. The run still begins at this one.
                 return Ok(index);
@@ -74,6 +76,7 @@ pub(super) async fn collect_node_state(run: &VerifyRun<'_>) -> Result<Vec<String
         }
     }
 
+    // The logs must reach the index of every scan, so that the replay can check it.
     let mut upto = target;
     for (node, _) in &ready {
         match scan(run, node).await? {
@@ -137,7 +140,7 @@ async fn scan(run: &VerifyRun<'_>, node: &Node) -> Result<Option<Scan>, CliError
             index: 0,
             items: Vec::new(),
         };
-        let mut indexes = Vec::new();
+        let mut page_indexes = Vec::new();
         let mut cursor = None;
         loop {
             let request = Request::new(Method::GET, "/v1/kv")
@@ -146,15 +149,15 @@ async fn scan(run: &VerifyRun<'_>, node: &Node) -> Result<Option<Scan>, CliError
                 .query("limit", Some(PAGE_MAX))
                 .query("cursor", cursor);
             let page: Page = node_client.send(&request).await?.json()?;
-            indexes.push(page.index.unwrap_or(0));
+            page_indexes.push(page.index.unwrap_or(0));
             scan.items.extend(page.items.into_iter().map(Into::into));
             cursor = page.next_cursor;
             if cursor.is_none() {
                 break;
             }
         }
-        indexes.dedup();
-        if let [index] = indexes.as_slice() {
+        page_indexes.dedup();
+        if let [index] = page_indexes.as_slice() {
             scan.index = *index;
             return Ok(Some(scan));
         }
@@ -192,6 +195,7 @@ async fn read_log(
         let next = response
             .header("bitacora-next-index")
             .filter(|next| *next > from);
+        // If the next index has not advanced, the node has no further records.
         let Some(next) = next else { break };
         for line in response.lines() {
             let record =

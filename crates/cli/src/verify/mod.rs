@@ -109,6 +109,7 @@ async fn verify_cluster(args: &VerifyArgs) -> Result<Report, CliError> {
     check_options(args)?;
     let id = format!("{:012x}", Random::from_system().next_u64() >> 16);
     let prefix = format!("{}{id}/", args.prefix);
+    // Fails now if the prefix is invalid, or leaves no room for a slot and its generation.
     let longest_key = format!("{prefix}1000-1000000");
     longest_key
         .parse::<Key>()

@@ -62,6 +62,7 @@ pub(super) async fn run_traffic(run: &VerifyRun<'_>) -> Result<Vec<String>, CliE
     // Ticks and signals never cancel the traffic. A signal only tells the clients to end.
     tokio::pin!(workload);
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+    // The first tick is immediate, and there is no progress to print yet.
     ticks.tick().await;
     let mut stop = Box::pin(wait_for_stop_signal());
     loop {
@@ -97,7 +98,7 @@ impl Traffic<'_> {
                 return Ok(());
             };
             let slot = self.pick_slot(number);
-            let action = self.pick_action(slot);
+            let action = self.next_action(slot);
             let outcome = run.send_and_record(number, node, action).await?;
             self.record_version(slot, &outcome);
             if matches!(outcome, Outcome::Unknown | Outcome::NotApplied) {
@@ -119,9 +120,12 @@ impl Traffic<'_> {
         group.saturating_add(self.run.random_below(own_slots).saturating_mul(self.groups))
     }
 
-    fn pick_action(&self, slot: usize) -> Action {
+    /// Picks a random action on the key in `slot`, and counts it. Replaces the key with a new one
+    /// when it has had [`OPERATIONS_PER_KEY`] operations.
+    fn next_action(&self, slot: usize) -> Action {
         let run = self.run;
         let mut slots = self.slots.borrow_mut();
+        // `pick_slot` returns only slots that exist, so the fallback is never used.
         let Some(state) = slots.get_mut(slot) else {
             return Action::Get {
                 key: self.key(slot, 0),
@@ -136,7 +140,7 @@ impl Traffic<'_> {
             };
         }
         let key = self.key(slot, state.generation);
-        let guarded = state
+        let if_unchanged = state
             .version
             .map_or(Condition::Absent, Condition::ModifiedAt);
         let put = |key, condition| {
@@ -149,14 +153,14 @@ impl Traffic<'_> {
         // The width of each range is the share of that action, in percent.
         match run.random_below(100) {
             0..=34 => put(key, Condition::None),
-            35..=49 => put(key, guarded),
+            35..=49 => put(key, if_unchanged),
             50..=54 => Action::Change(Change::Delete {
                 key,
                 condition: Condition::None,
             }),
             55..=57 => Action::Change(Change::Delete {
                 key,
-                condition: guarded,
+                condition: if_unchanged,
             }),
             58..=85 => Action::Get {
                 key,

@@ -150,6 +150,7 @@ impl<'a> Register<'a> {
             return;
         };
         let call = operation.call_ns;
+        // An unknown write may take effect at any time after its call, unless an operation saw it.
         let due = match operation.outcome {
             Outcome::Unknown => observed_ns,
             _ => Some(operation.return_ns),
@@ -167,6 +168,7 @@ impl<'a> Register<'a> {
                     effect,
                 });
             }
+            // No operation saw this write, so the search may use it, but does not have to.
             (None, Some(effect)) => {
                 // Its index may be known, because an operation saw another key that it has set.
                 let has_index = self.writes.position(number).is_some();

@@ -87,19 +87,22 @@ impl<'a> Search<'a> {
         search
     }
 
-    pub(super) fn run(mut self, steps_max: u64) -> SearchResult {
-        let mut steps = 0;
+    /// Searches depth first for an order of all steps. Gives up after `iterations_max` iterations.
+    pub(super) fn run(mut self, iterations_max: u64) -> SearchResult {
+        let mut iterations = 0;
         loop {
-            steps += 1;
+            iterations += 1;
             let next = self.apply_reads();
             if self.remaining.is_empty() {
                 return SearchResult::Linearizable;
             }
-            if steps > steps_max {
+            if iterations > iterations_max {
                 return SearchResult::Inconclusive;
             }
             self.record_furthest(&next.steps);
-            if self.visited.insert((self.hash, self.state)) {
+            // Another order of the same steps that ends in the same state has the same moves.
+            let is_first_visit = self.visited.insert((self.hash, self.state));
+            if is_first_visit {
                 let moves = self.moves(&next);
                 self.moves.extend(moves.into_iter().rev());
             }
@@ -175,7 +178,8 @@ impl<'a> Search<'a> {
         pending_reads <= own_reads
     }
 
-    /// Finds the chains of unknown writes that extend the given one and satisfy the step.
+    /// Adds a move for each chain of unknown writes that extends `chain` and leads to a state that
+    /// `step` accepts. Uses only writes that were called by `deadline`.
     fn find_chains(
         &self,
         deadline: u64,
@@ -196,6 +200,8 @@ impl<'a> Search<'a> {
             return;
         }
         for group in &self.register.unobserved {
+            // The writes of a group are used in the order of their calls. Takes the first one that
+            // neither the trail nor this chain uses.
             let in_chain = chain.iter().filter(|other| other.id == group.id).count();
             let call = group.calls.get(group.used.get().saturating_add(in_chain));
             let is_called = call.is_some_and(|call| *call <= deadline);

@@ -75,12 +75,14 @@ pub(super) fn check(
     let mut checkpoints = checkpoints(history).into_iter().peekable();
     let mut state = State::default();
     for (index, entry) in merged {
+        // Reads and scans at earlier indexes must see the state before this entry.
         while let Some((_, checkpoint)) = checkpoints.next_if(|(at, _)| at < index) {
             compare(&state, &checkpoint, coverage, out);
         }
         let number = by_index.get(index);
         let operation = number.and_then(|number| history.operations.get(*number));
         // An entry that belongs to an operation, but has no change, is a delete of a missing key.
+        // If the key does exist, the entry is skipped, and `outcome_mismatch` reports it.
         let Some(change) = entry.change.as_ref().or_else(|| operation?.change()) else {
             continue;
         };
@@ -160,6 +162,7 @@ fn outcome_mismatch(
     None
 }
 
+/// Reports where a read or a scan differs from `state`, and counts it in `coverage`.
 fn compare(
     state: &State<'_>,
     checkpoint: &Checkpoint<'_>,
