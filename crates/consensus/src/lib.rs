@@ -280,10 +280,9 @@ impl Handler for Consensus {
             let transfers = raft.incoming_transfers();
             match rpc {
                 Rpc::Append => {
-                    let check_space =
-                        |entries: &[_], bytes| disks.check_space_for_entries(entries, bytes);
+                    let admit = |entries: &[_], bytes| disks.admit_entries(entries, bytes);
                     transfers
-                        .store(raft.handle_append_entries(from, body, trace, check_space))
+                        .store(raft.handle_append_entries(from, body, trace, admit))
                         .await
                 }
                 Rpc::Heartbeat => raft.handle_heartbeat(from, body).await,

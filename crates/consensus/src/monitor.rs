@@ -216,7 +216,8 @@ impl Monitor {
             .tick(status, raft.heartbeats_received(), now);
     }
 
-    /// Counts the elections that this node has won or lost since the last check.
+    /// Counts the elections that this node has won or lost since the last check, and records the
+    /// time and the commit index at which its leadership started.
     fn count_elections(&mut self, status: &Status, consensus: &Consensus) {
         let context = consensus.raft.context();
         let metrics = &context.metrics.raft;
@@ -306,7 +307,8 @@ impl Monitor {
         let raft = &consensus.raft;
         let now = consensus.raft.now();
         // After a start, the other nodes may still be starting.
-        let grace = if self.leader.is_some() {
+        let has_known_a_leader = self.leader.is_some();
+        let grace = if has_known_a_leader {
             raft.leader_lease()
         } else {
             raft.leader_lease() * STARTUP_GRACE_LEASES

@@ -118,6 +118,8 @@ async fn repair_when_damaged(raft: &Raft) -> io::Result<()> {
             raft.trigger_snapshot().await;
         }
 
+        // The node gives up only if the damage blocks applying, the repair did not merely lack
+        // space, and a majority has applied the entry, so the cluster works without this node.
         if let Some(blocked @ BlockedApply::Damaged(index)) = damage.blocked_apply
             && has_space
             && has_majority_applied(raft, index).await

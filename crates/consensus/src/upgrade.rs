@@ -62,6 +62,8 @@ impl Consensus {
                 outdated,
                 unresponsive,
             } = self.members_blocking_upgrade(format);
+            // An outdated member fails the request at once. One that has not reported its format
+            // gets time until the deadline.
             let is_last_check = || Instant::now() + POLL_INTERVAL >= deadline;
             if !outdated.is_empty() || (!unresponsive.is_empty() && is_last_check()) {
                 return Err(ProposeError::NotUpgraded {

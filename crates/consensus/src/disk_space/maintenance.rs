@@ -43,8 +43,8 @@ impl DiskSpaceMonitor {
         Ok(())
     }
 
-    /// Resizes the cache and runs one step of the maintenance. Returns whether more steps are due.
-    /// Blocks.
+    /// Resizes the cache, passes the cutoff of the history to the storage, and runs one step of the
+    /// maintenance. Returns whether more steps are due. Blocks.
     fn maintain(&self, storage: &Storage) -> io::Result<bool> {
         let config = &self.raft.context().log;
         let space = self.local_space();
@@ -56,19 +56,24 @@ impl DiskSpaceMonitor {
         let unused_bytes = config.index_and_cache_bytes.saturating_sub(index_bytes);
         storage.set_cache_bytes(unused_bytes.max(config.table_bytes));
 
+        // The storage removes the records before the cutoff for good, so the cutoff must not come
+        // from a state that may be wrong.
         if !self.raft.divergence().is_suspect() {
             storage.raise_cutoff(self.raft.with_state(StateView::cutoff).index);
         }
+
+        // Garbage collection has two thresholds of free space. Below the first, it also rewrites
+        // tables with less garbage. Below the second, it collects all garbage; that one applies
+        // only while this disk restricts writes.
+        let collect_eagerly_below = space
+            .enough
+            .saturating_add(COLLECT_MARGIN_TABLES * config.table_bytes);
+        let restricts_writes = space.level != SpaceLevel::Enough;
+        let collect_all_below = if restricts_writes { space.enough } else { 0 };
         storage.maintain(&Goals {
             is_discarded: self.raft.with_state(StateView::is_discarded),
-            low_free_bytes: space
-                .enough
-                .saturating_add(COLLECT_MARGIN_TABLES * config.table_bytes),
-            full_free_bytes: if space.level == SpaceLevel::Enough {
-                0
-            } else {
-                space.enough
-            },
+            low_free_bytes: collect_eagerly_below,
+            full_free_bytes: collect_all_below,
         })
     }
 

@@ -177,13 +177,10 @@ impl DiskSpaceMonitor {
         self.space.shortage_for_entry(bytes)
     }
 
-    /// Refuses entries from a leader if they have writes that do not fit on this node's disk. The
-    /// leader sends them again.
-    pub(crate) fn check_space_for_entries(
-        &self,
-        entries: &[Entry],
-        bytes: u64,
-    ) -> Result<(), Refusal> {
+    /// Admits entries from a leader, or refuses them if they have writes that do not fit on this
+    /// node's disk. The leader then sends them again. Entries that are admitted while applying
+    /// waits for space are counted against a limit of one log file.
+    pub(crate) fn admit_entries(&self, entries: &[Entry], bytes: u64) -> Result<(), Refusal> {
         let tracker = &self.space;
         let space = tracker.current();
         let preallocated_bytes = self.raft.wal().preallocated_bytes();
@@ -196,31 +193,34 @@ impl DiskSpaceMonitor {
             || preallocated_bytes >= bytes.saturating_add(vote_reserve_bytes);
 
         // While applying waits for space, the log must not take that space. It still accepts one
-        // log file of entries, because a discard may come after the writes that were in flight.
+        // log file of entries: the discard that frees the space may follow writes that were in
+        // flight, and cannot be stored before them.
         let is_apply_waiting = space.level != SpaceLevel::Enough
             && matches!(self.raft.blocked_apply(), Some(BlockedApply::Flush(_)));
-        let waiting_bytes = if is_apply_waiting {
-            tracker.waiting_bytes.load(Ordering::Relaxed)
+        let accepted_before = if is_apply_waiting {
+            tracker.bytes_accepted_while_blocked.load(Ordering::Relaxed)
         } else {
             0
         };
-        let leaves_space_for_apply = waiting_bytes < tracker.segment_size_bytes;
+        let leaves_space_for_apply = accepted_before < tracker.segment_size_bytes;
 
         let fits = shortage.is_none() && fits_in_log && leaves_space_for_apply;
         if !fits && entries.iter().any(is_refusable) {
             return Err(self.refuse_entries(bytes, shortage.unwrap_or(space)));
         }
 
-        let waiting_bytes = if is_apply_waiting {
-            waiting_bytes + bytes
+        let accepted_after = if is_apply_waiting {
+            accepted_before + bytes
         } else {
             0
         };
         tracker
-            .waiting_bytes
-            .store(waiting_bytes, Ordering::Relaxed);
+            .bytes_accepted_while_blocked
+            .store(accepted_after, Ordering::Relaxed);
         if !entries.is_empty() {
-            tracker.refused_bytes.store(0, Ordering::Relaxed);
+            tracker
+                .bytes_needed_after_refusal
+                .store(0, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl DiskSpaceMonitor {
         let needed_bytes = bytes.saturating_add(self.space.segment_size_bytes);
         let is_first = self
             .space
-            .refused_bytes
+            .bytes_needed_after_refusal
             .swap(needed_bytes, Ordering::Relaxed)
             == 0;
         if is_first {
@@ -259,11 +259,13 @@ impl DiskSpaceMonitor {
         );
     }
 
-    /// Finishes its round before it stops, so that every change of the level is logged.
+    /// Checks the disk regularly, updates the write capacity, and frees space by snapshots and by
+    /// purging the log. Finishes its round before it stops, so that every change of the level is
+    /// logged.
     async fn monitor_local_disk(self) {
         let stop = self.raft.context().tasks.stop_token();
         let mut last_snapshot_at = None;
-        let mut vote_repeated_for = None;
+        let mut snapshot_at_last_vote_save = None;
         let mut purged_upto = None;
         while !stop.is_requested() {
             let SpaceChange { before, now } = self.poll_local_disk().await;
@@ -281,8 +283,8 @@ impl DiskSpaceMonitor {
             // The vote is saved again after each snapshot, so that damage in older log files cannot
             // lose it. If the log refuses that, the next round tries again.
             let snapshot = self.raft.status().snapshot;
-            if snapshot != vote_repeated_for && self.raft.wal().repeat_vote().is_ok() {
-                vote_repeated_for = snapshot;
+            if snapshot != snapshot_at_last_vote_save && self.raft.wal().repeat_vote().is_ok() {
+                snapshot_at_last_vote_save = snapshot;
             }
 
             self.purge(now, &mut purged_upto).await;
@@ -429,6 +431,8 @@ impl DiskSpaceMonitor {
         }
     }
 
+    /// Polls a member for its disk space, health and clock, and sends it this leader's cutoff and
+    /// clock.
     async fn request_report(
         &self,
         status: &Status,
@@ -452,6 +456,7 @@ impl DiskSpaceMonitor {
             disk: report.disk,
             format: response.responder.format(),
             history_limits: report.history_limits,
+            // What the member's wall clock showed when this node's monotonic clock was zero.
             clock_origin_unix_ms: report
                 .wall_unix_ms
                 .map(|theirs| theirs.saturating_sub(now_ms)),

@@ -70,10 +70,11 @@ pub(super) struct SpaceTracker {
     latest: Mutex<DiskSpace>,
     volume_bytes: AtomicU64,
     write_capacity: Mutex<WriteCapacity>,
-    /// Bytes needed for the entries that were refused last; 0: entries were accepted since.
-    pub(super) refused_bytes: AtomicU64,
+    /// The free space that the entries need which this follower refused last. The reserve is at
+    /// least this large. Reset to 0 when entries are accepted or there is enough space again.
+    pub(super) bytes_needed_after_refusal: AtomicU64,
     /// Bytes of the entries that were accepted while applying has waited for space.
-    pub(super) waiting_bytes: AtomicU64,
+    pub(super) bytes_accepted_while_blocked: AtomicU64,
     /// Bytes of writes that may be admitted until the next check. Later checks repay an overdraft.
     admissible_bytes: Mutex<i64>,
 }
@@ -85,6 +86,7 @@ impl SpaceTracker {
         log: &LogConfig,
         health: DiskHealth,
     ) -> Self {
+        // Until the first check, the space counts as unlimited.
         let latest = DiskSpace {
             level: SpaceLevel::Enough,
             free: u64::MAX,
@@ -104,8 +106,8 @@ impl SpaceTracker {
                 level: SpaceLevel::Enough,
                 low_space_voters: Arc::default(),
             }),
-            refused_bytes: AtomicU64::new(0),
-            waiting_bytes: AtomicU64::new(0),
+            bytes_needed_after_refusal: AtomicU64::new(0),
+            bytes_accepted_while_blocked: AtomicU64::new(0),
             admissible_bytes: Mutex::new(i64::MAX),
         }
     }
@@ -165,18 +167,19 @@ impl SpaceTracker {
         let reserve = self
             .reserve_min_bytes
             .max(needed)
-            .max(self.refused_bytes.load(Ordering::Relaxed));
+            .max(self.bytes_needed_after_refusal.load(Ordering::Relaxed));
         let found = self.free_bytes(reserve.saturating_add(self.segment_size_bytes), wal);
 
         let mut latest = lock(&self.latest);
         let before = *latest;
         if let Ok(free) = found {
             *latest = classify_space(before.level, free, reserve, self.segment_size_bytes);
+            // While the log waits for space, the disk counts as full, whatever it reports.
             if self.health.is_full() {
                 latest.level = SpaceLevel::Reserve;
             }
             if latest.level == SpaceLevel::Enough {
-                self.refused_bytes.store(0, Ordering::Relaxed);
+                self.bytes_needed_after_refusal.store(0, Ordering::Relaxed);
             }
             metrics.machine.disk_reserve.set(reserve);
             metrics

@@ -53,6 +53,7 @@ impl CatchUpEstimator {
                 .saturating_mul(100)
                 .checked_div(total)
                 .unwrap_or_default(),
+            // Extrapolates the rate so far. There is no estimate before the first progress.
             remaining_ms: elapsed_ms.saturating_mul(work.amount).checked_div(done),
         })
     }

@@ -94,11 +94,11 @@ impl Leadership {
     /// Campaigns in this node's slot of each round, until there is a new leader or a message of a
     /// leader arrives after `since`. `before` is the status in which `leader` still led.
     async fn campaign_staggered(&self, before: &Status, leader: &Arc<Member>, since: Duration) {
-        let is_expired = self
+        let has_expired_lease = self
             .raft
             .expire_leader_lease(before.term, leader.node)
             .await;
-        if !is_expired {
+        if !has_expired_lease {
             return;
         }
         let context = self.raft.context();

@@ -96,6 +96,7 @@ impl Leadership {
             let last_contact = followers.last_contact(member.node, status.term);
             last_contact.map(|sent_at| now.saturating_sub(sent_at))
         };
+        // A member that has never responded to this leader has been silent for its whole tenure.
         let liveness = if is_me || silence.is_some_and(|silence| silence < survey.recent) {
             Liveness::Alive
         } else if silence.unwrap_or(survey.tenure) >= self.dead_member_timeout() {
@@ -104,13 +105,13 @@ impl Leadership {
             Liveness::Suspect
         };
 
-        let lacks_since = followers.appended.backlog_after(matched).since;
+        let oldest_missing_entry_at = followers.appended.backlog_after(matched).since;
         let health = if is_me {
             self.health()
         } else {
             followers.health(member.node).unwrap_or_default()
         };
-        let lease_ago = now.saturating_sub(self.raft.leader_lease());
+        let one_lease_ago = now.saturating_sub(self.raft.leader_lease());
         let mut seen = MemberStatus {
             node: member.node,
             name: member.name.clone(),
@@ -121,9 +122,9 @@ impl Leadership {
             health,
             matched,
             lag_entries: entry_count(status.last).saturating_sub(entry_count(matched)),
-            lag: lacks_since.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
+            lag: oldest_missing_entry_at.map_or(Duration::ZERO, |since| now.saturating_sub(since)),
             lag_bytes: followers.appended.bytes_between(matched, status.committed),
-            is_blocked: followers.links.is_blocked(member.node, lease_ago),
+            is_blocked: followers.links.is_blocked(member.node, one_lease_ago),
             catch_up: None,
         };
 

@@ -26,11 +26,12 @@ impl Leadership {
         tasks.spawn_until_stopped("preferred-leader", OnError::StopNode, reclaim);
     }
 
-    /// Cancel-safe: the leader finishes a transfer by itself.
+    /// Requests leadership after the start and after each absence, as soon as this node has caught
+    /// up. Cancel-safe: the leader finishes a transfer by itself.
     async fn reclaim_after_each_return(self) {
         let lease = self.raft.leader_lease();
-        // Whether this node has returned, and has not had its turn as the leader since.
-        let mut has_returned = true;
+        // Set when this node returns, and cleared when it has had its turn as the leader.
+        let mut wants_leadership = true;
         // The last contact with a leader, or as a leader with a majority.
         let mut last_contact: Option<Duration> = None;
         // The pauses are shorter than a lease, so that they do not look like an absence.
@@ -46,30 +47,33 @@ impl Leadership {
             }
             let status = self.raft.status();
 
+            // A gap of more than a lease between two contacts means that this node was absent.
             let previous_contact = last_contact;
             last_contact = self.raft.last_leader_contact();
             if let (Some(previous), Some(last)) = (previous_contact, last_contact)
                 && last > previous + lease
             {
-                has_returned = true;
+                wants_leadership = true;
             }
+            // This node was just elected. The last contact is forgotten, so that the gap before the
+            // election does not count as another absence.
             if status.role == Role::Leader && last_term_led != Some(status.term) {
-                has_returned = false;
+                wants_leadership = false;
                 last_contact = None;
                 last_term_led = Some(status.term);
             }
             if status.is_leader_with_quorum(lease) || self.has_stepped_down_recently() {
-                has_returned = false;
+                wants_leadership = false;
             }
 
             let Some(leader) = self.leader_if_caught_up(&status) else {
                 continue;
             };
-            if !has_returned {
+            if !wants_leadership {
                 continue;
             }
             if self.request_leadership(leader).await {
-                has_returned = false;
+                wants_leadership = false;
                 last_contact = None;
             } else {
                 tokio::time::sleep(retry_delay).await;

@@ -61,6 +61,7 @@ impl Leadership {
         }
     }
 
+    /// Collects what `policy` needs to decide whether this leader gives up leadership.
     fn observe(&self, status: &Status) -> Observations {
         let now = self.raft.now();
         let followers = self.raft.followers();

@@ -207,6 +207,7 @@ impl Cluster {
         let request = CheckMembership {
             cluster_id: identity.cluster.to_string(),
             raft_id: identity.node.get(),
+            // An initial member has not joined: it is in the first membership, at index 0.
             joined_at: identity.joined.map_or(0, |joined| joined.at.get()),
             address: Some(ReportedAddress {
                 url: address.url.to_string(),
@@ -226,7 +227,7 @@ impl Cluster {
         };
 
         let objections = round.describe_objections();
-        self.report_missing_voters(status, &round, objections.as_deref());
+        self.update_leaderless_reason(status, &round, objections.as_deref());
         self.observe_found_members(&round);
 
         let is_alone = status
@@ -273,6 +274,7 @@ impl Cluster {
                 return None;
             }
 
+            // A node without an id has no identity yet, so it is no member.
             let Some(node) = response.responder.raft_id.map(RaftId::new) else {
                 continue;
             };
@@ -309,8 +311,9 @@ impl Cluster {
         }
     }
 
-    /// Records which members do not respond: without a leader, this node is waiting for them.
-    fn report_missing_voters(
+    /// Records the explanation that this node gives while it has no leader: usually, which voters
+    /// did not respond in `round`.
+    fn update_leaderless_reason(
         &self,
         status: &Status,
         round: &CheckRound<'_>,
@@ -481,7 +484,7 @@ impl Cluster {
         };
 
         report.membership = MembershipStatus::Member;
-        match self.verify_reported_address(node, &address).await {
+        match self.verify_and_record_address(node, &address).await {
             Ok(()) => {}
             Err(AddressRejection::Unreachable(why)) => report.objection = Some(why),
             Err(AddressRejection::DuplicateIdentity(url)) => {
@@ -494,12 +497,13 @@ impl Cluster {
 
     /// Checks that the process that has reported an address responds there, and that no other
     /// process has its id. If so, messages for `node` go to that address from now on.
-    async fn verify_reported_address(
+    async fn verify_and_record_address(
         &self,
         node: RaftId,
         reported: &ReportedAddress,
     ) -> Result<(), AddressRejection> {
         let advertised = &self.inner.advertised;
+        // The sender has this node's id: it is either this very process or a duplicate.
         if node == self.inner.identity.node {
             if reported.instance == advertised.instance.get() {
                 return Ok(());
@@ -561,6 +565,7 @@ impl Cluster {
         if changed.is_empty() || !has_majority || self.is_in_joint_config() {
             return;
         }
+        // If another change is running, the addresses stay pending until a later round.
         let Ok(_guard) = self.inner.change_lock.try_lock() else {
             return;
         };

@@ -117,16 +117,16 @@ impl Cluster {
 
             let now = Instant::now();
             let is_allowed = plan.is_allowed(Force::No);
-            let has_waited = now >= contact_deadline;
+            let is_past_contact_deadline = now >= contact_deadline;
             let has_suspects = statuses
                 .iter()
                 .any(|member| member.liveness == Liveness::Suspect);
             let is_final = if has_suspects {
-                is_allowed && has_waited
+                is_allowed && is_past_contact_deadline
             } else {
                 // An objection may still go away: a new leader hears from a member before it knows
                 // that the member is up to date.
-                is_allowed || has_waited
+                is_allowed || is_past_contact_deadline
             };
             if is_final || now + POLL_INTERVAL >= deadline {
                 return Ok(plan);

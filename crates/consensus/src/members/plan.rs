@@ -145,7 +145,7 @@ pub fn plan(
         MembershipChange::Replace { old, new } => plan.replace(members, old, new)?,
     };
     plan.after = ClusterHealth::from_members(&after);
-    plan.check_quorum();
+    plan.add_quorum_objections_and_notes();
     Ok(plan)
 }
 
@@ -209,6 +209,8 @@ impl ChangePlan {
         after
     }
 
+    /// Plans the promotion of the learner called `name`. A voter of the same name is that node
+    /// before it lost its disk, and is removed in the same step.
     fn promote(
         &mut self,
         members: &[MemberStatus],
@@ -342,7 +344,7 @@ impl ChangePlan {
 
     /// Objects if no majority is available before or after the change, and notes how the change
     /// affects the tolerance of failures.
-    fn check_quorum(&mut self) {
+    fn add_quorum_objections_and_notes(&mut self) {
         let before = self.before.clone();
         let after = self.after.clone();
         if before.active_voters < before.quorum {

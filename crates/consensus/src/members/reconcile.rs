@@ -72,6 +72,7 @@ impl Reconciler {
     /// Returns whether this learner has reached its target. A target that has expired is replaced
     /// for the next round, and the progress is logged if it was missed.
     fn track_catch_up(&mut self, status: &Status, now: Duration) -> bool {
+        // Both are numbers of entries, not indexes.
         let applied = status.applied.map_or(0, |index| index.next().get());
         let committed = status
             .cluster_committed

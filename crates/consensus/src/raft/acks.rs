@@ -79,12 +79,12 @@ impl Raft {
         });
     }
 
-    /// Waits until `wanted` voters and `member` have the entry on disk, at most until `deadline`.
-    /// True if they have.
+    /// Waits until `required_voters` voters have the entry on disk, and also `member` if one is
+    /// given. Returns false if that has not happened by `deadline`, or if the term ends first.
     pub async fn wait_for_acks(
         &self,
         committed: &CommittedProposal,
-        wanted: usize,
+        required_voters: usize,
         member: Option<RaftId>,
         deadline: Instant,
     ) -> bool {
@@ -95,8 +95,9 @@ impl Raft {
             changes.mark_unchanged();
             let term = self.status().term;
             let acks = self.voter_acks(committed).acks;
+            // An acknowledgement has a latency once the voter has the entry on disk.
             let durable = acks.iter().filter(|ack| ack.latency.is_some()).count();
-            if durable >= wanted && member.is_none_or(has_entry) {
+            if durable >= required_voters && member.is_none_or(has_entry) {
                 return true;
             }
             // A deposed leader receives no more acknowledgements.

@@ -252,6 +252,7 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership> {
         );
     }
 
+    // The empty membership of a node that is not initialized.
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }

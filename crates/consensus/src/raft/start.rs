@@ -57,12 +57,16 @@ impl Raft {
             followers: followers.clone(),
             context: context.clone(),
         };
+        // The log has opened in spite of damaged entries, because the snapshot covers them. They
+        // must be purged before anything reads the log.
         if let Some(snapshot_last) = snapshot_last
             && log.wal.has_unreadable_entries()
         {
             log.purge(snapshot_last).await?;
         }
 
+        // If an entry blocks the replay, openraft applies the rest after it has started. With the
+        // commit hint it would do so during its start, and be blocked too.
         match replay(log.clone(), machine.replaying()).await {
             Err(error) if is_replay_blocked(&error) => log.hides_commit_hint = true,
             replayed => replayed.map_err(|error| StartError::Raft(error.to_string()))?,

@@ -133,6 +133,8 @@ impl RetentionTask {
         })
     }
 
+    /// One round. Every node advances and saves its clock, and publishes its limits. A leader whose
+    /// state is not suspect also enforces the limits of a majority.
     async fn poll(&mut self) -> io::Result<()> {
         self.clock.advance(read_clocks(&self.consensus));
         self.save_clock().await?;
@@ -157,11 +159,12 @@ impl RetentionTask {
             },
         };
 
-        // Applying waits for disk space, which a committed entry after the blocked one may free.
+        // If applying waits for disk space, it cannot reach a later committed entry that would free
+        // space by raising the cutoff. So the storage gets that cutoff in advance.
         if matches!(raft.blocked_apply(), Some(BlockedApply::Flush(_))) {
             raft.storage().raise_cutoff(raft.unapplied_cutoff().await);
         }
-        if !self.may_stop_a_member(&status, &leading) {
+        if !self.may_have_member_without_retention(&status, &leading) {
             let limits = self.majority_limits(&status, own_limits);
             self.enforce_limits(&mut leading, limits).await;
         }
@@ -171,7 +174,7 @@ impl RetentionTask {
 
     /// Whether a member may run 0.2.0, which stops at the first retention because it cannot decode
     /// the entry.
-    fn may_stop_a_member(&self, status: &Status, leading: &Leading) -> bool {
+    fn may_have_member_without_retention(&self, status: &Status, leading: &Leading) -> bool {
         let raft = &self.consensus.raft;
         let is_new_leader = raft.now() < leading.since + FIRST_REPORT_TIMEOUT;
         if raft.with_state(StateView::format) >= Format::RETENTION {

@@ -111,6 +111,7 @@ impl Transcript {
             outage.error = error.clone();
             return;
         }
+        // The end of an outage is logged only if the outage itself was.
         let ended = lock(&self.outages).remove(&peer.node);
         if let Some(outage) = ended.filter(|outage| outage.warned_at.is_some()) {
             self.log(&Event::PeerBack {
@@ -148,7 +149,8 @@ impl Transcript {
     }
 
     /// Logs the heartbeats of the current period when it ends. A new leader starts a new period,
-    /// and the counts of the unfinished one are dropped.
+    /// and the counts of the unfinished one are dropped. `received` is the running total of the
+    /// heartbeats that this node has received.
     fn log_heartbeats(&self, status: &Status, received: u64, now: Duration) {
         let mut heartbeats = lock(&self.heartbeats);
         let period = now.saturating_sub(heartbeats.since);

@@ -208,7 +208,7 @@ impl Bootstrapper {
 
     /// Checks whether the silent members of `round` certainly do not run, and records the result
     /// for [`Self::waits_for_absent_members`].
-    async fn probe_absence(&self, round: &DiscoveryRound) {
+    async fn record_if_peers_absent(&self, round: &DiscoveryRound) {
         let waited = self.os.clock.monotonic().saturating_sub(self.started_at);
         let is_new_cluster = self.previous_cluster.is_none() && round.has_found_no_cluster();
         if waited < ABSENCE_WAIT || !is_new_cluster || round.silent.is_empty() {
@@ -429,6 +429,7 @@ impl Bootstrapper {
                         .join(&cluster, &all_peer_urls(others, optional_peers))
                         .await;
                 }
+                // All addresses lead to this node itself, so waiting cannot help.
                 Ok(_) if round.own_urls.len() == others.len() => {
                     return Err(self.self_reference_error(&round.own_urls));
                 }
@@ -468,7 +469,9 @@ impl Bootstrapper {
         }
     }
 
-    /// Asks all nodes at the same time, so that a silent one does not delay the others.
+    /// Asks all nodes at the same time, so that a silent one does not delay the others. Also
+    /// records which process responds at the bootstrap node's address, and whether the silent nodes
+    /// certainly do not run.
     async fn run_discovery_round(
         &self,
         others: &[ExpectedPeer],
@@ -496,7 +499,7 @@ impl Bootstrapper {
         for (url, response) in optional_peers.iter().zip(optional_responses) {
             round.record_optional_peer(url, response, others, &self.me);
         }
-        self.probe_absence(&round).await;
+        self.record_if_peers_absent(&round).await;
         round
     }
 
@@ -534,6 +537,8 @@ impl Bootstrapper {
                 };
             };
 
+            // A node that has just started needs a moment to find this bootstrap node, so its
+            // failure to do so is reported only after `LOOKUP_GRACE`.
             let now = tokio::time::Instant::now();
             if round.misdirected.is_empty() {
                 misdirected_since = None;

@@ -101,15 +101,16 @@ impl Cluster {
 
     /// A node that led when it stopped campaigns at once. So if all nodes were stopped,
     /// there is a leader before the first election timeout. If the other members hear another
-    /// leader, they refuse this node, and nothing changes.
+    /// leader, they refuse this node, and nothing changes. A single voter always campaigns, because
+    /// no other node can lead.
     fn campaign_if_former_leader(&self) {
         let raft = &self.inner.raft;
         let me = self.inner.identity.node;
         let status = raft.status();
         let voters = status.members.iter().filter(|member| member.is_voter);
         let is_single_voter = voters.map(|voter| voter.node).eq([me]);
-        let term = raft.term_led_before_restart();
-        if !is_single_voter && term.is_none() {
+        let term_led = raft.term_led_before_restart();
+        if !is_single_voter && term_led.is_none() {
             return;
         }
 
@@ -127,7 +128,7 @@ impl Cluster {
             if is_single_voter {
                 // An error means that consensus has stopped, which `wait_for_failure` reports.
                 let _ = this.inner.raft.campaign(Campaign::WithoutPreVote).await;
-            } else if let Some(term) = term {
+            } else if let Some(term) = term_led {
                 this.campaign_until_leader_known(term, deadline).await;
             }
         };

@@ -86,6 +86,8 @@ impl Cluster {
             return Ok(());
         }
 
+        // The flag saves the query of the membership once this node is known not to be the only
+        // voter.
         let may_be_single_voter = &self.inner.may_be_single_voter;
         if may_be_single_voter.load(Ordering::Relaxed) {
             let membership = self.inner.raft.query_membership().await;
@@ -129,13 +131,14 @@ impl Cluster {
             .spawn_until_stopped("own-disk", OnError::StopNode, check);
     }
 
-    /// Cancel-safe: every step of a round is idempotent.
+    /// Runs rounds for as long as the node runs: regularly while the disk is intact, and otherwise
+    /// with a growing pause. Cancel-safe: every step of a round is idempotent.
     async fn run_integrity_checker(self, mut disk: watch::Receiver<DiskIntegrity>) {
         let mut pause = BACKOFF_MIN;
         let mut round_timeout = ROUND_TIMEOUT_MIN;
         loop {
             let started = Instant::now();
-            self.check_disk_integrity(round_timeout).await;
+            self.run_integrity_round(round_timeout).await;
 
             let is_intact = *disk.borrow_and_update() == DiskIntegrity::Intact;
             let wait = if is_intact {
@@ -143,6 +146,8 @@ impl Cluster {
             } else {
                 pause
             };
+            // The timeout keeps growing while this node still needs responses: to confirm its disk,
+            // to rejoin, or to resume sending to a suspended member.
             pause = (pause * 2).min(BACKOFF_MAX);
             round_timeout = (round_timeout * 2).min(ROUND_TIMEOUT_MAX);
             if is_intact && !self.has_suspended_members() {
@@ -157,8 +162,9 @@ impl Cluster {
         }
     }
 
-    /// Runs one round, which depends on what is known about the disk.
-    async fn check_disk_integrity(&self, round_timeout: Duration) {
+    /// Runs one round: exchanges reports with the other members, and confirms the disk if enough
+    /// have responded. If the disk has lost entries, tries to rejoin instead.
+    async fn run_integrity_round(&self, round_timeout: Duration) {
         let disk = self.disk_integrity().borrow().clone();
         let raft = &self.inner.raft;
         let status = raft.status();
@@ -377,6 +383,8 @@ impl Cluster {
                 return false;
             }
 
+            // A single voter is confirmed without any response, so its disk may still be an old
+            // copy. It sends nothing to a learner until that one has reported.
             if self.is_single_voter(&membership) {
                 self.suspend_members(&membership, has_reported);
             }

@@ -71,6 +71,8 @@ fn judge(
         return Verdict::Confirmed;
     }
 
+    // Only a majority with the same build can outvote this node. A difference from another build
+    // leaves the state disputed.
     let has_majority = |hash: &ReplicaHash| is_quorum(&|node| hashes.get(&node) == Some(hash));
     let mut same_build = hashes.values().filter(|other| other.build == own.build);
     if same_build.any(has_majority) {

@@ -55,6 +55,8 @@ struct Coalescer<S> {
 }
 
 impl<S: Stream<Item = Request> + Unpin> Coalescer<S> {
+    /// The next message to send, or `None` at the end of the stream. A notification is held back
+    /// for up to [`COALESCE_DELAY`], in case a later message replaces it.
     async fn next_to_send(&mut self) -> Option<Request> {
         let mut message = match self.waiting.take() {
             Some(message) => message,
@@ -74,6 +76,7 @@ impl<S: Stream<Item = Request> + Unpin> Coalescer<S> {
                 () = delay.as_mut() => None,
             };
             match next {
+                // It continues at the same entry, so it says all that the notification said.
                 Some(next) if next.prev_log_id == message.prev_log_id => message = next,
                 next => {
                     self.waiting = next;

@@ -51,18 +51,18 @@ pub(crate) fn check_sender(from: RaftId, vote: &Vote, role: SenderRole) -> Resul
 }
 
 impl Raft {
-    /// Handles a message with entries. `check_space` gets the entries and the length of the
+    /// Handles a message with entries. `admit` gets the entries and the length of the
     /// message, and refuses them if this node's disk has too little space.
     ///
     /// # Errors
     /// Refuses a message that cannot be decoded or whose vote is not the sender's, and any message
-    /// after openraft has stopped. Passes on the refusal of `check_space`.
+    /// after openraft has stopped. Passes on the refusal of `admit`.
     pub(crate) async fn handle_append_entries(
         &self,
         from: RaftId,
         body: Bytes,
         trace: Option<TraceContext>,
-        check_space: impl Fn(&[Entry], u64) -> Result<(), Refusal>,
+        admit: impl Fn(&[Entry], u64) -> Result<(), Refusal>,
     ) -> Result<Bytes, Refusal> {
         let context = &self.inner.context;
         let spans = &context.spans;
@@ -77,7 +77,7 @@ impl Raft {
             spans.remember_entry_trace(last, trace, received);
         }
         let admitted = decoded.and_then(|append| {
-            check_space(&append.request.entries, bytes)?;
+            admit(&append.request.entries, bytes)?;
             Ok(append)
         });
         let response = match admitted {
@@ -244,6 +244,8 @@ impl Raft {
         let is_pre_vote = rpc == Rpc::PreVote;
 
         let openraft = &self.inner.openraft;
+        // If a leader that was presumed dead is back, its lease forbids other votes again. openraft
+        // still regards that lease as expired, so the request is denied here.
         let response = if let Some(vote) = self.reinstated_vote() {
             VoteResponse {
                 vote,

@@ -525,7 +525,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> AppendStreamItem {
         let previous = request.prev_log_id;
-        if previous != self.matched {
+        // A request that does not continue after the last accepted one searches for the end of the
+        // follower's log.
+        let is_probe = previous != self.matched;
+        if is_probe {
             shorten_probe(&mut request.entries);
         }
         let end = request
@@ -606,6 +609,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         };
 
         let now = self.now();
+        // A follower with a higher vote has rejected this leader instead of installing.
         if let (Ok(follower_vote), Some(index)) = (&sent, last_index)
             && *follower_vote <= vote
         {

@@ -59,7 +59,8 @@ impl PeerClient {
         };
 
         match &response {
-            // The follower's disk is full or slow, which another leader would not change.
+            // A refusal as not ready also shows that the link works. It means that the follower's
+            // disk is full or slow, which another leader would not change.
             Ok(_)
             | Err(PeerError::Refused {
                 status: STATUS_NOT_READY,

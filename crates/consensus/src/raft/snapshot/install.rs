@@ -64,6 +64,7 @@ impl Raft {
         }
 
         let last = chunk.meta.last_log_id;
+        // If this node has already committed all that the snapshot covers, it skips the transfer.
         let mut progress = if is_covered(vote, last, self.locally_committed())? {
             ChunkResponse::Next(total)
         } else {

@@ -127,6 +127,8 @@ impl SnapshotReceiver {
 }
 
 impl ReceiverState {
+    /// Stores a chunk and advances the stage. A chunk of another snapshot replaces the current
+    /// snapshot only if it is the first chunk; otherwise its sender is told to start again.
     fn add(
         &mut self,
         chunk: &SnapshotChunk,
@@ -160,6 +162,7 @@ impl ReceiverState {
             }
         };
 
+        // A chunk at another offset is ignored. The response tells the sender where to continue.
         let complete = if incoming.position() == chunk.offset {
             incoming.append(&chunk.bytes)?
         } else {

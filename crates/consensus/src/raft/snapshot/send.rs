@@ -185,6 +185,7 @@ impl PeerClient {
 
             let sent_bytes = &context.metrics.state.snapshot_sent_bytes;
             let has_advanced = match &response {
+                // This leader was deposed. openraft learns that from the returned vote.
                 Ok((follower_vote, _)) if *follower_vote > vote => return Ok(*follower_vote),
                 Ok((follower_vote, ChunkResponse::Next(next))) => {
                     sent_bytes.add(attempt.continue_at(*next));
@@ -211,6 +212,7 @@ impl PeerClient {
                 return Err(response.err().unwrap_or_else(stalled));
             }
 
+            // A successful probe has told where to continue, so no backoff is needed after it.
             let may_continue = has_advanced || (attempt.is_probe && response.is_ok());
             attempt.is_probe = response.is_err();
             if may_continue && attempt.offset < total {

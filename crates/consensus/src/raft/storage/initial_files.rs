@@ -91,9 +91,9 @@ fn write_log(
             }
         })
     };
-    let frontier: Bytes = codec::encode_log_id(log_id(last.term.get(), last.index.get()));
+    let last_purged_id: Bytes = codec::encode_log_id(log_id(last.term.get(), last.index.get()));
     handle.save_slot(Slot::Vote, codec::encode_vote(vote), done())?;
-    handle.purge(last.index, frontier, done())?;
+    handle.purge(last.index, last_purged_id, done())?;
     threads.close()?;
     match lock(&first_error).take() {
         Some(error) => Err(error.into()),

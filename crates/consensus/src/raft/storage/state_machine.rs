@@ -436,7 +436,8 @@ impl StateMachine {
             && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
     }
 
-    /// Changes the state, and records that `entry` is applied.
+    /// Changes the state, and records that `entry` is applied. Also records the state hash from
+    /// before the change, wakes the flusher if a flush is due, and reports an oversized state.
     fn change_state<T>(
         &self,
         entry: &Entry,
@@ -525,7 +526,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut first = None;
         let mut last = Index::default();
         let mut applied = 0_u64;
-        let mut burst = 0_u32;
+        let mut work_since_yield = 0_u32;
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Index::new(entry.log_id.index);
             first.get_or_insert(last);
@@ -536,10 +537,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             applied = applied.saturating_add(1);
 
-            // A transaction may take as long as many writes.
-            burst = burst.saturating_add(if is_txn { APPLY_BURST } else { 1 });
-            if burst >= APPLY_BURST {
-                burst = 0;
+            // Yield regularly, so that other tasks can run. A transaction may take as long as many
+            // writes, so it counts as a whole burst.
+            work_since_yield =
+                work_since_yield.saturating_add(if is_txn { APPLY_BURST } else { 1 });
+            if work_since_yield >= APPLY_BURST {
+                work_since_yield = 0;
                 self.publish();
                 tokio::task::yield_now().await;
             }
