@@ -179,6 +179,7 @@ impl Export {
             let revision = Revision {
                 main,
                 sub,
+                // A key that exists has at least version 1.
                 is_deletion: change.version == 0,
             };
             previous = Some(revision);

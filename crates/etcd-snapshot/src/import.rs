@@ -134,6 +134,7 @@ struct ScannedChanges {
     old_revisions: u64,
 }
 
+/// The first pass: finds the position of the last change of each key that still exists.
 fn scan_changes(database: &mut Database<impl Read + Seek>) -> Result<ScannedChanges, Error> {
     let mut last_positions = BTreeMap::new();
     let mut revision = 1;

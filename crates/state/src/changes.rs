@@ -244,6 +244,7 @@ impl ChangeHistory {
             let first = cursor
                 .next_if(|(other, _)| other == key)
                 .map(|(_, sequence)| *sequence);
+            // Skip the remaining changes of this key.
             seek(&mut cursor, (key.clone(), Sequence::MAX));
             Some((key, first))
         });
@@ -296,6 +297,7 @@ impl ChangeHistory {
             self.append(HistoryItem::Change(change), message.take());
         }
         let added = self.list.len() - len_before;
+        // Evicting more than was added shrinks a list that is over its limit, a little at a time.
         self.evict(added + EVICTION_BATCH_MAX);
 
         // The next entry reuses the buffer.

@@ -123,6 +123,8 @@ impl WrittenBytes {
                     key, value: None, ..
                 } => {
                     let stored = state.get(key).map_or(0, IndexEntry::stored_len);
+                    // The update copies the stored value, or one that this transaction has set
+                    // before.
                     self.copied += stored.max(self.value_max);
                     pair_bytes(key, 0)
                 }

@@ -64,6 +64,7 @@ impl ChangePage {
         let mut record_bytes = 0;
         for (scanned, item) in candidates.enumerate() {
             let item = item?;
+            // The limits are checked only between records, so that a page never splits one.
             if item.index() != record_index {
                 if scanned >= limit || page_bytes >= max_bytes {
                     return Ok(Self::new(changes, item.index()));

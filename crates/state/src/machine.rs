@@ -47,6 +47,7 @@ impl State {
     ) -> Self {
         let mut view = StateView::default();
         let large_values = entries.iter().filter_map(|(_, entry)| entry.reference());
+        // The sink has stored the large values already, so the unflushed ones begin after them.
         view.values.first_id = large_values.count() as u64;
         insert_ascending(&mut view, entries.into_iter());
         view.advance_applied(Position {

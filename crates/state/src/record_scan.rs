@@ -237,6 +237,7 @@ impl StateView {
                 break;
             }
         }
+        // A large record ends the page, so the next page begins just beyond it.
         if let Some(large) = progress.large {
             next = if scan.is_reverse {
                 large.previous()

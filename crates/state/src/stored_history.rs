@@ -311,6 +311,7 @@ impl<'a> StoredHistory<'a> {
                     page.pop_last();
                 }
             }
+            // The tables are oldest first, so a later one cannot have an earlier change of the key.
             if keys.single_key().is_some() && !page.is_empty() {
                 break;
             }

@@ -51,6 +51,7 @@ impl StateView {
         let uncertain = if later == earlier_end {
             self.uncertain_around(later, unix_ms)?
         } else if later < earlier_end && self.is_skew(later..earlier_end, unix_ms)? {
+            // The times cross `unix_ms` more than once, but only within the tolerated skew.
             later..later
         } else {
             later.min(earlier_end)..later.max(earlier_end)

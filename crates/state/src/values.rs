@@ -124,6 +124,7 @@ impl Values {
             .tables
             .as_ref()
             .and_then(|tables| tables.cached_value(value.id));
+        // A cached value that fails the check is not an error: the table may still be intact.
         if let Some(entry) = cached.and_then(verified) {
             return Ok(entry);
         }

@@ -148,6 +148,7 @@ impl StateView {
         if principal.token == TokenId::CERTIFICATE && command.needs_admin() {
             return Some(Denied::NotAdmin);
         }
+        // Without a limiting token, as for the admin token, the command is allowed.
         let token = match self.limiting_token(principal) {
             Ok(token) => token?,
             Err(denied) => return Some(denied),

@@ -218,6 +218,8 @@ impl Storage {
         })
     }
 
+    /// Replaces the tables of `rewrite` by one table with their needed values, or by none if no
+    /// value is needed.
     fn rewrite(
         &self,
         writer: &mut Collector,

@@ -88,6 +88,8 @@ impl Storage {
         Ok(())
     }
 
+    /// Writes what `view` has beyond the end of the tables. Remembers an attempt that does not fit,
+    /// and fails without writing while a repetition would not fit either.
     fn write_tables(&self, view: &StateView, purpose: Purpose) -> io::Result<()> {
         let version = self.version();
         let start = version.tables.end;
@@ -114,6 +116,7 @@ impl Storage {
         if let Some(failed) = failed_flush
             && failed.predicts_failure_of(attempt)
         {
+            // The space that is needed is unknown, but it is more than the failed attempt had.
             return Err(disk::no_space_error(
                 failed.free_bytes + 1,
                 attempt.free_bytes,

@@ -93,6 +93,7 @@ impl Storage {
         let latest = times.filter(|unix_ms| *unix_ms < recent_unix_ms.end).max();
         Some(Cutoff {
             index: Index::new(end_index),
+            // The time of a cutoff is just after that of the removed records.
             unix_ms: latest.map_or(0, |unix_ms| unix_ms + 1),
         })
     }

@@ -22,10 +22,12 @@ const MANIFEST_SLACK_BYTES: u64 = 64 << 10;
 /// What the maintenance aims at.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Goals {
-    /// With less free space, tables with less garbage are rewritten.
-    pub low_free_bytes: u64,
-    /// With less free space, all garbage is collected. For a disk on which writes are refused.
-    pub full_free_bytes: u64,
+    /// With less free space than this, a value table is rewritten once an eighth of it is garbage,
+    /// instead of half.
+    pub collect_more_below_free_bytes: u64,
+    /// With less free space than this, the disk counts as full: all garbage is collected, and slow
+    /// readers of replaced files are evicted. `None` while the node accepts all writes.
+    pub collect_all_below_free_bytes: Option<u64>,
     /// Whether all garbage is collected anyway, because an administrator has discarded it.
     pub is_discarded: bool,
 }
@@ -105,7 +107,7 @@ impl Storage {
             writer.is_idle = true;
             return Ok(false);
         };
-        let Some(remedy) = next_remedy(self.observe(writer, &durable, goals)) else {
+        let Some(remedy) = next_remedy(self.search_and_observe(writer, &durable, goals)) else {
             writer.is_idle = !writer.has_changed;
             return Ok(false);
         };
@@ -118,16 +120,28 @@ impl Storage {
         }
     }
 
-    fn observe(&self, writer: &mut Collector, durable: &Snapshot, goals: &Goals) -> Observations {
+    /// Finds out which remedies are possible. Unless history can be removed, which comes first, it
+    /// also runs the search for garbage that is due, and leaves the result in `writer`.
+    fn search_and_observe(
+        &self,
+        writer: &mut Collector,
+        durable: &Snapshot,
+        goals: &Goals,
+    ) -> Observations {
         let now = self.clock.monotonic();
         let cutoff = self.cutoff();
+        // The disk also counts as full until the leader's snapshot would fit.
         let refused_snapshot = lock(&self.current).refused_snapshot;
-        let wanted_bytes = refused_snapshot.map_or(0, |refused| refused.needed_bytes);
-        let full_bytes = goals.full_free_bytes.max(wanted_bytes);
+        let snapshot_bytes = refused_snapshot.map_or(0, |refused| refused.needed_bytes);
+        let full_below_bytes = goals
+            .collect_all_below_free_bytes
+            .unwrap_or(0)
+            .max(snapshot_bytes);
         let free_bytes = self.dir.free_bytes();
+        // Replaced files count as free space, because they are removed when their readers end.
         let share = match free_bytes.saturating_add(self.dir.retired_bytes()) {
-            free if free < full_bytes || goals.is_discarded => GarbageShare::Any,
-            free if free < goals.low_free_bytes => GarbageShare::Eighth,
+            free if free < full_below_bytes || goals.is_discarded => GarbageShare::Any,
+            free if free < goals.collect_more_below_free_bytes => GarbageShare::Eighth,
             _ => GarbageShare::Half,
         };
 
@@ -143,7 +157,7 @@ impl Storage {
 
         let manifests_bytes = 2 * durable.manifest.len() as u64 + MANIFEST_SLACK_BYTES;
         Observations {
-            is_full: free_bytes < full_bytes,
+            is_full: free_bytes < full_below_bytes,
             has_overdue_readers: self.dir.has_retired_before(now.checked_sub(READER_GRACE)),
             has_prunable_table,
             has_straddling_table,
@@ -168,16 +182,17 @@ impl Storage {
             Remedy::EvictReaders => self.dir.sweep_and_evict(now.checked_sub(READER_GRACE)),
             Remedy::Trim => {
                 writer.history_paused_at = Some(now);
-                // There is none if the cutoff has moved or damage was found since `observe`.
+                // There is none if the cutoff has moved or damage was found since `search_and_observe`.
                 let old = straddling(history, cutoff).unwrap_or_default();
                 self.rewrite_history(writer, durable, old, cutoff)
             }
             Remedy::Collect => self.collect(writer, durable),
             Remedy::CopyManifest => self.dir.write_manifest(&durable.manifest),
             Remedy::Merge => {
-                // There are none if damage was found since `observe`.
+                // There are none if damage was found since `search_and_observe`.
                 let old = mergeable(history, self.table_bytes).unwrap_or_default();
-                self.rewrite_history(writer, durable, old, Index::default())
+                let keep_all = Index::default();
+                self.rewrite_history(writer, durable, old, keep_all)
                     .inspect_err(|_| writer.history_paused_at = Some(now))
             }
         }

@@ -112,6 +112,7 @@ impl<'a> HistoryWriter<'a> {
         values: &'a [Arc<Table>],
     ) -> io::Result<Self> {
         Ok(Self {
+            // The size is not known in advance, so no free space is required.
             table: TableWriter::create(dir, FileKind::History, 0)?,
             values,
             sequences: start.sequence..start.sequence,
@@ -121,6 +122,7 @@ impl<'a> HistoryWriter<'a> {
                 ..HistoryMeta::default()
             },
             extremes: Extremes {
+                // The first record lowers this minimum.
                 earliest_unix_ms: u64::MAX,
                 ..Extremes::default()
             },

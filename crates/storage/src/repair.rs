@@ -281,6 +281,7 @@ impl Storage {
         }
         repair.missing -= &repair.readable;
 
+        // The cache may still have values that the file has lost.
         if !repair.is_history() {
             for id in repair.missing.clone() {
                 if let Some(record) = self.dir.cache.value(id).as_ref().and_then(intact_record) {
@@ -415,6 +416,7 @@ impl Storage {
                 self.value_record(view, *number)
             };
             bytes += record.as_ref().map_or(0, Bytes::len);
+            // An empty record says that this node cannot supply it.
             records.push(record.unwrap_or_default());
             if bytes >= RESPONSE_BYTES {
                 break;

@@ -25,8 +25,8 @@ use crate::{Goals, IncomingSnapshot, OwnTables, Storage, fuzzing};
 const TABLE_BYTES: u64 = 12_000;
 
 const FULL: Goals = Goals {
-    low_free_bytes: 0,
-    full_free_bytes: u64::MAX,
+    collect_more_below_free_bytes: 0,
+    collect_all_below_free_bytes: Some(u64::MAX),
     is_discarded: false,
 };
 

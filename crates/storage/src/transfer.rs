@@ -234,7 +234,7 @@ impl IncomingSnapshot {
             return Ok(());
         };
         self.plan(Manifest::from_bytes(manifest)?, length as u64)?;
-        self.check_space()?;
+        self.make_room_or_refuse()?;
         self.seek_next_part();
         Ok(())
     }
@@ -302,8 +302,9 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Fails if the files do not fit. This node then collects its garbage for the next attempt.
-    fn check_space(&self) -> io::Result<()> {
+    /// Removes unused files, and fails if the files of the snapshot do not fit. The refusal is
+    /// recorded, so that the maintenance frees that much space for the next attempt.
+    fn make_room_or_refuse(&self) -> io::Result<()> {
         let dir = &self.storage.dir;
         // An earlier attempt may have left files.
         dir.sweep()?;
@@ -324,6 +325,7 @@ impl IncomingSnapshot {
         if refused.is_none() {
             return Ok(());
         }
+        // Only the first of consecutive refusals is logged.
         if before.is_none() {
             tracing::error!(
                 event = "snapshot_refused",
@@ -378,6 +380,7 @@ impl IncomingSnapshot {
                 ..meta
             },
         );
+        // A damaged table is accepted, and marked for repair.
         if written.crc != file_meta.crc {
             table.report(&invalid("it has arrived with a wrong checksum"));
         }

@@ -300,6 +300,7 @@ impl BatchBuilder {
         out.put_u32_le(link.previous);
         out.put_u32_le(body_crc);
         out.put_u32_le(link.synced_offset);
+        // Bytes 28 to 31 of the header are always zero.
         out.put_u32_le(0);
         out.put_u64_le(link.synced.map_or(NONE, Index::get));
         let checksum = crc32c::crc32c_append(segment_ref.seed(offset), &tail);

@@ -255,6 +255,7 @@ fn recover(
     })?;
     let newest = newest.ok_or_else(|| WalError::Missing(dir.to_owned()))?;
 
+    // If a crash came before the seal of the previous segment, its rewrite adds the seal.
     let seal_finished = scanner.unsealed.is_some();
     // A segment whose end is damaged gets no seal.
     if let Some(previous) = previous

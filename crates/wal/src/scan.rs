@@ -223,7 +223,7 @@ impl LogScanner {
                 .push_segment(Segment::new(*id, file, size_bytes));
             match loaded {
                 Ok(loaded) => visit(&loaded, &self.scan_segment(&loaded, is_last)?),
-                Err(damage @ WalError::Corrupt { .. }) if !is_last => self.skip(damage)?,
+                Err(damage @ WalError::Corrupt { .. }) if !is_last => self.skip_damage(damage)?,
                 Err(error) => return Err(error),
             }
         }
@@ -231,7 +231,7 @@ impl LogScanner {
     }
 
     /// Forgets all that a damaged part may have changed. Without a snapshot, returns the damage.
-    fn skip(&mut self, damage: WalError) -> Result<(), WalError> {
+    fn skip_damage(&mut self, damage: WalError) -> Result<(), WalError> {
         if self.covered.is_none() {
             return Err(damage);
         }
@@ -258,7 +258,7 @@ impl LogScanner {
         is_last: bool,
     ) -> Result<SegmentScan, WalError> {
         let header = &loaded.header;
-        self.check_owner(header)?;
+        self.adopt_or_check_owner(header)?;
         self.oldest.get_or_insert(header.segment);
 
         let previous = self.previous.take();
@@ -272,8 +272,10 @@ impl LogScanner {
         if scan.end.saturating_add(CONTROL_BATCH_BYTES) > header.size {
             return Err(self.corrupt(header.segment, scan.end, Corruption::NoRoomForSeal));
         }
+        // Without its predecessor, only the first batch of a segment has the vote and the purge
+        // frontier. Only segment 1 has nothing to repeat.
         if previous.is_none() && header.segment > 1 && scan.batches == 0 {
-            self.skip(self.corrupt(header.segment, scan.end, Corruption::NoValidBatch))?;
+            self.skip_damage(self.corrupt(header.segment, scan.end, Corruption::NoValidBatch))?;
         }
         if is_last {
             self.check_tail(loaded, &scan)?;
@@ -282,8 +284,9 @@ impl LogScanner {
         Ok(scan)
     }
 
-    /// Checks that a segment belongs to the owner of the log. If that is unknown, it becomes so.
-    fn check_owner(&mut self, header: &SegmentHeader) -> Result<(), WalError> {
+    /// Checks that a segment belongs to the owner of the log. If the owner is not known yet, it is
+    /// taken from this segment.
+    fn adopt_or_check_owner(&mut self, header: &SegmentHeader) -> Result<(), WalError> {
         let (cluster, node) = *self.owner.get_or_insert((header.cluster, header.node));
         if header.cluster == cluster && header.node == node {
             return Ok(());
@@ -305,14 +308,14 @@ impl LogScanner {
         is_last: bool,
     ) -> Result<(), WalError> {
         use Corruption::{MissingFile, Unsealed};
-        match self.check_continuity(previous, loaded, is_last) {
+        match self.link_to_previous(previous, loaded, is_last) {
             Err(
                 damage @ WalError::Corrupt {
                     corruption: Unsealed | MissingFile,
                     ..
                 },
             ) => {
-                self.skip(damage)?;
+                self.skip_damage(damage)?;
                 self.start_at(&loaded.header);
                 Ok(())
             }
@@ -332,7 +335,7 @@ impl LogScanner {
 
     /// Checks that a segment begins where `previous` ends, and notes a seal that a crash has left
     /// unwritten.
-    fn check_continuity(
+    fn link_to_previous(
         &mut self,
         previous: &SegmentScan,
         loaded: &LoadedSegment,
@@ -343,7 +346,8 @@ impl LogScanner {
         if id != wanted {
             return Err(self.corrupt(wanted, 0, Corruption::MissingFile));
         }
-        // A damaged part may have had a purge.
+        // After skipped damage, the first index is not compared: the damaged part may have had a
+        // purge that moved it.
         let has_same_start =
             self.damage.is_some() || loaded.header.first_index == self.content.first();
         let continues = loaded.header.chain == previous.chain
@@ -382,6 +386,7 @@ impl LogScanner {
         };
         while !scan.sealed {
             let Some((header, body)) = loaded.batch_at(scan.end) else {
+                // Damage can be harmless only if a snapshot covers the entries that it has hit.
                 if self.covered.is_some() && self.skip_damaged_batches(loaded, &mut scan)? {
                     continue;
                 }
@@ -433,7 +438,11 @@ impl LogScanner {
         let Some((offset, BatchHeader { link, .. })) = next else {
             return Ok(false);
         };
-        self.skip(self.corrupt(scan.id, scan.end, Corruption::CorruptDurableBatch { later }))?;
+        self.skip_damage(self.corrupt(
+            scan.id,
+            scan.end,
+            Corruption::CorruptDurableBatch { later },
+        ))?;
         // The writer syncs each change of the entries before the next batch.
         let first = self
             .content
@@ -528,7 +537,8 @@ impl LogScanner {
         }
     }
 
-    /// Checks that the files have the vote, and each entry that the snapshot does not cover.
+    /// Checks that the files have the vote, and each entry that the snapshot does not cover. A
+    /// missing entry is recorded in `damage`, even if the snapshot covers it.
     fn check_complete(&mut self) -> Result<(), WalError> {
         if let Some(index) = self.positions.first_missing(self.content.range) {
             debug_assert!(self.oldest.is_some(), "a log with entries has a segment");

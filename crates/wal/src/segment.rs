@@ -231,6 +231,7 @@ impl SparePool {
             if self.active_free_bytes.load(Ordering::Relaxed) <= self.size / 2 {
                 return Ok(Fill::Allocate);
             }
+            // Before each step but the first, sync the previous step and pause.
             if !file.is_empty()? {
                 file.sync_data()?;
                 self.wait(THROTTLE_PAUSE);

@@ -206,6 +206,7 @@ impl Queue for ThreadQueue {
         else {
             return Err(SubmitError::Closed(request));
         };
+        // A commit hint is usually held back, and is sent along with the next request.
         let Some(request) = hints.defer(request) else {
             return Ok(());
         };
@@ -241,6 +242,7 @@ fn run_writer(
             // thread has ended.
             let _notified = wake.try_send(());
         }
+        // The timeout starts the work below that is done once when the writer becomes idle.
         let first = if is_idle {
             requests.recv().map_err(|_| RecvTimeoutError::Disconnected)
         } else {

@@ -135,6 +135,7 @@ impl Inner {
                     self.drop_oldest_cached();
                     at = at.next();
                 }
+                // A purge beyond the last entry has moved the end of the log.
                 if self.content.last_or_purged() != last_before {
                     self.advance_generation();
                 }

@@ -150,8 +150,8 @@ impl Writer {
             };
             match staged {
                 Ok(()) => {
-                    // Also for a request that changes nothing, because `Ok` covers all requests
-                    // before it.
+                    // A sync is needed even for a request that changes nothing, because its `Ok`
+                    // says that all requests before it are durable.
                     if !request.is_commit_hint() {
                         debug_assert_eq!(
                             request.stamp.last,

@@ -63,9 +63,12 @@ impl Plan {
         target: Target,
         report: &dyn Fn(&str),
     ) -> Result<Option<Self>, Error> {
-        // The newest generation that cannot be used, but has replaced the other timelines.
+        // The newest generation without a good full backup that was verified or has forked. If it
+        // is on another timeline, an older generation is not the latest state: see
+        // `check_timeline`.
         let mut unusable: Option<&GenerationName> = None;
-        // The newest generation that cannot be used, but contradicts the other timelines.
+        // The newest generation without a good full backup that has forked. If it is on another
+        // timeline, the entries of an older generation were abandoned: see `check_fork`.
         let mut fork: Option<&GenerationName> = None;
         for generation in catalog.generations.iter().rev() {
             let name = &generation.name;

@@ -154,6 +154,7 @@ impl Replay<'_, '_> {
         self.damage = None;
         self.done.segments += 1;
 
+        // Earlier segments may have had the first entries of this one.
         let overlap = self.done.last.next().get() - file.name.first.get();
         let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);
         for entry in segment.entries.into_iter().skip(overlap) {
@@ -162,7 +163,7 @@ impl Replay<'_, '_> {
             }
         }
         if let Some(expected) = segment.header.state_hash {
-            self.check_hash(&name, &expected);
+            self.record_hash_comparison(&name, &expected);
         }
         if self.is_at_target() {
             return Ok(ControlFlow::Break(()));
@@ -213,7 +214,7 @@ impl Replay<'_, '_> {
     }
 
     /// Compares the state with the hash in the segment `name`, and notes the result.
-    fn check_hash(&mut self, name: &str, expected: &str) {
+    fn record_hash_comparison(&mut self, name: &str, expected: &str) {
         let Some(replica) = &self.replica else { return };
         if replica.state.current().hash().to_string() == expected {
             self.checked = self.done.last;

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use self::survey::{Survey, Tip};
 use self::task::Task;
-use self::writer::{End, Writer};
+use self::writer::{UploadEnd, Writer};
 use crate::{Error, Folder};
 
 /// What to do if a backup that was just taken is not valid.
@@ -99,6 +99,7 @@ struct Inner {
 enum StepError {
     #[error(transparent)]
     Folder(#[from] Error),
+    /// The full backup that this node has encoded does not pass the verification.
     #[error("{0}. {CORRUPT_BACKUP_ADVICE}")]
     Invalid(Error),
     #[error(
@@ -208,9 +209,9 @@ impl Schedule {
     }
 
     /// The last entry that `view` has applied, if there is one.
-    fn end_of(&self, view: &StateView) -> Option<End> {
+    fn end_of(&self, view: &StateView) -> Option<UploadEnd> {
         let is_suspect = self.raft().divergence().is_suspect();
-        Some(End {
+        Some(UploadEnd {
             position: view.applied()?,
             hash: (!is_suspect).then(|| view.hash()),
         })

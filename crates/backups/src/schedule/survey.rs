@@ -109,6 +109,7 @@ fn find_tip(own: &[OwnGeneration<'_>]) -> Option<(Tip, Object)> {
 /// Finds the full backup from which a restore would begin. Unlike a restore, it trusts only one
 /// that is marked as verified.
 fn find_base(folder: &Folder, catalog: &Catalog, own: &[OwnGeneration<'_>]) -> Option<Base> {
+    // `own` is newest first, and ends at the first complete generation, if there is one.
     let candidate = own.last()?;
     let name = candidate.name;
     let full = candidate.full?;
@@ -116,6 +117,8 @@ fn find_base(folder: &Folder, catalog: &Catalog, own: &[OwnGeneration<'_>]) -> O
         return None;
     }
 
+    // A restore would take a newer backup of another cluster instead. And the segments of a
+    // timeline that was replaced no longer count as saved.
     let is_foreign_and_newer = |other: &Generation| {
         other.name > *name && other.name.cluster_id != name.cluster_id && other.full.is_some()
     };

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::prune::{prune, remove_incomplete};
 use super::survey::Survey;
-use super::writer::{End, Reason, Writer};
+use super::writer::{Reason, UploadEnd, Writer};
 use super::{Saved, Schedule, StepError};
 use crate::catalog::Marker;
 use crate::format::{Basis, GenerationName};
@@ -58,7 +58,7 @@ impl Backoff {
 
     /// Called when a full backup begins. Doubles the pause, or resets it if no full backup was
     /// needed for the length of another pause after the last pause had ended.
-    fn on_start(&mut self) {
+    fn choose_pause(&mut self) {
         let was_quiet = self.ends.elapsed() >= self.pause;
         self.pause = if was_quiet {
             self.first
@@ -67,8 +67,8 @@ impl Backoff {
         };
     }
 
-    /// Starts the pause.
-    fn on_end(&mut self) {
+    /// Starts the pause from now, also if it is running already.
+    fn start_pause(&mut self) {
         self.ends = Instant::now() + self.pause;
     }
 }
@@ -271,13 +271,15 @@ impl Task {
             self.begin_generation(tenure.term, writer, backup, end)
                 .await?;
         }
+        // A suspect node still uploads its committed entries, but begins no generation, because a
+        // full backup would copy its state.
         if end.is_suspect() {
             return Err(StepError::Suspect);
         }
         Ok(())
     }
 
-    fn may_begin_generation(&mut self, reason: Reason, end: End) -> bool {
+    fn may_begin_generation(&mut self, reason: Reason, end: UploadEnd) -> bool {
         self.full.is_none() && !end.is_suspect() && self.backoff(reason).has_ended()
     }
 
@@ -314,16 +316,18 @@ impl Task {
         term: Term,
         writer: &mut Writer,
         backup: Backup,
-        end: End,
+        end: UploadEnd,
     ) -> Result<(), StepError> {
         let header = backup.header.clone();
-        self.backoff(self.reason).on_start();
+        self.backoff(self.reason).choose_pause();
         let claim = move |writer: &mut Writer| writer.claim(&header, end);
         let claimed = self
             .schedule
             .with_writer("backup-claim", writer, claim)
             .await;
-        self.backoff(self.reason).on_end();
+        // This delays the next attempt if the claim or the confirmation fails. Otherwise
+        // `collect_full` starts the pause again when the full backup has ended.
+        self.backoff(self.reason).start_pause();
         let name = claimed?;
         // If this node still leads now, each later leader lists the folder after the claim, and so
         // sees it.
@@ -334,6 +338,8 @@ impl Task {
         let written = self.schedule.blocking("backup-full", move |_| {
             write_full(&folder, name, backup, kept)
         });
+        // `Error::Input` means that the backup which this node has encoded is invalid, and not that
+        // the folder has failed.
         let written = written.map(|result| match result {
             Err(StepError::Folder(error @ Error::Input(_))) => Err(StepError::Invalid(error)),
             result => result,
@@ -356,7 +362,7 @@ impl Task {
             return;
         };
         self.full = None;
-        self.backoff(self.reason).on_end();
+        self.backoff(self.reason).start_pause();
         // A node that no longer leads ignores the result. The next leader may have removed the
         // incomplete file, which is no failure of this node.
         let Some(tenure) = &mut self.tenure else {
@@ -536,8 +542,8 @@ mod tests {
         for quiet_s in [0, 0, 0, 39, 80, 0] {
             tokio::time::advance(backoff.pause + Duration::from_secs(quiet_s)).await;
             assert!(backoff.has_ended());
-            backoff.on_start();
-            backoff.on_end();
+            backoff.choose_pause();
+            backoff.start_pause();
             assert!(!backoff.has_ended());
             pauses_s.push(backoff.pause.as_secs());
         }

@@ -23,13 +23,13 @@ const OUTGROWN_MIN_BYTES: u64 = 64 << 20;
 
 /// An applied entry, up to which a leader uploads.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct End {
+pub(super) struct UploadEnd {
     pub(super) position: Position,
     /// The hash of the state after that entry. `None` if the state is suspect.
     pub(super) hash: Option<StateHash>,
 }
 
-impl End {
+impl UploadEnd {
     /// Whether the state of this node may be corrupt, or differ from that of the others.
     pub(super) const fn is_suspect(&self) -> bool {
         self.hash.is_none()
@@ -96,8 +96,10 @@ pub(super) struct Writer {
     pub(super) folder: Folder,
     raft: Raft,
     cluster_id: String,
+    /// The highest generation of any cluster. `None` if the folder has none.
     highest: Option<GenerationName>,
     continuity: Continuity,
+    /// `None` if a restore would get nothing of this cluster.
     pub(super) base: Option<Base>,
 }
 
@@ -183,7 +185,7 @@ impl Writer {
     }
 
     /// Uploads the entries up to `end`. If the log lacks one, the continuity ends.
-    pub(super) fn append(&mut self, end: End) -> Result<(), Error> {
+    pub(super) fn append(&mut self, end: UploadEnd) -> Result<(), Error> {
         while let Some(tip) = self.tip()
             && tip.last < end.position.index
         {
@@ -206,7 +208,7 @@ impl Writer {
 
     /// Reads the segment that begins at `first` from the log. It stops at `end`, or when it is
     /// full.
-    fn read_segment(&self, first: Index, end: End) -> io::Result<Segment> {
+    fn read_segment(&self, first: Index, end: UploadEnd) -> io::Result<Segment> {
         // After a snapshot, the log may still have entries of a deposed leader. It has the committed
         // ones if it has the entry that the state has applied last.
         self.read_applied(end.position)?;
@@ -273,7 +275,7 @@ impl Writer {
     pub(super) fn claim(
         &mut self,
         backup: &BackupHeader,
-        end: End,
+        end: UploadEnd,
     ) -> Result<GenerationName, Error> {
         let highest = self.folder.catalog()?.generations.pop();
         let number = highest.map_or(0, |generation| generation.name.number) + 1;
@@ -310,7 +312,7 @@ impl Writer {
     }
 
     /// A segment without entries that ends at `end`.
-    fn empty_segment(&self, end: End) -> Segment {
+    fn empty_segment(&self, end: UploadEnd) -> Segment {
         let index = end.position.index;
         // The log may not have the entry. Without its digest, the next leader merely begins another
         // timeline.

@@ -65,15 +65,14 @@ impl DiskSpaceMonitor {
         // Garbage collection has two thresholds of free space. Below the first, it also rewrites
         // tables with less garbage. Below the second, it collects all garbage; that one applies
         // only while this disk restricts writes.
-        let collect_eagerly_below = space
+        let collect_more_below = space
             .enough
             .saturating_add(COLLECT_MARGIN_TABLES * config.table_bytes);
         let restricts_writes = space.level != SpaceLevel::Enough;
-        let collect_all_below = if restricts_writes { space.enough } else { 0 };
         storage.maintain(&Goals {
             is_discarded: self.raft.with_state(StateView::is_discarded),
-            low_free_bytes: collect_eagerly_below,
-            full_free_bytes: collect_all_below,
+            collect_more_below_free_bytes: collect_more_below,
+            collect_all_below_free_bytes: restricts_writes.then_some(space.enough),
         })
     }
 

@@ -227,7 +227,7 @@ impl RangeRequest {
         mut check: impl FnMut(usize) -> Result<(), E>,
     ) -> Result<Selection, E> {
         let limit = self.key_limit();
-        let is_sorted =
+        let is_in_order =
             self.sort_target() == SortTarget::Key && self.sort_order() != SortOrder::Descend;
         let mut selection = Selection {
             keys_only: self.keys_only,
@@ -245,13 +245,13 @@ impl RangeRequest {
                 check(candidates.memory_bytes())?;
             }
             // One match beyond the limit shows that there are more.
-            let has_enough = is_sorted && matched > limit;
+            let has_enough = is_in_order && matched > limit;
             if self.count_only || has_enough || !self.matches_filters(&entry) {
                 continue;
             }
 
             matched += 1;
-            if !is_sorted || kept_bytes <= keep_bytes {
+            if !is_in_order || kept_bytes <= keep_bytes {
                 let loaded = if self.sort_target() == SortTarget::Value {
                     Some(values.load(&key, &entry)?)
                 } else {
@@ -282,6 +282,7 @@ impl RangeRequest {
             .map(|(key, entry)| self.item_bytes(key, entry))
             .sum();
         selection.more = matched > limit;
+        // The count is that of all keys in the range, regardless of the filters and the limit.
         selection.count = to_i64(scanned);
         Ok(selection)
     }

@@ -297,6 +297,7 @@ impl TxnRequest {
             .len()
             .max(self.success.len())
             .max(self.failure.len());
+        // Nested transactions share the limit: they get what the longest list here leaves.
         let remaining = len_max.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
         let ops = |operations: &[RequestOp]| -> Result<Vec<TxnOp>, InvalidRequest> {
             let mut ops = Vec::new();
@@ -457,6 +458,8 @@ impl RequestOp {
         };
         Ok(Some(match request {
             RequestRange(range) => {
+                // A range at an explicit revision is read outside of the transaction, so it has no
+                // result here.
                 let scanned = if range.revision > 0 {
                     None
                 } else {

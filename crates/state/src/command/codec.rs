@@ -161,6 +161,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             precondition,
             expiry,
         } => {
+            // Both fields are always written. The one that does not apply is zero.
             let mut put_expiry = |lease, ttl_ms| {
                 put_lease(out, lease);
                 out.put_u64_le(ttl_ms);
@@ -239,6 +240,7 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
         annotation,
         command,
     };
+    // A proposal is always encoded in its oldest format, so any other one is invalid.
     if format != proposal.format() {
         return Err(DecodeError::Unknown {
             what: "format for this command",

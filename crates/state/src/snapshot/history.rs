@@ -128,6 +128,7 @@ enum Phase {
 
 struct Encoder<'a> {
     view: &'a StateView,
+    /// Items of earlier entries are skipped: they are before the start, or in a damaged record.
     first_wanted: Index,
     phase: Phase,
     /// The values that were encoded, and that no item has replaced yet.
@@ -146,6 +147,7 @@ impl Encoder<'_> {
             return Vec::new();
         }
         let Some(mut parts) = self.values(&item) else {
+            // Skip the rest of this record, so that the history resumes at a whole one.
             self.first_wanted = item.index().next();
             return self.damage();
         };
@@ -190,6 +192,7 @@ impl Encoder<'_> {
         }
         self.included.extend(missing.iter().map(|(id, _)| *id));
         if let Some(replaced) = change.before.as_ref().and_then(IndexEntry::reference) {
+            // No later item refers to a value that was replaced, so the decoder forgets it too.
             self.included.remove(&replaced.id);
         }
         Some(

@@ -210,6 +210,7 @@ fn put_txn_result(out: &mut BytesMut, txn: &TxnResult) {
             }
             TxnOpResult::Revoked { keys } => {
                 out.put_u8(RESULT_REVOKED);
+                // The optional count has the same encoding as an optional index.
                 put_index(out, keys.map(Index::new));
             }
             TxnOpResult::Evicted | TxnOpResult::Scanned(_) => out.put_u8(RESULT_EVICTED),
@@ -296,6 +297,7 @@ impl Decoder<'_> {
                 lease: self.lease()?,
             },
             RESULT_REVOKED => TxnOpResult::Revoked {
+                // The optional count has the same encoding as an optional index.
                 keys: self.index()?.map(Index::get),
             },
             RESULT_EVICTED => TxnOpResult::Evicted,
