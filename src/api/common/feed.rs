@@ -65,8 +65,8 @@ pub(crate) trait Feed: Send + 'static {
         true
     }
 
-    /// Waits for the client's next request, which `respond` then handles. Cancel-safe.
-    fn wait_for_request(&mut self) -> impl Future<Output = ()> + Send {
+    /// Waits for the client's next request, and stores it in the feed for `respond`. Cancel-safe.
+    fn receive_request(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 
@@ -234,19 +234,20 @@ struct FeedStream<F> {
 }
 
 impl<F: Feed> FeedStream<F> {
-    /// Waits for the next output; `None` when the node stops. If no `FeedStream` comes with the
-    /// output, the stream ends after it.
+    /// Waits for the next output; `None` when the node stops or the feed is finished. If no
+    /// `FeedStream` comes with the output, the stream ends after it.
     async fn next_frames(mut self: Box<Self>) -> Option<(Frames, Option<Box<Self>>)> {
         if let Some(pause) = self.take_pause() {
             self.stop.sleep(pause).await;
         }
         loop {
-            // Clients also get responses while there are always changes to read.
-            poll_immediate(pin!(self.feed.wait_for_request())).await;
+            // Stores a request that has already arrived, without waiting. The `select!` below does
+            // so too, but is never reached while there are always changes to read.
+            poll_immediate(pin!(self.feed.receive_request())).await;
             if let Err(error) = self.check_may_continue() {
                 return Some((self.error_frames(error), None));
             }
-            match self.check_staleness() {
+            match self.run_staleness_check() {
                 Ok(None) => {}
                 Ok(Some(bookmark)) => {
                     return Some((into_frames(single_chunk(bookmark)), Some(self)));
@@ -267,7 +268,7 @@ impl<F: Feed> FeedStream<F> {
                 biased;
                 () = self.stop.wait_until_requested() => return None,
                 () = self.subscriber.wait_until_ready() => {}
-                () = self.feed.wait_for_request() => {}
+                () = self.feed.receive_request() => {}
                 () = &mut self.next_check => {}
             }
         }
@@ -296,8 +297,9 @@ impl<F: Feed> FeedStream<F> {
         self.subscriber.caught_up_to().is_none() || self.feed.has_request(&self.subscriber)
     }
 
-    /// If it is time, checks the age of the node's data. Returns a bookmark if one is due.
-    fn check_staleness(&mut self) -> Result<Option<Bytes>, StoreError> {
+    /// If it is time, checks the age of the node's data and schedules the next check. Returns a
+    /// bookmark if one is due. While output is pending, the check stays due.
+    fn run_staleness_check(&mut self) -> Result<Option<Bytes>, StoreError> {
         let now = Instant::now();
         if now < self.next_check.deadline() {
             return Ok(None);
@@ -307,7 +309,7 @@ impl<F: Feed> FeedStream<F> {
         let age = self.app.store.staleness().unwrap_or(now - self.started);
         // What is already here is sent even if the node's data is too old.
         if self.has_pending() {
-            return Ok(self.due_bookmark(None));
+            return Ok(self.take_due_bookmark(None));
         }
         let effective_age = if self.feed.has_grace_period() {
             age.min(now - self.started)
@@ -320,14 +322,17 @@ impl<F: Feed> FeedStream<F> {
         self.next_check
             .as_mut()
             .reset(now + STALENESS_CHECK_INTERVAL);
-        Ok(self.due_bookmark(Some(age)))
+        Ok(self.take_due_bookmark(Some(age)))
     }
 
     fn error_frames(&self, error: StoreError) -> Frames {
         stream::iter([Ok(self.feed.error_frame(error))]).boxed()
     }
 
-    fn due_bookmark(&mut self, age: Option<Duration>) -> Option<Bytes> {
+    /// Returns a bookmark if [`BOOKMARK_INTERVAL`] has passed since the last one, and restarts the
+    /// interval. `age` is `None` while output is pending; if the feed has no bookmark then, it
+    /// stays due.
+    fn take_due_bookmark(&mut self, age: Option<Duration>) -> Option<Bytes> {
         if self
             .last_bookmark
             .is_some_and(|last| last.elapsed() < BOOKMARK_INTERVAL)
@@ -353,7 +358,8 @@ impl<F: Feed> FeedStream<F> {
                 Some(next) => self.subscriber.resume(id, next),
                 None => self.subscriber.unsubscribe(id),
             }
-            if next.is_some_and(|next| next >= end) {
+            let is_caught_up = next.is_some_and(|next| next >= end);
+            if is_caught_up {
                 self.pause = self.subscriber.read_interval(id);
             }
             chunks
@@ -363,7 +369,8 @@ impl<F: Feed> FeedStream<F> {
 
         let first = chunks.try_next().await?;
         if first.is_none() {
-            // Without output, nothing else would yield.
+            // The caller asks again at once after an empty output. Without a yield, a stream that
+            // skips many entries would keep other tasks from running.
             tokio::task::yield_now().await;
         }
         Ok(ready_chunks(first).chain(chunks).boxed())
@@ -388,12 +395,16 @@ impl<F: Feed> FeedStream<F> {
             return Ok((single_chunk(chunk), Some(cached.next)));
         }
 
+        // The key is asked for again after the read, which may change it. An etcd watch, for
+        // example, has one only after it has caught up, but the output of that read is still its
+        // own.
         let was_shareable = key.is_some();
         let (mut chunks, next) = self.feed.read(id, from).await?;
         let first = chunks.try_next().await?;
 
-        // Only an output of one small chunk is cached. It must also advance the index, or it would
-        // match for ever.
+        // Only an output of one small chunk is cached; reading a second chunk shows whether there
+        // is more. The output must also advance the index, or the subscription would find the same
+        // chunk in the cache for ever.
         let mut second = None;
         if was_shareable
             && let Some(key) = self.feed.cache_key(id)

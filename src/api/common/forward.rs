@@ -357,8 +357,9 @@ async fn send(
     let response = sent.inspect_err(SendError::annotate_span)?;
     Span::current().set_attribute("http.response.status_code", u64::from(response.status));
 
-    // The outcome in the leader's error does not cover earlier attempts to wait for the lock. As an
-    // error of this node, `route` can correct it.
+    // An earlier attempt to wait for the lock may have joined the queue, which the outcome in the
+    // leader's error does not cover. So the response is turned into an error instead of being
+    // relayed, and `route` can correct its outcome.
     if request.is_lock_wait
         && !is_definitive_status(response.status)
         && let Some(error) = ApiError::from_problem_json(&response.body)

@@ -55,6 +55,7 @@ pub(crate) async fn change(
     mode: ChangeMode,
 ) -> Result<Served<ChangeReport>, ApiError> {
     let deadline = request.deadline;
+    // Set once this node has proposed the change and lost leadership before it knew the result.
     let mut may_be_applied = false;
     loop {
         match forward::forward_unless_leader(app, request).await {
@@ -71,11 +72,11 @@ pub(crate) async fn change(
         }
 
         let result = change_locally(app, change, mode, deadline).await;
-        let is_in_time = Instant::now() + RETRY_DELAY < deadline;
+        let has_time_to_retry = Instant::now() + RETRY_DELAY < deadline;
         match result {
             // This node may have transferred leadership because the change removes it. The next
             // leader decides.
-            Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if is_in_time => {
+            Err(error @ (ChangeError::NotLeader | ChangeError::Deposed)) if has_time_to_retry => {
                 may_be_applied |= matches!(error, ChangeError::Deposed);
                 tokio::time::sleep(RETRY_DELAY).await;
             }

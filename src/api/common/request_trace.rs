@@ -79,10 +79,12 @@ impl RequestTrace {
         recorded.set_attribute("http.request.method", method);
         recorded.set_attribute("http.route", endpoint.route);
 
-        // The leader gets the client's own trace context, even if this node does not record it. A
-        // message between nodes is recorded after its envelope is decoded.
-        let is_message = endpoint.route == Rpc::Append.path();
-        let is_decided_locally = traces.is_enabled() && !is_message;
+        // If this node does not record the request, it still passes the client's trace context on.
+        // If its own sampler has decided against the request, it clears the sampled flag, so that
+        // the leader does not record it either. A message between nodes keeps the flag, because it
+        // is recorded only after its envelope is decoded.
+        let is_peer_message = endpoint.route == Rpc::Append.path();
+        let is_decided_locally = traces.is_enabled() && !is_peer_message;
         let propagated = incoming.map(|context| TraceContext {
             is_sampled: context.is_sampled && !is_decided_locally,
             ..context

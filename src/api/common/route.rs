@@ -179,6 +179,8 @@ impl Attempts<'_> {
         let app = self.app;
         let routing = self.routing;
         while let Route::Forward(leader) = app.store.route(routing.deadline).await? {
+            // The client wants a redirect instead of forwarding. `require_leader` returns it as an
+            // error, and succeeds only if this node leads by now.
             if let Some(uri) = routing.redirect {
                 require_leader(app, uri, routing.deadline).await?;
                 return Ok(None);
@@ -194,7 +196,7 @@ impl Attempts<'_> {
             self.count_attempt(&sent);
             match sent {
                 Ok(response) => return Ok(Some(response)),
-                Err(error) => self.check_retryable(&leader, error)?,
+                Err(error) => self.record_failure(&leader, error)?,
             }
             self.back_off(&leadership).await?;
         }
@@ -216,9 +218,9 @@ impl Attempts<'_> {
         self.app.metrics.api.forwarded.increment(result);
     }
 
-    /// Returns the error for the client, unless the request may be sent again after this failure.
-    /// Notes whether the failed attempt may have been applied.
-    fn check_retryable(&mut self, leader: &Member, error: SendError) -> Result<(), ApiError> {
+    /// Records whether a failed attempt may have been applied. Returns `Ok` if the request may be
+    /// sent again, and otherwise the error for the client.
+    fn record_failure(&mut self, leader: &Member, error: SendError) -> Result<(), ApiError> {
         let retry = self.routing.retry;
         match error {
             SendError::Api(error) if is_not_leader(error.code()) => {
@@ -258,18 +260,20 @@ impl Attempts<'_> {
         let store = &self.app.store;
         let routing = self.routing;
         let now = Instant::now();
-        // A write that is sent at the last moment would only end with an unknown outcome.
-        let wait_until = now + routing.deadline.saturating_duration_since(now) / 2;
+        // Waits for the permit for at most half of the remaining time: a write that is sent at the
+        // last moment would only end with an unknown outcome.
+        let permit_deadline = now + routing.deadline.saturating_duration_since(now) / 2;
         let cost = routing
             .bytes
             .map_or(0, |bytes| FORWARD_COST + bytes as u64 / BYTES_PER_COST_UNIT);
         // Both branches are cancel-safe: a dropped `acquire_work` takes no permit.
         let permit = tokio::select! {
             biased;
-            permit = routing.budget.acquire_work(cost, wait_until) => permit?,
-            true = store.wait_for_leader_change(leadership, wait_until) => return Ok(None),
+            permit = routing.budget.acquire_work(cost, permit_deadline) => permit?,
+            true = store.wait_for_leader_change(leadership, permit_deadline) => return Ok(None),
         };
-        // When leadership changes, permits become free. They are for requests to the next leader.
+        // A change of leader frees the permits of the requests to the former leader, so it may be
+        // the reason why this request got one. It must then go to the next leader instead.
         if store.leadership() != *leadership {
             return Ok(None);
         }

@@ -135,6 +135,8 @@ pub(crate) fn send_verified(
     chunks: impl Iterator<Item = io::Result<Bytes>>,
     mut send: impl FnMut(Bytes) -> Result<(), Aborted>,
 ) -> Result<(), Aborted> {
+    // Each chunk is sent only when the next one arrives, so the last one stays here until the
+    // verifier has finished.
     let mut held_back = None;
     let mut is_aborted = false;
     let verified = verify_chunks(chunks.take_while(|chunk| {

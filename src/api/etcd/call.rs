@@ -266,6 +266,7 @@ impl Call {
         let written = Written {
             result: to_txn_result(outcome),
             header: self.header_at(revision),
+            // In etcd's API, revisions begin at 1.
             previous_revision: to_i64(previous_revision.get()).max(1),
         };
         Ok((written, position_headers(position)))

@@ -125,7 +125,7 @@ pub(super) async fn observe(app: App, request: Request) -> Result<Response, Stat
     let subscriber = app
         .store
         .subscribe(lock_key_range(&observer.name), app.store.next_index());
-    let leader = observer.new_leader()?;
+    let leader = observer.take_unannounced_leader()?;
     let first = observer.announce(Vec::from_iter(leader)).try_next().await?;
     Ok(feed::stream_response(
         app,
@@ -150,7 +150,7 @@ struct Observer {
 
 impl Observer {
     /// The current leader, unless it has already been announced. Records it as announced.
-    fn new_leader(&mut self) -> Result<Option<(Key, IndexEntry)>, StoreError> {
+    fn take_unannounced_leader(&mut self) -> Result<Option<(Key, IndexEntry)>, StoreError> {
         let Some(current) = self.app.store.lock_queue(&self.name)?.into_iter().next() else {
             return Ok(None);
         };
@@ -208,7 +208,7 @@ impl Feed for Observer {
             Ok(found) => found,
             // The changes are gone, but the client still gets the current leader.
             Err(StoreError::Compacted { first, .. }) => {
-                let leaders = Vec::from_iter(self.new_leader()?);
+                let leaders = Vec::from_iter(self.take_unannounced_leader()?);
                 return Ok((self.announce(leaders), Some(first)));
             }
             Err(error) => return Err(error),
@@ -222,7 +222,7 @@ impl Feed for Observer {
         for change in page.changes {
             leaders.extend(self.proclamation(change));
         }
-        leaders.extend(self.new_leader()?);
+        leaders.extend(self.take_unannounced_leader()?);
         Ok((self.announce(leaders), Some(page.next)))
     }
 

@@ -191,7 +191,7 @@ fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
         RequestOp,
     }
     let mut pending = vec![(MessageKind::TxnRequest, message)];
-    let mut parts = 0;
+    let mut field_count = 0;
     while let Some((outer, mut input)) = pending.pop() {
         while !input.is_empty() {
             let (number, inner) =
@@ -205,8 +205,8 @@ fn check_txn_field_count(message: &[u8]) -> Result<(), ApiError> {
                 }
                 _ => {}
             }
-            parts += 1;
-            if parts > FIELDS_MAX {
+            field_count += 1;
+            if field_count > FIELDS_MAX {
                 return Err(invalid("it has too many parts"));
             }
         }

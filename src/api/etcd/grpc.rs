@@ -89,6 +89,8 @@ pub(crate) fn finish_response(mut response: Response) -> Response {
     // The router adds it, and some clients would then stop reading before the trailers.
     response.headers_mut().remove(header::CONTENT_LENGTH);
     if response.status() == StatusCode::OK {
+        // Only a single message has a known length. A stream sends its own status, unless it ends
+        // because this node stops.
         let is_unary = response.body().size_hint().exact().is_some();
         let status = if is_unary {
             ok_trailers

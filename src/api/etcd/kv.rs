@@ -111,6 +111,8 @@ async fn serve_read<T: Send + 'static>(
     find: impl Fn(&StateView, &mut ResponseBudget, ResponseHeader) -> Result<T, Status> + Send + 'static,
 ) -> Result<Reply<T>, Status> {
     let started = Instant::now();
+    // A read may be stale only if all its ranges ask for that. Without ranges it has only
+    // conditions, and nothing asks for it.
     let is_stale = !ranges.is_empty() && ranges.iter().all(|range| range.serializable);
     let consistency = if is_stale {
         Consistency::Stale
@@ -180,7 +182,7 @@ async fn with_fresh_state<T: Send + 'static>(
     }
 
     let mut budget = new_budget();
-    let _waiter = budget.cancel_on_drop(store);
+    let _cancel_guard = budget.cancel_on_drop(store);
     let read = move |store: &Store| read(store, budget);
     let found = Box::pin(store.run_blocking(&call.budget, call.deadline, read)).await?;
     call.access.revalidate(&call.app)?;
@@ -251,6 +253,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply<TxnResp
         store.check_rights(call.access.principal().as_ref(), &command)?;
         let inline_max = INLINE_KEYS_MAX as u64;
         let cost = store.with_state(|state| state.apply_cost(&command, inline_max));
+        // `apply_cost` stops counting at `inline_max`, so reaching it means at least that much.
         let other_work = if cost == inline_max {
             OtherWork::Heavy
         } else {

@@ -68,6 +68,7 @@ pub(super) async fn grant(
     call.propose(&grant, format)
         .await
         .map_err(|error| match error.cause.code() {
+            // The grant is the only operation, and it fails if its id is taken.
             ErrorCode::TxnFailed => LEASE_EXISTS.into(),
             _ => error,
         })
@@ -208,6 +209,7 @@ async fn serve_arrived(call: &Call, requests: &mut MessageStream) -> Result<Opti
         ids.push(Encoding::Grpc.decode::<LeaseRequest>(&message)?.id);
         bytes += message.len();
         if ids.len() < BATCH_LEN_MAX && bytes < BATCH_MAX_BYTES {
+            // Takes a request that has already arrived, without waiting. Otherwise the batch ends.
             next = poll_immediate(requests.next()).await.transpose()?.flatten();
         }
     }
@@ -241,6 +243,7 @@ pub(super) async fn time_to_live(
     let missing = LeaseTimeToLiveResponse {
         header: Some(call.header()),
         id,
+        // etcd reports a missing or expired lease with this TTL, not with an error.
         ttl: -1,
         ..LeaseTimeToLiveResponse::default()
     };

@@ -130,7 +130,9 @@ async fn enqueue_and_wait(
             return;
         }
     };
-    let failure = match acquired {
+    // The error that is still to be sent, with its channel. `None` if the client has disconnected
+    // after its turn came: nobody is told, but the lock must be released.
+    let unsent_error = match acquired {
         Ok(own_key) => {
             if result.send(Ok(own_key)).is_ok() {
                 return;
@@ -144,11 +146,12 @@ async fn enqueue_and_wait(
     // is unknown, and further attempts follow.
     let dequeue = || Box::pin(waiter.dequeue(receipt.as_ref()));
     let outcome = dequeue().await.ok();
-    if let Some((error, result)) = failure {
+    if let Some((error, result)) = unsent_error {
         let error = error.with_outcome(outcome.unwrap_or(WriteOutcome::Unknown));
         let _ = result.send(Err(error));
     }
-    if outcome.is_none() {
+    let has_dequeue_failed = outcome.is_none();
+    if has_dequeue_failed {
         retry_cleanup(&call.app, dequeue).await;
     }
 }
@@ -240,6 +243,8 @@ impl<'a> Waiter<'a> {
         }
     }
 
+    /// Waits until the key that was put at `set_at` is the first in the queue, and confirms with a
+    /// linearizable read that it is still there. Returns the key without its value.
     async fn wait_until_first(&self, set_at: Index) -> Result<KeyValue, Status> {
         let store = &self.call.app.store;
         let is_applied = |applied: &Option<Index>| *applied >= Some(set_at);
@@ -262,7 +267,8 @@ impl<'a> Waiter<'a> {
             return Err(SESSION_EXPIRED.into());
         }
 
-        // Other waiters must not keep the client from taking its turn.
+        // Waiting clients may have used up the budget, so the confirmation runs in the critical
+        // class. Otherwise they could keep the first one from taking its turn.
         let mut call = self.call.clone();
         call.budget = call.budget.with_class(Class::Critical);
         // This node may be behind, and the key may have expired since.
@@ -305,7 +311,9 @@ impl<'a> Waiter<'a> {
         let set_at = position.index;
         let mut last_proposed = position.index;
         loop {
-            // An earlier call may have the lock with this key, unless a client is ahead.
+            // If the put has replaced a key, an earlier call with the same lease may hold the lock
+            // through it. The key is then removed only on the condition that another client is
+            // still ahead of it, which proves that it does not hold the lock.
             let mut ahead = None;
             if previous.is_some() {
                 app.store
@@ -314,6 +322,7 @@ impl<'a> Waiter<'a> {
                 let is_own_put = self
                     .entry()
                     .is_some_and(|entry| entry.metadata().modify_index == set_at);
+                // The key is gone, or belongs to a later call.
                 if !is_own_put {
                     return Ok(WriteOutcome::NotApplied);
                 }

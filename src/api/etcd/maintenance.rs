@@ -57,6 +57,7 @@ pub(crate) struct EtcdHealth<'a> {
 pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>, Status> {
     let store = &call.app.store;
     let status = store.status();
+    // In etcd's API, the id 0 means that there is no leader.
     let leader = store
         .current_leader(&status)
         .map_or(0, |leader| leader.node.get());

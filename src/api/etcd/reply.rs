@@ -73,7 +73,8 @@ impl<T: Message> Reply<T> {
                 // must get its response, so after the deadline the message is encoded without it.
                 let deadline = Instant::now() + app.config.limits.request_timeout;
                 let _permit = Box::pin(budget.acquire_scan(deadline)).await;
-                // The budget ends with the message. Then the server charges the body.
+                // The budget moves to the thread, so that the message stays charged while it is
+                // encoded. Afterwards the server charges the body instead.
                 let task = app
                     .tasks
                     .spawn_blocking("etcd-encode", move || (encode(), budget));

@@ -33,7 +33,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     call.access.revalidate(&app)?;
     app.store.check_undisputed()?;
     // This fails on a node that has not received the data of its cluster yet.
-    let length = app.store.backup(Content::Keys)?.header.estimated_bytes();
+    let estimated_bytes = app.store.backup(Content::Keys)?.header.estimated_bytes();
     let view = app.store.state_view(Consistency::Stale).value;
     let applied = view.applied().map(|at| at.index).unwrap_or_default();
     let deadline = Instant::now() + STREAM_READ_TIMEOUT;
@@ -44,7 +44,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply<SnapshotRespo
     let memory = call.budget.acquire(export.memory_bytes())?;
     let header = Some(call.header_at(export.revision()));
 
-    let frames = transfer.start(applied, length, is_current, move |sender| {
+    let frames = transfer.start(applied, estimated_bytes, is_current, move |sender| {
         let _memory = memory;
         let written = export.write(|remaining_bytes| {
             let responses = Responses {

@@ -210,7 +210,8 @@ impl WatchStream {
         let from = range::revision_index(request.start_revision).unwrap_or(next_index);
         let format = EventFormat::new(&request, self.encoding);
         let cache_key = format.cache_key(&keys);
-        // The watch, its topic and the tree of idle subscriptions each have the bounds.
+        // The bounds of the range are stored three times: in the watch, in its topic, and in the
+        // tree of idle subscriptions.
         let bounds_len = keys.start.len() + keys.end.as_ref().map_or(0, Vec::len);
         let permit = self
             .budget
@@ -293,6 +294,7 @@ impl WatchStream {
             next_index,
         } = store.state_head();
         let batch_revision = watch.is_behind.then_some(revision);
+        // Once a watch has caught up, it never counts as behind again.
         watch.is_behind &= page.next < next_index;
         let events = Events {
             app: self.app.clone(),
@@ -391,7 +393,7 @@ impl Feed for WatchStream {
         true
     }
 
-    async fn wait_for_request(&mut self) {
+    async fn receive_request(&mut self) {
         let messages = match &mut self.messages {
             // The next message is read only after the previous one has been served.
             Some(messages) if self.request.is_none() => messages,

@@ -106,9 +106,13 @@ pub(super) async fn propose<T: Send + 'static>(
     }
 
     let (written, headers) = call.write(op, command).await?;
+    // Releases the reserved memory, which the reader now charges as it reads, and keeps only the
+    // permit for the thread.
     let scan = reservation.map(|reservation| reservation.scan);
 
-    // An attempt consumes the ranges at old revisions, so it could not be repeated with them.
+    // A short read is tried on the runtime's thread, and repeated on a blocking one if it misses
+    // the cache. `format` consumes `reader.historical`, so a read with ranges at old revisions
+    // could not be repeated, and goes to the blocking thread at once.
     let is_short = is_inline(&written.result) && reader.historical.is_empty();
     if is_short {
         let message = format(&written, &mut reader);
@@ -119,6 +123,7 @@ pub(super) async fn propose<T: Send + 'static>(
                 budget: Some(reader.budget),
             });
         }
+        // The second attempt must not be charged for what the first one has read.
         reader.budget = ResponseBudget::new(call.budget.clone());
     }
 
@@ -127,7 +132,7 @@ pub(super) async fn propose<T: Send + 'static>(
         None if is_short => ScanPermit::Critical,
         None => ScanPermit::IfAvailable,
     };
-    let _waiter = reader.budget.cancel_on_drop(&call.app.store);
+    let _cancel_guard = reader.budget.cancel_on_drop(&call.app.store);
     let read = move |_: &Store| Ok((format(&written, &mut reader)?, reader));
     let (message, reader) = Box::pin(read_afterwards(call, permit, read))
         .await
@@ -205,8 +210,8 @@ async fn prepare(
     let scan = Arc::new(call.budget.acquire_scan(call.deadline).await?);
     let store = &call.app.store;
     let mut memory = ResponseBudget::new(call.budget.clone());
-    let _reader_waiter = reader.budget.cancel_on_drop(store);
-    let _memory_waiter = memory.cancel_on_drop(store);
+    let _reader_cancel_guard = reader.budget.cancel_on_drop(store);
+    let _memory_cancel_guard = memory.cancel_on_drop(store);
     let read = move |store: &Store| {
         let view = store.state_view(Consistency::Linearizable).value;
         for range in ranges {

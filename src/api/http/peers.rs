@@ -66,6 +66,8 @@ pub(crate) async fn handle_message(
         }
         Instant::now() + STALL_TIMEOUT
     };
+    // A large message needs a permit while it arrives. Without one, the smaller limit applies, also
+    // to a message that does not declare its length.
     let permit = match peer_context.admission {
         Some(admission) if body::content_length(headers) > LARGE_MESSAGE_BYTES => Some(
             admission

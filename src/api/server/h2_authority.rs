@@ -91,8 +91,9 @@ impl AuthorityRewriter {
         self.frames = 0;
     }
 
-    /// Checks the frames that have arrived, up to the budget of this turn. False if there is none.
-    fn check_frames(&mut self) -> bool {
+    /// Rewrites the complete frames that have arrived, up to [`FRAMES_PER_POLL`], and advances
+    /// `checked` past them. Counts `DATA` frames as unread input. False if it has passed no frame.
+    fn rewrite_arrived_frames(&mut self) -> bool {
         let before = self.checked;
         while self.frames < FRAMES_PER_POLL
             && let Some(length) = self.bytes.get_mut(self.checked..).and_then(rewrite_frame)
@@ -127,7 +128,7 @@ impl AuthorityRewriter {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            if self.check_frames() {
+            if self.rewrite_arrived_frames() {
                 continue;
             }
             self.bytes.reserve(READ_MIN_BYTES);
@@ -264,6 +265,8 @@ impl HpackReader<'_> {
     fn authority(&mut self) -> Option<AuthorityField> {
         loop {
             let offset = self.offset;
+            // The high bits of the first byte select the representation of the field, and a number
+            // begins in the other bits (RFC 7541, section 6).
             let index = match *self.payload.get(offset)? {
                 // The index of a whole field.
                 0x80.. if self.number(0x7f)? == AUTHORITY_INDEX => {
@@ -279,6 +282,7 @@ impl HpackReader<'_> {
                     continue;
                 }
             };
+            // The index 0 means that the name follows as a literal.
             let is_authority = match index {
                 0 => self.payload.get(self.text()?.bytes)? == b":authority",
                 index => index == AUTHORITY_INDEX,

@@ -136,6 +136,8 @@ impl Server {
         // The client sends its next requests over another connection.
         connection.as_mut().graceful_shutdown();
         if state.is_overdue.load(Ordering::Relaxed) && state.is_idle() {
+            // Does not wait for a client that is too slow. One poll gives hyper the chance to send
+            // `GOAWAY`, and then the connection is dropped.
             return poll_immediate(connection).await.unwrap_or(Ok(()));
         }
         loop {
@@ -161,6 +163,8 @@ impl Server {
         state.progress.set_multiplexed();
         copy_authority_to_host(&mut request);
         let is_grpc = grpc::rewrite_request(&mut request);
+        // After an error, the rest of the body is read before the response is sent, because some
+        // HTTP clients would otherwise drop the response. See `unread_body`.
         let unread = (!is_grpc).then(|| unread_body::intercept(request.body_mut()));
         let permit = self.charge_request(state, &request);
         let pending = permit.map(|permit| self.respond(state, request, Ok(permit)));
@@ -263,11 +267,12 @@ impl HttpBody for ChunkedBody {
 
 /// Sends a response. False if its client reads nothing for [`STALL_TIMEOUT`].
 async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bool {
-    // Checks several times: the process may have had no CPU for a moment.
-    let pause = STALL_TIMEOUT / u32::from(CHECKS_PER_TIMEOUT);
+    // The timeout is a series of short timers. If the process gets no CPU for a while, only one of
+    // them expires, so the client is not blamed for that time.
+    let check_interval = STALL_TIMEOUT / u32::from(CHECKS_PER_TIMEOUT);
     // Most responses never wait for their client, and need no timer.
     let mut timer = None;
-    let mut checks = 0_u8;
+    let mut stalled_checks = 0_u8;
     let mut progress = SendProgress::default();
     std::future::poll_fn(|cx| {
         SEND_PROGRESS.set(progress);
@@ -276,17 +281,18 @@ async fn send_with_timeout(mut stream: Pin<&mut impl Future<Output = ()>>) -> bo
         }
         if SEND_PROGRESS.get() != progress {
             timer = None;
-            checks = 0;
+            stalled_checks = 0;
             progress = SEND_PROGRESS.get();
         }
+        // The response waits for its own next chunk, not for the client, so no timer runs.
         if !progress.is_blocked {
             return Poll::Pending;
         }
-        while checks < CHECKS_PER_TIMEOUT {
-            let running = timer.get_or_insert_with(|| Box::pin(sleep(pause)));
+        while stalled_checks < CHECKS_PER_TIMEOUT {
+            let running = timer.get_or_insert_with(|| Box::pin(sleep(check_interval)));
             ready!(running.as_mut().poll(cx));
             timer = None;
-            checks = checks.saturating_add(1);
+            stalled_checks = stalled_checks.saturating_add(1);
         }
         Poll::Ready(false)
     })

@@ -248,6 +248,7 @@ impl Server {
         let Ok(address) = stream.peer_addr().map(|address| address.ip()) else {
             return;
         };
+        // No token has been seen yet. A node without tokens tells its tenants apart by address.
         let tenant = if self.requires_auth {
             Tenant::Anonymous
         } else {
@@ -363,6 +364,7 @@ impl Server {
         let state = state.clone();
         let draining = self.draining.clone();
         pending.map(move |mut response| {
+            // A message that was accepted shows that this connection belongs to another node.
             if from_peer && response.status().is_success() {
                 state.is_peer.store(true, Ordering::Relaxed);
                 state.client.account.identify(&Tenant::Node);
@@ -462,7 +464,7 @@ impl Server {
     fn close_slow(&self) {
         let now_ms = self.now_ms();
         for connection in lock(&self.open).values() {
-            if connection.progress.is_head_overdue() || connection.is_abandoned(now_ms) {
+            if connection.progress.tick_head_timer() || connection.is_abandoned(now_ms) {
                 connection.is_overdue.store(true, Ordering::Relaxed);
                 connection.close.notify_one();
             }

@@ -260,7 +260,7 @@ async fn serve(
         // An async function would hold a second copy of the request, and each wrapper a copy of
         // this future if it were not pinned.
         let respond = pin!(async {
-            let checked = check_request(app, route, rules.permission, &mut request).await;
+            let checked = authenticate_and_check(app, route, rules.permission, &mut request).await;
             is_anonymous = Access::from_extensions(app, request.extensions()).is_anonymous();
             if checked.is_ok() && bypasses_admission(app, rules, &request) {
                 return call_handler(app, meter.endpoint(), handler, request).await;
@@ -298,8 +298,8 @@ fn pause_if_injected(app: &App) {
 }
 
 /// Checks the origin, the encoding, the token and the addressee of a request, and that this node
-/// may serve it.
-async fn check_request(
+/// may serve it. Stores what the token has shown about the client in the request's extensions.
+async fn authenticate_and_check(
     app: &App,
     route: &str,
     permission: Permission,

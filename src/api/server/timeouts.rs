@@ -44,7 +44,7 @@ const IDLE_CLOSE_RESPONSE: &str = "HTTP/1.1 408 Request Timeout\r\n\
 /// Responses of up to this size are copied into one buffer, because the kernel sends one buffer
 /// faster than two.
 const COALESCE_MAX_BYTES: usize = 1024;
-/// A request's head may take this many calls of [`ConnectionProgress::is_head_overdue`].
+/// A request's head may take this many calls of [`ConnectionProgress::tick_head_timer`].
 pub(super) const CHECKS_PER_TIMEOUT: u8 = 8;
 
 /// What the client of a connection is doing; shared by its socket and the server. The time for
@@ -57,7 +57,7 @@ pub(super) struct ConnectionProgress {
     is_slow_reader: AtomicBool,
     /// The connection ends while it is idle, and the node has not notified its client.
     announce_close: AtomicBool,
-    /// Calls of [`Self::is_head_overdue`] since the next request's head began, or one of the values
+    /// Calls of [`Self::tick_head_timer`] since the next request's head began, or one of the values
     /// below.
     head: AtomicU8,
 }
@@ -92,18 +92,19 @@ impl ConnectionProgress {
         self.head.store(MULTIPLEXED, Ordering::Relaxed);
     }
 
-    /// The head of a request is complete.
+    /// Ends the time limit for the head, which is complete. The connection is no longer idle, so a
+    /// pending announcement of its end is cancelled.
     pub(super) fn on_request_head(&self) {
         self.announce_close.store(false, Ordering::Relaxed);
         self.set_head(HEAD_COMPLETE);
     }
 
-    /// A response begins.
+    /// Sets whether the response that begins has [`SLOW_READER_TIMEOUT`].
     pub(super) fn set_slow_reader(&self, is_slow: bool) {
         self.is_slow_reader.store(is_slow, Ordering::Relaxed);
     }
 
-    /// The response is complete.
+    /// Marks the connection as waiting for the next head. No time limit runs until its first byte.
     pub(super) fn on_response_done(&self) {
         self.set_head(HEAD_NOT_STARTED);
     }
@@ -114,18 +115,18 @@ impl ConnectionProgress {
         }
     }
 
-    /// Bytes have arrived. In rare cases they are the rest of an unread body; then the idle
-    /// connection ends early.
+    /// Starts the time limit for the next head, if the connection was idle. In rare cases the bytes
+    /// are the rest of an unread body; then the idle connection ends early.
     fn on_bytes_received(&self) {
         if self.head.load(Ordering::Relaxed) == HEAD_NOT_STARTED {
             self.head.store(0, Ordering::Relaxed);
         }
     }
 
-    /// Whether the client takes too long with a request's head. To be called [`CHECKS_PER_TIMEOUT`]
-    /// times within the time for a head. A timer for each request would cost more than everything
-    /// else here.
-    pub(super) fn is_head_overdue(&self) -> bool {
+    /// Counts one check against the head that is arriving, and returns whether the client takes too
+    /// long with it. To be called [`CHECKS_PER_TIMEOUT`] times within the time for a head. A timer
+    /// for each request would cost more than everything else here.
+    pub(super) fn tick_head_timer(&self) -> bool {
         let checks = self.head.load(Ordering::Relaxed);
         if checks < CHECKS_PER_TIMEOUT {
             // The exchange fails if another thread has received the rest of the head meanwhile.
@@ -422,7 +423,7 @@ mod tests {
     #[test]
     fn head_timeout_runs_only_while_a_head_is_expected() {
         let progress = ConnectionProgress::default();
-        let is_slow_after = || (0_u8..100).find(|_| progress.is_head_overdue());
+        let is_slow_after = || (0_u8..100).find(|_| progress.tick_head_timer());
         assert_eq!(
             is_slow_after(),
             Some(CHECKS_PER_TIMEOUT),
@@ -437,7 +438,7 @@ mod tests {
             "a client need not send another request"
         );
         progress.on_bytes_received();
-        assert!(!progress.is_head_overdue());
+        assert!(!progress.tick_head_timer());
         progress.on_bytes_received();
         assert_eq!(
             is_slow_after(),

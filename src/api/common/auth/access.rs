@@ -135,10 +135,12 @@ impl Access {
             Self::Certificate(name) => match app.store.find_certificate(name) {
                 TokenLookup::Found(current) => current.rights.covers(&Rights::of_certificate()),
                 TokenLookup::Pending(declared) => declared.covers(&Rights::of_certificate()),
+                // No rights are declared for this name, so it still has the default rights.
                 TokenLookup::Absent => true,
             },
             Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
             Self::Token(id, token) => {
+                // A node whose data is this old may have missed the revocation of the token.
                 if let Some(age) = app.store.staleness()
                     && age >= DATA_MAX_AGE
                 {
@@ -227,6 +229,9 @@ impl Access {
                 .iter()
                 .any(|prefix| key.starts_with(prefix))
         };
+        // An item with a key is visible to those who may read the key. Without a key, events of the
+        // cluster are visible to every token, and other records to their author and to those who
+        // may read all keys, which is the empty prefix.
         match (item.key(), &header.action) {
             (Some(key), _) => may_read(key.as_bytes()),
             (

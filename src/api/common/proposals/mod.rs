@@ -39,6 +39,8 @@ pub(super) async fn send(
     options: &WriteOptions,
 ) -> Result<Receipt, SendError> {
     let (command, capture) = tag_if_scanning(app, command);
+    // The writes of a batch share one response. A write that waits for further nodes or returns
+    // values would delay the others.
     let may_batch =
         options.acks.is_none() && options.durable_on.is_none() && has_small_result(&command);
     let write = encode_write(app, command, options);
@@ -122,6 +124,8 @@ fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
     skip_all,
     fields(otel.kind = "client", server.address = %leader.url)
 )]
+/// Sends a write to the leader, and waits for its result until the deadline. A small write that
+/// `may_batch` is queued for a shared request; any other gets a request of its own.
 async fn exchange(
     app: &App,
     leader: Arc<Member>,
@@ -203,6 +207,8 @@ async fn send_all(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<P
 
 /// Sends one request, and gives each write its result. Ends early if nobody waits any more.
 async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<PendingWrite>) {
+    // The request lasts as long as any write waits, so it has the latest deadline, and the budget
+    // of that write.
     let Some(last) = writes.iter().max_by_key(|write| write.deadline) else {
         return;
     };

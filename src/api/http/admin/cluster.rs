@@ -148,6 +148,8 @@ pub(super) fn local_view(app: &App) -> Cluster {
         }
         _ => None,
     };
+    // Unknown unless confirmed. A confirmed view lacks `health` only if the state is full, and then
+    // the cluster is not writable.
     let writable = is_confirmed.then(|| health.as_ref().is_some_and(ClusterHealth::accepts_writes));
 
     let find_status = |member: &Member| {

@@ -124,7 +124,8 @@ async fn forward_to_member(
         .filter(|name| name != app.node_info.name.as_str());
     let Some(name) = name else { return Ok(None) };
     let members = app.store.status().members;
-    // A node that has lost its disk is a voter under its old id, and runs as a learner.
+    // A node that has lost its disk is listed twice: as a voter under its old id, and as the
+    // learner that now runs. `min_by_key` prefers the learner.
     let named = members.iter().filter(|member| member.name.as_str() == name);
     let Some(member) = named.min_by_key(|member| member.is_voter) else {
         let detail = format!("there is no member called {name}; GET /v1/cluster lists them");
@@ -219,6 +220,7 @@ fn start_fault(app: &App, injector: &FaultInjector, effect: Effect, fault_durati
     let faults = injector.faults.clone();
     let kind = effect.kind();
     let stop = app.tasks.stop_token();
+    // A pause begins only after the response has been sent, so the fault is extended by that time.
     let until_pause = if kind == FaultKind::Pause {
         RESPONSE_GRACE
     } else {

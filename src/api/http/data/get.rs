@@ -186,6 +186,7 @@ async fn read_value(key: RequestedKeys<Key>, mut context: Context) -> Result<Res
     {
         // Boxed: keeps the future of other reads small.
         let waited = Box::pin(long_poll(&context, &key, max_wait)).await?;
+        // The time of the long poll does not count against the timeout of the read.
         context.deadline += waited;
     }
 
@@ -491,7 +492,8 @@ fn encode_json(
     })
 }
 
-/// Waits until this node may serve a read. Returns the options with the consistency that it has.
+/// Waits until this node may serve a read, and checks the token again. Returns the options with the
+/// consistency that the read has, and with `at_time` resolved into `at`.
 pub(crate) async fn wait_until_fresh(
     context: &Context,
     options: ReadOptions,
@@ -526,6 +528,8 @@ async fn ensure_fresh(context: &Context, options: ReadOptions) -> Result<Consist
     let app = &context.app;
     let deadline = context.deadline;
     let mut consistency = options.consistency;
+    // The state at a given index is the same on every node, so the read needs no barrier. This node
+    // only has to have applied that index.
     if let Some(at) = options.at {
         let index = at.max(options.min_index.unwrap_or_default());
         app.store.wait_until_applied(index, deadline).await?;

@@ -140,7 +140,8 @@ pub(crate) async fn acquire(
     };
     let permit = acquire_waiter_permit(&options.budget, body.len())?;
 
-    // With the same lease, the next leader finds the client in the queue.
+    // A forwarded request names the lease that this node has chosen. If it is sent again to the
+    // next leader, that leader then finds the client in the queue, and does not add it twice.
     let uri = if lease.is_none() && may_forward {
         uri_with_lease(&lock_request)
     } else {
@@ -208,13 +209,13 @@ async fn wait(
         }
         served = forward::serve_or_forward(app, routed, enqueue_and_wait) => served,
     };
+    // A TTL is given only for a lease that a node has chosen for the client.
+    let has_own_lease = lock_request.ttl_ms.is_none();
     match served {
         Ok(served) => served.try_map(|client| Ok(Json(lock_client(&client)))),
         Err(error) => Err(match error.code() {
             // A client with its own lease stays in the queue.
-            ErrorCode::LockHeld if lock_request.ttl_ms.is_none() => {
-                error.with_outcome(WriteOutcome::Applied)
-            }
+            ErrorCode::LockHeld if has_own_lease => error.with_outcome(WriteOutcome::Applied),
             ErrorCode::LockHeld | ErrorCode::LeaseNotFound => error,
             _ if is_enqueued.load(Ordering::Relaxed) => error.with_outcome(WriteOutcome::Unknown),
             _ => error,

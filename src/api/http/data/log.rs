@@ -127,13 +127,15 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     };
     let follow = params.flag("follow", false)?;
     let max_staleness = framing::take_max_staleness(params)?;
-    if follow && (order == Order::NewestFirst || params.len_of("until") > 0) {
+    let has_until = params.len_of("until") > 0;
+    if follow && (order == Order::NewestFirst || has_until) {
         return Err(params::bad_parameter(
             "follow",
             "works neither with reverse nor with until",
         ));
     }
 
+    // Read before the page, so that the headers never claim newer data than it has.
     let staleness = feed.app.store.staleness();
     let applied = feed.app.store.next_index().previous();
     let mut bounds = take_bounds(&mut context, order).await?;

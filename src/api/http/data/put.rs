@@ -166,6 +166,8 @@ impl<'a> Deserialize<'a> for OrderedJsonObject<'a> {
                 let mut omitted = 0;
                 while let Some((name, value)) = map.next_entry::<String, &'a RawValue>()? {
                     if fields.len() > FIELDS_MAX {
+                        // The object will be refused. The rest is only counted, for the error
+                        // message.
                         omitted += 1;
                         continue;
                     }

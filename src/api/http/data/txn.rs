@@ -207,6 +207,8 @@ fn parse_nested(json: &[u8], depth: u32, elements_left: &mut usize) -> Result<Tx
         return Err(not_a_txn(&"it is not a JSON object"));
     }
 
+    // The first pass only counts the elements, which allocates nothing for them. So a transaction
+    // that is too large is refused before it takes memory.
     let counted: TxnJson<IgnoredAny> =
         serde_json::from_slice(json).map_err(|error| not_a_txn(&error))?;
     let elements = counted.conditions.len() + counted.then.len() + counted.otherwise.len();

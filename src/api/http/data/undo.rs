@@ -45,7 +45,9 @@ pub(crate) async fn undo(
     let has_id = params::idempotency_key(&write.context.head.headers)?.is_some();
     let (undo, refusal) = match plan(&write.context, index).await {
         Ok(undo) => (undo, None),
-        // An earlier attempt may be the cause, or may still arrive. Only the log can tell.
+        // This may be a retry: an earlier attempt may have caused the refusal, or may still arrive.
+        // So an empty undo is proposed with the same id. It gets the result of the earlier attempt
+        // if there was one. Otherwise it is rejected, and the client gets this refusal.
         Err(error)
             if has_id && matches!(error.code(), ErrorCode::UndoRefused | ErrorCode::Compacted) =>
         {

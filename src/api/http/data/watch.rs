@@ -94,6 +94,7 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
     let staleness = app.store.staleness();
     let cache_key = format!("{keys:?} {with_prev} {framing:?}");
     let next = from.unwrap_or_else(|| app.store.next_index());
+    // With `state=true`, `from` is set only if the client resumes, and it then has the state.
     let unsent_state = (with_state && from.is_none()).then(|| keys.clone());
     let feed = WatchFeed {
         app: app.clone(),

@@ -69,6 +69,7 @@ impl ConnectionGuard {
         } else {
             Protocol::Http1
         };
+        // Messages of other nodes stay on the main thread: an election must not wait for clients.
         let thread = if preface == Preface::PeerMessage {
             None
         } else {
@@ -221,8 +222,8 @@ impl ConnectionGuard {
         error
     }
 
-    /// Performs the handshake. If the connection must end, it does so at once only if it is late
-    /// or evicted.
+    /// Performs the handshake. A timeout, an eviction or an overdue connection aborts it. Any other
+    /// request to close lets it finish, and is then passed on to `serve`.
     async fn await_handshake(&self, stream: TimeoutStream) -> io::Result<(Socket, TlsIdentity)> {
         let mut handshake = pin!(self.tls_handshake(stream));
         let deadline = Instant::now() + self.server.limits.header_timeout;
@@ -244,7 +245,7 @@ impl ConnectionGuard {
             }
         };
         if must_close {
-            // `serve` waits for this too.
+            // The loop has consumed the notification, so it is repeated for `serve`.
             self.connection.close.notify_one();
         }
         result
@@ -257,7 +258,8 @@ impl ConnectionGuard {
         let local = stream.local_ip()?;
         let hello = accept::read_client_hello(stream).await?;
         let is_node = hello.claims_to_be_peer();
-        // HTTP/2 waits until the node has started, but the kubelet's probes must not.
+        // `serve_http2` serves nothing until the node has started. Until then HTTP/1 is preferred,
+        // so that the kubelet's probes get a response.
         let preferred = if self.server.routes.borrow().is_member() {
             PreferredProtocol::Http2
         } else {
@@ -270,7 +272,9 @@ impl ConnectionGuard {
             // The semaphore is never closed.
             self.server.handshakes.acquire().await.ok()
         };
-        // The first poll creates the certificate and the keys. Then the client has to respond.
+        // The first poll does the CPU-heavy part: it creates the certificate and the keys. Only
+        // that needs the permit. The rest waits for the client, which must not delay other
+        // handshakes.
         let first_poll = poll_immediate(finishing.as_mut()).await;
         // Other handshakes progress before the next client's turn.
         tokio::task::yield_now().await;
