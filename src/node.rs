@@ -117,6 +117,7 @@ pub async fn run(
             },
             () = &mut stop => return Ok(()),
         }
+        // The disk may have failed while the node stopped. Then the node exits instead.
         if let Some(Failure::Io(reason)) = health.failure() {
             return Err(NodeError::Disk(reason.clone()));
         }
@@ -157,7 +158,7 @@ async fn run_once(node: Node, mut stop: ShutdownSignal<'_>) -> Result<ExitReason
     let exit = tokio::select! {
         started = node.start() => match started {
             Ok(Started::Running(running)) => return run_until_interrupted(&node, running, stop).await,
-            Ok(Started::MustRestart(reason)) => Ok(node.restart(reason)),
+            Ok(Started::MustRestart(reason)) => Ok(node.announce_restart(reason)),
             Err(error) => Err(error),
         },
         () = &mut stop => Ok(ExitReason::ShutdownRequested),
@@ -192,7 +193,7 @@ async fn run_until_interrupted(
             return Ok(ExitReason::ShutdownRequested);
         }
         Interruption::MemoryExhausted => {
-            let exit = node.restart(RestartReason::MemoryExhausted);
+            let exit = node.announce_restart(RestartReason::MemoryExhausted);
             running.stop_within_memory(node).await;
             return Ok(exit);
         }
@@ -206,7 +207,8 @@ async fn run_until_interrupted(
         }
         Interruption::Failed(error) => node.handle_failure(raft, error),
     };
-    let exit = restart.map(|reason| node.restart(reason));
+    let exit = restart.map(|reason| node.announce_restart(reason));
+    // A restart cuts the draining short. Before an exit, only `drain_timeout` limits it.
     let drain_max = if exit.is_ok() {
         RESTART_DRAIN_MAX
     } else {
@@ -327,7 +329,7 @@ impl Node {
     }
 
     /// Reports a restart, before the node stops for it.
-    fn restart(&self, reason: RestartReason) -> ExitReason {
+    fn announce_restart(&self, reason: RestartReason) -> ExitReason {
         restart::report(reason, &self.metrics);
         ExitReason::Restart
     }
@@ -351,6 +353,7 @@ impl Node {
     }
 
     /// Returns the reason to restart if the node stays in its cluster, and otherwise why it exits.
+    /// If the node must rejoin, also schedules the quarantine of its data.
     fn handle_removal(
         &self,
         reason: RemovalReason,
@@ -395,6 +398,9 @@ impl Node {
 
 /// The start of a node, followed by its steps.
 impl Node {
+    /// Starts the parts of the node in order: the listeners, its identity, consensus with the
+    /// recovered log, and the store. Returns [`Started::MustRestart`] if the node has lost data and
+    /// must rejoin.
     async fn start(&self) -> Result<Started, NodeError> {
         let bootstrap_plan = self.run_scheduled_quarantine()?;
         let auth_policy = self.load_auth_policy()?;

@@ -156,18 +156,18 @@ pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
         Ok(Some(identity)) if identity.has_log => LogPresence::Required,
         _ => LogPresence::Optional,
     };
-    let identity = check_identity(identity)?;
+    let identity = describe_identity(identity)?;
 
     let snapshot = verify_snapshot(&args.dir);
-    let covered = match &snapshot {
+    let snapshot_index = match &snapshot {
         Ok(Some(report)) => Some(report.last),
-        // `check_snapshot` reports an error.
+        // `describe_snapshot` reports an error.
         Ok(None) | Err(_) => None,
     };
     let report = DirectoryReport {
         identity,
-        snapshot: check_snapshot(snapshot),
-        log: check_log(&disk, &args.dir.join(LOG_DIR), presence, covered),
+        snapshot: describe_snapshot(snapshot),
+        log: check_log(&disk, &args.dir.join(LOG_DIR), presence, snapshot_index),
     };
 
     match args.output {
@@ -181,7 +181,7 @@ pub fn check(args: &CheckArgs) -> Result<Exit, CliError> {
     })
 }
 
-fn check_identity(
+fn describe_identity(
     loaded: Result<Option<Identity>, identity::IdentityError>,
 ) -> Result<CheckResult, CliError> {
     Ok(match loaded {
@@ -239,7 +239,7 @@ fn verify_snapshot(dir: &Path) -> Result<Option<SnapshotReport>, StartError> {
     })
 }
 
-fn check_snapshot(verified: Result<Option<SnapshotReport>, StartError>) -> CheckResult {
+fn describe_snapshot(verified: Result<Option<SnapshotReport>, StartError>) -> CheckResult {
     let SnapshotReport {
         file,
         bytes,

@@ -161,7 +161,7 @@ fn report_write_failure(args: &RestoreArgs, error: &StartError) -> Exit {
 /// Loads the state, and finds the index at which the new cluster continues.
 fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, Index), CliError> {
     let mut bar = None;
-    let mut entries = 0;
+    let mut reported_entries = 0;
     let loader = Loader {
         os,
         data_dir: &args.data_dir,
@@ -180,8 +180,10 @@ fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, I
             }
             Progress::Replayed(replayed) => {
                 let bar = bar.get_or_insert_with(|| progress::Progress::entries("replaying"));
-                bar.advance(usize::try_from(replayed.entries - entries).unwrap_or(usize::MAX));
-                entries = replayed.entries;
+                bar.advance(
+                    usize::try_from(replayed.entries - reported_entries).unwrap_or(usize::MAX),
+                );
+                reported_entries = replayed.entries;
             }
         },
     };

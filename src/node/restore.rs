@@ -77,7 +77,7 @@ impl Restore for Node {
         Box::pin(async move {
             let origin = match shared {
                 Some(shared) => shared
-                    .check(other_members)
+                    .verify_sharing(other_members)
                     .await
                     .map_err(|error| describe(&error))?,
                 None if config.backups.restore_from == config.backups.dir => Origin::BackupDir,

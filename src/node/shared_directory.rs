@@ -82,10 +82,11 @@ impl SharedDirectory {
 
     /// Finds out whether `restore_from` is this directory. If so, waits until all `others` have
     /// shown that they share it, and fails if one does not.
-    pub(super) async fn check(&self, others: Vec<NodeName>) -> Result<Origin, String> {
+    pub(super) async fn verify_sharing(&self, others: Vec<NodeName>) -> Result<Origin, String> {
         if !self.is_restore_source().await? {
             return Ok(Origin::Elsewhere);
         }
+        // These files may be old. A node that shares the directory creates its file again.
         for name in others.iter().map(file_name) {
             self.run_blocking(move |disk, dir| disk::remove_if_exists(disk, &dir.join(name)))
                 .await?;

@@ -30,9 +30,9 @@ impl RunningNode {
         }
     }
 
-    /// Stops in order: transfers leadership, drains the connections, saves the last entries, stops
-    /// consensus, closes the log. Draining takes at most `drain_max`, or `drain_timeout` if that is
-    /// shorter.
+    /// Stops in order: transfers leadership, drains the connections, backs up the last entries,
+    /// stops consensus, closes the log. Draining takes at most `drain_max`, or `drain_timeout` if
+    /// that is shorter.
     pub(super) async fn stop(self, node: &Node, handover: Handover, drain_max: Duration) {
         tracing::info!(event = "shutdown", "the node is stopping");
         let has_led = self.consensus.raft.status().role == Role::Leader;
@@ -72,6 +72,7 @@ impl RunningNode {
         {
             tracing::warn!(event = "transfer_failed", %error, "the node stops while it leads");
         }
+        // Upload the entries that the backups lack. The next leader may be stopping too.
         if handover == Handover::Transfer && (has_led || status.role == Role::Leader) {
             self.store.save_last_entries().await;
         }

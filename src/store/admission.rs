@@ -100,6 +100,7 @@ impl Store {
         let check_capacity = || self.check_capacity(principal, command);
         if written_bytes >= PACED_MIN_BYTES {
             let disks = &self.inner.consensus.disks;
+            // A write that will be refused for lack of space must not wait, and fails below.
             let paced = disks.pace_write(written_bytes, || check_capacity().is_err());
             let paced = Box::pin(timeout_at(deadline, paced)).await;
             paced.map_err(|_| StoreError::Overloaded {
@@ -109,6 +110,7 @@ impl Store {
 
         // The results of earlier writes may have taken the tenant's memory, so check it again.
         if may_return_values(command) {
+            // Taking one byte only tests whether the tenant has any memory left.
             drop(budget.acquire(1)?);
         }
         if self.is_disk_behind() {

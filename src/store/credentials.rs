@@ -118,23 +118,24 @@ impl Credentials {
     /// The tokens of the names whose declaration is unusable or refused. Such a name keeps the
     /// token that was declared before, but loses the rights that the file no longer gives it.
     fn reduced_tokens(&self, state: &StateView) -> Vec<NewToken> {
-        let mut limits = BTreeMap::new();
+        let mut rights_in_file = BTreeMap::new();
         for token in self.tokens.values() {
             let status = state.declaration_status(token);
             if !matches!(
                 status,
                 DeclarationStatus::Applied | DeclarationStatus::Pending
             ) {
-                limits.insert(&token.name, &token.rights);
+                rights_in_file.insert(&token.name, &token.rights);
             }
         }
         for (name, unusable) in &self.unusable {
-            limits.insert(name, &unusable.rights);
+            rights_in_file.insert(name, &unusable.rights);
         }
 
         let mut reduced = Vec::new();
         for (id, token) in state.tokens() {
-            if let Some(limit) = limits.get(&token.name)
+            // A declared token has no expiry until another one replaces it.
+            if let Some(limit) = rights_in_file.get(&token.name)
                 && token.expires_unix_ms().is_none()
             {
                 reduced.push(NewToken {
@@ -299,7 +300,8 @@ impl Store {
         let mut logged = Vec::new();
         while stop.sleep(RELOAD_INTERVAL).await {
             // A half-written file may be valid, so act only when two reads agree.
-            if !self.reload_credentials(path.clone()).await {
+            let is_unchanged = self.reload_credentials(path.clone()).await;
+            if !is_unchanged {
                 continue;
             }
             let errors = self.reconcile_credentials().await;
@@ -310,7 +312,8 @@ impl Store {
         }
     }
 
-    /// Reads the files again. Returns whether they are the same as at the last call.
+    /// Reads the files again, and stores the result. If that fails, the previous credentials stay,
+    /// with the error. Returns whether the result is the same as at the last call.
     async fn reload_credentials(&self, path: Arc<Path>) -> bool {
         let disk = self.inner.os.disk.clone();
         let before = self.credentials();
@@ -354,6 +357,8 @@ impl Store {
         }
     }
 
+    /// Proposes each declaration that the state lacks. A token that it replaces stays valid for
+    /// [`GRACE_DEFAULT`].
     async fn declare(&self, credentials: &Credentials) -> Result<(), StoreError> {
         let pending = || self.with_state(|state| credentials.pending(state));
         let deadline = || Instant::now() + PROPOSE_TIMEOUT;

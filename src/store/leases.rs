@@ -346,13 +346,15 @@ impl Store {
         let mut queried = None;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let term = self.deadlines().map(|(deadlines, _)| deadlines.term);
+            let term = self
+                .advance_deadlines()
+                .map(|(deadlines, _)| deadlines.term);
             let Some(term) = term.filter(|term| queried != Some(*term)) else {
                 continue;
             };
             queried = Some(term);
             let inherit = |leases: &[RemainingLease]| {
-                if let Some((mut deadlines, view)) = self.deadlines()
+                if let Some((mut deadlines, view)) = self.advance_deadlines()
                     && deadlines.term == term
                 {
                     deadlines.inherit(&view, leases, self.monotonic_now());
@@ -372,7 +374,7 @@ impl Store {
 
     async fn revoke_expired_leases(&self) {
         loop {
-            let expired = match self.deadlines() {
+            let expired = match self.advance_deadlines() {
                 Some((mut deadlines, view)) => deadlines.expired(&view),
                 None => return,
             };
@@ -395,7 +397,7 @@ impl Store {
     async fn keep_deadlines_current(&self) -> Infallible {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            drop(self.deadlines());
+            drop(self.advance_deadlines());
         }
     }
 
@@ -410,8 +412,10 @@ impl Store {
         Ok(())
     }
 
-    /// The deadlines, brought up to date, and the state. `None` if this node leads no majority.
-    fn deadlines(&self) -> Option<(LockGuard<'_, LeaseDeadlines>, StateView)> {
+    /// Advances the clock of the leases to the last contact with a majority, and gives new leases
+    /// their deadlines. Returns the deadlines and the state, or `None` if this node leads no
+    /// majority.
+    fn advance_deadlines(&self) -> Option<(LockGuard<'_, LeaseDeadlines>, StateView)> {
         let raft = &self.inner.consensus.raft;
         let mut deadlines = lock(&self.inner.leases);
         let status = raft.status();
@@ -461,7 +465,7 @@ impl Store {
         id: LeaseId,
         ttl_max: Duration,
     ) -> Result<LeaseReport, StoreError> {
-        let (mut deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
+        let (mut deadlines, view) = self.advance_deadlines().ok_or(StoreError::NotLeader)?;
         Self::check_lease_rights(&view, principal, id)?;
         let lease = view
             .lease(id)
@@ -483,7 +487,7 @@ impl Store {
         limit: usize,
         keys_max: usize,
     ) -> Result<Vec<LeaseReport>, StoreError> {
-        let (deadlines, view) = self.deadlines().ok_or(StoreError::NotLeader)?;
+        let (deadlines, view) = self.advance_deadlines().ok_or(StoreError::NotLeader)?;
         let report = |(id, lease): (LeaseId, Lease)| {
             let report = LeaseReport::new(id, lease, deadlines.remaining(id, lease));
             LeaseReport {

@@ -50,6 +50,11 @@ pub struct LockRequest {
 }
 
 impl LockRequest {
+    /// Whether the client has brought a lease. Otherwise joining the queue grants one.
+    const fn has_own_lease(&self) -> bool {
+        self.ttl_ms.is_none()
+    }
+
     /// The key of the client in the queue: `NAME/LEASE`.
     fn key(&self) -> Result<Key, StoreError> {
         let key = [
@@ -110,7 +115,8 @@ impl Store {
     ) -> Result<(), StoreError> {
         let key = request.key()?;
         let lease = Some(request.lease);
-        if request.ttl_ms.is_none() {
+        // A client that repeats its request is in the queue already, and needs no write.
+        if request.has_own_lease() {
             self.confirm_leadership(options.deadline).await?;
             if self.get(&key, Consistency::Linearizable).value.is_some() {
                 return Ok(());
@@ -139,7 +145,7 @@ impl Store {
         // A client that must wait gets the short TTL at once: if its node has died meanwhile,
         // nobody calls `wait_for_lock`. Errors are ignored here, because they must not hide that
         // the write has succeeded. `wait_for_lock` repeats these steps and reports them.
-        if request.ttl_ms.is_some()
+        if !request.has_own_lease()
             && let Ok(lock_queue) = self.lock_queue(request.name.as_bytes())
             && let Some(position) = queue_position(&lock_queue, &key)
             && position >= request.slots
@@ -149,8 +155,12 @@ impl Store {
         Ok(())
     }
 
-    /// Waits until a client in the queue holds the lock, and returns its key. Keeps the lease
-    /// alive meanwhile. Call this on the leader.
+    /// Waits until a client in the queue holds the lock, and returns its key. Call this on the
+    /// leader.
+    ///
+    /// Keeps the lease alive meanwhile. A lease that was granted for this request gets at most
+    /// `WAITER_TTL` at a time, so that the client soon leaves the queue if its node dies. It gets
+    /// its full TTL with the lock.
     ///
     /// # Errors
     /// [`StoreError::LockHeld`] if others had the lock when the queue was last read, and
@@ -171,7 +181,7 @@ impl Store {
                 return Err(self.explain_failed_barrier(request, &own_key, error));
             }
 
-            let next = self.next_index();
+            let changes_from = self.next_index();
             let mut queue = self.lock_queue(name)?;
             let position =
                 queue_position(&queue, &own_key).ok_or(StoreError::NoSuchLease(lease))?;
@@ -180,9 +190,10 @@ impl Store {
                 return Ok(queue.swap_remove(position));
             }
 
-            let ttl_max = match request.ttl_ms {
-                Some(_) => WAITER_TTL,
-                None => Duration::MAX,
+            let ttl_max = if request.has_own_lease() {
+                Duration::MAX
+            } else {
+                WAITER_TTL
             };
             let remaining = self
                 .keep_alive_at_most(principal, lease, ttl_max)?
@@ -198,7 +209,7 @@ impl Store {
             let next_poll = (deadline - RESPONSE_MARGIN).min(now + POLL_INTERVAL);
             // All branches are cancel-safe. A new leader must learn that this client still waits.
             tokio::select! {
-                () = self.wait_for_predecessors(name, own_index, to_leave, next) => {}
+                () = self.wait_for_predecessors(name, own_index, to_leave, changes_from) => {}
                 () = self.keep_waiter_alive(request, ttl_max, remaining) => {}
                 _ = self.wait_for_leader_change(&leadership, next_poll) => {}
             }
@@ -275,8 +286,9 @@ impl Store {
         }
     }
 
-    /// Waits until `to_leave` clients before the client at `own` have left the queue, or until that
-    /// client has left it. Reads the changes from `next` on.
+    /// Waits until `to_leave` clients whose keys were created before the index `own` have left the
+    /// queue, or until the client whose key was created at `own` has left it. Reads the changes
+    /// from `next` on. May return earlier, so the caller must read the queue again.
     async fn wait_for_predecessors(
         &self,
         name: &[u8],
@@ -298,7 +310,8 @@ impl Store {
                 next,
             }) = self.changes(from, &keys)
             else {
-                // The changes are not at hand, so the caller must read the queue again.
+                // The changes cannot be read from memory, or one entry has too many for a page. So
+                // the caller must read the queue again.
                 sleep(COMPACTED_RETRY_DELAY).await;
                 return;
             };

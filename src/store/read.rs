@@ -213,6 +213,7 @@ impl Store {
                 Route::Local => self.confirm_leadership(deadline).await,
                 Route::Forward(leader) => Box::pin(self.apply_read_index(&leader, deadline)).await,
             };
+            // The leader may be changing. Try again while there is time for a pause and an attempt.
             let is_retryable = matches!(result, Err(StoreError::NotLeader | StoreError::NoQuorum));
             if !is_retryable || Instant::now() + 2 * pause >= deadline {
                 return result;
@@ -621,11 +622,12 @@ impl Store {
         judge: impl Fn(&HistoryItem) -> ItemVerdict + Send + 'static,
     ) -> Result<RecordPage, StoreError> {
         budget.wait_for_memory().await?;
-        let behind = self
+        let entries_to_end = self
             .next_index()
             .get()
             .saturating_sub(scan.indexes.start.get());
-        if behind <= INLINE_ENTRIES_MAX {
+        // A short scan runs on this thread, unless it needs the disk.
+        if entries_to_end <= INLINE_ENTRIES_MAX {
             match self.view().select_records(&scan, &judge) {
                 Err(ReadError::NotCached) => {}
                 page => return Ok(page?),

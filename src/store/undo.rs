@@ -395,6 +395,9 @@ struct Planner {
 }
 
 impl Planner {
+    /// Plans the operation that reverts one change. Fails if a later change of the key is still in
+    /// effect, or if the undo would let a client enter or leave the queue of a lock, or move the
+    /// key to another lease.
     fn revert(&self, change: &KeyChange) -> Result<Revert, StoreError> {
         let key = change.key.clone();
         let old_lease = self.client_lease(&key, change.before.as_ref())?;
@@ -443,6 +446,7 @@ impl Planner {
         }
 
         let value = self.view.values().load(&key, old)?.value().clone();
+        // The key had no lease, or one that a client has granted.
         if metadata.lease == client_lease {
             return Ok(TxnOp::Put {
                 key,
@@ -485,7 +489,9 @@ impl Planner {
             return Ok(());
         }
 
-        // All changes from this entry on cancel each other, so the key is as it was before it.
+        // Walk from the newest change backwards. All changes from the entry `undone_from` on cancel
+        // each other. So the next older one must be an undo, which moves `undone_from` back to the
+        // write that it has undone.
         let mut undone_from = self.view.next_index();
         for later in self.view.key_history(key, undone_from) {
             let later = later?;

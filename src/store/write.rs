@@ -179,10 +179,13 @@ impl Store {
         // them.
         let raft = &self.inner.consensus.raft;
         let waits_for_acks = required_acks > 0 || options.durable_on.is_some();
-        let _in_flight = waits_for_acks.then(|| raft.delay_leadership_transfer());
+        // A leadership transfer waits until this write has the acknowledgements that it asks for.
+        let _transfer_delay = waits_for_acks.then(|| raft.delay_leadership_transfer());
         let span = Span::current().context();
         let proposed = self.inner.consensus.propose(&proposal, span);
         let committed = tokio::time::timeout_at(deadline, proposed).await;
+        // After a timeout the entry may still be in the log. Then dropping `admitted` keeps its
+        // permit until the log is applied.
         if committed.is_ok() {
             admitted.finish();
         }
@@ -203,6 +206,7 @@ impl Store {
             return Err(rejected);
         }
 
+        // The results count against the tenant's memory while the write waits for acknowledgements.
         let _results_permit = match &committed.outcome {
             Outcome::Txn(result) => Some(options.budget.overdraw(result.estimated_bytes())),
             _ => None,
@@ -361,11 +365,11 @@ impl Store {
 
         let max = self.inner.state_max_bytes;
         let with_reserve = max.saturating_add(max / LEASED_RESERVE_DIVISOR);
-        let has_reserve = || self.inner.consensus.raft.state_bytes() < with_reserve;
+        let has_lease_reserve = || self.inner.consensus.raft.state_bytes() < with_reserve;
         // With enough disk space, it is the state that is full.
         match capacity.level {
             SpaceLevel::Enough | SpaceLevel::Deletes if growth == StateGrowth::None => Ok(()),
-            SpaceLevel::Enough if growth == StateGrowth::Leased && has_reserve() => Ok(()),
+            SpaceLevel::Enough if growth == StateGrowth::Leased && has_lease_reserve() => Ok(()),
             SpaceLevel::Enough if self.with_state(|state| state.only_overwrites(command)) => Ok(()),
             SpaceLevel::Enough => Err(StoreError::StateFull { max }),
             SpaceLevel::Deletes | SpaceLevel::Reserve => Err(StoreError::DiskFull {

@@ -101,8 +101,9 @@ impl Account {
         self.ledger().transfer(self.0.id, tenant);
     }
 
-    /// Returns the budget of a request whose tenant is known. Evicts a connection that exceeds its
-    /// allowance without ever having shown valid credentials.
+    /// Returns the budget of a request whose tenant is known. Unless the request is anonymous, the
+    /// connection and all that it holds now count against this tenant. Evicts a connection that
+    /// exceeds its allowance without ever having shown valid credentials.
     pub fn budget(&self, tenant: Tenant, class: Class) -> Budget {
         let mut ledger = self.ledger();
         let id = self.0.id;
@@ -110,6 +111,7 @@ impl Account {
             ledger.transfer(id, &tenant);
         }
         let is_client = !matches!(tenant, Tenant::Anonymous | Tenant::Node);
+        // While a tenant counts as active, the others get smaller queues and time slices.
         if is_client && class != Class::Critical {
             ledger.mark_active(&tenant);
         }

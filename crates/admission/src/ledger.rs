@@ -366,6 +366,7 @@ impl Ledger {
             .used(pool)
             .saturating_add(amount)
             .saturating_sub(self.limit(pool, class));
+        // The nodes of the cluster are never refused, even above the limit.
         if excess == 0 || entry.tenant == Tenant::Node {
             return Room::Available;
         }

@@ -93,7 +93,9 @@ impl Drop for WorkPermit {
 }
 
 impl Queues {
-    /// Waits for `cost` units, first come, first served. `None` at the deadline.
+    /// Waits for `cost` units, first come, first served, and for the end of the pause that follows
+    /// heavy work. `rivals` is the number of other active tenants, which multiply the cost. `None`
+    /// at the deadline.
     pub(crate) async fn acquire(
         &self,
         tenant: &Tenant,
@@ -109,6 +111,7 @@ impl Queues {
             class,
             kind,
         });
+        // Work that costs more than the capacity takes all units, and so runs alone.
         let units = u32::try_from(cost.saturating_mul(contention_factor(rivals)))
             .unwrap_or(capacity)
             .min(capacity);

@@ -185,6 +185,7 @@ impl Scheduled {
             if was_resumed {
                 self.resumed_in = Some(state.slice);
             }
+            // While futures are queued, only those that were woken for this slice may run.
             let has_turn = !state.is_throttled || self.resumed_in == Some(state.slice);
             if has_turn && state.spent < SLICE / self.lane.divisor(&state) {
                 return Poll::Ready(());

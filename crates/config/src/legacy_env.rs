@@ -110,7 +110,7 @@ pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut
         );
     }
 
-    legacy.parse_bootstrap(raw);
+    legacy.collect_bootstrap(raw);
     if raw.legacy_role == Some(LegacyRole::Leader) {
         raw.set("preferred_leader", "environment ES_LIDER", "true");
     }
@@ -118,8 +118,8 @@ pub(super) fn collect_settings(environment: &BTreeMap<String, String>, raw: &mut
         // In this mode the log output is for people, even if it goes through a pipe.
         raw.set("log_format", "environment ES_LIDER", "text");
     }
-    legacy.confirmations(raw);
-    legacy.heartbeats(raw);
+    legacy.collect_confirmations(raw);
+    legacy.collect_heartbeats(raw);
 }
 
 struct LegacyEnv<'a> {
@@ -154,7 +154,7 @@ impl<'a> LegacyEnv<'a> {
         port.get()
     }
 
-    fn parse_bootstrap(&self, raw: &mut RawSettings) {
+    fn collect_bootstrap(&self, raw: &mut RawSettings) {
         let followers = self.followers(raw);
         let leader = self.get("URL_LIDER").filter(|text| !text.is_empty());
         let role = match self.get("ES_LIDER") {
@@ -214,7 +214,7 @@ impl<'a> LegacyEnv<'a> {
         urls
     }
 
-    fn confirmations(&self, raw: &mut RawSettings) {
+    fn collect_confirmations(&self, raw: &mut RawSettings) {
         let origin = "environment MIN_CONFIRMACIONES_REQUERIDAS";
         let Some(text) = self.get("MIN_CONFIRMACIONES_REQUERIDAS") else {
             return;
@@ -234,7 +234,7 @@ impl<'a> LegacyEnv<'a> {
         }
     }
 
-    fn heartbeats(&self, raw: &mut RawSettings) {
+    fn collect_heartbeats(&self, raw: &mut RawSettings) {
         let interval = self.seconds("HEARTBEAT_INTERVAL", raw);
         let timeout = self.seconds("HEARTBEAT_TIMEOUT", raw);
         let interval = match (interval, timeout) {
@@ -245,7 +245,7 @@ impl<'a> LegacyEnv<'a> {
         };
         let timeout_min = interval.saturating_mul(3);
         let timeout = timeout.map_or(timeout_min, |timeout| timeout.max(timeout_min));
-        let longest = timeout.saturating_mul(2);
+        let election_timeout_max = timeout.saturating_mul(2);
         let ms = |duration: Duration| format!("{}ms", duration.as_millis());
         raw.set(
             "heartbeat_interval",
@@ -260,7 +260,7 @@ impl<'a> LegacyEnv<'a> {
         raw.set(
             "election_timeout_max",
             "environment HEARTBEAT_TIMEOUT",
-            ms(longest),
+            ms(election_timeout_max),
         );
     }
 

@@ -297,14 +297,14 @@ impl Validator {
         let listen = self.draft.listen.unwrap_or(DEFAULT_LISTEN);
         let peers = std::mem::take(&mut self.draft.peers);
         let join = self.draft.join.take();
-        let needed_by = if !peers.is_empty() {
+        let option_needing_name = if !peers.is_empty() {
             Some("peers")
         } else if join.is_some() {
             Some("join")
         } else {
             None
         };
-        let name = self.name(needed_by)?;
+        let name = self.name(option_needing_name)?;
         let own_url = peers
             .iter()
             .find(|peer| peer.name == name)
@@ -320,9 +320,9 @@ impl Validator {
             self.report(&["node_id", "peers"], problem);
         }
 
-        let given = self.draft.advertise.take().or(own_url);
-        let is_advertised = given.is_some();
-        let advertise = given.or_else(|| self.advertise_from(listen))?;
+        let configured_url = self.draft.advertise.take().or(own_url);
+        let is_advertised = configured_url.is_some();
+        let advertise = configured_url.or_else(|| self.advertise_from(listen))?;
         let bootstrap = match (join, self.raw.legacy_bootstrap.take()) {
             (join, _) if is_initial_member => Bootstrap::Static {
                 members: peers,

@@ -90,6 +90,7 @@ impl Inbox {
         if !self.link_faults.is_enabled() {
             return exchange.await;
         }
+        // The exchange of a lost message never completes, so a timeout ends it.
         let lost = |_| {
             Refusal::new(
                 RefusalReason::NotReady,

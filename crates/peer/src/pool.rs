@@ -133,6 +133,8 @@ impl Pool {
         };
 
         let mut response = request.send().await.map_err(failed)?;
+        // Any other node would have refused this request, so its success proves that the address is
+        // right. The resolver then keeps it, even if DNS returns another one.
         if response.status().is_success()
             && names_receiver(&path_and_query)
             && let Some(address) = response.remote_addr()

@@ -114,7 +114,7 @@ impl Resolver {
                 .map(NodeUrl::host)
         };
         lock(&self.0.hosts).retain(|name, host| {
-            self.take_result(host);
+            self.store_finished_lookup(host);
             host.lookup.is_some() || names().any(|member| member == name)
         });
         for name in names() {
@@ -137,7 +137,8 @@ impl Resolver {
         }
     }
 
-    /// The addresses of a host, in the order in which they are tried.
+    /// The addresses of a host, in the order in which they are tried. Unless the node is known to
+    /// respond at one address, this starts a lookup, and stores its result.
     pub(super) async fn addresses(&self, name: &str) -> Addresses {
         if name == "localhost" {
             return Ok(LOCALHOST.map(|address| address.ip()).into());
@@ -172,7 +173,7 @@ impl Resolver {
             }
         };
         if let Some(host) = lock(&self.0.hosts).get_mut(name) {
-            self.take_result(host);
+            self.store_finished_lookup(host);
         }
         result
     }
@@ -186,7 +187,7 @@ impl Resolver {
     ) -> &'a Host {
         let is_new = !hosts.contains_key(name);
         let host = hosts.entry(name.to_owned()).or_insert_with(Host::new);
-        self.take_result(host);
+        self.store_finished_lookup(host);
         if host.lookup.is_none() && (is_new || host.started.elapsed() >= age_min) {
             let lookup = (self.0.look_up)(name.to_owned()).shared();
             // The first poll starts the lookup. If it ends at once, `Shared` keeps the result.
@@ -198,7 +199,7 @@ impl Resolver {
     }
 
     /// If the lookup of a host has ended, stores its addresses, unless they lack the confirmed one.
-    fn take_result(&self, host: &mut Host) {
+    fn store_finished_lookup(&self, host: &mut Host) {
         let Some(result) = host.lookup.clone().and_then(FutureExt::now_or_never) else {
             return;
         };

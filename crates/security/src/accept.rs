@@ -85,6 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PendingHandshake<S> {
             let config = tls.api_server_config(&self.0.client_hello(), local, now);
             let mut config = config.map_err(io::Error::other)?;
             if preferred == PreferredProtocol::Http1 {
+                // The list is in order of preference, and has HTTP/2 before HTTP/1.1.
                 config.alpn_protocols.reverse();
             }
             config.into()

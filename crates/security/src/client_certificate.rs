@@ -54,14 +54,16 @@ impl ClientCertificate {
             let Some(client_ca) = tls.client_ca() else {
                 return io::Error::other(Error::from(CertificateError::UnknownIssuer));
             };
-            let has_ended =
+            let has_expired_since =
                 |validity: Validity| validity.contains(verified.at) && !validity.contains(now);
-            let has_one_ended = chain
+            let has_any_expired = chain
                 .iter()
                 .copied()
                 .chain(client_ca.validities())
-                .any(has_ended);
-            if tls.keys_version() == verified.keys_version && !has_one_ended {
+                .any(has_expired_since);
+            // Verify again only if the keys were reloaded, or a certificate has expired since the
+            // last verification.
+            if tls.keys_version() == verified.keys_version && !has_any_expired {
                 continue;
             }
             verified = Verification {

@@ -95,6 +95,8 @@ impl Tls {
     ) -> Result<Self, TlsError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut roots = RootCertStore::empty();
+        // One verifier for each key, so that `find_signer` can tell which key has signed a
+        // certificate.
         let mut verifiers = Vec::new();
         for authority in secret.keys() {
             roots.add(authority.der().clone())?;

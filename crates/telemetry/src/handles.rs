@@ -77,6 +77,7 @@ impl Metrics {
             peers: Mutex::default(),
             recorder,
         };
+        // Adding 0 creates a series, so that these metrics exist before their first use.
         for resource in Resource::ALL {
             metrics.add_shed(*resource, "anonymous", 0);
         }

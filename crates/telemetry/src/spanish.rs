@@ -31,6 +31,8 @@ impl FormatEvent<Registry, DefaultFields> for SpanishFormat {
             );
         });
         let name = fields.get("event").map_or("", String::as_str);
+        // `log_opened` has the field `torn_bytes` if recovery has found an incomplete last write in
+        // the log. That is not routine, so the event is printed.
         let is_routine =
             *event.metadata().level() == Level::INFO && !fields.contains_key("torn_bytes");
         if is_routine && OMITTED_EVENTS.contains(&name) {

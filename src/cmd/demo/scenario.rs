@@ -181,7 +181,7 @@ async fn write_to_majority(
 async fn heal_partition(
     cluster: &mut DemoCluster,
     old: &Heartbeat,
-    index: u64,
+    majority_write_index: u64,
 ) -> Result<(), CliError> {
     cluster.start_step("The old leader is reconnected").await;
     let name = &old.node;
@@ -192,7 +192,8 @@ async fn heal_partition(
     cluster.send_and_print(name, &fault::heal_request()).await?;
 
     let expected = "three nodes with the same data, one of them the leader";
-    let condition = |heartbeats: &Heartbeats<'_>| leader_if_converged(heartbeats, index);
+    let condition =
+        |heartbeats: &Heartbeats<'_>| leader_if_converged(heartbeats, majority_write_index);
     let (leader, elapsed) = cluster
         .wait_until(expected, Instant::now(), condition)
         .await?;

@@ -184,6 +184,7 @@ impl ClusterView {
         next.observe_leader(leaders.max_by_key(|heartbeat| heartbeat.term));
         next.minority_rounds = match (self.has_majority(), next.has_majority()) {
             (_, true) => 0,
+            // A lost majority is reported at once. Only a start gets time to reach one.
             (true, false) => NO_QUORUM_ROUNDS,
             (false, false) => self.minority_rounds.saturating_add(1),
         };
@@ -282,8 +283,9 @@ pub fn describe_changes(
             pid_suffix(leader)
         ));
     }
-    // The first election begins only when the nodes have found each other.
-    let threshold = if current.leader.is_some() {
+    // The first election begins only when the nodes have found each other, so it gets more time.
+    let has_had_leader = current.leader.is_some();
+    let threshold = if has_had_leader {
         LEADERLESS_ROUNDS
     } else {
         WAITING_ROUNDS

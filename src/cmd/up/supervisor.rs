@@ -167,7 +167,7 @@ impl Supervisor {
         let mut messages = Vec::new();
         for node in &mut self.nodes {
             messages.extend(node.check_quarantine());
-            messages.extend(node.check_exit());
+            messages.extend(node.handle_exit());
             messages.extend(node.restart_if_due(&self.binary));
         }
         messages
@@ -244,7 +244,7 @@ impl SupervisedNode {
     }
 
     /// If the process has exited, schedules its restart and returns a message.
-    fn check_exit(&mut self) -> Option<String> {
+    fn handle_exit(&mut self) -> Option<String> {
         let ProcessState::Running(process) = &mut self.process else {
             return None;
         };

@@ -306,6 +306,8 @@ fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
         return None;
     }
 
+    // A node that has just started has no samples yet. That does not explain a missing clock: such
+    // a node runs a version that reports none of these.
     let has_just_started = report
         .uptime_ms
         .is_some_and(|uptime| uptime < FIRST_SAMPLE_MS);
@@ -415,6 +417,7 @@ fn lag_cause(member_report: &MemberReport, report: &Report) -> LagCause {
     }
 
     let round_trip_ms = member_report.round_trip.as_secs_f64() * 1e3;
+    // The round trip includes the time for which the node's runtime was late.
     let network_ms = round_trip_ms - report.runtime_lag_max_ms.unwrap_or_default();
     if network_ms >= ROUND_TRIP_SLOW_MS {
         return LagCause {

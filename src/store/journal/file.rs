@@ -90,6 +90,7 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use()),
         locked => locked,
     };
+    // Read before the lock is taken, because locking creates a missing file.
     let found = metadata_if_exists(disk, path)?;
     if found.is_some_and(|metadata| !metadata.is_file) {
         return Err(io::Error::other(
@@ -114,6 +115,7 @@ fn claim(disk: &dyn Disk, path: &Path, me: &Owner) -> io::Result<Box<dyn Send + 
             rotate(disk, path)?;
         }
         disk.sync_dir(dir)?;
+        // The lock is on the old file. Locking the path again creates the new one.
         drop(locked);
         locked = lock()?;
     }
@@ -187,33 +189,35 @@ struct JournalEnd {
 /// inserted between whole lines.
 fn repair(file: &dyn DiskFile) -> io::Result<JournalEnd> {
     let length = file.len()?;
-    let synced = length.saturating_sub(UNSYNCED_MAX_BYTES);
-    let (start, tail) = read_tail(file, synced, length)?;
+    let synced_end = length.saturating_sub(UNSYNCED_MAX_BYTES);
+    let (start, tail) = read_tail(file, synced_end, length)?;
 
-    let mut end = start;
-    let mut next = Index::default();
+    let mut kept_end = start;
+    let mut next_index = Index::default();
     let mut line_end = start;
     for line in tail.split_inclusive(|byte| *byte == b'\n') {
         line_end = line_end.saturating_add(line.len() as u64);
         match line::index_after_line(line) {
-            Some(index) => next = index,
-            None if line_end <= synced => {}
+            Some(index) => next_index = index,
+            // This part was synced, so no crash has damaged the line. It stays.
+            None if line_end <= synced_end => {}
             None if is_torn(line) => break,
+            // Text that a person has inserted. It stays if a valid line follows.
             None => continue,
         }
-        end = line_end;
+        kept_end = line_end;
     }
-    file.truncate(end)?;
+    file.truncate(kept_end)?;
 
     // After a failed sync, the kernel shows bytes that it will not write unless they are written
     // again.
-    let kept_len = usize::try_from(end - start).unwrap_or(usize::MAX);
+    let kept_len = usize::try_from(kept_end - start).unwrap_or(usize::MAX);
     let kept = tail.get(..kept_len).unwrap_or(&tail);
     file.write_all_at(kept, start)?;
     file.sync_data()?;
     Ok(JournalEnd {
-        length: end,
-        next_index: next,
+        length: kept_end,
+        next_index,
     })
 }
 

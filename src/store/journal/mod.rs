@@ -63,6 +63,7 @@ async fn run_journal(store: Store, mut journal: Journal, tasks: Tasks) -> Result
     let mut applied = store.watch_applied();
     let stop = tasks.stop_token();
     loop {
+        // After a stop request, one more round writes what has been applied until then.
         let is_last_round = stop.is_requested();
         applied.mark_unchanged();
         let view = store

@@ -170,8 +170,8 @@ fn has_usable_collector(get: impl Fn(&str) -> Option<String>, warnings: &mut Vec
 
 fn sampler(name: Option<&str>, arg: Option<&str>, warnings: &mut Vec<String>) -> Sampler {
     let name = name.unwrap_or("parentbased_always_on");
-    let root = name.strip_prefix("parentbased_");
-    let ratio = match root.unwrap_or(name) {
+    let without_prefix = name.strip_prefix("parentbased_");
+    let ratio = match without_prefix.unwrap_or(name) {
         "always_on" => 1.0,
         "always_off" => 0.0,
         "traceidratio" => match arg.unwrap_or("1").parse::<f64>() {
@@ -195,7 +195,7 @@ fn sampler(name: Option<&str>, arg: Option<&str>, warnings: &mut Vec<String>) ->
         }
     };
     Sampler {
-        is_parent_based: root.is_some(),
+        is_parent_based: without_prefix.is_some(),
         ratio,
     }
 }
