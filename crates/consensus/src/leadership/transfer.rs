@@ -72,12 +72,13 @@ pub enum TransferError {
     Reelected,
 }
 
-/// How a voter has responded to the poll before a transfer, the better case first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// How a voter has responded to the poll before a transfer.
 enum Probe {
     Responded,
     /// Its process may be slow, or may still be starting.
     Late,
+    /// Its process certainly does not run.
+    Absent,
 }
 
 /// The voters other than the leader that respond and are nearly up to date, the best successor
@@ -263,28 +264,31 @@ impl Leadership {
             .map(|voter| self.probe(status, voter.node, wait_max));
         let probes = join_all(probes).await;
 
-        let mut running = Vec::new();
+        let mut responsive = Vec::new();
+        let mut late = Vec::new();
         for (mut voter, probe) in candidates.into_iter().zip(probes) {
-            let Some(probe) = probe else { continue };
-            // If the caller names no successor, a slow one is better than none.
-            if probe == Probe::Responded || to.is_none() {
-                voter.health = self.raft.followers().health(voter.node).unwrap_or_default();
-                running.push((voter, probe));
+            voter.health = self.raft.followers().health(voter.node).unwrap_or_default();
+            match probe {
+                Probe::Responded => responsive.push(voter),
+                // If the caller names no successor, a slow one is better than none.
+                Probe::Late if to.is_none() => late.push(voter),
+                Probe::Late | Probe::Absent => {}
             }
         }
-        running.sort_by_key(|(voter, probe)| (*probe, Reverse(voter.health.fitness())));
-        let running: Vec<_> = running.into_iter().map(|(voter, _)| voter).collect();
-        fit_successors(&running, &self.health())
+        let ranked = [self.rank_successors(responsive), self.rank_successors(late)].concat();
+        fit_successors(&ranked, &self.health())
     }
 
-    /// Polls a voter. `None` if its process certainly does not run.
-    async fn probe(&self, status: &Status, node: RaftId, wait_max: Duration) -> Option<Probe> {
-        let poll = self.disks.poll_member(status, status.member(node)?);
-        match timeout(wait_max, poll).await {
-            Ok(Ok(())) => Some(Probe::Responded),
-            Ok(Err(PeerError::Unreachable(_))) => None,
+    /// Polls a voter, which also records its health.
+    async fn probe(&self, status: &Status, node: RaftId, wait_max: Duration) -> Probe {
+        let Some(member) = status.member(node) else {
+            return Probe::Absent;
+        };
+        match timeout(wait_max, self.disks.poll_member(status, member)).await {
+            Ok(Ok(())) => Probe::Responded,
+            Ok(Err(PeerError::Unreachable(_))) => Probe::Absent,
             // A timeout, a refusal or a broken connection does not prove that the process is gone.
-            Ok(Err(_)) | Err(_) => Some(Probe::Late),
+            Ok(Err(_)) | Err(_) => Probe::Late,
         }
     }
 
