@@ -300,7 +300,7 @@ fn incomplete_report(_: &MemberReport, report: &Report) -> CheckResult {
         missing.push("CPU");
     }
     if report.clock_unix_ms.is_none() {
-        missing.push("clock_skew");
+        missing.push("clock");
     }
     if missing.is_empty() {
         return None;
