@@ -166,7 +166,7 @@ fn a_boolean_option_accepts_only_a_bare_flag_true_or_false() {
     assert!(!is_on("--enable-faults=false") && !is_on("--log-format text"));
     assert!(from_environment(&[("BITACORA_ENABLE_FAULTS", "true")]).enable_faults);
     with_config_file("enable_faults = true", |args| {
-        assert!(load(args, []).unwrap().enable_faults)
+        assert!(load(args, []).unwrap().enable_faults);
     });
     let error = load_error(&[("BITACORA_ENABLE_FAULTS", "1")]);
     assert!(
