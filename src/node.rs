@@ -569,8 +569,8 @@ impl Node {
         }))
     }
 
-    /// Starts to serve requests. The returned receiver changes when a connection of another node
-    /// ends.
+    /// Starts to serve requests, and to sample the metrics of the machine. The returned receiver
+    /// changes when a connection of another node ends.
     fn serve(
         &self,
         listeners: Listeners,

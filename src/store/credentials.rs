@@ -34,7 +34,8 @@ const FILE_MAX_BYTES: usize = 1 << 20;
 /// What a node knows about a token, or about the rights of a certificate.
 pub enum TokenLookup {
     Found(Arc<Token>),
-    /// This node's declaration is not applied. Open requests keep at most these rights.
+    /// It is in this node's credentials file, but not yet in the replicated state. Open requests
+    /// keep at most these rights.
     Pending(Rights),
     Absent,
 }

@@ -119,8 +119,9 @@ fn fmt_layer(
             found: config.log_level.clone(),
             source,
         })?;
-    // Spans go to the trace collector only. Without the hint, `tracing` forgets the configured
-    // level, and evaluates each `debug!` and `trace!` of all libraries whenever it is reached.
+    // Spans go to the trace collector only. `and` takes the stricter of two level hints, and has
+    // none if one side has none. TRACE restricts nothing, so the configured level stays the hint.
+    // Without one, `tracing` would evaluate each `debug!` and `trace!` of all libraries.
     let filter =
         filter.and(filter_fn(|callsite| !callsite.is_span()).with_max_level_hint(Level::TRACE));
     let queue = Arc::clone(&guard.0);

@@ -301,13 +301,13 @@ fn build_seal(loaded: &LoadedSegment, scan: &SegmentScan) -> Vec<u8> {
 fn tail(loaded: &LoadedSegment, scan: &SegmentScan, torn_offsets: &[u64]) -> Vec<u8> {
     let to_usize = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX);
     // The place of the next batch is cleared too, unless there is a seal: nothing is read after it.
-    let next_batch = (!scan.sealed).then_some(scan.written);
+    let next_batch = (!scan.sealed).then_some(scan.end_with_seal);
     let cleared_headers = torn_offsets.iter().copied().chain(next_batch).map(to_usize);
 
     let start = to_usize(scan.durable_offset);
     let end = match cleared_headers.clone().max() {
         Some(last_header) => last_header.saturating_add(BATCH_HEADER_BYTES),
-        None => to_usize(scan.written),
+        None => to_usize(scan.end_with_seal),
     };
     let end = end.min(loaded.bytes.len());
     debug_assert!(start <= end, "the tail follows the durable part");

@@ -162,7 +162,7 @@ pub(crate) struct SegmentScan {
     /// End of the last valid batch, not counting the seal.
     pub(crate) end: u64,
     /// End of the last valid batch, including the seal.
-    pub(crate) written: u64,
+    pub(crate) end_with_seal: u64,
     /// Everything before this offset was durable, according to the batches.
     pub(crate) durable_offset: u64,
     /// Checksum of the last valid batch, not counting the seal.
@@ -379,7 +379,7 @@ impl LogScanner {
         let mut scan = SegmentScan {
             id,
             end: HEADER_BYTES,
-            written: HEADER_BYTES,
+            end_with_seal: HEADER_BYTES,
             durable_offset: HEADER_BYTES,
             chain: loaded.header_crc,
             ..SegmentScan::default()
@@ -402,9 +402,10 @@ impl LogScanner {
                 .durable_offset
                 .max(u64::from(header.link.synced_offset))
                 .min(scan.end);
-            scan.written = scan.end.saturating_add(header.total_bytes() as u64);
+            scan.end_with_seal = scan.end.saturating_add(header.total_bytes() as u64);
+            // `replay` has set this if the batch is the seal, which counts for nothing else.
             if !scan.sealed {
-                scan.end = scan.written;
+                scan.end = scan.end_with_seal;
                 scan.chain = header.checksum;
                 scan.batches = scan.batches.saturating_add(1);
             }
@@ -414,7 +415,7 @@ impl LogScanner {
                 HEADER_BYTES,
                 scan.durable_offset,
                 scan.end,
-                scan.written,
+                scan.end_with_seal,
                 loaded.header.size
             ]
             .is_sorted(),

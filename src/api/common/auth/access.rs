@@ -136,6 +136,7 @@ impl Access {
                 TokenLookup::Found(current) => current.rights.covers(&Rights::of_certificate()),
                 TokenLookup::Pending(declared) => declared.covers(&Rights::of_certificate()),
                 // No rights are declared for this name, so it still has the default rights.
+                // Without declared rights, a certificate has the default ones.
                 TokenLookup::Absent => true,
             },
             Self::Admin(key) | Self::Node(key) => app.auth.trusts_key(*key),
@@ -146,6 +147,7 @@ impl Access {
                 {
                     return Err(StoreError::Stale { age });
                 }
+                // A certificate with declared rights is a `Token` too.
                 let found = if *id == TokenId::CERTIFICATE {
                     app.store.find_certificate(&token.name)
                 } else {
