@@ -705,6 +705,20 @@ fn a_restarted_node_does_not_warn_about_its_own_address() {
     assert!(!log.contains("do not find this node"), "{log}");
 }
 
+/// The chart runs this check with the new secret, before the upgrade that gives it to the nodes.
+#[test]
+fn the_check_for_scaling_does_not_block_the_upgrade_that_secures_a_cluster() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let script = format!(
+        "bitacora secret new --file new.secret && bitacora secret ca new.secret > new.ca && \
+         BITACORA_CA_FILE=new.ca bitacora cluster ok-to-scale node1 --url https://127.0.0.1:{}",
+        node.port
+    );
+    let (_, stderr) = node.shell(&script, 0);
+    assert!(stderr.contains("plain HTTP"), "{stderr}");
+}
+
 #[test]
 fn the_checks_for_deployments_refuse_to_lose_a_voter_also_with_a_wrong_secret() {
     let cluster = Cluster::start_secured(1, &[], &support::secret::new());

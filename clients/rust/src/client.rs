@@ -16,7 +16,7 @@ use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderMap, HeaderValue};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::credentials::{Credentials, describe_tls_error, env_var};
+use crate::credentials::{Credentials, classify_tls_error, describe_tls_error, env_var};
 use crate::error::{
     Error, RequestKind, TransportError, infer_outcome, is_denied, is_status_from_log,
 };
@@ -113,12 +113,11 @@ impl RawResponse {
 
 impl TransportError {
     fn from_reqwest(error: &reqwest::Error) -> Self {
-        let tls_error = describe_tls_error(error);
         Self {
             // A request with an invalid header is never sent.
             sent: !error.is_connect() && !error.is_builder(),
-            is_tls_failure: tls_error.is_some(),
-            reason: match tls_error {
+            tls_failure: classify_tls_error(error),
+            reason: match describe_tls_error(error) {
                 Some(reason) => reason,
                 None if error.is_timeout() => "no response in time".to_owned(),
                 None => root_cause(error),

@@ -12,7 +12,7 @@ use rustls::{CertificateError, ClientConfig, InvalidMessage, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::ca_verifier::CaVerifier;
-use crate::error::Error;
+use crate::error::{Error, TlsFailure};
 
 /// The token that a client sends, and the CA with which it verifies the nodes.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -118,6 +118,14 @@ fn root_store(ca: &str) -> Result<RootCertStore, Error> {
         Err(invalid_ca())
     } else {
         Ok(root_store)
+    }
+}
+
+/// Returns the kind of failure if a connection failed because of TLS.
+pub(crate) fn classify_tls_error(error: &(dyn StdError + 'static)) -> Option<TlsFailure> {
+    match find_tls_error(error)? {
+        rustls::Error::InvalidCertificate(_) => Some(TlsFailure::UntrustedCertificate),
+        _ => Some(TlsFailure::Other),
     }
 }
 

@@ -37,11 +37,19 @@ impl RequestKind {
 pub struct TransportError {
     /// Whether a node may have received the request.
     pub sent: bool,
-    /// Whether TLS has failed. Then something listens there, without TLS or with the wrong
-    /// certificate.
-    pub is_tls_failure: bool,
+    /// How TLS has failed, if it has. Then something listens there.
+    pub tls_failure: Option<TlsFailure>,
     /// The cause.
     pub reason: String,
+}
+
+/// Why a TLS connection to a node has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsFailure {
+    /// The client does not trust the node's certificate.
+    UntrustedCertificate,
+    /// Any other reason, such as a node that speaks plain HTTP.
+    Other,
 }
 
 impl TransportError {
@@ -49,7 +57,7 @@ impl TransportError {
     pub fn not_sent(reason: impl Into<String>) -> Self {
         Self {
             sent: false,
-            is_tls_failure: false,
+            tls_failure: None,
             reason: reason.into(),
         }
     }
@@ -138,13 +146,14 @@ impl Error {
         }
     }
 
-    /// Whether a node was reached, but TLS has failed: for example, the client does not trust its
-    /// certificate.
-    pub fn is_tls_failure(&self) -> bool {
+    /// Whether a node was reached, but the client does not trust its certificate.
+    pub fn is_untrusted_certificate(&self) -> bool {
         let Self::Unreachable { attempts, .. } = self else {
             return false;
         };
-        attempts.iter().any(|(_, cause)| cause.is_tls_failure)
+        attempts
+            .iter()
+            .any(|(_, cause)| cause.tls_failure == Some(TlsFailure::UntrustedCertificate))
     }
 
     /// The error in one line, for a list that already names the node: no URL and no advice.
@@ -252,7 +261,7 @@ fn format_unreachable(attempts: &[(String, TransportError)], kind: RequestKind) 
     }
     let nothing_listens = attempts
         .iter()
-        .all(|(_, cause)| !cause.sent && !cause.is_tls_failure);
+        .all(|(_, cause)| !cause.sent && cause.tls_failure.is_none());
     if nothing_listens {
         lines.push(
             "is a node running there? `bitacora up` starts three nodes on this machine; \
@@ -424,11 +433,11 @@ mod tests {
 
     #[test]
     fn tls_error_does_not_suggest_starting_a_node() {
-        let text = |is_tls_failure| {
+        let text = |tls_failure| {
             let attempts = vec![(
                 URL.to_owned(),
                 TransportError {
-                    is_tls_failure,
+                    tls_failure,
                     ..TransportError::not_sent("x")
                 },
             )];
@@ -438,8 +447,8 @@ mod tests {
             }
             .to_string()
         };
-        assert!(text(false).contains("is a node running there?"));
-        assert!(!text(true).contains("is a node running there?"));
+        assert!(text(None).contains("is a node running there?"));
+        assert!(!text(Some(TlsFailure::Other)).contains("is a node running there?"));
     }
 
     #[test]

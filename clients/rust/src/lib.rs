@@ -17,7 +17,7 @@ mod request;
 pub use bitacora_api as api;
 pub use client::{Client, Method, Response};
 pub use credentials::Credentials;
-pub use error::{Error, RequestKind, TransportError};
+pub use error::{Error, RequestKind, TlsFailure, TransportError};
 pub use feed::Feed;
 pub use lock::Lock;
 pub use request::Request;

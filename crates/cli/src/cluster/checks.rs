@@ -51,7 +51,7 @@ pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result
         match response {
             Ok(view) => views.push(view),
             // A node runs there, but this client has the wrong credentials.
-            Err(error) if is_denied(&error) || error.is_tls_failure() => {
+            Err(error) if is_denied(&error) || error.is_untrusted_certificate() => {
                 return Err(error.into());
             }
             Err(error) => output::print_stderr(&format!("{url}: {}", error.summary())),
