@@ -30,7 +30,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api::{Fitness, HealthProblem, NodeHealth};
+use bitacora_api::{HealthProblem, NodeHealth};
 use bitacora_backups::Schedule;
 use bitacora_config::{Config, TimingConfig};
 use bitacora_consensus::archive::StateCopy;
@@ -201,7 +201,7 @@ impl Store {
         }
 
         // A leader that cannot apply still gets requests: a discard may be what frees its disk.
-        let may_propose = self.health().fitness() >= Fitness::CannotApply;
+        let may_propose = self.inner.consensus.trusts_own_data();
         let can_serve = may_propose && status.is_leader_with_quorum(self.leader_lease());
         can_serve.then_some(Route::Local)
     }

@@ -4,6 +4,7 @@
 use bitacora_api::{HealthProblem, NodeHealth};
 use bitacora_os::disk::Failure;
 
+use crate::context::Context;
 use crate::disk_space::DiskSpaceMonitor;
 use crate::integrity::DiskIntegrity;
 use crate::raft::{BlockedApply, Raft};
@@ -11,22 +12,30 @@ use crate::raft::{BlockedApply, Raft};
 /// The problems that this node has now.
 pub(crate) fn local_health(raft: &Raft, disks: &DiskSpaceMonitor) -> NodeHealth {
     let context = raft.context();
+    let cannot_call_leader = raft.leader_call_error().is_some();
+    let is_memory_high = context.memory.is_high();
+    let others = [
+        raft.blocked_apply().map(apply_problem),
+        disks.local_space().level.problem(),
+        cannot_call_leader.then_some(HealthProblem::LeaderUnreachable),
+        is_memory_high.then_some(HealthProblem::MemoryHigh),
+    ];
+    data_problems(context)
+        .chain(others.into_iter().flatten())
+        .collect()
+}
+
+/// The problems that put this node's log or state in doubt. They are the worst ones, and cheap
+/// enough to check for each request.
+pub(crate) fn data_problems(context: &Context) -> impl Iterator<Item = HealthProblem> + use<> {
     let has_disk_failed = matches!(context.disk_health.failure(), Some(Failure::Io(_)));
     let is_fenced = context.divergence.is_fenced();
-    let cannot_call_leader = raft.leader_call_error().is_some();
     let problems = [
         has_disk_failed.then_some(HealthProblem::DiskFailed),
         integrity_problem(&context.disk_integrity.borrow()),
         is_fenced.then_some(HealthProblem::StateDiverged),
-        raft.blocked_apply().map(apply_problem),
-        disks.local_space().level.problem(),
-        cannot_call_leader.then_some(HealthProblem::LeaderUnreachable),
-        context
-            .memory
-            .is_high()
-            .then_some(HealthProblem::MemoryHigh),
     ];
-    problems.into_iter().flatten().collect()
+    problems.into_iter().flatten()
 }
 
 const fn integrity_problem(integrity: &DiskIntegrity) -> Option<HealthProblem> {

@@ -224,6 +224,11 @@ impl Consensus {
         health::local_health(&self.raft, &self.disks)
     }
 
+    /// Whether [`Self::health`] has no problem that puts this node's log or state in doubt.
+    pub fn trusts_own_data(&self) -> bool {
+        health::data_problems(self.raft.context()).next().is_none()
+    }
+
     /// Puts a proposal into the log and waits until it is applied on this node. `trace` is the span
     /// of the waiting request, if it is recorded.
     ///
