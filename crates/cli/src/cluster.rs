@@ -146,8 +146,8 @@ pub async fn cluster(args: ClusterArgs) -> Result<Exit, CliError> {
 }
 
 async fn remove(name: &NodeName, change: MembershipChangeArgs) -> Result<Exit, CliError> {
-    let is_removal = !change.client.curl && !change.dry_run;
-    let has_secret = is_removal && change.client.client()?.credentials().token.is_some();
+    let is_sent = !change.client.curl;
+    let has_secret = is_sent && change.client.client()?.credentials().token.is_some();
     let request = Request::new(Method::DELETE, member_path(name, ""));
     let exit = submit_change(request, change).await?;
     if has_secret {
