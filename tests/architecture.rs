@@ -200,9 +200,11 @@ fn shipped_code(text: &str) -> String {
         .collect();
     let is_mark = |line: &&str| line.trim_start().starts_with("#[cfg(test)]");
     let cut = kept.iter().enumerate().position(|(number, line)| {
-        let next = kept
-            .get(number + 1)
-            .is_some_and(|next| next.trim_start().starts_with("mod "));
+        let next = kept.get(number + 1).is_some_and(|next| {
+            next.trim_start()
+                .trim_start_matches("pub(crate) ")
+                .starts_with("mod ")
+        });
         is_mark(line) && next
     });
     kept.truncate(cut.unwrap_or(kept.len()));

@@ -175,8 +175,6 @@ impl Store {
             options.annotation.clone(),
             command.clone(),
         );
-        // The write is in flight until enough voters have it, so a leadership transfer waits for
-        // them.
         let raft = &self.inner.consensus.raft;
         let waits_for_acks = required_acks > 0 || options.durable_on.is_some();
         // A leadership transfer waits until this write has the acknowledgements that it asks for.
