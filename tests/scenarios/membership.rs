@@ -705,6 +705,20 @@ fn a_restarted_node_does_not_warn_about_its_own_address() {
     assert!(!log.contains("do not find this node"), "{log}");
 }
 
+#[test]
+fn the_check_before_a_stop_does_not_count_on_a_node_that_has_just_stopped() {
+    let mut cluster = Cluster::start_three();
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let check = format!(
+        "bitacora cluster ok-to-stop {}",
+        cluster.nodes[followers[1]].name
+    );
+    cluster.nodes[followers[0]].kill();
+    let (stdout, _) = cluster.nodes[leader].shell(&check, 1);
+    assert!(stdout.starts_with("not ok"), "{stdout}");
+}
+
 /// The chart runs this check with the new secret, before the upgrade that gives it to the nodes.
 #[test]
 fn the_check_for_scaling_does_not_block_the_upgrade_that_secures_a_cluster() {

@@ -62,7 +62,8 @@ enum ClusterCommand {
     /// Exit with 0 if a majority remains when one node stops
     ///
     /// Unlike doctor, it ignores all other problems, which the restart may be meant to correct. A
-    /// node that has failed within the last election timeout still counts. Needs the right metrics.
+    /// voter counts if it responds to the leader during the check, is up to date, and could lead.
+    /// Needs the right metrics.
     ///
     /// Example: bitacora cluster ok-to-stop node2
     OkToStop {

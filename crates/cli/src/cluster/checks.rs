@@ -1,15 +1,21 @@
 //! `bitacora cluster ok-to-stop` and `ok-to-scale`: checks whose exit code guards a deployment step.
 
+use std::time::Duration;
+
 use bitacora_api::{Cluster, ClusterMember, NodeHealth};
 use bitacora_client::{Method, Request};
 use bitacora_types::NodeName;
 use futures_util::future::join_all;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::error::{CliError, is_denied};
 use crate::exit::Exit;
 use crate::options::ClientArgs;
 use crate::output::{self, OutputFormat};
+
+/// The pause between two requests for the leader's view.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why the step is safe, or why not.
 type Verdict = Result<String, String>;
@@ -23,9 +29,37 @@ pub(super) async fn ok_to_stop(
     if let Some(exit) = args.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let cluster: Cluster = args.client()?.send(&request).await?.json()?;
-    let verdict = check_stop(&cluster, name.as_ref().map(NodeName::as_str));
+    let client = args.client()?;
+    let name = name.as_ref().map(NodeName::as_str);
+    let started = Instant::now();
+    let verdict = loop {
+        let elapsed = started.elapsed();
+        let mut cluster: Cluster = client.send(&request).await?.json()?;
+        if let Err(reason) = check_stop(&cluster, name) {
+            break Err(reason);
+        }
+        // The leader counts a node for an election timeout after it has stopped, which a script
+        // may have done a moment ago. So each voter must respond once more.
+        forget_voters_silent_for(&mut cluster, elapsed);
+        let verdict = check_stop(&cluster, name);
+        if verdict.is_ok() || elapsed >= args.timeout {
+            break verdict;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
     Ok(report(verdict, args.output))
+}
+
+/// Marks the members as unreachable that have acknowledged nothing that the leader has sent within
+/// `duration`.
+fn forget_voters_silent_for(cluster: &mut Cluster, duration: Duration) {
+    for member in &mut cluster.members {
+        let silence = member.last_ack_ms.map(Duration::from_millis);
+        if silence.is_none_or(|silence| silence >= duration) {
+            member.reachable = Some(false);
+            member.healthy = Some(false);
+        }
+    }
 }
 
 /// Checks that `names` includes every voter.
@@ -94,7 +128,13 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
     let all = voters(cluster).count();
     let node = name.unwrap_or("one node");
     let quorum = all / 2 + 1;
-    let reason = format!("without {node}, {left} of {all} voters work, and a majority is {quorum}");
+    let work = if cluster.writable == Some(true) {
+        "work"
+    } else {
+        "respond (writes have stopped already)"
+    };
+    let reason =
+        format!("without {node}, {left} of {all} voters {work}, and a majority is {quorum}");
     if left >= quorum {
         Ok(reason)
     } else {
