@@ -108,7 +108,11 @@ fn describe_progress(member: &MemberStatus) -> String {
         None => format!("{name} has not responded since this leader was elected"),
         Some(silence) => {
             let ms = silence.as_millis();
-            format!("{name} responded {ms} ms ago and lacks {lag_entries} entries")
+            let progress = format!("{name} responded {ms} ms ago and lacks {lag_entries} entries");
+            match member.health.worst_problem() {
+                Some(problem) => format!("{progress}; it {problem}"),
+                None => progress,
+            }
         }
     }
 }

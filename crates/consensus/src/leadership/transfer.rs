@@ -15,7 +15,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use bitacora_api::{HealthProblem, NodeHealth};
+use bitacora_api::{Fitness, HealthProblem, NodeHealth};
 use bitacora_peer::PeerError;
 use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::OkOrError;
@@ -54,7 +54,7 @@ pub enum TransferError {
     )]
     NoEligibleVoter,
     /// The best voter that responds would serve less than this leader.
-    #[error("{name} {problem}, so it cannot lead; run bitacora doctor")]
+    #[error("{name} {problem}, so it would serve less than this leader; run bitacora doctor")]
     Unfit {
         /// That voter.
         name: NodeName,
@@ -105,23 +105,30 @@ fn rank_successors(mut members: Vec<MemberStatus>, tolerance: Duration) -> Vec<M
     members
 }
 
-/// Those of the ranked `voters` that may take over from a leader with this health. A voter that
-/// cannot lead may do so only if it votes, and the leader is no fitter.
+/// The least fitness that a successor of this leader must have. `to` is the voter that the caller
+/// has named, if any.
+fn fitness_min(leader: &NodeHealth, to: Option<RaftId>) -> Fitness {
+    let wanted = match to {
+        // A voter that is less fit would give leadership back at once.
+        Some(_) => leader.fitness(),
+        // The leader may be about to leave, so a voter with a full disk is better than none.
+        None => leader.fitness().min(Fitness::ReadsOnly),
+    };
+    wanted.max(Fitness::Fenced)
+}
+
+/// Those of the ranked `voters` that have at least this fitness.
 ///
 /// # Errors
-/// [`TransferError::Unfit`] if none of the voters may, and [`TransferError::NoEligibleVoter`] if
+/// [`TransferError::Unfit`] if none of the voters has, and [`TransferError::NoEligibleVoter`] if
 /// there are none.
 fn fit_successors(
     voters: &[MemberStatus],
-    leader: &NodeHealth,
+    fitness_min: Fitness,
 ) -> Result<Vec<RaftId>, TransferError> {
-    let may_take_over = |voter: &&MemberStatus| {
-        let health = &voter.health;
-        health.can_lead() || (health.can_vote() && health.fitness() >= leader.fitness())
-    };
     let fit: Vec<_> = voters
         .iter()
-        .filter(may_take_over)
+        .filter(|voter| voter.health.fitness() >= fitness_min)
         .map(|voter| voter.node)
         .collect();
     if !fit.is_empty() {
@@ -213,7 +220,7 @@ impl Leadership {
             return Err(TransferError::InProgress);
         }
         let candidates = self.candidates(&status, to)?;
-        let successors = fit_successors(&candidates, &self.health())?;
+        let successors = fit_successors(&candidates, fitness_min(&self.health(), to))?;
         successors
             .first()
             .copied()
@@ -276,7 +283,7 @@ impl Leadership {
             }
         }
         let ranked = [self.rank_successors(responsive), self.rank_successors(late)].concat();
-        fit_successors(&ranked, &self.health())
+        fit_successors(&ranked, fitness_min(&self.health(), to))
     }
 
     /// Polls a voter, which also records its health.
@@ -429,7 +436,10 @@ mod tests {
         members[2].health.extend(n3.iter().copied());
         members[2].matched = Some(Index::new(1));
         let leader = n1.iter().copied().collect();
-        let successors = fit_successors(&rank_successors(members, ms(300)), &leader);
+        let successors = fit_successors(
+            &rank_successors(members, ms(300)),
+            fitness_min(&leader, None),
+        );
         successors
             .unwrap_or_default()
             .into_iter()
@@ -465,13 +475,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_voter_and_its_problem() {
+    fn a_named_successor_that_is_less_fit_is_refused_with_its_problem() {
         let mut voters = MemberStatus::parse_shorthand_list("n2");
-        voters[0].health.extend([HealthProblem::EntriesLost]);
-        let refusal = fit_successors(&voters, &NodeHealth::default()).unwrap_err();
+        voters[0].health.extend([HealthProblem::DiskLow]);
+        let wanted = fitness_min(&NodeHealth::default(), Some(voters[0].node));
+        let refusal = fit_successors(&voters, wanted).unwrap_err();
         assert_eq!(
             refusal.to_string(),
-            "n2 has lost entries, so it cannot lead; run bitacora doctor"
+            "n2 is low on disk space, so it would serve less than this leader; run bitacora doctor"
         );
     }
 }
