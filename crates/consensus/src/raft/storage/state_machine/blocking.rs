@@ -29,8 +29,9 @@ pub enum BlockedApply {
     #[error("entry {0} needs a value that is damaged on this node's disk")]
     Damaged(Index),
     #[error(
-        "entry {0} waits for the disk space that earlier values and records need. To give up all \
-         history instead: bitacora discard --until {applied}",
+        "entry {0} waits for the disk space that earlier values and records need. Free space on \
+         this node's disk. To give up all history of the cluster instead: bitacora discard --until \
+         {applied}",
         applied = .0.previous().unwrap_or_default()
     )]
     Flush(Index),
