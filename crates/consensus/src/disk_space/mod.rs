@@ -391,13 +391,19 @@ impl DiskSpaceMonitor {
     /// Cancel-safe: the results are only kept in memory.
     async fn monitor_peers(self) {
         loop {
-            self.poll_peers().await;
-            tokio::time::sleep(PEER_POLL_INTERVAL).await;
+            let status = self.raft.status();
+            self.poll_peers(&status).await;
+            // A new leader polls at once: until then, it would take all members for healthy.
+            let polled_term = (status.role == Role::Leader).then_some(status.term);
+            let is_elected =
+                |now: &Status| now.role == Role::Leader && Some(now.term) != polled_term;
+            self.raft
+                .wait_for_leader(Instant::now() + PEER_POLL_INTERVAL, is_elected)
+                .await;
         }
     }
 
-    async fn poll_peers(&self) {
-        let status = self.raft.status();
+    async fn poll_peers(&self, status: &Status) {
         if status.role != Role::Leader {
             self.raft.followers().clear_poll_results();
             return;
@@ -405,7 +411,7 @@ impl DiskSpaceMonitor {
         let me = self.raft.context().me.node;
         let others = status.members.iter().filter(|member| member.node != me);
         // A member that does not respond shows in the metrics of heartbeats.
-        join_all(others.map(|member| self.poll_member(&status, member))).await;
+        join_all(others.map(|member| self.poll_member(status, member))).await;
     }
 
     /// Asks a member for its health, disk space, format and clock, and records the result.

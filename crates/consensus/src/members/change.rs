@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::plan::{self, ChangePlan, Force, MemberNotFound, MembershipChange};
-use crate::followers::Liveness;
+use crate::followers::{Liveness, MemberStatus};
 use crate::leadership::transfer::TransferError;
 use crate::raft::{
     ChangeMembers, ChangeMembersError, MemberNode, POLL_INTERVAL, StoredMembership, is_joint,
@@ -118,10 +118,8 @@ impl Cluster {
             let now = Instant::now();
             let is_allowed = plan.is_allowed(Force::No);
             let is_past_contact_deadline = now >= contact_deadline;
-            let has_suspects = statuses
-                .iter()
-                .any(|member| member.liveness == Liveness::Suspect);
-            let is_final = if has_suspects {
+            let is_uncertain = statuses.iter().any(|member| self.is_uncertain(member));
+            let is_final = if is_uncertain {
                 is_allowed && is_past_contact_deadline
             } else {
                 // An objection may still go away: a new leader hears from a member before it knows
@@ -132,6 +130,19 @@ impl Cluster {
                 return Ok(plan);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether this leader may soon know more about a member: it may still respond, or it is a
+    /// voter that responds and has not reported its health yet.
+    fn is_uncertain(&self, member: &MemberStatus) -> bool {
+        match member.liveness {
+            Liveness::Suspect => true,
+            Liveness::Dead => false,
+            Liveness::Alive => {
+                let has_reported = self.inner.raft.followers().health(member.node).is_some();
+                member.is_voter && !member.is_leader && !has_reported
+            }
         }
     }
 
