@@ -360,11 +360,16 @@ impl ChangePlan {
             self.forbid("a cluster needs at least one voter");
             return;
         }
-        if after.active_voters < after.quorum {
+        // If a lack of space has stopped the writes already, only the majority is left to protect.
+        let remaining = if before.writable_voters >= before.quorum {
+            after.writable_voters
+        } else {
+            after.active_voters
+        };
+        if remaining < after.quorum {
             self.require_force(format!(
-                "afterwards {} of {} voters would respond, be up to date and have disk space, \
-                 and {} are a majority: writes would stop",
-                after.active_voters,
+                "afterwards {remaining} of {} voters would respond, be up to date and have disk \
+                 space, and {} are a majority: writes would stop",
                 after.voters.len(),
                 after.quorum
             ));
@@ -552,6 +557,16 @@ mod tests {
             !plan(&change, &statuses).unwrap().is_allowed(Force::No),
             "its disk is full"
         );
+    }
+
+    #[test]
+    fn a_voter_that_is_low_on_space_counts_only_if_writes_have_stopped_already() {
+        let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3");
+        let change = MembershipChange::Remove { name: name("n2") };
+        statuses[2].health.extend([HealthProblem::DiskLow]);
+        assert!(!plan(&change, &statuses).unwrap().is_allowed(Force::No));
+        statuses[1].health.extend([HealthProblem::DiskLow]);
+        assert!(plan(&change, &statuses).unwrap().is_allowed(Force::No));
     }
 
     #[test]
