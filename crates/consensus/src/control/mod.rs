@@ -168,7 +168,10 @@ impl Responder {
 
 /// The body of a response to a request that may be declined for now.
 #[derive(Serialize, Deserialize)]
-#[serde(untagged, expecting = "the request is neither granted nor declined")]
+#[serde(
+    untagged,
+    expecting = "the request is neither granted nor declined; if the leader runs an older release, transfer leadership to an upgraded node"
+)]
 pub(crate) enum Decision<T> {
     // Serde tries the variants in this order, so a response with a reason to retry is never taken
     // for a grant.
