@@ -719,6 +719,25 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_has_just_stopped() {
     assert!(stdout.starts_with("not ok"), "{stdout}");
 }
 
+#[test]
+fn the_check_before_a_stop_does_not_count_on_a_node_that_is_shutting_down() {
+    let mut cluster = Cluster::start_three();
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let check = format!(
+        "bitacora cluster ok-to-stop {}",
+        cluster.nodes[followers[1]].name
+    );
+    // The node waits for the rest of this request, and acknowledges entries meanwhile.
+    let mut unfinished = support::http::connect(cluster.nodes[followers[0]].port).unwrap();
+    let request = "PUT /v1/kv/x HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\nexpect: 100-continue\r\n\r\n";
+    std::io::Write::write_all(&mut unfinished, request.as_bytes()).unwrap();
+    std::io::Read::read_exact(&mut unfinished, &mut [0; "HTTP/1.1 100".len()]).unwrap();
+    cluster.nodes[followers[0]].request_stop();
+    let (stdout, _) = cluster.nodes[leader].shell(&check, 1);
+    assert!(stdout.starts_with("not ok"), "{stdout}");
+}
+
 /// The chart runs this check with the new secret, before the upgrade that gives it to the nodes.
 #[test]
 fn the_check_for_scaling_does_not_block_the_upgrade_that_secures_a_cluster() {

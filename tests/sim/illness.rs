@@ -54,7 +54,7 @@ const fn case(name: &'static str, problem: HealthProblem, scope: Scope) -> Case 
 
 /// Their number is odd, so that each case meets both kinds of restart.
 #[rustfmt::skip]
-pub const CASES: [Case; 15] = [
+pub const CASES: [Case; 17] = [
     case("illness: apply needs repair", HealthProblem::ApplyNeedsRepair, Scope::One),
     case("illness: apply needs repair on all", HealthProblem::ApplyNeedsRepair, Scope::All),
     case("illness: apply needs space", HealthProblem::ApplyNeedsSpace, Scope::One),
@@ -70,6 +70,8 @@ pub const CASES: [Case; 15] = [
     case("illness: leader unreachable", HealthProblem::LeaderUnreachable, Scope::One),
     case("illness: memory high", HealthProblem::MemoryHigh, Scope::One),
     case("illness: memory high on all", HealthProblem::MemoryHigh, Scope::All),
+    case("illness: stopping", HealthProblem::Stopping, Scope::One),
+    case("illness: stopping on all", HealthProblem::Stopping, Scope::All),
 ];
 
 impl Simulation {
@@ -201,6 +203,13 @@ impl Simulation {
                     let internals = &self.hosts[*at].process.as_ref().unwrap().internals;
                     internals.lock().unwrap().memory_bytes = MEMORY_MIN_BYTES / 100 * 77;
                 }
+            }
+            HealthProblem::Stopping => {
+                // Without a request to finish, the node is gone at once.
+                for at in victims {
+                    self.hosts[*at].process.as_mut().unwrap().request_stop();
+                }
+                return Ok(());
             }
             HealthProblem::Unknown => unreachable!("no case has it"),
         }

@@ -165,9 +165,14 @@ impl Node {
         self.process().resume();
     }
 
+    /// Sends SIGTERM, and does not wait.
+    pub fn request_stop(&mut self) {
+        self.process().signal(Signal::TERM);
+    }
+
     /// Sends SIGTERM, waits for the process to exit and returns the exit code.
     pub fn stop(&mut self) -> i32 {
-        self.process().signal(Signal::TERM);
+        self.request_stop();
         self.wait_for_exit(WAIT_TIMEOUT)
     }
 

@@ -20,6 +20,8 @@ pub enum HealthProblem {
     Rejoining,
     /// It has just started, and too few members have told it what it had acknowledged.
     DiskUnconfirmed,
+    /// It finishes its last requests, and then exits or restarts.
+    Stopping,
     /// Its state is corrupt, or differs from that of the majority.
     StateDiverged,
     /// It cannot apply the next entry, which needs a value that is damaged on its disk.
@@ -47,6 +49,7 @@ impl HealthProblem {
             Self::DiskFailed
             | Self::EntriesLost
             | Self::Rejoining
+            | Self::Stopping
             | Self::StateDiverged
             | Self::ApplyNeedsRepair
             | Self::ApplyNeedsSpace
@@ -65,6 +68,7 @@ impl HealthProblem {
             Self::DiskFailed | Self::EntriesLost | Self::Rejoining | Self::DiskUnconfirmed => {
                 Fitness::CannotVote
             }
+            Self::Stopping => Fitness::Stopping,
             Self::StateDiverged => Fitness::Fenced,
             Self::ApplyNeedsRepair | Self::ApplyNeedsSpace => Fitness::CannotApply,
             Self::DiskFull => Fitness::ReadsOnly,
@@ -83,6 +87,7 @@ impl fmt::Display for HealthProblem {
             Self::EntriesLost => "has lost entries",
             Self::Rejoining => "is about to rejoin with an empty disk",
             Self::DiskUnconfirmed => "does not know yet whether its disk is intact",
+            Self::Stopping => "is shutting down",
             Self::StateDiverged => "has a state that has diverged",
             Self::ApplyNeedsRepair => "cannot apply entries until a damaged value is repaired",
             Self::ApplyNeedsSpace => "cannot apply entries until its disk has more space",
@@ -100,6 +105,8 @@ impl fmt::Display for HealthProblem {
 pub enum Fitness {
     /// Nothing: it takes no part in elections.
     CannotVote,
+    /// Nothing: it still votes, but would be gone in a moment.
+    Stopping,
     /// It could replicate its log, but must not use its state.
     Fenced,
     /// It could commit entries, but would not apply them, so no request would end.
@@ -131,6 +138,11 @@ impl NodeHealth {
     /// Whether the node has this problem.
     pub fn has(&self, problem: HealthProblem) -> bool {
         self.0.contains(&problem)
+    }
+
+    /// Forgets a problem.
+    pub fn remove(&mut self, problem: HealthProblem) {
+        self.0.remove(&problem);
     }
 
     /// Whether it can serve clients, as soon as it is in sync with a leader.
@@ -189,6 +201,7 @@ mod tests {
             (EntriesLost, ""),
             (Rejoining, ""),
             (DiskUnconfirmed, "serve"),
+            (Stopping, "vote"),
             (StateDiverged, "vote"),
             (ApplyNeedsRepair, "vote"),
             (ApplyNeedsSpace, "vote"),

@@ -14,7 +14,9 @@ pub(crate) fn local_health(raft: &Raft, disks: &DiskSpaceMonitor) -> NodeHealth 
     let context = raft.context();
     let cannot_call_leader = raft.leader_call_error().is_some();
     let is_memory_high = context.memory.is_high();
+    let is_stopping = context.tasks.stop_token().is_requested();
     let others = [
+        is_stopping.then_some(HealthProblem::Stopping),
         raft.blocked_apply().map(apply_problem),
         disks.local_space().level.problem(),
         cannot_call_leader.then_some(HealthProblem::LeaderUnreachable),
@@ -25,8 +27,8 @@ pub(crate) fn local_health(raft: &Raft, disks: &DiskSpaceMonitor) -> NodeHealth 
         .collect()
 }
 
-/// The problems that put this node's log or state in doubt. They are the worst ones, and cheap
-/// enough to check for each request.
+/// The problems that put this node's log or state in doubt. They are cheap enough to check for
+/// each request.
 pub(crate) fn data_problems(context: &Context) -> impl Iterator<Item = HealthProblem> + use<> {
     let has_disk_failed = matches!(context.disk_health.failure(), Some(Failure::Io(_)));
     let is_fenced = context.divergence.is_fenced();

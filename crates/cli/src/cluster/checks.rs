@@ -14,6 +14,8 @@ use crate::exit::Exit;
 use crate::options::ClientArgs;
 use crate::output::{self, OutputFormat};
 
+/// The leader asks each member for its health once a second.
+const HEALTH_MAX_AGE: Duration = Duration::from_millis(1_200);
 /// The pause between two requests for the leader's view.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -39,10 +41,10 @@ pub(super) async fn ok_to_stop(
             break Err(reason);
         }
         // The leader counts a node for an election timeout after it has stopped, which a script
-        // may have done a moment ago. So each voter must respond once more.
+        // may have done a moment ago. So each voter must respond once more, and report its health.
         forget_voters_silent_for(&mut cluster, elapsed);
         let verdict = check_stop(&cluster, name);
-        if verdict.is_ok() || elapsed >= args.timeout {
+        if elapsed >= HEALTH_MAX_AGE && (verdict.is_ok() || elapsed >= args.timeout) {
             break verdict;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -144,12 +146,15 @@ fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
 
 /// Whether `voter` counts towards the majority that must remain.
 fn is_working(cluster: &Cluster, voter: &ClusterMember) -> bool {
+    if voter.catch_up.is_some() {
+        return false;
+    }
     if cluster.writable == Some(true) {
         return voter.healthy == Some(true);
     }
     // If full disks have stopped the writes already, only the majority is left to protect.
     let can_lead = voter.problems.as_ref().is_none_or(NodeHealth::can_lead);
-    voter.reachable == Some(true) && voter.catch_up.is_none() && can_lead
+    voter.reachable == Some(true) && can_lead
 }
 
 fn check_scale(cluster: Option<&Cluster>, names: &[NodeName]) -> Verdict {

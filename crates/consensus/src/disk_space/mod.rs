@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api::NodeHealth;
+use bitacora_api::{HealthProblem, NodeHealth};
 use bitacora_config::LogConfig;
 use bitacora_os::lock;
 use bitacora_peer::{PeerError, Refusal, RefusalReason};
@@ -397,9 +397,25 @@ impl DiskSpaceMonitor {
             let polled_term = (status.role == Role::Leader).then_some(status.term);
             let is_elected =
                 |now: &Status| now.role == Role::Leader && Some(now.term) != polled_term;
+            let next_poll = Instant::now() + self.peer_poll_interval(&status);
+            self.raft.wait_for_leader(next_poll, is_elected).await;
+        }
+    }
+
+    /// A member that stops may be back in a moment, and must not count as stopping then.
+    fn peer_poll_interval(&self, status: &Status) -> Duration {
+        let is_any_stopping = status
+            .members
+            .iter()
+            .filter_map(|member| self.raft.followers().health(member.node))
+            .any(|health| health.has(HealthProblem::Stopping));
+        if is_any_stopping {
             self.raft
-                .wait_for_leader(Instant::now() + PEER_POLL_INTERVAL, is_elected)
-                .await;
+                .timing()
+                .heartbeat_interval
+                .min(PEER_POLL_INTERVAL)
+        } else {
+            PEER_POLL_INTERVAL
         }
     }
 

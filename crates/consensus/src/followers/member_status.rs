@@ -104,7 +104,8 @@ impl MemberStatus {
 
     /// Whether a new entry will soon be on its disk.
     fn is_active_voter(&self) -> bool {
-        self.is_voter && self.is_alive() && self.has_space() && self.is_caught_up()
+        let stays = !self.health.has(HealthProblem::Stopping);
+        self.is_voter && stays && self.is_alive() && self.has_space() && self.is_caught_up()
     }
 
     /// Whether writes can count on it. A leader refuses writes if no majority has space for
@@ -247,10 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn unwell_followers_leave_no_tolerance_and_stop_writes_only_if_they_lack_space() {
+    fn unwell_followers_leave_no_tolerance_and_stop_writes_only_if_they_cannot_store_them() {
         for (problem, tolerance, accepts_writes) in [
             (HealthProblem::StateDiverged, 0, true),
             (HealthProblem::ApplyNeedsRepair, 0, true),
+            (HealthProblem::Stopping, 0, false),
             (HealthProblem::DiskFull, 0, false),
             (HealthProblem::DiskLow, 0, false),
             (HealthProblem::MemoryHigh, 1, true),

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use bitacora_api::{CatchUp, CatchUpPhase, NodeHealth, SnapshotProgress};
+use bitacora_api::{CatchUp, CatchUpPhase, HealthProblem, NodeHealth, SnapshotProgress};
 use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::Format;
 use bitacora_types::{Index, Position, RaftId, Term};
@@ -495,6 +495,10 @@ impl ProgressTracker {
         let follower = table.members.entry(node).or_default();
         follower.has_missed_poll = result.is_none();
         let Some(mut result) = result else {
+            // It has stopped by now, which its silence shows until it returns.
+            if let Some(last_poll) = &mut follower.last_poll {
+                last_poll.health.remove(HealthProblem::Stopping);
+            }
             return;
         };
         // A node that has just started does not know its limits yet.

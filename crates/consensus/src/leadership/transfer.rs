@@ -451,11 +451,12 @@ mod tests {
     fn a_leader_that_restarts_prefers_a_well_voter_and_never_one_that_serves_less() {
         use HealthProblem::*;
         // The successors if only n2 has the problem, if both followers have it, and if all do.
-        let table: [(HealthProblem, [&[u64]; 3]); 11] = [
+        let table: [(HealthProblem, [&[u64]; 3]); 12] = [
             (DiskFailed, [&[3], &[], &[]]),
             (EntriesLost, [&[3], &[], &[]]),
             (Rejoining, [&[3], &[], &[]]),
             (DiskUnconfirmed, [&[3], &[], &[]]),
+            (Stopping, [&[3], &[], &[]]),
             (StateDiverged, [&[3], &[], &[2, 3]]),
             (ApplyNeedsRepair, [&[3], &[], &[2, 3]]),
             (ApplyNeedsSpace, [&[3], &[], &[2, 3]]),
