@@ -66,6 +66,7 @@ tests:
       - {series: 'bitacora_build_info{job="bitacora",cluster="c",instance="node1",version="0.1.0"}', values: 1x540}
       - {series: 'bitacora_build_info{job="bitacora",cluster="c",instance="node2",version="0.1.0"}', values: 1x540}
       - {series: 'process_start_time_seconds{job="bitacora",cluster="c",instance="node1"}', values: 7x540}
+      - {series: 'bitacora_restarts_total{job="bitacora",cluster="c",instance="node1",reason="memory_exhausted"}', values: 1x540}
       - {series: 'process_open_fds{job="bitacora",cluster="c",instance="node1"}', values: 100x540}
       - {series: 'process_max_fds{job="bitacora",cluster="c",instance="node1"}', values: 1024x540}
     promql_expr_test:

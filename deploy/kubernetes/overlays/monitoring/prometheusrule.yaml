@@ -63,7 +63,8 @@ spec:
               or max by (cluster, job) (last_over_time(bitacora_cluster_members{job="bitacora",role="voter"}[1h]))
 
         # The number of voters that respond and are up to date, as the leader reports.
-        # `bitacora status` and `bitacora doctor` use the same rule. 0 without a leader.
+        # 0 without a leader. Unlike `bitacora doctor`, it counts a voter that stores entries but cannot
+        # apply them: writes go on, and that node has an alert of its own.
         - record: cluster:bitacora_voters_in_sync:count
           expr: |
             max by (cluster, job) (
@@ -282,12 +283,13 @@ spec:
         - alert: BitacoraNodeRestarting
           expr: |
             changes(process_start_time_seconds{job="bitacora"}[15m]) > 2
+            or round(sum without (reason) (increase(bitacora_restarts_total{job="bitacora"}[15m]))) > 2
           for: 0s
           labels:
             severity: warning
           annotations:
             summary: "Node {{ $labels.instance }} of cluster {{ $labels.cluster }} restarted {{ $value }} times in 15 minutes."
-            description: "Unless you restarted it, the process is crash looping. First read the last error in the node's log."
+            description: "Unless you restarted it, the node is crash looping. First read the last error, or the last event restart, in its log."
             runbook: docs/runbooks/BitacoraNodeRestarting.md
 
     - name: bitacora-replication
