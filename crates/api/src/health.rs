@@ -145,12 +145,8 @@ impl NodeHealth {
         self.0.remove(&problem);
     }
 
-    /// Whether it can serve clients, as soon as it is in sync with a leader.
-    pub fn can_serve(&self) -> bool {
-        self.serving_problem().is_none()
-    }
-
-    /// The worst problem that keeps it from serving clients.
+    /// The worst problem that keeps it from serving clients. Without one, it serves as soon as it
+    /// is in sync with a leader.
     pub fn serving_problem(&self) -> Option<HealthProblem> {
         self.problems().find(|problem| problem.prevents_serving())
     }
@@ -158,11 +154,6 @@ impl NodeHealth {
     /// Whether requests would end if it led. With a full disk, writes would end with a refusal.
     pub fn can_lead(&self) -> bool {
         self.fitness() >= Fitness::ReadsOnly
-    }
-
-    /// Whether it takes part in elections.
-    pub fn can_vote(&self) -> bool {
-        self.fitness() > Fitness::CannotVote
     }
 
     /// Whether its disk has space for all writes.
@@ -213,13 +204,11 @@ mod tests {
         ];
         for (problem, abilities) in table {
             let health = NodeHealth::from_iter([problem]);
-            assert_eq!(
-                health.can_serve(),
-                abilities.contains("serve"),
-                "{problem:?}"
-            );
+            let can_serve = health.serving_problem().is_none();
+            let can_vote = health.fitness() > Fitness::CannotVote;
+            assert_eq!(can_serve, abilities.contains("serve"), "{problem:?}");
             assert_eq!(health.can_lead(), abilities.contains("lead"), "{problem:?}");
-            assert_eq!(health.can_vote(), abilities.contains("vote"), "{problem:?}");
+            assert_eq!(can_vote, abilities.contains("vote"), "{problem:?}");
         }
         let problems = table.map(|(problem, _)| problem);
         assert!(problems.is_sorted());
