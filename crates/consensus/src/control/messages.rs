@@ -104,7 +104,7 @@ pub(crate) struct MembershipReport {
     pub(crate) objection: Option<String>,
 }
 
-/// From a leader, once a second: asks a member for its disk space and its health.
+/// From a leader, periodically: asks a member for its disk space and its health.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Poll {
     pub(crate) cluster_id: String,

@@ -1,8 +1,8 @@
 //! Disk space: how much the voters have, what a leader may accept with it, and which log entries
 //! are purged.
 //!
-//! A node checks its own disk five times a second. A leader asks the other voters once a second.
-//! Low-space restrictions are lifted automatically once there is enough space.
+//! A node checks its own disk five times a second. A leader asks the other voters at least once a
+//! second. Low-space restrictions are lifted automatically once there is enough space.
 //!
 //! # Invariants
 //! - A leader does not count on a voter that is low on space. A follower that is low on space

@@ -129,7 +129,8 @@ pub struct ClusterHealth {
     pub learners: Vec<NodeName>,
     /// Number of voters that are a majority.
     pub quorum: usize,
-    /// Number of voters that respond, accept entries and lack at most [`VOTER_LAG_MAX_ENTRIES`].
+    /// Number of voters that respond, are not shutting down, accept entries and lack at most
+    /// [`VOTER_LAG_MAX_ENTRIES`].
     pub active_voters: usize,
     /// How many of these also have space for writes.
     pub writable_voters: usize,
