@@ -479,7 +479,7 @@ fn every_required_package_is_a_dependency_and_is_used() {
     let manifest = fs::read_to_string("Cargo.toml").unwrap();
     let dependencies = manifest
         .split("\n[")
-        .find(|it| it.starts_with("workspace.dependencies]"))
+        .find(|section| section.starts_with("workspace.dependencies]"))
         .unwrap();
     let contributing = fs::read_to_string("CONTRIBUTING.md").unwrap();
     let sources = sources();

@@ -84,8 +84,9 @@ fn config_toml(config: &Config) -> String {
         &path(security.credentials_file.as_ref()),
     );
     text("insecure", security.insecure.as_str());
-    let location =
-        |it: Option<&bitacora_config::Location>| it.map_or(String::new(), ToString::to_string);
+    let location = |location: Option<&bitacora_config::Location>| {
+        location.map_or(String::new(), ToString::to_string)
+    };
     text("backup_dir", &location(config.backups.dir.as_ref()));
     text(
         "restore_from",
@@ -109,7 +110,7 @@ fn config_toml(config: &Config) -> String {
     for (name, number) in numeric_options(config) {
         let is_time = OPTIONS
             .iter()
-            .any(|it| it.name == name && matches!(it.kind, OptionKind::Time(..)));
+            .any(|option| option.name == name && matches!(option.kind, OptionKind::Time(..)));
         file += &as_file(&[(name, format!("{number}{}", if is_time { "ms" } else { "" }))]);
     }
     writeln!(file, "preferred_leader = {}", config.is_preferred_leader).unwrap();

@@ -503,7 +503,7 @@ fn snapshots_match_the_golden_files() {
 #[test]
 fn history_items_match_the_golden_file() {
     let mut state = golden_state();
-    let names = |names: &[&str]| names.iter().map(|it| it.parse().unwrap()).collect();
+    let names = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect();
     for action in [
         Action::Leader("node2".parse().ok()),
         Action::Membership {

@@ -229,7 +229,7 @@ fn probes_and_forwarded_requests_are_not_counted_as_requests_of_clients() {
     let text = metrics.render();
     let count = |name| {
         text.lines()
-            .filter(|it| it.starts_with(name) && it.ends_with(" 1"))
+            .filter(|line| line.starts_with(name) && line.ends_with(" 1"))
             .count()
     };
     assert_eq!(count("bitacora_http_requests_total"), 0);
@@ -299,7 +299,7 @@ fn nothing_is_lost_when_threads_record_in_the_same_series_during_scrapes() {
     // The sum is a float. One lost observation would change it by 0.00005 or more.
     let sum = text
         .lines()
-        .find_map(|it| it.strip_prefix("bitacora_wal_fsync_duration_seconds_sum "));
+        .find_map(|line| line.strip_prefix("bitacora_wal_fsync_duration_seconds_sum "));
     assert!(
         (sum.unwrap().parse::<f64>().unwrap() - 180_011.0).abs() < 0.000_01,
         "{sum:?}"

@@ -47,7 +47,9 @@ fn a_declared_token_is_rotated_by_its_file_and_no_restart_revives_it() {
         [401; 2]
     );
     let records = node.read_retained_log();
-    let declared = records.iter().filter(|it| it["action"] == "declare");
+    let declared = records
+        .iter()
+        .filter(|record| record["action"] == "declare");
     assert_eq!(declared.count(), 3, "{records:?}");
 
     write_file(&cluster, "web.token", &first);

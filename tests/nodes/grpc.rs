@@ -77,7 +77,7 @@ fn a_stream_multiplexes_watches_and_reports_progress() {
     let values: Vec<_> = past
         .events
         .iter()
-        .map(|it| it.kv.clone().unwrap().value)
+        .map(|event| event.kv.clone().unwrap().value)
         .collect();
     assert_eq!(
         (past.watch_id, values),

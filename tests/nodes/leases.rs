@@ -74,7 +74,7 @@ fn a_request_queues_for_a_lock_and_a_lock_can_have_several_slots() {
             .as_array()
             .unwrap()
             .iter()
-            .map(|it| it["token"].clone());
+            .map(|owner| owner["token"].clone());
         (tokens.collect::<Json>() == owners).then_some(())
     });
     assert_eq!(queue()[0]["value"], "ana");

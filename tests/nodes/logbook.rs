@@ -29,12 +29,12 @@ fn a_write_that_changed_nothing_says_so_and_an_expiry_is_by_the_cluster() {
     let log = eventually("the key expires", WAIT_TIMEOUT, || {
         Some(node.read_log(first)).filter(|log| log.len() == 7)
     });
-    let summary = |it: &Json| {
+    let summary = |record: &Json| {
         json!([
-            it["outcome"],
-            it["reason"],
-            it["keys"],
-            it["changes"][0]["op"]
+            record["outcome"],
+            record["reason"],
+            record["keys"],
+            record["changes"][0]["op"]
         ])
     };
     let expected = json!([

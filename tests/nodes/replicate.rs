@@ -47,7 +47,7 @@ fn a_follower_stores_json_and_the_leader_refuses_it() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|it| &it["value"])
+        .map(|item| &item["value"])
         .collect();
     assert_eq!(values, ["1", "2"]);
 }

@@ -32,7 +32,7 @@ fn check_format_9(mut cluster: Cluster, release: &Path) {
 fn the_data_of_each_release_is_served_or_imported() {
     let releases = fs::read_dir("tests/data/releases")
         .unwrap()
-        .map(|it| it.unwrap().path());
+        .map(|entry| entry.unwrap().path());
     let releases: Vec<_> = releases.filter(|path| path.is_dir()).collect();
     assert!(!releases.is_empty());
     for release in releases {

@@ -327,7 +327,10 @@ fn a_follower_on_a_full_disk_refuses_entries_but_votes_and_later_catches_up() {
         .unwrap();
     fixture.cluster.nodes[leader].kill();
     eventually("the third leads", LONG_TIMEOUT, || {
-        fixture.cluster.find_leader().filter(|it| *it == third)
+        fixture
+            .cluster
+            .find_leader()
+            .filter(|leader| *leader == third)
     });
     // A write needs space on the follower's disk. Without space the write is refused, and its
     // outcome is known.
@@ -469,7 +472,10 @@ fn disks_that_another_program_fills_lose_no_record() {
         &post(
             format!(
                 "/v1/log/{}/undo",
-                before.iter().rfind(|it| it["kind"] == "write").unwrap()["index"]
+                before
+                    .iter()
+                    .rfind(|record| record["kind"] == "write")
+                    .unwrap()["index"]
             ),
             "",
         ),

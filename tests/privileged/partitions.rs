@@ -237,7 +237,9 @@ impl Probes {
             first_ack: Mutex::default(),
         });
         let probe = |port: &u16| {
-            let (shared, port, name) = (shared.clone(), *port, format!("{name}-probe{port}"));
+            let shared = shared.clone();
+            let port = *port;
+            let name = format!("{name}-probe{port}");
             let thread = std::thread::Builder::new().name(name.clone());
             thread
                 .spawn(move || ProbeResults::run(&shared, port, &name))

@@ -175,7 +175,10 @@ fn state_at(writes: &[Operation], upto: u64) -> BTreeMap<String, (String, u64)> 
         let Action::Change(change) = &write.action else {
             panic!("a read: {write:?}")
         };
-        for (key, value) in change.effects().filter(|_| index <= upto) {
+        if index > upto {
+            continue;
+        }
+        for (key, value) in change.effects() {
             let newest = state.entry(key.to_owned()).or_insert((String::new(), 0));
             if newest.1 < index {
                 *newest = (value.unwrap().to_owned(), index);

@@ -228,7 +228,7 @@ fn the_demo_reports_what_it_observed_and_cleans_up() {
     }
     let left: Vec<_> = std::fs::read_dir(dir.path())
         .unwrap()
-        .map(|it| it.unwrap().path())
+        .map(|entry| entry.unwrap().path())
         .collect();
     assert_eq!(left, [log], "the temporary directory is gone");
     for at in 0..3 {

@@ -174,10 +174,8 @@ fn a_declaration_that_only_a_follower_has_keeps_no_watch_open() {
 #[test]
 fn a_client_certificate_never_authenticates_a_node() {
     let setup = Setup::start(1);
-    let (node, tls) = (
-        &setup.cluster.nodes[0],
-        setup.client("node.bitacora.internal"),
-    );
+    let node = &setup.cluster.nodes[0];
+    let tls = setup.client("node.bitacora.internal");
     for route in ["/propose", "/append", "/control"] {
         let request = post(route, "").header("Bitacora-Forwarded", "node2");
         send(node, &tls, &request).unwrap().expect_status(404);
@@ -199,8 +197,9 @@ fn foreign_and_expired_certificates_are_refused_with_the_reason() {
     let node = &setup.cluster.nodes[0];
     let now = SystemTime::now();
     for version in [&TLS12, &TLS13] {
-        let read =
-            |client| send(node, &setup.tls(version, client), &get("/v1/kv")).map(|it| it.status);
+        let read = |client| {
+            send(node, &setup.tls(version, client), &get("/v1/kv")).map(|response| response.status)
+        };
         assert_eq!(
             read(Some(setup.authority.issue("a", now + HOUR))),
             Some(200)
@@ -274,12 +273,12 @@ fn an_authority_counts_only_while_it_is_valid_also_for_open_connections() {
     setup.write(
         "ca.pem",
         &[&expired, &brief, &setup.authority]
-            .map(|it| it.0.pem())
+            .map(|authority| authority.0.pem())
             .concat(),
     );
     wait_for_finding(node, "an authority in client_ca has expired");
     let [expired, brief] =
-        [expired, brief].map(|it| setup.tls(&TLS13, Some(it.issue("a", now + HOUR))));
+        [expired, brief].map(|authority| setup.tls(&TLS13, Some(authority.issue("a", now + HOUR))));
     let mut connection = Connection::open_tls(node.port, &brief).unwrap();
     connection
         .exchange(&get("/v1/kv"))
@@ -363,7 +362,10 @@ fn p521_and_a_self_signed_certificate_are_accepted_as_by_etcd() {
     });
     setup.write("ca.pem", &(p521.0.pem() + &listed.0.pem()));
     wait_for_line(node, "new_keys");
-    let read = |it| send(node, &setup.tls(&TLS13, Some(it)), &get("/v1/kv")).map(|it| it.status);
+    let read = |certificate| {
+        send(node, &setup.tls(&TLS13, Some(certificate)), &get("/v1/kv"))
+            .map(|response| response.status)
+    };
     let statuses = [p521.issue("a", expires), listed, unlisted].map(read);
     assert_eq!(statuses, [Some(200), Some(200), None]);
     wait_for_line(node, "One with CA:TRUE must itself be in client_ca");

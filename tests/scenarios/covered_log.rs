@@ -25,7 +25,7 @@ fn write_and_cover(node: &Node, value_bytes: usize) {
     for _ in 0..2 {
         covered = eventually("a snapshot", WAIT_TIMEOUT, || {
             write(&"x".repeat(value_bytes));
-            Some(node.metric("bitacora_raft_snapshot_index", "")).filter(|it| *it > covered)
+            Some(node.metric("bitacora_raft_snapshot_index", "")).filter(|index| *index > covered)
         });
     }
     write("last");

@@ -137,8 +137,8 @@ fn thousands_of_watches_in_one_stream_catch_up_and_then_report_progress() {
     let responses = std::iter::repeat_with(|| stream.next::<WatchResponse>().unwrap());
     let responses = responses.take_while(|response| response.watch_id >= 0);
     let mut ids: Vec<_> = responses
-        .filter(|it| !it.created)
-        .map(|it| it.watch_id)
+        .filter(|response| !response.created)
+        .map(|response| response.watch_id)
         .collect();
     ids.sort();
     assert!(

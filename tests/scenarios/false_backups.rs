@@ -57,7 +57,9 @@ fn a_value_that_has_changed_in_memory_enters_no_backup_and_the_last_good_one_sta
     replace_in_memory(node, "balance=1000;", "balance=9000;");
     // Usually before the node has noticed by itself.
     for request in [get("/v1/backup"), post("/v3/maintenance/snapshot", "")] {
-        let is_complete = node.try_send(&request).is_ok_and(|it| it.status == 200);
+        let is_complete = node
+            .try_send(&request)
+            .is_ok_and(|response| response.status == 200);
         assert!(!is_complete, "{} is complete", request.target);
     }
     wait_for(node, "state_diverged");

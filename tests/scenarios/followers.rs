@@ -181,10 +181,10 @@ fn a_hung_leader_leaves_only_a_few_writes_with_unknown_outcomes() {
             .map(|node| [(); WRITES].map(|()| scope.spawn(move || node.send(write))))
             .collect();
         for clients in clients {
-            let responses = clients.into_iter().map(|it| it.join().unwrap());
+            let responses = clients.into_iter().map(|client| client.join().unwrap());
             let failed: Vec<_> = responses
-                .filter(|it| it.status != 200)
-                .map(|it| it.outcome())
+                .filter(|response| response.status != 200)
+                .map(|response| response.outcome())
                 .collect();
             let unknown = failed
                 .iter()

@@ -93,7 +93,7 @@ fn last_folder(cluster: &Cluster) -> PathBuf {
 fn segment_with(cluster: &Cluster, index: u64) -> PathBuf {
     let has_index = |file: &PathBuf| {
         SegmentName::parse(name(file))
-            .is_some_and(|it| (it.first.get()..=it.last.get()).contains(&index))
+            .is_some_and(|segment| (segment.first.get()..=segment.last.get()).contains(&index))
     };
     files(&last_folder(cluster))
         .into_iter()

@@ -223,7 +223,7 @@ fn a_transaction_checks_all_its_conditions_first_and_its_events_keep_their_order
     assert_eq!(
         events
             .into_iter()
-            .map(|it| it.kv.unwrap().key)
+            .map(|event| event.kv.unwrap().key)
             .collect::<Vec<_>>(),
         [b"z", b"a"]
     );
@@ -283,7 +283,7 @@ fn a_full_node_raises_an_alarm_and_refuses_an_oversized_response() {
             response
                 .alarms
                 .iter()
-                .map(|it| it.alarm)
+                .map(|member| member.alarm)
                 .collect::<Vec<_>>()
         })
     };
@@ -533,13 +533,13 @@ fn a_stream_whose_watches_fill_the_memory_ends_with_a_status_that_clients_retry(
         stream.send(&create, false);
         stream
             .next::<WatchResponse>()
-            .inspect(|it| assert!(!it.canceled))
+            .inspect(|response| assert!(!response.canceled))
             .err()
     });
     assert!(
         status
             .as_ref()
-            .is_some_and(|it| it.0 == 14 && it.1.contains("memory")),
+            .is_some_and(|error| error.0 == 14 && error.1.contains("memory")),
         "{status:?}"
     );
 }

@@ -86,7 +86,8 @@ fn slow_writes_do_not_extend_leases_that_expire_together() {
     let cluster = Cluster::start(1, &["--enable-faults"]);
     let node = &cluster.nodes[0];
     let grant = |lease: u64| {
-        let (lease, key) = (format!("{lease:016x}"), format!("worker/{lease}"));
+        let key = format!("worker/{lease}");
+        let lease = format!("{lease:016x}");
         let put = json!({"op": "put", "key": key, "value": "", "lease": lease});
         [json!({"op": "grant", "lease": lease, "ttl": "10s"}), put]
     };

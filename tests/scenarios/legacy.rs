@@ -48,7 +48,7 @@ fn legacy_nodes_form_a_cluster_in_any_start_order_and_the_curl_command_works() {
                 "the log is open",
                 "waiting for a leader",
             ];
-            assert!(!english.iter().any(|it| log.contains(it)), "{log}");
+            assert!(!english.iter().any(|phrase| log.contains(phrase)), "{log}");
         }
         assert!(
             !log.contains("miembro responde"),
@@ -403,22 +403,34 @@ fn the_journal_records_the_range_that_a_snapshot_skipped() {
     journal_up_to(&cluster, "registro_node_3.log", "clave");
     cluster.nodes[2].kill();
     let leader = &cluster.nodes[0];
-    leader.prune_history(20);
+    let number = |value: &serde_json::Value| value.as_u64().unwrap();
+    let write = |path| {
+        let receipt = leader.send(&put(path, "v")).expect_status(200);
+        number(&receipt.field("index"))
+    };
+    let mut written = leader.prune_history(20);
     eventually("the log is trimmed", WAIT_TIMEOUT, || {
-        leader.send(&put("/v1/kv/small", "v")).expect_status(200);
+        written.push(write("/v1/kv/small"));
         (leader.first_log_index() > 20).then_some(())
     });
-    leader.send(&put("/v1/kv/end", "v")).expect_status(200);
+    written.push(write("/v1/kv/end"));
     cluster.nodes[2].start();
     let lines = journal_up_to(&cluster, "registro_node_3.log", "end");
-    let number = |line: &serde_json::Value| line.as_u64().unwrap();
     assert_eq!(
         number(&lines[1]["skipped"]["from"]),
         number(&lines[0]["index"]) + 1
     );
-    // Entries that change no key, such as the leader's retention, have no line and may be in
-    // between. The simulator checks that no write is.
-    assert!(number(&lines[1]["skipped"]["to"]) < number(&lines[2]["index"]));
+    // Each write has a line, unless it is in a skipped range. Retention may add a second range.
+    let mut journaled = Vec::new();
+    for line in &lines[1..] {
+        let Some(range) = line.get("skipped") else {
+            journaled.push(number(&line["index"]));
+            continue;
+        };
+        let skipped = number(&range["from"])..=number(&range["to"]);
+        written.retain(|index| !skipped.contains(index));
+    }
+    assert_eq!(journaled, written);
 }
 
 #[test]
@@ -441,7 +453,10 @@ fn the_journal_shows_what_was_sent() {
     start_in_order([0, 1, 2], &mut cluster);
     let follower = &cluster.nodes[cluster.followers()[0]];
     let typed = r#"{"z":30,"a":"30","m":true,"n":null,"o":{"y":1.10,"x":[]}}"#;
-    let fields: Vec<_> = (0..300).rev().map(|it| format!(r#""k{it}":0"#)).collect();
+    let fields: Vec<_> = (0..300)
+        .rev()
+        .map(|number| format!(r#""k{number}":0"#))
+        .collect();
     let long = format!("{{{}}}", fields.join(","));
     let json = |body| put("/v1/kv/j", body).header("Content-Type", "application/json");
     let writes = [

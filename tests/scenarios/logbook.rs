@@ -44,7 +44,7 @@ fn filters_and_pages_agree_in_memory_and_in_tables() {
             all
         );
         let [first, last] =
-            [all[0], all[29]].map(|it| node.read_log(it)[0]["time_ms"].as_u64().unwrap());
+            [all[0], all[29]].map(|index| node.read_log(index)[0]["time_ms"].as_u64().unwrap());
         let day = &rfc3339(first)[..10];
         let second = &rfc3339(last)[..19];
         assert_eq!(
@@ -53,7 +53,7 @@ fn filters_and_pages_agree_in_memory_and_in_tables() {
         );
         assert_eq!(indexes(node, "until=2001-01-01"), [0; 0]);
         let time_ms = node.read_log(all[20])[0]["time_ms"].as_u64().unwrap();
-        let is_late = |it: &&Json| it["time_ms"].as_u64() >= Some(time_ms);
+        let is_late = |record: &&Json| record["time_ms"].as_u64() >= Some(time_ms);
         let first = node.read_log(0).iter().find(is_late).unwrap()["index"]
             .as_u64()
             .unwrap();
@@ -133,7 +133,7 @@ fn a_token_sees_and_undoes_only_what_it_may() {
     let cluster = Cluster::start_secured(1, &[], &secret::new());
     let node = &cluster.nodes[0];
     let [ana, luis] =
-        ["ana", "luis"].map(|it| create_token(node, it, r#""read":["app/"],"write":["app/"]"#));
+        ["ana", "luis"].map(|name| create_token(node, name, r#""read":["app/"],"write":["app/"]"#));
     let reader = create_token(node, "reader", r#""read":["app/"],"write":["other/"]"#);
     let price = write(node, &put("/v1/kv/app/price", "9999").token(&luis));
     let mixed = write(
@@ -146,11 +146,11 @@ fn a_token_sees_and_undoes_only_what_it_may() {
     write(node, &post("/v1/leases", r#"{"ttl":"1h"}"#));
 
     let seen = records(node, &get("/v1/log").token(&ana));
-    let summary = |it: &Json| {
+    let summary = |record: &Json| {
         json!([
-            it["kind"],
-            it["author"],
-            it["changes"].as_array().map(Vec::len)
+            record["kind"],
+            record["author"],
+            record["changes"].as_array().map(Vec::len)
         ])
     };
     let expected = json!([

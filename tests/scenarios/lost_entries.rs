@@ -120,7 +120,7 @@ fn assert_rejoins(cluster: &mut Cluster, victim: usize) {
         report["findings"]
             .as_array()?
             .iter()
-            .any(|it| it["code"] == "quarantine")
+            .any(|finding| finding["code"] == "quarantine")
             .then_some(())
     });
     cluster.wait_all_caught_up();
@@ -348,7 +348,7 @@ fn last_record(node: &Node, value: &str) -> (PathBuf, Vec<u8>, usize) {
     let files = fs::read_dir(node.data_dir.join("log")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     let newest = files
-        .filter(|file| file.extension().is_some_and(|it| it == "wal"))
+        .filter(|file| file.extension().is_some_and(|extension| extension == "wal"))
         .max()
         .unwrap();
     let bytes = fs::read(&newest).unwrap();

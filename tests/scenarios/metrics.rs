@@ -336,7 +336,7 @@ fn only_messages_with_entries_count_as_replication() {
         };
         let [entries, acks, durations, received] =
             eventually("the last response is counted", WAIT_TIMEOUT, || {
-                Some(new()).filter(|it| it[0] >= 50.0)
+                Some(new()).filter(|counts| counts[0] >= 50.0)
             });
         assert!(
             (50.0..=60.0).contains(&entries) && acks <= entries,

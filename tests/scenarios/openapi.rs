@@ -114,13 +114,17 @@ fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     let leader = &cluster.nodes[cluster.leader()];
     let follower = &cluster.nodes[cluster.followers()[0]];
     let document = leader.send(&get("/openapi.json")).json();
-    let writes = operations(&document).into_iter().filter(|it| {
+    let writes = operations(&document).into_iter().filter(|operation| {
         // The legacy API has no outcomes.
-        it.method != "GET" && !["/v1/faults", "/escribir", "/replicar"].contains(&&*it.path)
+        operation.method != "GET"
+            && !["/v1/faults", "/escribir", "/replicar"].contains(&&*operation.path)
     });
     let mut requests: Vec<_> = writes
-        .filter(|it| !it.path.starts_with("/v3/"))
-        .map(|it| Request::new(&it.method, it.path.replace("node1", "other")).body(it.body))
+        .filter(|operation| !operation.path.starts_with("/v3/"))
+        .map(|operation| {
+            Request::new(&operation.method, operation.path.replace("node1", "other"))
+                .body(operation.body)
+        })
         .collect();
     let leader_key = r#"{"leader":{"key":"aw==","rev":1}}"#;
     requests.extend([
@@ -158,7 +162,7 @@ fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     std::thread::scope(|scope| {
         requests
             .iter()
-            .for_each(|it| drop(scope.spawn(|| check(it))))
+            .for_each(|request| drop(scope.spawn(|| check(request))))
     });
 }
 

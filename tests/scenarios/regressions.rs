@@ -446,12 +446,12 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     eventually("it is told what it has acknowledged", WAIT_TIMEOUT, || {
         node.try_send(&post("/control", third.acknowledged_report()))
             .ok()
-            .filter(|it| it.status == 200)
+            .filter(|response| response.status == 200)
     });
     let replicate = || {
         node.try_send(&post("/append", next.clone()))
             .ok()
-            .filter(|it| it.status == 200)
+            .filter(|response| response.status == 200)
     };
     let response = eventually("it accepts entries again", WAIT_TIMEOUT, replicate);
     assert_eq!(response.body, DURABLE);

@@ -137,7 +137,7 @@ async fn run_out_of_memory(
             machine
                 .first_transport
                 .get()
-                .filter(|it| it.strong_count() == 0)
+                .filter(|transport| transport.strong_count() == 0)
         };
         eventually("the old state is released", 3 * WAIT_TIMEOUT, is_released);
         machine.memory_bytes.store(0, Ordering::SeqCst);

@@ -22,7 +22,11 @@ fn files_bytes(node: &Node, extension: &str) -> u64 {
     let files = std::fs::read_dir(node.data_dir.join("state"))
         .unwrap()
         .flatten();
-    let files = files.filter(|file| file.path().extension().is_some_and(|it| it == extension));
+    let files = files.filter(|file| {
+        file.path()
+            .extension()
+            .is_some_and(|actual| actual == extension)
+    });
     files
         .filter_map(|file| Some(file.metadata().ok()?.len()))
         .sum()
@@ -129,9 +133,10 @@ fn the_log_marks_a_damaged_value_and_shows_the_other_records() {
     let files = std::fs::read_dir(node.data_dir.join("state"))
         .unwrap()
         .flatten();
-    let table = files
-        .map(|file| file.path())
-        .find(|it| it.extension().is_some_and(|it| it == "values"));
+    let table = files.map(|file| file.path()).find(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "values")
+    });
     let mut bytes = std::fs::read(table.as_ref().unwrap()).unwrap();
     bytes[5000] ^= 1;
     std::fs::write(table.unwrap(), bytes).unwrap();

@@ -167,7 +167,8 @@ fn endpoints() -> Vec<Endpoint> {
 /// The status with which an endpoint must refuse a token. `None`: it must not refuse it.
 fn expected_refusal(endpoint: &Endpoint, token: &str) -> Option<u16> {
     let is_allowed = ALLOWED_TOKENS.iter().any(|(tokens, endpoints)| {
-        endpoints.contains(&endpoint.name.as_str()) && tokens.split(' ').any(|it| it == token)
+        endpoints.contains(&endpoint.name.as_str())
+            && tokens.split(' ').any(|allowed| allowed == token)
     });
     match token {
         _ if endpoint.is_public || is_allowed => None,

@@ -49,9 +49,12 @@ fn wait_for_log(node: &Node, event: &str) {
 fn only_value_table(node: &Node) -> PathBuf {
     let mut files = fs::read_dir(node.data_dir.join("state"))
         .unwrap()
-        .map(|it| it.unwrap().path());
+        .map(|entry| entry.unwrap().path());
     files
-        .find(|path| path.extension().is_some_and(|it| it == "values"))
+        .find(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "values")
+        })
         .unwrap()
 }
 

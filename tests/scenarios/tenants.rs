@@ -53,7 +53,7 @@ pub fn open_streams_with_body(
     let fields = [(":method", method), (":scheme", "http"), (":path", path)];
     let mut head = Vec::new();
     for (name, value) in fields.into_iter().chain([("authorization", token)]) {
-        let [name_len, value_len] = [name, value].map(|it| [u8::try_from(it.len()).unwrap()]);
+        let [name_len, value_len] = [name, value].map(|text| [u8::try_from(text.len()).unwrap()]);
         head.extend(
             [
                 &[0],
@@ -112,7 +112,7 @@ fn a_token_cannot_use_the_lease_of_another_one_by_any_route() {
     let attack = || {
         attacks
             .iter()
-            .map(|it| node.send(&it.clone().token(&evil)).status)
+            .map(|request| node.send(&request.clone().token(&evil)).status)
             .collect()
     };
     let statuses: Vec<u16> = attack();

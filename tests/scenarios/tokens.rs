@@ -145,7 +145,7 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
             .as_array()
             .unwrap()
             .iter()
-            .find(|it| it["code"] == "token_expires")
+            .find(|finding| finding["code"] == "token_expires")
             .cloned()
     };
     let found = finding().unwrap();

@@ -137,7 +137,7 @@ fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
         assert_eq!(
             (0..40)
                 .map(fill)
-                .find(|it| it.status != 200)
+                .find(|response| response.status != 200)
                 .unwrap()
                 .code(),
             "state_full"

@@ -357,7 +357,7 @@ impl ClientContext {
                     (Some(index), Some(term)) => Outcome::Changed {
                         index,
                         term,
-                        existed: existed.filter(|_| is_one),
+                        existed: if is_one { existed } else { None },
                     },
                     _ => self.report_violation(action, response),
                 }

@@ -70,7 +70,8 @@ impl Simulation {
         self.kill_node(node, TearPolicy::Everything).await;
         self.start_node(node);
         self.wait_until(SETUP_TIMEOUT, |run| {
-            run.status(node).is_some_and(|it| it.leader.is_some())
+            run.status(node)
+                .is_some_and(|status| status.leader.is_some())
         })
         .await;
         let status = send(&self.net, node, "GET", "/v1/kv/recent?at=1s", String::new()).await;

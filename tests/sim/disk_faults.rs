@@ -203,7 +203,10 @@ impl Simulation {
     /// longer list the old id. Until then, the loss of another disk could lose committed entries.
     pub fn poll_disk_replacement(&mut self) {
         self.poll_bit_flip();
-        let Some(at) = self.lost_disk.filter(|_| self.bit_flip.is_none()) else {
+        if self.bit_flip.is_some() {
+            return;
+        }
+        let Some(at) = self.lost_disk else {
             return;
         };
         let Some(process) = &self.hosts[at].process else {

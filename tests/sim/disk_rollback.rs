@@ -41,7 +41,9 @@ impl Simulation {
         let image = self.disk_image.take();
         let Some(image) = image.filter(|image| self.raft_id(image.at) == Some(image.node)) else {
             // A copy with a flipped bit would be another fault.
-            if let Some(node) = self.raft_id(at).filter(|_| self.bit_flip.is_none()) {
+            if let Some(node) = self.raft_id(at)
+                && self.bit_flip.is_none()
+            {
                 // The copy is what a power loss would leave.
                 let disk = self.hosts[at].disk.after_crash(TearPolicy::Nothing, 1);
                 // The disk may be full now. Nobody would free space on the copy.
@@ -101,7 +103,9 @@ impl Simulation {
                 continue;
             };
             let is_expected = self.rolled_back == Some(consensus.cluster.identity().node);
-            if let Some(lost) = consensus.cluster.lost_entries().filter(|_| !is_expected) {
+            if let Some(lost) = consensus.cluster.lost_entries()
+                && !is_expected
+            {
                 self.report_violation(format!("{at} falsely reports lost entries: {lost}"));
             }
         }

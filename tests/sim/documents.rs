@@ -49,10 +49,15 @@ pub async fn run(clients: ClientContext) {
             .send_with_retry(&mut random, &request.body(body.into()).unwrap())
             .await;
         // A discard evicts the results.
-        let expected = current
-            .get(&other)
-            .filter(|_| body["results"][0]["evicted"] != true);
-        if body["succeeded"] != true || expected.is_some_and(|it| !body.to_string().contains(it)) {
+        let is_evicted = body["results"][0]["evicted"] == true;
+        let expected = if is_evicted {
+            None
+        } else {
+            current.get(&other)
+        };
+        if body["succeeded"] != true
+            || expected.is_some_and(|text| !body.to_string().contains(text))
+        {
             return report(format!("documents: the write of {key} got {status} {body}"));
         }
         current.insert(key.clone(), value.clone());

@@ -46,7 +46,7 @@ pub async fn send(net: &Net, at: usize, method: &str, target: &str, body: String
         .await
         .ok()
         .and_then(Result::ok)
-        .map_or(0, |it| it.status)
+        .map_or(0, |response| response.status)
 }
 
 impl Simulation {
@@ -356,7 +356,7 @@ impl Simulation {
             let voting = victims
                 .iter()
                 .zip(&old_ids)
-                .filter(|it| status.member(*it.1).is_some());
+                .filter(|victim| status.member(*victim.1).is_some());
             let away = voting
                 .clone()
                 .filter(|(at, id)| self.raft_id(**at) != Some(**id));

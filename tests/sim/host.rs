@@ -297,8 +297,8 @@ struct SimEnvironment {
 impl Environment for SimEnvironment {
     fn memory_bytes(&self) -> Option<u64> {
         let consensus = self.internals.lock().unwrap().consensus.clone();
-        let incoming = consensus.and_then(|it| it.raft.incoming_snapshot());
-        let is_decoding = incoming.is_some_and(|it| it.received >= it.total);
+        let incoming = consensus.and_then(|consensus| consensus.raft.incoming_snapshot());
+        let is_decoding = incoming.is_some_and(|snapshot| snapshot.received >= snapshot.total);
         let own = if is_decoding && !self.fits_two_states {
             MEMORY_MIN_BYTES / 100 * 85
         } else {

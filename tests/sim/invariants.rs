@@ -142,7 +142,7 @@ impl InvariantChecker {
         let record = &mut state.nodes[node];
         let durable = record.durable();
         record.update_high_water_mark();
-        record.durable = durable.filter(|_| has_disk);
+        record.durable = if has_disk { durable } else { None };
         record.internals = None;
         if !has_disk {
             record.lost = durable;
@@ -226,8 +226,11 @@ impl InvariantChecker {
         else {
             return;
         };
+        if !is_granted {
+            return;
+        }
         let mut state = self.0.lock().unwrap();
-        let Some(internals) = state.nodes[node].internals.clone().filter(|_| is_granted) else {
+        let Some(internals) = state.nodes[node].internals.clone() else {
             return;
         };
         let synced = internals
@@ -328,7 +331,8 @@ impl State {
                 "{node} regressed: term, committed, applied {before:?} > {now:?}"
             ));
         }
-        let is_corrupted = |it: &NodeRecord| it.id.is_some() && it.corrupted == it.id;
+        let is_corrupted =
+            |record: &NodeRecord| record.id.is_some() && record.corrupted == record.id;
         if is_corrupted(&self.nodes[node]) {
             return;
         }

@@ -145,8 +145,8 @@ impl LeaseClient {
             .clients
             .send_once(node, etcd::keep_alive_request(&[id - 1, id]))
             .await;
-        let is_renewed =
-            response.is_some_and(|it| it.status == 200 && etcd::is_renewed(&it.body, id));
+        let is_renewed = response
+            .is_some_and(|response| response.status == 200 && etcd::is_renewed(&response.body, id));
         self.clients
             .net
             .count_many("leases_kept_alive_in_streams", is_renewed.into());

@@ -31,7 +31,8 @@ impl Journal {
             let line: Json = serde_json::from_str(text).map_err(|_| format!("corrupt: {text}"))?;
             let skipped = |end: &str| line["skipped"][end].as_u64().unwrap();
             let index = line["index"].as_u64();
-            let covers = index.map_or_else(|| skipped("from")..=skipped("to"), |it| it..=it);
+            let covers =
+                index.map_or_else(|| skipped("from")..=skipped("to"), |index| index..=index);
             if *covers.start() < next {
                 return Err(format!("repeated or out of order: {text}"));
             }
@@ -100,7 +101,7 @@ impl Simulation {
         }
         let all: BTreeMap<_, _> = journals
             .values()
-            .flat_map(|it| it.lines.range(..end))
+            .flat_map(|journal| journal.lines.range(..end))
             .collect();
         expected.extend(all.keys().copied());
         for (at, journal) in &journals {
@@ -125,7 +126,7 @@ impl Simulation {
         let is_voter = status
             .members
             .iter()
-            .any(|it| it.is_voter && it.name.as_str() == "node1");
+            .any(|member| member.is_voter && member.name.as_str() == "node1");
         if !is_voter || status.voter_count() < 3 {
             return;
         }

@@ -217,9 +217,14 @@ impl LockClient {
         owners.push(new);
         for owner in owners.iter().filter(|owner| owner.token >= token) {
             // Those before it in the queue that still had the lock when it got it, and itself.
-            let before =
-                |it: &&Owner| it.token <= owner.token && it.valid_until >= owner.acquired_at;
-            let concurrent: Vec<_> = owners.iter().filter(before).map(|it| it.token).collect();
+            let before = |other: &&Owner| {
+                other.token <= owner.token && other.valid_until >= owner.acquired_at
+            };
+            let concurrent: Vec<_> = owners
+                .iter()
+                .filter(before)
+                .map(|other| other.token)
+                .collect();
             if concurrent.len() > self.slots {
                 let message =
                     format!("lock client: {token} has the lock together with {concurrent:?}");

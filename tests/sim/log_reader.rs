@@ -190,7 +190,7 @@ impl LogReader {
         let mut items = record
             .changes
             .iter()
-            .flat_map(|it| it.prev.iter().chain([&it.item]));
+            .flat_map(|change| change.prev.iter().chain([&change.item]));
         let is_damaged = items.any(|item| item.damaged == Some(true));
         if !is_damaged && *self.hashes.entry(record.index).or_insert(hash) != hash {
             self.report_violation(&format!(
@@ -200,8 +200,11 @@ impl LogReader {
         if record.outcome != "applied" && !record.changes.is_empty() || record.time_ms == 0 {
             self.report_violation(&format!("a record is not valid: {text:.300}"));
         }
-        let is_addition =
-            record.kind == "write" && record.changes.iter().any(|it| it.item.key == counter::KEY);
+        let is_addition = record.kind == "write"
+            && record
+                .changes
+                .iter()
+                .any(|change| change.item.key == counter::KEY);
         if is_addition && record.message != record.idempotency_key.as_deref().map(counter::message)
         {
             self.report_violation(&format!("a record lacks its message: {text:.300}"));
@@ -212,11 +215,10 @@ impl LogReader {
     }
 
     fn is_repeated(&mut self, record: &Record) -> bool {
-        let Some(id) = record
-            .idempotency_key
-            .clone()
-            .filter(|_| record.kind != "cancel")
-        else {
+        if record.kind == "cancel" {
+            return false;
+        }
+        let Some(id) = record.idempotency_key.clone() else {
             return false;
         };
         *self

@@ -233,7 +233,7 @@ impl Net {
         }
         let packets: Vec<_> = body
             .chunks(PACKET_BYTES)
-            .map(|it| body.slice_ref(it))
+            .map(|packet| body.slice_ref(packet))
             .collect();
         let net = self.clone();
         Body::from_stream(futures_util::stream::iter(packets).then(move |packet| {
@@ -339,13 +339,16 @@ impl Net {
             ConnectionTrust::Private
         } else {
             let key = sender.first().filter(|key| receiver.contains(key));
-            let Some(key) = key.filter(|_| sender.contains(receiver_key)) else {
+            if let Some(key) = key
+                && sender.contains(receiver_key)
+            {
+                ConnectionTrust::Node(*key)
+            } else {
                 // The operator rotates the secret so that this never happens.
                 let message = format!("{from} and {to} do not trust each other");
                 self.inner().checks.report_violation(message);
                 return false;
-            };
-            ConnectionTrust::Node(*key)
+            }
         };
         request.extensions_mut().insert(via);
         true
@@ -426,7 +429,7 @@ impl Net {
                 let checks = self.inner().checks.clone();
                 let waits = Arc::new(());
                 let request =
-                    request.map(|it| self.deliver((from, to), it, Arc::downgrade(&waits)));
+                    request.map(|body| self.deliver((from, to), body, Arc::downgrade(&waits)));
                 process.spawn(serve(routes, request, (to, checks))).await
             }
             Err(true) => {

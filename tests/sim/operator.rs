@@ -79,10 +79,10 @@ impl Simulation {
     pub fn start_churn(&mut self, at: usize) -> bool {
         let voters = self.stable_voters();
         let other = voters.iter().find(|voter| **voter != at).copied();
-        let (true, Some(other)) = (voters.contains(&at), other) else {
+        let Some(other) = other else {
             return false;
         };
-        if voters.len() < 5 || self.lost_disk.is_some() {
+        if !voters.contains(&at) || voters.len() < 5 || self.lost_disk.is_some() {
             return false;
         }
         self.leaving

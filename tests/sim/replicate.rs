@@ -27,7 +27,7 @@ impl Simulation {
             self.hosts[at]
                 .disk_latency
                 .set(clients.plan.disk_latency_us);
-            let Some(response) = response.filter(|it| it.status == 200) else {
+            let Some(response) = response.filter(|response| response.status == 200) else {
                 continue;
             };
             let index = serde_json::from_slice::<Json>(&response.body).unwrap()["index"].as_u64();

@@ -60,7 +60,7 @@ impl Simulation {
     fn permanent_keys(&self, at: usize) -> usize {
         self.views(&[at])[0]
             .iter()
-            .filter(|(_, it)| it.metadata().lease.is_none())
+            .filter(|(_, item)| item.metadata().lease.is_none())
             .count()
     }
 
@@ -105,7 +105,7 @@ impl Simulation {
         let index = put
             .headers
             .get("bitacora-index")
-            .map(|it| it.to_str().unwrap().parse());
+            .map(|header| header.to_str().unwrap().parse());
         let index: u64 = index.unwrap_or(Ok(0)).unwrap();
         ensure(
             index > used,
@@ -156,7 +156,10 @@ impl Simulation {
 
     async fn expect_keys(&mut self, count: usize) -> Checked {
         let is_complete = |run: &Self| {
-            let has_all_voters = |at| run.status(at).is_some_and(|it| it.voter_count() == 3);
+            let has_all_voters = |at| {
+                run.status(at)
+                    .is_some_and(|status| status.voter_count() == 3)
+            };
             run.converged_members().is_some() && (0..3).all(has_all_voters)
         };
         ensure(

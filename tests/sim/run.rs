@@ -798,8 +798,8 @@ impl Simulation {
                 for at in silent {
                     let ready = Request::get("/readyz").body(Bytes::new()).unwrap();
                     let readiness = clients.send_once(at, ready).await;
-                    let readiness =
-                        readiness.map(|it| String::from_utf8_lossy(&it.body).into_owned());
+                    let readiness = readiness
+                        .map(|response| String::from_utf8_lossy(&response.body).into_owned());
                     self.report_violation(format!("{at} is not ready: {readiness:?}"));
                 }
                 return false;

@@ -58,7 +58,7 @@ impl Simulation {
         files.retain(|(path, length)| {
             *length > 0
                 && path.starts_with("/data/state")
-                && path.extension().is_some_and(|it| it == *kind)
+                && path.extension().is_some_and(|extension| extension == *kind)
         });
         let Some((path, length)) = files[files.len().saturating_sub(5)..].choose(&mut self.random)
         else {
@@ -84,9 +84,12 @@ impl Simulation {
         };
         let is_quarantining = os.disk.metadata(&dir.join("return")).is_ok();
         // The start itself reports a corrupt manifest or checkpoint.
-        let Some(storage) = Storage::open(&os, dir, 0).ok().filter(|_| !is_quarantining) else {
+        let Ok(storage) = Storage::open(&os, dir, 0) else {
             return;
         };
+        if is_quarantining {
+            return;
+        }
         let (Ok(state), Some(snapshot)) = (storage.load(), storage.snapshot()) else {
             return;
         };

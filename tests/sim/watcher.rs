@@ -111,10 +111,10 @@ impl Watcher {
         let Some(response) = self.send_once(node, etcd::compact_request(index + 1)).await else {
             return;
         };
-        let applied = response
-            .headers
-            .get("bitacora-index")
-            .filter(|_| response.status == 200);
+        if response.status != 200 {
+            return;
+        }
+        let applied = response.headers.get("bitacora-index");
         let Some(applied) = applied.map(|index| index.to_str().unwrap()) else {
             return;
         };
@@ -280,7 +280,11 @@ impl Watcher {
         let Some(SimResponse { status, body, .. }) = self.get(node, &at).await else {
             return;
         };
-        let value = Some(String::from_utf8_lossy(&body)).filter(|_| status == 200);
+        let value = if status == 200 {
+            Some(String::from_utf8_lossy(&body))
+        } else {
+            None
+        };
         if matches!(status, 200 | 404) && value.as_deref() != change["value"].as_str() {
             self.report_violation(&format!(
                 "at {index} {key} had {value:?}, but the watch said {change}"
@@ -297,7 +301,7 @@ impl Watcher {
         let first = first
             .max(reported["complete_from"].as_u64())
             .max(reported["next_before"].as_u64());
-        let is_known = |it: &&Value| (first..=last).contains(&it["index"].as_u64());
+        let is_known = |change: &&Value| (first..=last).contains(&change["index"].as_u64());
         let reported: Vec<_> = reported["changes"]
             .as_array()
             .unwrap()

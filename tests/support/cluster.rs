@@ -71,10 +71,13 @@ pub fn index_filler(prefix: impl std::fmt::Display) -> Request {
 
 impl Node {
     /// With [`SHORT_HISTORY`]: overwrites the key `hot` until the entry `index` is pruned.
-    pub fn prune_history(&self, index: u64) {
+    /// Returns the indexes of these writes.
+    pub fn prune_history(&self, index: u64) -> Vec<u64> {
+        let mut written = Vec::new();
         eventually("the history is pruned", WAIT_TIMEOUT, || {
-            self.send(&http::put("/v1/kv/hot", random_bytes(1 << 20)))
-                .expect_status(200);
+            let request = http::put("/v1/kv/hot", random_bytes(1 << 20));
+            let receipt = self.send(&request).expect_status(200);
+            written.push(receipt.field("index").as_u64().unwrap());
             (self
                 .send(&get("/v1/history/none"))
                 .field("complete_from")
@@ -82,6 +85,7 @@ impl Node {
                 > index)
                 .then_some(())
         });
+        written
     }
 
     pub fn start(&mut self) {
@@ -320,10 +324,11 @@ impl Node {
             .current_dir(self.log_file.parent().unwrap())
             .env("BITACORA_URL", self.url());
         let output = shell
-            .envs(self.token.iter().map(|it| ("BITACORA_TOKEN", it)))
+            .envs(self.token.iter().map(|token| ("BITACORA_TOKEN", token)))
             .output()
             .unwrap();
-        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        let [out, err] =
+            [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         assert_eq!(
             output.status.code(),
             Some(expected_code),
@@ -666,8 +671,12 @@ impl Cluster {
             timeout,
             || {
                 let is_caught_up = |node: &Node| index(node, "applied_index") >= Some(goal);
-                self.agreed_leadership()
-                    .filter(|_| self.nodes.iter().all(is_caught_up))
+                let leadership = self.agreed_leadership()?;
+                if self.nodes.iter().all(is_caught_up) {
+                    Some(leadership)
+                } else {
+                    None
+                }
             },
         )
     }

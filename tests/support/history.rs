@@ -65,13 +65,13 @@ pub fn outcome(action: &Action, response: &Response) -> Option<Outcome> {
             (408 | 412 | 503 | 507, "not_applied") | (500 | 503 | 504, "unknown")
         ),
     };
-    Outcome::from_response(
+    let outcome = Outcome::from_response(
         action,
         response.status,
         |name| response.header(name),
         &response.body,
-    )
-    .filter(|_| is_expected)
+    );
+    if is_expected { outcome } else { None }
 }
 
 /// Reads the whole log and all keys of every running node, and checks them together with the
