@@ -54,6 +54,7 @@ impl RunningNode {
         };
 
         let drain_timeout = node.config.limits.drain_timeout.min(drain_max);
+        self.consensus.leadership.pause_campaigns(drain_timeout);
         let late = node.tasks.shutdown(drain_timeout).await;
         if !late.is_empty() {
             tracing::warn!(

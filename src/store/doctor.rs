@@ -500,6 +500,7 @@ mod tests {
             liveness: Liveness::Alive,
             since_last_contact: Some(Duration::ZERO),
             health: NodeHealth::default(),
+            health_age: Some(Duration::ZERO),
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,

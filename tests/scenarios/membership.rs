@@ -719,21 +719,68 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_has_just_stopped() {
     assert!(stdout.starts_with("not ok"), "{stdout}");
 }
 
+/// Three nodes that wait long for an unfinished request when they stop.
+fn slowly_draining_cluster() -> Cluster {
+    Cluster::start(3, &["--drain-timeout", "60s"])
+}
+
+/// Returns when the node has begun to stop. It acknowledges entries until the returned request ends.
+fn begin_to_stop(node: &mut Node) -> TcpStream {
+    let mut unfinished = support::http::connect(node.port).unwrap();
+    let request = "PUT /v1/kv/x?timeout=60s HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\nexpect: 100-continue\r\n\r\n";
+    std::io::Write::write_all(&mut unfinished, request.as_bytes()).unwrap();
+    std::io::Read::read_exact(&mut unfinished, &mut [0; "HTTP/1.1 100".len()]).unwrap();
+    node.request_stop();
+    eventually("the node is stopping", WAIT_TIMEOUT, || {
+        (node.send(&get("/readyz")).status == 503).then_some(())
+    });
+    unfinished
+}
+
+#[test]
+fn a_removal_does_not_count_on_a_node_that_is_shutting_down() {
+    let mut cluster = slowly_draining_cluster();
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let request = removal(&cluster.nodes[followers[1]].name, "");
+    let _unfinished = begin_to_stop(&mut cluster.nodes[followers[0]]);
+    cluster.nodes[leader].send(&request).expect_status(409);
+}
+
+#[test]
+fn a_node_that_is_shutting_down_lets_another_one_lead() {
+    let mut cluster = slowly_draining_cluster();
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    // This follower would win: it campaigns first, and has the same log as the other one.
+    let hasty = &mut cluster.nodes[followers[0]];
+    assert_eq!(hasty.stop(), 0);
+    hasty.set_flag("--election-timeout-min", "500ms");
+    hasty.set_flag("--election-timeout-max", "1s");
+    hasty.start();
+    cluster.wait_until_ready();
+    let write = put("/v1/kv/k?acks=all", "v");
+    cluster.nodes[leader].send(&write).expect_status(200);
+    let mut unfinished = begin_to_stop(&mut cluster.nodes[followers[0]]);
+    cluster.nodes[leader].pause();
+    // From now on, the request waits for a leader.
+    std::io::Write::write_all(&mut unfinished, b"its value").unwrap();
+    let other = &cluster.nodes[followers[1]];
+    eventually("the other follower leads", WAIT_TIMEOUT, || {
+        (other.heartbeat()["role"] == "leader").then_some(())
+    });
+}
+
 #[test]
 fn the_check_before_a_stop_does_not_count_on_a_node_that_is_shutting_down() {
-    let mut cluster = Cluster::start_three();
+    let mut cluster = slowly_draining_cluster();
     let leader = cluster.leader();
     let followers = cluster.followers();
     let check = format!(
         "bitacora cluster ok-to-stop {}",
         cluster.nodes[followers[1]].name
     );
-    // The node waits for the rest of this request, and acknowledges entries meanwhile.
-    let mut unfinished = support::http::connect(cluster.nodes[followers[0]].port).unwrap();
-    let request = "PUT /v1/kv/x HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\nexpect: 100-continue\r\n\r\n";
-    std::io::Write::write_all(&mut unfinished, request.as_bytes()).unwrap();
-    std::io::Read::read_exact(&mut unfinished, &mut [0; "HTTP/1.1 100".len()]).unwrap();
-    cluster.nodes[followers[0]].request_stop();
+    let _unfinished = begin_to_stop(&mut cluster.nodes[followers[0]]);
     let (stdout, _) = cluster.nodes[leader].shell(&check, 1);
     assert!(stdout.starts_with("not ok"), "{stdout}");
 }

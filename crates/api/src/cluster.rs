@@ -88,6 +88,8 @@ pub struct ClusterMember {
     pub healthy: Option<bool>,
     /// The problems that it has last reported to the leader.
     pub problems: Option<crate::NodeHealth>,
+    /// Time since the leader requested that report.
+    pub problems_age_ms: Option<u64>,
     pub match_index: Option<u64>,
     pub lag_entries: Option<u64>,
     pub catch_up: Option<CatchUp>,

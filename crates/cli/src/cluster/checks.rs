@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bitacora_api::{Cluster, ClusterMember, NodeHealth};
 use bitacora_client::{Method, Request};
-use bitacora_types::NodeName;
+use bitacora_types::{NodeName, whole_ms};
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::time::Instant;
@@ -14,8 +14,6 @@ use crate::exit::Exit;
 use crate::options::ClientArgs;
 use crate::output::{self, OutputFormat};
 
-/// The leader asks each member for its health once a second.
-const HEALTH_MAX_AGE: Duration = Duration::from_millis(1_200);
 /// The pause between two requests for the leader's view.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -44,7 +42,7 @@ pub(super) async fn ok_to_stop(
         // may have done a moment ago. So each voter must respond once more, and report its health.
         forget_voters_silent_for(&mut cluster, elapsed);
         let verdict = check_stop(&cluster, name);
-        if elapsed >= HEALTH_MAX_AGE && (verdict.is_ok() || elapsed >= args.timeout) {
+        if verdict.is_ok() || elapsed >= args.timeout {
             break verdict;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -52,12 +50,14 @@ pub(super) async fn ok_to_stop(
     Ok(report(verdict, args.output))
 }
 
-/// Marks the members as unreachable that have acknowledged nothing that the leader has sent within
-/// `duration`.
+/// Marks a member as unreachable unless, within `duration`, the leader has sent it a message that
+/// it has acknowledged, and a poll to which it has responded.
 fn forget_voters_silent_for(cluster: &mut Cluster, duration: Duration) {
+    let is_recent = |age_ms: Option<u64>| age_ms.is_some_and(|ms| ms < whole_ms(duration));
     for member in &mut cluster.members {
-        let silence = member.last_ack_ms.map(Duration::from_millis);
-        if silence.is_none_or(|silence| silence >= duration) {
+        // A leader of 0.2.0 shows no problems at all.
+        let has_reported = member.problems.is_none() || is_recent(member.problems_age_ms);
+        if !is_recent(member.last_ack_ms) || !has_reported {
             member.reachable = Some(false);
             member.healthy = Some(false);
         }
@@ -251,6 +251,21 @@ mod tests {
         let blocked = NodeHealth::from_iter([bitacora_api::HealthProblem::ApplyNeedsRepair]);
         cluster.members[2].problems = Some(blocked);
         assert!(check_stop(&cluster, Some("n0")).is_err());
+        assert!(check_stop(&cluster, Some("n2")).is_ok());
+    }
+
+    /// A node acknowledges heartbeats while it drains, and may exit before the next poll.
+    #[test]
+    fn a_voter_counts_only_with_a_report_from_after_the_start_of_the_check() {
+        let mut cluster = cluster(true, &[(true, true); 3]);
+        for member in &mut cluster.members {
+            member.last_ack_ms = Some(400);
+            member.problems = Some(NodeHealth::default());
+            member.problems_age_ms = Some(0);
+        }
+        cluster.members[2].problems_age_ms = Some(1_300);
+        forget_voters_silent_for(&mut cluster, Duration::from_millis(1_200));
+        assert!(check_stop(&cluster, Some("n1")).is_err());
         assert!(check_stop(&cluster, Some("n2")).is_ok());
     }
 

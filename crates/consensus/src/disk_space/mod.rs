@@ -419,7 +419,8 @@ impl DiskSpaceMonitor {
         }
     }
 
-    async fn poll_peers(&self, status: &Status) {
+    /// Polls all other members, if this node leads. Cancel-safe.
+    pub(crate) async fn poll_peers(&self, status: &Status) {
         if status.role != Role::Leader {
             self.raft.followers().clear_poll_results();
             return;
@@ -448,6 +449,11 @@ impl DiskSpaceMonitor {
             }
             Err(error) => {
                 followers.record_poll(member.node, None);
+                // Until its silence shows that it has stopped, a member must not look healthy again.
+                let silence = self.raft.since_last_contact(member.node);
+                if silence.is_none_or(|silence| silence >= self.raft.leader_lease()) {
+                    followers.forget_stopping(member.node);
+                }
                 Err(error)
             }
         }
@@ -466,6 +472,7 @@ impl DiskSpaceMonitor {
             cutoff: self.raft.storage().cutoff().get(),
             clock: Some(self.leader_clock(status)),
         };
+        let sent_at = self.raft.now();
         let response = send_control_request(&*context.transport, &member.url, &request).await?;
         if !response.responder.is_member(member.node) {
             return Err(PeerError::unreachable("another node has its address"));
@@ -474,6 +481,7 @@ impl DiskSpaceMonitor {
         report.health.extend(report.disk.level.problem());
         let now_ms = whole_ms(context.os.clock.monotonic());
         Ok(PollResult {
+            sent_at,
             health: report.health,
             disk: report.disk,
             format: response.responder.format(),

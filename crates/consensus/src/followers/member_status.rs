@@ -49,6 +49,8 @@ pub struct MemberStatus {
     pub since_last_contact: Option<Duration>,
     /// The problems that it has last reported; none until its first report.
     pub health: NodeHealth,
+    /// Time since this leader requested that report. `None` until the first report.
+    pub health_age: Option<Duration>,
     /// The last index that it is known to have.
     pub matched: Option<Index>,
     /// Number of entries that it is not known to have.
@@ -201,6 +203,7 @@ impl MemberStatus {
             },
             since_last_contact: None,
             health: NodeHealth::default(),
+            health_age: None,
             matched: None,
             lag_entries: 0,
             lag: Duration::ZERO,

@@ -58,6 +58,8 @@ pub struct LogSync {
 
 /// What a member has reported to this leader.
 pub(crate) struct PollResult {
+    /// When this leader sent the poll. The report is not older.
+    pub(crate) sent_at: Duration,
     pub(crate) health: NodeHealth,
     pub(crate) disk: DiskSpace,
     /// The newest format that it knows.
@@ -472,6 +474,20 @@ impl ProgressTracker {
         Some(self.table().last_poll(node)?.health.clone())
     }
 
+    /// When this leader sent the newest poll to which `node` has responded.
+    pub(crate) fn polled_at(&self, node: RaftId) -> Option<Duration> {
+        Some(self.table().last_poll(node)?.sent_at)
+    }
+
+    /// Forgets that `node` has reported that it is stopping.
+    pub(crate) fn forget_stopping(&self, node: RaftId) {
+        let mut table = self.table();
+        let follower = table.members.get_mut(&node);
+        if let Some(last_poll) = follower.and_then(|follower| follower.last_poll.as_mut()) {
+            last_poll.health.remove(HealthProblem::Stopping);
+        }
+    }
+
     /// The newest format that `node` knows. `None` if it has missed the newest poll: it may
     /// restart with an older binary.
     pub(crate) fn supported_format(&self, node: RaftId) -> Option<Format> {
@@ -495,18 +511,16 @@ impl ProgressTracker {
         let follower = table.members.entry(node).or_default();
         follower.has_missed_poll = result.is_none();
         let Some(mut result) = result else {
-            // It has stopped by now, which its silence shows until it returns.
-            if let Some(last_poll) = &mut follower.last_poll {
-                last_poll.health.remove(HealthProblem::Stopping);
-            }
             return;
         };
-        // A node that has just started does not know its limits yet.
-        let known_limits = follower
-            .last_poll
-            .as_ref()
-            .and_then(|poll| poll.history_limits);
-        result.history_limits = result.history_limits.or(known_limits);
+        if let Some(last) = &follower.last_poll {
+            // A poll before a decision may have overtaken the periodic one.
+            if last.sent_at > result.sent_at {
+                return;
+            }
+            // A node that has just started does not know its limits yet.
+            result.history_limits = result.history_limits.or(last.history_limits);
+        }
         follower.last_poll = Some(result);
     }
 

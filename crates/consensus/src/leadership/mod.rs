@@ -45,6 +45,16 @@ impl Leadership {
         local_health(&self.raft, &self.disks)
     }
 
+    /// Asks all other members for their health, if this node leads. Cancel-safe.
+    pub(super) async fn poll_members(&self) {
+        self.disks.poll_peers(&self.raft.status()).await;
+    }
+
+    /// Starts no election for `duration`, because this node is about to stop. It still votes.
+    pub fn pause_campaigns(&self, duration: Duration) {
+        self.raft.pause_campaigns(duration);
+    }
+
     /// How long a member may be silent before it counts as gone.
     pub(super) fn dead_member_timeout(&self) -> Duration {
         self.raft
@@ -111,6 +121,11 @@ impl Leadership {
         } else {
             followers.health(member.node).unwrap_or_default()
         };
+        let polled_at = if is_me {
+            Some(now)
+        } else {
+            followers.polled_at(member.node)
+        };
         let one_lease_ago = now.saturating_sub(self.raft.leader_lease());
         let mut seen = MemberStatus {
             node: member.node,
@@ -120,6 +135,7 @@ impl Leadership {
             liveness,
             since_last_contact: silence,
             health,
+            health_age: polled_at.map(|sent_at| now.saturating_sub(sent_at)),
             matched,
             lag_entries: entry_count(status.last).saturating_sub(entry_count(matched)),
             lag: oldest_missing_entry_at.map_or(Duration::ZERO, |since| now.saturating_sub(since)),

@@ -10,6 +10,7 @@
 //!   it was removed only by a node with a committed membership from after it joined.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use bitacora_state::command::Format;
@@ -26,7 +27,7 @@ use crate::raft::{
     ChangeMembers, ChangeMembersError, MemberNode, POLL_INTERVAL, StoredMembership, is_joint,
     position,
 };
-use crate::status::Role;
+use crate::status::{Role, Status};
 
 /// Timeout of a change that no operator requested. Such a change is retried.
 pub(super) const AUTOMATIC_CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -92,6 +93,22 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
         let started = Instant::now();
+        let mut plan = pin!(self.plan_with_responses_since(started, change, deadline));
+        // Cancel-safe: the plan is polled again, and needs no response from a member that hangs.
+        tokio::select! {
+            biased;
+            plan = &mut plan => plan,
+            () = self.inner.leadership.poll_members() => plan.await,
+        }
+    }
+
+    /// Plans a change as soon as enough members have responded to messages sent after `started`.
+    async fn plan_with_responses_since(
+        &self,
+        started: Instant,
+        change: &MembershipChange,
+        deadline: Instant,
+    ) -> Result<ChangePlan, ChangeError> {
         let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
         // A live member responds to one of the next heartbeats. A dead one must not delay a change
         // that is allowed without it.
@@ -107,18 +124,15 @@ impl Cluster {
                 return Err(ChangeError::NotLeader);
             }
 
-            // A member that responded a moment ago may be dead by now. So only responses to
-            // messages that were sent since then count.
-            let statuses = self
-                .inner
-                .leadership
-                .member_statuses(&status, started.elapsed());
+            let statuses = self.statuses_since(started, &status);
             let plan = plan::plan(change, &statuses)?;
 
             let now = Instant::now();
             let is_allowed = plan.is_allowed(Force::No);
             let is_past_contact_deadline = now >= contact_deadline;
-            let is_uncertain = statuses.iter().any(|member| self.is_uncertain(member));
+            let is_uncertain = statuses
+                .iter()
+                .any(|member| member.liveness == Liveness::Suspect);
             let is_final = if is_uncertain {
                 is_allowed && is_past_contact_deadline
             } else {
@@ -133,17 +147,20 @@ impl Cluster {
         }
     }
 
-    /// Whether this leader may soon know more about a member: it may still respond, or it is a
-    /// voter that responds and has not reported its health yet.
-    fn is_uncertain(&self, member: &MemberStatus) -> bool {
-        match member.liveness {
-            Liveness::Suspect => true,
-            Liveness::Dead => false,
-            Liveness::Alive => {
-                let has_reported = self.inner.raft.followers().health(member.node).is_some();
-                member.is_voter && !member.is_leader && !has_reported
+    /// The members, of which only those are alive that have acknowledged a message and reported
+    /// their health since `started`. One that responded before may be dead or stopping by now.
+    fn statuses_since(&self, started: Instant, status: &Status) -> Vec<MemberStatus> {
+        let leadership = &self.inner.leadership;
+        let mut statuses = leadership.member_statuses(status, started.elapsed());
+        for member in &mut statuses {
+            let has_reported = member
+                .health_age
+                .is_some_and(|age| age <= started.elapsed());
+            if member.is_alive() && !has_reported {
+                member.liveness = Liveness::Suspect;
             }
         }
+        statuses
     }
 
     /// Changes the members.

@@ -404,6 +404,7 @@ fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
         liveness: Liveness::Alive,
         since_last_contact: None,
         health: NodeHealth::default(),
+        health_age: None,
         matched: None,
         lag_entries: 0,
         lag: Duration::ZERO,

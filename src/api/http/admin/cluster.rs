@@ -191,6 +191,7 @@ fn cluster_member(app: &App, member: &Member, status: Option<&MemberStatus>) -> 
         reachable: status.map(MemberStatus::is_alive),
         healthy: status.map(MemberStatus::is_healthy),
         problems: status.map(|status| status.health.clone()),
+        problems_age_ms: status.and_then(|status| status.health_age).map(whole_ms),
         match_index: status.and_then(|status| status.matched).map(Index::get),
         lag_entries: status.and_then(MemberStatus::known_lag_entries),
         catch_up: status.and_then(|status| status.catch_up),

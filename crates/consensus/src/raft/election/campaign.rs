@@ -56,6 +56,11 @@ impl Raft {
         self.inner.log.backoff.extend(self.now() + delay);
     }
 
+    /// Starts no election for `duration`, even if a leader is elected meanwhile.
+    pub(crate) fn pause_campaigns(&self, duration: Duration) {
+        self.inner.log.backoff.pause(self.now() + duration);
+    }
+
     /// Asks `to` to campaign, and all others to vote for it although this leader is
     /// alive. This node does not campaign for `pause`, unless a leader is elected.
     ///
@@ -78,7 +83,7 @@ impl Raft {
     /// Stops proposals and heartbeats, and lets the others elect a leader. If they have not after
     /// `pause`, this node campaigns again.
     pub(crate) async fn step_down(&self, pause: Duration) {
-        self.inner.log.backoff.pause(self.now() + pause);
+        self.pause_campaigns(pause);
         // A successor would wait for all entries of this log. With this node as the successor, the
         // others only expire its lease. `wait_for_failure` reports an error.
         let _ = self
