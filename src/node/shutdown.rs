@@ -34,6 +34,7 @@ impl RunningNode {
     /// stops consensus, closes the log. Draining takes at most `drain_max`, or `drain_timeout` if
     /// that is shorter.
     pub(super) async fn stop(self, node: &Node, handover: Handover, drain_max: Duration) {
+        self.consensus.leadership.announce_stop();
         tracing::info!(event = "shutdown", "the node is stopping");
         let has_led = self.consensus.raft.status().role == Role::Leader;
 

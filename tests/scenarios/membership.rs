@@ -785,6 +785,28 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_is_shutting_down() {
     assert!(stdout.starts_with("not ok"), "{stdout}");
 }
 
+#[test]
+fn the_check_before_a_stop_does_not_count_on_a_leader_that_is_shutting_down() {
+    let mut cluster = Cluster::start(5, &[]);
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    // The leader waits for this node before it chooses a successor.
+    cluster.nodes[followers[0]].pause();
+    cluster.nodes[leader].request_stop();
+    eventually("the leader is stopping", WAIT_TIMEOUT, || {
+        let log = cluster.nodes[leader].log_text();
+        log.contains("the node is stopping").then_some(())
+    });
+    let other = &cluster.nodes[followers[1]];
+    let view = other.send(&get("/v1/cluster")).json();
+    if view["view"] == "leader" && view["leader"] == cluster.nodes[leader].name.as_str() {
+        assert!(view.to_string().contains("stopping"), "{view}");
+    }
+    let check = format!("bitacora cluster ok-to-stop {}", other.name);
+    let (stdout, _) = other.shell(&check, 1);
+    assert!(stdout.starts_with("not ok"), "{stdout}");
+}
+
 /// The chart runs this check with the new secret, before the upgrade that gives it to the nodes.
 #[test]
 fn the_check_for_scaling_does_not_block_the_upgrade_that_secures_a_cluster() {

@@ -14,6 +14,9 @@ use crate::exit::Exit;
 use crate::options::ClientArgs;
 use crate::output::{self, OutputFormat};
 
+/// The least time to wait for the reports of the members. The leader polls them once a second, or
+/// every two seconds if one hangs.
+const REPORTS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The pause between two requests for the leader's view.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -42,7 +45,7 @@ pub(super) async fn ok_to_stop(
         // may have done a moment ago. So each voter must respond once more, and report its health.
         forget_voters_silent_for(&mut cluster, elapsed);
         let verdict = check_stop(&cluster, name);
-        if verdict.is_ok() || elapsed >= args.timeout {
+        if verdict.is_ok() || elapsed >= args.timeout.max(REPORTS_TIMEOUT_MIN) {
             break verdict;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -10,10 +10,11 @@ mod preferred;
 mod supervisor;
 pub mod transfer;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api::NodeHealth;
+use bitacora_api::{HealthProblem, NodeHealth};
 use bitacora_types::Index;
 use tokio::time::Instant;
 
@@ -30,6 +31,8 @@ pub struct Leadership {
     disks: DiskSpaceMonitor,
     /// When this node last gave up leadership because of its links.
     stepped_down_at: Arc<Mutex<Option<Instant>>>,
+    /// Whether this node stops as soon as it has transferred leadership.
+    is_leaving: Arc<AtomicBool>,
 }
 
 impl Leadership {
@@ -38,11 +41,27 @@ impl Leadership {
             raft,
             disks,
             stepped_down_at: Arc::default(),
+            is_leaving: Arc::default(),
         }
     }
 
     fn health(&self) -> NodeHealth {
         local_health(&self.raft, &self.disks)
+    }
+
+    /// Reports this node as stopping from now on, so that no check counts on it. Its own decisions
+    /// do not change yet: it still serves, and needs a successor as fit as itself.
+    pub fn announce_stop(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// The health that this node shows as a member.
+    pub(super) fn announced_health(&self) -> NodeHealth {
+        let mut health = self.health();
+        if self.is_leaving.load(Ordering::Relaxed) {
+            health.extend([HealthProblem::Stopping]);
+        }
+        health
     }
 
     /// Asks all other members for their health, if this node leads. Cancel-safe.
@@ -117,7 +136,7 @@ impl Leadership {
 
         let oldest_missing_entry_at = followers.appended.backlog_after(matched).since;
         let health = if is_me {
-            self.health()
+            self.announced_health()
         } else {
             followers.health(member.node).unwrap_or_default()
         };

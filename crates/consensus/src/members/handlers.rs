@@ -20,7 +20,6 @@ use crate::control::{
     PollReport, Promote, RemainingLeases, ReserveRejoin, Responder, Retry, StateHash,
     TransferLeadership,
 };
-use crate::health::local_health;
 use crate::identity::{MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
 use crate::lease_handover::remaining_leases;
@@ -151,7 +150,7 @@ impl Cluster {
         // the next poll.
         self.wait_until_disk_confirmed(Instant::now() + CONFIRMATION_GRACE)
             .await;
-        let health = local_health(&self.inner.raft, &self.inner.disks);
+        let health = self.inner.leadership.announced_health();
         self.inner.disks.handle_poll(poll, health)
     }
 
