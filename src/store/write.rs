@@ -161,7 +161,12 @@ impl Store {
     ) -> Result<Receipt, StoreError> {
         let required_acks = self.required_acks(options.acks)?;
         let deadline = options.deadline;
-        self.check_rights(options.principal.as_ref(), command)?;
+        let principal = options.principal.as_ref();
+        if self.check_rights(principal, command).is_err() {
+            // A new leader may not have applied the entry that gave the client its rights.
+            Box::pin(self.confirm_leadership(deadline)).await?;
+            self.check_rights(principal, command)?;
+        }
         self.require_format(command.format().max(options.annotation.format()), deadline)
             .await?;
         if matches!(command.without_write_id(), Command::Txn(_)) {
