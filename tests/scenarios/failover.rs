@@ -105,6 +105,28 @@ fn no_acknowledged_write_is_lost_or_duplicated_when_the_leader_is_killed_under_l
 }
 
 #[test]
+fn after_a_restart_of_all_nodes_the_former_leader_does_not_wait_for_its_own_lease() {
+    let mut cluster = Cluster::start_three();
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let write = put("/v1/kv/k?acks=all", "v");
+    cluster.nodes[leader].send(&write).expect_status(200);
+    // The leader is the last one, so that no other node is elected.
+    for at in [followers[0], followers[1], leader] {
+        cluster.nodes[at].kill();
+    }
+    for at in followers {
+        // The lease lasts longer than this test waits.
+        cluster.nodes[at].set_flag("--election-timeout-min", "30m");
+        cluster.nodes[at].set_flag("--election-timeout-max", "1h");
+    }
+    for node in &mut cluster.nodes {
+        node.start();
+    }
+    assert_eq!(cluster.leader(), leader);
+}
+
+#[test]
 #[ignore = "the load needs an optimised binary"]
 fn every_acknowledged_write_is_on_all_nodes_after_all_were_killed_at_once_under_load() {
     let rounds = count_from_environment("BITACORA_TEST_OUTAGES", 2);

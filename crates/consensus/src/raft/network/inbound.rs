@@ -243,6 +243,16 @@ impl Raft {
         let term = Term::new(request.vote.leader_id.term);
         let is_pre_vote = rpc == Rpc::PreVote;
 
+        // After a start, openraft grants the last leader a new lease, although it may have stopped
+        // too. If it asks for votes itself, it no longer leads.
+        if self.last_leader_contact().is_none()
+            && let Some((leader_term, leader)) = self.last_known_leader()
+            && leader == from
+            && leader_term < term
+        {
+            self.expire_leader_lease(leader_term, leader).await;
+        }
+
         let openraft = &self.inner.openraft;
         // If a leader that was presumed dead is back, its lease forbids other votes again. openraft
         // still regards that lease as expired, so the request is denied here.
