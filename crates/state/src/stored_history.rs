@@ -49,9 +49,7 @@ impl<'a> StoredHistory<'a> {
     }
 
     pub(crate) fn get(self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        self.items(sequence)
-            .next()
-            .unwrap_or(Err(ReadError::Damaged(None)))
+        self.tables.item(sequence)
     }
 
     /// The first of some items for which `is_before` is false.

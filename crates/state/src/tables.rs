@@ -122,6 +122,13 @@ pub trait Tables: fmt::Debug + Send + Sync {
     /// [`ReadError::Removed`] if its table is gone.
     fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError>;
 
+    /// The item with this number. Blocks.
+    ///
+    /// # Errors
+    /// [`ReadError::Damaged`] if the item is unreadable, and [`ReadError::Removed`] if its table
+    /// is gone.
+    fn item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError>;
+
     /// The items from this one to the end of its table. Blocks.
     fn items(&self, from: Sequence) -> Records<'_, HistoryItem>;
 

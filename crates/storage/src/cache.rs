@@ -1,4 +1,5 @@
-//! The cache of large values and of the indexes of tables. The page cache has the other blocks.
+//! The cache of large values, of the indexes of tables, and of the blocks from which single items
+//! of the history were read. The page cache has the other blocks.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -7,7 +8,8 @@ use std::sync::{Arc, Mutex};
 
 use bitacora_os::lock;
 use bitacora_state::LargeValue;
-use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
+use quick_cache::sync::DefaultLifecycle;
+use quick_cache::{Lifecycle, Options, OptionsBuilder, Weighter};
 
 use crate::block::Block;
 
@@ -20,13 +22,28 @@ const HOT_SHARE: f64 = 0.8;
 const OWN_PAGES_MIN_BYTES: u64 = 16 << 10;
 /// The cache is cleared when its gaps take this part of its capacity.
 const GAPS_DIVISOR: u64 = 4;
-/// An estimate of the memory that a cached index takes beyond its records.
-const INDEX_OVERHEAD_BYTES: u64 = 192;
+/// An estimate of the memory that a cached block takes beyond its records.
+const BLOCK_OVERHEAD_BYTES: u64 = 192;
+/// The blocks of the history get this part of the capacity, at most [`HISTORY_MAX_BYTES`]. They
+/// have a cache of their own, so that they leave no gaps between values, and are found quickly
+/// when their file is removed.
+const HISTORY_DIVISOR: u64 = 16;
+const HISTORY_MAX_BYTES: u64 = 16 << 20;
+/// About the number of blocks in [`HISTORY_MAX_BYTES`].
+const ESTIMATED_HISTORY_BLOCKS: usize = 2048;
 
 #[derive(PartialEq, Eq, Hash)]
 enum Key {
     Value { id: u64 },
     Index { file: u64 },
+}
+
+/// Where a block is stored.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct BlockId {
+    /// The number of its file.
+    pub(crate) file: u64,
+    pub(crate) offset: u64,
 }
 
 #[derive(Clone)]
@@ -44,8 +61,14 @@ impl Weighter<Key, Item> for Memory {
         match item {
             // The allocator rounds up by as much as a quarter.
             Item::Value(value) => value.estimated_bytes() / 4 * 5,
-            Item::Index(block) => block.memory_bytes() + INDEX_OVERHEAD_BYTES,
+            Item::Index(block) => block.memory_bytes() + BLOCK_OVERHEAD_BYTES,
         }
+    }
+}
+
+impl Weighter<BlockId, Arc<Block>> for Memory {
+    fn weight(&self, _: &BlockId, block: &Arc<Block>) -> u64 {
+        block.memory_bytes() + BLOCK_OVERHEAD_BYTES
     }
 }
 
@@ -98,33 +121,58 @@ type FixedHasher = BuildHasherDefault<DefaultHasher>;
 
 pub(crate) struct Cache {
     items: quick_cache::sync::Cache<Key, Item, Memory, FixedHasher, Gaps>,
+    history: quick_cache::sync::Cache<BlockId, Arc<Block>, Memory, FixedHasher>,
     gaps: Gaps,
+}
+
+fn history_capacity_bytes(total_bytes: u64) -> u64 {
+    (total_bytes / HISTORY_DIVISOR).min(HISTORY_MAX_BYTES)
+}
+
+fn options(estimated_items: usize, capacity_bytes: u64) -> io::Result<Options> {
+    // With one shard, the largest value fits.
+    OptionsBuilder::new()
+        .shards(1)
+        .estimated_items_capacity(estimated_items)
+        .hot_allocation(HOT_SHARE)
+        .weight_capacity(capacity_bytes)
+        .build()
+        .map_err(io::Error::other)
 }
 
 impl Cache {
     pub(crate) fn new(capacity_bytes: u64) -> io::Result<Self> {
-        // With one shard, the largest value fits.
-        let options = OptionsBuilder::new()
-            .shards(1)
-            .estimated_items_capacity(ESTIMATED_ITEMS)
-            .hot_allocation(HOT_SHARE)
-            .weight_capacity(capacity_bytes)
-            .build()
-            .map_err(io::Error::other)?;
+        let history_bytes = history_capacity_bytes(capacity_bytes);
         let gaps = Gaps::default();
-        let hasher = FixedHasher::default();
-        let items = quick_cache::sync::Cache::with_options(options, Memory, hasher, gaps.clone());
-        Ok(Self { items, gaps })
+        let items = quick_cache::sync::Cache::with_options(
+            options(ESTIMATED_ITEMS, capacity_bytes - history_bytes)?,
+            Memory,
+            FixedHasher::default(),
+            gaps.clone(),
+        );
+        let history = quick_cache::sync::Cache::with_options(
+            options(ESTIMATED_HISTORY_BLOCKS, history_bytes)?,
+            Memory,
+            FixedHasher::default(),
+            DefaultLifecycle::default(),
+        );
+        Ok(Self {
+            items,
+            history,
+            gaps,
+        })
     }
 
     pub(crate) fn set_capacity(&self, bytes: u64) {
-        if bytes != self.items.capacity() {
-            self.items.set_capacity(bytes);
+        let history_bytes = history_capacity_bytes(bytes);
+        if bytes != self.items.capacity() + self.history.capacity() {
+            self.items.set_capacity(bytes - history_bytes);
+            self.history.set_capacity(history_bytes);
         }
     }
 
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.items.weight()
+        self.items.weight() + self.history.weight()
     }
 
     pub(crate) fn value(&self, id: u64) -> Option<LargeValue> {
@@ -176,11 +224,28 @@ impl Cache {
         Ok(block)
     }
 
-    pub(crate) fn remove_index(&self, file: u64) {
+    /// A block of a history table. Calls `read` if it is not cached.
+    pub(crate) fn history_block(
+        &self,
+        id: BlockId,
+        read: impl FnOnce() -> io::Result<Block>,
+    ) -> io::Result<Arc<Block>> {
+        if let Some(block) = self.history.get(&id) {
+            return Ok(block);
+        }
+        let block = Arc::new(read()?);
+        self.history.insert(id, block.clone());
+        Ok(block)
+    }
+
+    /// Removes the index and the blocks of the table with this file number.
+    pub(crate) fn remove_table(&self, file: u64) {
         self.items.remove(&Key::Index { file });
+        self.history.retain(|id, _| id.file != file);
     }
 
     pub(crate) fn clear(&self) {
+        self.history.clear();
         self.items.clear();
         lock(&self.gaps.bytes_by_size_class).clear();
     }

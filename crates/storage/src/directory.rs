@@ -390,7 +390,7 @@ impl Directory {
         let unused: Vec<_> = lock(&self.files).extract_if(.., is_unused).collect();
         for file in &unused {
             file.is_removed.store(true, Ordering::SeqCst);
-            self.cache.remove_index(file.number);
+            self.cache.remove_table(file.number);
             disk::remove_if_exists(&*self.disk, &file.path)?;
         }
         Ok(())

@@ -256,6 +256,15 @@ impl Table {
         self.report(&invalid("a record is not valid"))
     }
 
+    /// The item with this number. A missing item is an error.
+    pub(crate) fn item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
+        debug_assert_eq!(self.file.kind, FileKind::History, "only history has items");
+        self.item_record(sequence)
+            .map_err(|error| self.report(&error))?
+            .and_then(|record| HistoryItem::decode(&record))
+            .ok_or_else(|| self.invalid_record())
+    }
+
     /// The items from this one to the end of the table. A missing item is an error.
     pub(crate) fn items(
         &self,

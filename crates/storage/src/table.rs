@@ -20,6 +20,7 @@ use itertools::Itertools;
 use roaring::RoaringTreemap;
 
 use crate::block::{Block, put_record};
+use crate::cache::BlockId;
 use crate::directory::{Directory, File, FileKind, FileWriter};
 use crate::manifest::{TableMeta, invalid};
 
@@ -186,6 +187,24 @@ impl Table {
             _ if self.is_damaged() => Err(ReadError::Damaged(None)),
             _ => Err(ReadError::Removed),
         }
+    }
+
+    /// The history item with this number, if the table has it. Its block is cached: searches
+    /// probe the same blocks, and so do the watches that resume after an outage.
+    pub(crate) fn item_record(&self, number: u64) -> io::Result<Option<Bytes>> {
+        let key = numbered_key(number);
+        let Some((_, handle)) = records_from(self.index()?, &key).next() else {
+            return Ok(None);
+        };
+        let handle = BlockHandle::decode(handle)?;
+        let id = BlockId {
+            file: self.file.number,
+            offset: handle.offset,
+        };
+        let read = || self.read_block(handle.offset, handle.length, handle.crc);
+        let block = self.dir.cache.history_block(id, read)?;
+        let record = records_from(block, &key).next();
+        Ok(record.and_then(|(found, item)| (*found == key).then_some(item)))
     }
 
     /// Estimates the disk space of the values that are not in `needed`. Reads only the index, and

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_os::disk::Disk as _;
 use bitacora_os::fake::{ManualClock, MemDisk, TearPolicy};
 use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{
@@ -1048,6 +1049,22 @@ fn the_cache_is_cleared_when_few_values_hold_the_pages_of_many() {
         node.maintain(Goals::default()).unwrap();
         assert_eq!(node.storage.dir.cache.value(0).is_some(), is_cached);
     }
+}
+
+#[test]
+fn the_block_of_an_item_is_cached_until_its_table_is_removed() {
+    let model = Model::new((0..20).map(|number| put(number, 10)));
+    let mut node = Node::at(&model, 20);
+    node.storage.set_cache_bytes(1 << 20);
+    let table = node.storage.version().tables.history[0].clone();
+    let first = table.item(table.meta.start).unwrap();
+
+    node.disk.remove(&table.file.path).unwrap();
+    assert_eq!(table.item(table.meta.start).unwrap(), first);
+
+    drop(table);
+    node.cut(20).unwrap();
+    assert_eq!(node.storage.dir.cache.used_bytes(), 0);
 }
 
 #[test]

@@ -202,6 +202,10 @@ impl Tables for Version {
         Ok(found.entry)
     }
 
+    fn item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
+        find(&self.tables.history, sequence)?.item(sequence)
+    }
+
     fn items(&self, from: Sequence) -> Records<'_, HistoryItem> {
         flatten(find(&self.tables.history, from).map(|table| table.items(from)))
     }
