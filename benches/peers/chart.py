@@ -19,7 +19,7 @@ ROWS = [
     ("follower_gets_per_s", 64, "gets/s at a follower"),
     ("follower_large_gets_per_s", 64, "gets/s at a follower, 16 KiB"),
     ("put_p99_ms", 64, "p99 of a put, 64 clients"),
-    ("put_written_bytes", 64, "bytes written for a put"),
+    ("put_written_bytes", 256, "bytes written for a put"),
     ("watch_p50_ms", 1000, "a put to 1,000 watchers"),
     ("keys_memory_mib", None, "memory of a node"),
     ("restart_s", None, "time to restart"),

@@ -2,7 +2,7 @@
 
 CLIENTS = 64
 
-# The size of Kubernetes' objects, and the number of keys that the gets of this size read.
+# The size of Kubernetes' objects, and the number of keys that have this size.
 OBJECT_BYTES, OBJECT_KEYS = 16 << 10, 1000
 
 
@@ -21,3 +21,4 @@ def measure_followers(turn):
     objects = {"keys": OBJECT_KEYS, "value_size": OBJECT_BYTES}
     turn.run_load("--requests", OBJECT_KEYS, **objects)
     measure("follower_large_get", follower, "--operation", "get", **objects)
+    measure("spread_large_put", ports, "--connections", 3 * len(ports), **objects)
