@@ -361,12 +361,12 @@ def run_readme(stack, *words):
 
 
 def check_readme_lines(stack):
-    """Runs the writes, the reads and the undo of the README."""
+    """Runs the writes, the reads and the rollback of the README."""
     assert run_readme(stack, "/replicate").count('"quorum":2') == 3
     printed = run_readme(stack, "/heartbeat")
     assert "Quito" in printed and '"role":"leader"' in printed, printed
-    printed = run_readme(stack, "compose exec", "bitacora token create", "bitacora undo")
-    assert printed.split()[-1] == "blue", printed
+    printed = run_readme(stack, "compose exec", "bitacora token create", "bitacora rollback")
+    assert "2 written" in printed and printed.split()[-1] == "3", printed
 
 
 # The tests of the first use come first and in this order: they need a new stack.
@@ -443,7 +443,7 @@ def test_first_use_load_profile_makes_steady_traffic(stack):
     stack.compose("stop", "load")
 
 
-def test_first_use_undo_brings_the_former_value_back(stack):
+def test_first_use_rollback_brings_the_former_values_back(stack):
     check_readme_lines(stack)
 
 
