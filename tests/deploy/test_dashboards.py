@@ -232,6 +232,7 @@ def test_provisioning_matches_the_prometheus_config():
     [
         *sorted(observability.RUNBOOKS.glob("*.md")),
         ROOT / "docs/guides/observability.md",
+        ROOT / "docs/reference/observability.md",
         ROOT / "README.md",
         ROOT / "docs/reference/api.md",
         ROOT / "docs/reference/configuration.md",

@@ -1,7 +1,7 @@
 """Runs bitacora under a real Kubernetes, as its datastore, and on it. Needs root.
 
-On Kubernetes, the tests run the commands of docs/guides/kubernetes.md, while a pod writes through the
-service without retries. They share one installation.
+On Kubernetes, the tests run the commands of docs/guides/kubernetes.md and its reference, while a pod
+writes through the service without retries. They share one installation.
 """
 
 import contextlib
@@ -18,7 +18,8 @@ import kube
 import s3
 from cluster import ROOT
 
-GUIDE = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guides/kubernetes.md").read_text(), re.S)
+PAGES = [ROOT / "docs/guides/kubernetes.md", ROOT / "docs/reference/kubernetes.md"]
+GUIDE = re.findall(r"```sh\n(.*?)```", "".join(page.read_text() for page in PAGES), re.S)
 OBJECTS, OBJECTS_PER_STEP = 2000, 250
 IMAGE = {"repository": "bitacora", "tag": "dev", "digest": ""}
 # Small enough for three machines that share one host.
@@ -40,7 +41,7 @@ done
 
 
 def guide(words):
-    """The only block of commands in docs/guides/kubernetes.md that has these words."""
+    """The only block of commands in the guide and its reference that has these words."""
     (block,) = (block for block in GUIDE if words in block)
     return block
 

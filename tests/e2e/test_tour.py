@@ -147,7 +147,9 @@ def follow(documents, base_port, directory, cluster=None):
                 print(f"{name}$ {text}", flush=True)
                 if name not in terminals:
                     terminals[name] = Terminal(directory, name)
-                terminals[name].type(text)
+                terminals[name].type(
+                    text.replace("bitacora up -- ", f"bitacora up --base-port {base_port} -- ")
+                )
             elif kind == "ctrl-c":
                 terminals[name].ctrl_c()
             elif kind == "shows":
@@ -224,3 +226,17 @@ def test_readme_after_a_restart(tmp_path, base_port):
 
 def test_spanish_guide(tmp_path, base_port):
     follow(["docs/es/README.md"], base_port, tmp_path)
+
+
+def test_logbook_guide(tmp_path, base_port):
+    with Up(tmp_path, base_port):
+        follow(["docs/guides/logbook.md"], base_port, tmp_path)
+
+
+def test_backup_guide(tmp_path, base_port):
+    follow(["docs/guides/backup.md"], base_port, tmp_path)
+
+
+def test_security_guide(tmp_path, base_port, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    follow(["docs/guides/security.md"], base_port, tmp_path)
