@@ -88,6 +88,11 @@ peers *ARGS:
 scale *ARGS:
     benches/scale/run {{ARGS}}
 
+# Counts the instructions of common requests and compares them with the baseline, or `--update`s it.
+instructions *ARGS:
+    cargo build --release --locked
+    benches/instructions/run {{ARGS}}
+
 # Builds the files of a release in target/assets. tests/e2e/test_release.py tests them, as root.
 dist:
     scripts/release/build
