@@ -177,9 +177,10 @@ impl Schedule {
 
     fn append_once(&self, stop: &StopToken) -> Result<(), Error> {
         let folder = self.open_folder(stop)?;
-        let survey = Survey::take(&folder, &self.inner.cluster_id, self.now_unix_ms())?;
-        let raft = self.raft();
+        let catalog = folder.catalog()?;
         let cluster_id = self.inner.cluster_id.clone();
+        let survey = Survey::take(&folder, &catalog, &cluster_id, self.now_unix_ms())?;
+        let raft = self.raft();
         let known = lock(&self.inner.shared).tip.clone();
         // This node may not have applied all entries that the folder has. Then the writer cannot
         // prove the continuity, and uploads nothing.

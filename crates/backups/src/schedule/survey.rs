@@ -41,8 +41,6 @@ pub(super) struct Survey {
     pub(super) base: Option<Base>,
     /// The id of another cluster that seems to use the same folder: see [`other_writer`].
     pub(super) other_writer: Option<String>,
-    /// The generation of an earlier cluster that this one hides from a restore.
-    pub(super) hidden: Option<Hidden>,
 }
 
 /// A generation of this cluster, with the listing of its subfolder.
@@ -53,18 +51,20 @@ struct OwnGeneration<'a> {
 }
 
 impl Survey {
-    /// Lists the folder and the newest generations of this cluster, and reads the header of one
-    /// full backup.
-    pub(super) fn take(folder: &Folder, cluster_id: &str, now_unix_ms: u64) -> Result<Self, Error> {
-        let catalog = folder.catalog()?;
-        let own = own_generations(folder, &catalog, cluster_id)?;
+    /// Lists the newest generations of this cluster, and reads the header of one full backup.
+    pub(super) fn take(
+        folder: &Folder,
+        catalog: &Catalog,
+        cluster_id: &str,
+        now_unix_ms: u64,
+    ) -> Result<Self, Error> {
+        let own = own_generations(folder, catalog, cluster_id)?;
         let highest = catalog.generations.last();
         Ok(Self {
             highest: highest.map(|generation| generation.name.clone()),
             tip: find_tip(&own),
-            base: find_base(folder, &catalog, &own),
-            other_writer: other_writer(&catalog, cluster_id, now_unix_ms),
-            hidden: find_hidden(folder, &catalog, cluster_id),
+            base: find_base(folder, catalog, &own),
+            other_writer: other_writer(catalog, cluster_id, now_unix_ms),
         })
     }
 }
@@ -167,7 +167,7 @@ fn other_writer(catalog: &Catalog, cluster_id: &str, now_unix_ms: u64) -> Option
 
 /// The generation that the first one of this cluster hides, as after a start without
 /// `restore_from`.
-fn find_hidden(folder: &Folder, catalog: &Catalog, cluster_id: &str) -> Option<Hidden> {
+pub(super) fn find_hidden(folder: &Folder, catalog: &Catalog, cluster_id: &str) -> Option<Hidden> {
     let first_own = catalog
         .generations
         .iter()

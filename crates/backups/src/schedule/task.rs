@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::prune::{prune, remove_incomplete};
-use super::survey::Survey;
+use super::survey::{Survey, find_hidden};
 use super::writer::{Reason, UploadEnd, Writer};
 use super::{Saved, Schedule, StepError};
 use crate::catalog::{Hidden, Marker};
@@ -290,18 +290,21 @@ impl Task {
     async fn survey(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
         let listed = self.schedule.blocking("backup-survey", |schedule| {
             let folder = schedule.open_folder(&schedule.inner.tasks.stop_token())?;
-            let survey = Survey::take(&folder, &schedule.inner.cluster_id, schedule.now_unix_ms())?;
-            Ok((folder, survey))
+            let catalog = folder.catalog()?;
+            let cluster_id = &schedule.inner.cluster_id;
+            let survey = Survey::take(&folder, &catalog, cluster_id, schedule.now_unix_ms())?;
+            let hidden = find_hidden(&folder, &catalog, cluster_id);
+            Ok((folder, survey, hidden))
         });
-        let (folder, survey) = listed.await?;
+        let (folder, survey, hidden) = listed.await?;
         self.schedule.confirm(tenure.term).await?;
         tenure.other_writer.clone_from(&survey.other_writer);
-        if let Some(hidden) = &survey.hidden
+        if let Some(hidden) = &hidden
             && tenure.hidden.is_none()
         {
             tracing::warn!(event = "backups_hidden", "{}", describe_hidden(hidden));
         }
-        tenure.hidden.clone_from(&survey.hidden);
+        tenure.hidden = hidden;
 
         let known = tenure.writer.as_ref().and_then(Writer::tip).cloned();
         let proved = self.schedule.blocking("backup-survey", move |schedule| {
