@@ -360,9 +360,11 @@ impl ChangePlan {
             self.forbid("a cluster needs at least one voter");
             return;
         }
+        let is_harmless_promotion =
+            !self.promoted.is_empty() && after.writable_voters >= before.writable_voters;
         let remaining = if before.writable_voters >= before.quorum {
             after.writable_voters
-        } else if before.voters_with_space >= before.quorum && self.promoted.is_empty() {
+        } else if before.voters_with_space >= before.quorum && !is_harmless_promotion {
             // Writes have stopped, and must continue when the missing voters are back. A promotion
             // is not held to that, because it may replace a voter that never comes back.
             after.active_voters.min(after.voters_with_space)
@@ -591,6 +593,18 @@ mod tests {
         statuses[3].health.extend([HealthProblem::DiskLow]);
         let promote = MembershipChange::Promote { name: name("n3") };
         assert!(plan(&promote, &statuses).unwrap().is_allowed(Force::No));
+    }
+
+    #[test]
+    fn a_voter_that_stores_writes_is_not_replaced_by_one_that_is_low_on_space() {
+        let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3! +n4");
+        statuses[1].health.extend([HealthProblem::DiskLow]);
+        statuses[3].health.extend([HealthProblem::DiskLow]);
+        let replace = MembershipChange::Replace {
+            old: name("n1"),
+            new: name("n4"),
+        };
+        assert!(!plan(&replace, &statuses).unwrap().is_allowed(Force::No));
     }
 
     #[test]
