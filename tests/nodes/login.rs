@@ -132,6 +132,9 @@ fn an_administrator_issues_and_revokes_a_token() {
     assert!(!ana.file("bitacora/login.json").exists());
     let log = admin.run_ok("log");
     assert!(log.contains("admin             create token ana"), "{log}");
+
+    let (_, warning) = admin.run("token create star --write app/*", "", 0);
+    assert!(warning.contains(r#"You probably mean "app/""#), "{warning}");
 }
 
 #[test]

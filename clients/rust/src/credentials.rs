@@ -134,7 +134,7 @@ pub(crate) fn describe_tls_error(error: &(dyn StdError + 'static)) -> Option<Str
     let reason = match find_tls_error(error)? {
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the other side speaks plain HTTP. If it is a node without a cluster secret, use \
-             http://, and neither a token nor a CA"
+             http://, and neither a token nor a CA. `bitacora logout` forgets those of a login"
                 .to_owned()
         }
         // `BadSignature` means the CA of another cluster.

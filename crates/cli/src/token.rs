@@ -173,6 +173,15 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
         metrics,
         admin,
     } = args.rights;
+    for prefix in read.iter().chain(&write) {
+        if let Some(without_star) = prefix.strip_suffix('*') {
+            output::print_stderr(&format!(
+                "warning: * is not a wildcard in the prefix {prefix:?}. You probably mean \
+                 {without_star:?}"
+            ));
+        }
+    }
+
     let body = json!({
         "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
         "admin": admin, "ttl": args.ttl,

@@ -126,8 +126,8 @@ pub(super) fn list(
     output::print_line(&output::format_table(&columns, &cells));
     if let Some(newest) = rows.last().filter(|row| row.generation.is_some()) {
         output::print_stderr(&format!(
-            "to stop at an index or a time: bitacora restore {} --to WHEN --data-dir DIRECTORY\n\
-             to stop restore_from at an INDEX: --restore-to INDEX:{}",
+            "to restore an earlier state: bitacora restore {} --to WHEN --data-dir DIRECTORY\n\
+             to do so when the nodes start: --restore-to INDEX:{} (replace only the word INDEX)",
             shell_quote(&location.to_string()),
             newest.end_index
         ));

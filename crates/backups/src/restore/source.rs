@@ -97,7 +97,10 @@ impl Source {
                 let folder = Folder::open(&parent, os, stop)?;
                 return Self::open_plan(Plan::of_generation(&folder, &generation, target)?);
             }
-            report("this file is used without its segments. For them, name its folder");
+            report(
+                "this file is used without its segments. To include them, add --to INDEX, or name \
+                 the folder, which stands for its newest generation",
+            );
         } else if target != Target::Latest {
             return Err(no_segments(location));
         }

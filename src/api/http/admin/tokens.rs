@@ -77,7 +77,8 @@ fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiE
         ),
         TokenOutcome::Exists => refused(
             ErrorCode::TokenExists,
-            "a token has this name already; use another name, or renew or rotate that token",
+            "a token has this name already, and its rights cannot change; use another name, or \
+             renew or rotate that token",
         ),
     }
 }
