@@ -360,13 +360,14 @@ impl ChangePlan {
             self.forbid("a cluster needs at least one voter");
             return;
         }
-        let is_harmless_promotion =
-            !self.promoted.is_empty() && after.writable_voters >= before.writable_voters;
+        let is_replacement = !self.promoted.is_empty() && !self.removed_voters.is_empty();
+        let is_harmless_replacement =
+            is_replacement && after.writable_voters >= before.writable_voters;
         let remaining = if before.writable_voters >= before.quorum {
             after.writable_voters
-        } else if before.voters_with_space >= before.quorum && !is_harmless_promotion {
-            // Writes have stopped, and must continue when the missing voters are back. A promotion
-            // is not held to that, because it may replace a voter that never comes back.
+        } else if before.voters_with_space >= before.quorum && !is_harmless_replacement {
+            // Writes have stopped, and must continue when the missing voters are back. A
+            // replacement is not held to that, because the old voter may never come back.
             after.active_voters.min(after.voters_with_space)
         } else {
             // Writes have stopped already, so only the majority is left to protect.
@@ -605,6 +606,16 @@ mod tests {
             new: name("n4"),
         };
         assert!(!plan(&replace, &statuses).unwrap().is_allowed(Force::No));
+    }
+
+    #[test]
+    fn a_promotion_while_a_voter_is_away_must_leave_a_majority_with_space() {
+        let mut statuses = MemberStatus::parse_shorthand_list("n1* n2 n3! +n4");
+        statuses[1].health.extend([HealthProblem::DiskLow]);
+        let promote = MembershipChange::Promote { name: name("n4") };
+        assert!(plan(&promote, &statuses).unwrap().is_allowed(Force::No));
+        statuses[3].health.extend([HealthProblem::DiskLow]);
+        assert!(!plan(&promote, &statuses).unwrap().is_allowed(Force::No));
     }
 
     #[test]
