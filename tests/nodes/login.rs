@@ -133,8 +133,8 @@ fn an_administrator_issues_and_revokes_a_token() {
     let log = admin.run_ok("log");
     assert!(log.contains("admin             create token ana"), "{log}");
 
-    let (_, warning) = admin.run("token create star --write app/*", "", 0);
-    assert!(warning.contains(r#"You probably mean "app/""#), "{warning}");
+    let error = admin.run_failing("token create star --write app/*", 64);
+    assert!(error.contains("write 'app/'"), "{error}");
 }
 
 #[test]

@@ -109,10 +109,10 @@ struct RenewArgs {
 #[group(required = true, multiple = true)]
 struct RightsArgs {
     /// Grant read access to keys with this prefix ('' for all keys). May be repeated
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = parse_granted_prefix)]
     read: Vec<String>,
     /// Grant write access to keys with this prefix. Does not imply read access. May be repeated
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = parse_granted_prefix)]
     write: Vec<String>,
     /// Grant access to metrics and cluster status
     #[arg(long)]
@@ -120,6 +120,15 @@ struct RightsArgs {
     /// Grant all rights
     #[arg(long)]
     admin: bool,
+}
+
+/// Refuses a prefix in the form in which rights are displayed, because it would match no key.
+fn parse_granted_prefix(prefix: &str) -> Result<String, String> {
+    if prefix.ends_with('*') {
+        let meant = prefix.trim_end_matches('*');
+        return Err(format!("* is not a wildcard: write '{meant}'"));
+    }
+    Ok(prefix.to_owned())
 }
 
 /// Runs the chosen subcommand.
@@ -173,15 +182,6 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
         metrics,
         admin,
     } = args.rights;
-    for prefix in read.iter().chain(&write) {
-        if let Some(without_star) = prefix.strip_suffix('*') {
-            output::print_stderr(&format!(
-                "warning: * is not a wildcard in the prefix {prefix:?}. You probably mean \
-                 {without_star:?}"
-            ));
-        }
-    }
-
     let body = json!({
         "name": args.name.as_str(), "read": read, "write": write, "metrics": metrics,
         "admin": admin, "ttl": args.ttl,
