@@ -98,8 +98,9 @@ impl Source {
                 return Self::open_plan(Plan::of_generation(&folder, &generation, target)?);
             }
             report(
-                "this file is used without its segments. To include them, add --to INDEX, or name \
-                 the folder, which stands for its newest generation",
+                "this file is used without its segments. Its folder stands for the newest \
+                 generation with all segments, and `bitacora restore FILE --to INDEX` replays \
+                 those of this file",
             );
         } else if target != Target::Latest {
             return Err(no_segments(location));
