@@ -221,7 +221,7 @@ fn input_of_any_size_gets_a_short_error() {
         refused
             .expect_status(400)
             .text()
-            .contains("more parameters than any route")
+            .contains("more than 32 parameters")
     );
     let body = json!({"x".repeat(1_000_000): 1}).to_string();
     assert!(

@@ -15,7 +15,7 @@ use crate::store::ErrorCode;
 /// Maximum `timeout=`.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 
-/// Maximum parameters of a query. No route takes so many.
+/// Maximum parameters of a query. Only repeated ones can reach it.
 const PARAMS_MAX: usize = 32;
 
 /// The parameters of the kind [`ParamKind::List`].
@@ -111,7 +111,7 @@ impl Params {
             if params.len() >= PARAMS_MAX {
                 return Err(bad_parameter(
                     "query",
-                    "has more parameters than any route takes",
+                    format!("has more than {PARAMS_MAX} parameters"),
                 ));
             }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -22,6 +22,8 @@ RULES = [
     "gives the current keys, so it needs no from=",
     "must be from 1s to 365 days",
     "is in the future",
+    # The limit is for all parameters together.
+    "has more than 32 parameters",
     # Its limit counts bytes, and its header must be UTF-8.
     "a message is one line of text",
     # The name of a token or a certificate, or one of two fixed names.
