@@ -179,7 +179,7 @@ def test_a_bucket_with_object_lock_gets_generations(store, tmp_path):
     [
         ({"BITACORA_BACKUP_DIR": "s3://missing/prod"}, "NoSuchBucket"),
         ({"AWS_SECRET_ACCESS_KEY": "wrong"}, "SignatureDoesNotMatch"),
-        ({"AWS_ACCESS_KEY_ID": f"{s3.USER}\n"}, "cannot write to"),
+        ({"AWS_ACCESS_KEY_ID": f"{s3.USER}\n"}, "failed to parse header value"),
         ({"AWS_ALLOW_HTTP": "false"}, "AWS_ALLOW_HTTP"),
         ({"BITACORA_BACKUP_DIR": "/proc/backups"}, "cannot create"),
     ],
