@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bitacora_admission::{Admission, Capacity, ProcessMemory};
-use bitacora_config::{Bootstrap, Config, NodeConfig};
+use bitacora_config::{Bootstrap, Config, InsecureMode, NodeConfig};
 use bitacora_consensus::identity::Identity;
 use bitacora_consensus::members::addresses::{AdvertisedAddresses, RejoinPlan, RemovalReason};
 use bitacora_consensus::members::bootstrap::new_cluster::{
@@ -281,7 +281,8 @@ impl Node {
         environment: Arc<dyn Environment>,
         telemetry: Telemetry,
     ) -> Self {
-        if config.enable_faults {
+        // Otherwise the warning about insecure clients says it.
+        if config.enable_faults && config.security.insecure == InsecureMode::Off {
             tracing::warn!(
                 event = "fault_injection",
                 "fault injection is enabled: anyone who can reach this node can disturb it; start \

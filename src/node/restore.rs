@@ -225,7 +225,7 @@ impl RestoreFrom<'_> {
             listing = folder.probe(&self.config.node.name)?;
         }
         if listing.is_empty() {
-            tracing::warn!(
+            tracing::info!(
                 event = "nothing_to_restore",
                 "{dir} is empty, so a new cluster starts empty"
             );

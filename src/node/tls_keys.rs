@@ -21,10 +21,16 @@ pub(super) fn open(
     let insecure = config.security.insecure;
     metrics.machine.insecure.set(insecure as u64);
     if insecure != InsecureMode::Off {
+        let faults = if config.enable_faults {
+            ", and inject faults"
+        } else {
+            ""
+        };
         tracing::warn!(
             event = "insecure",
             insecure = insecure.as_str(),
-            "everybody who reaches this node can read and change all data"
+            "clients need no token: everybody who reaches this node can read and change all \
+             data{faults}"
         );
     }
 

@@ -22,6 +22,10 @@ use super::integrity::DiskIntegrity;
 use super::spans::ReplicationSpans;
 use super::transcript::Transcript;
 
+/// Nodes that are started together come up within this time. Until then, a node that does not
+/// respond is no reason for a log line with an error or with advice.
+pub(crate) const STARTUP_GRACE: Duration = Duration::from_secs(5);
+
 /// What was left of a lease when its leader last had a majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemainingLease {
@@ -40,6 +44,8 @@ pub(crate) struct Context {
     /// This node's cluster and id.
     pub(crate) me: NodeIdentity,
     pub(crate) name: NodeName,
+    /// When consensus started, on the monotonic clock.
+    pub(crate) started_at: Duration,
     pub(crate) timing: TimingConfig,
     pub(crate) log: LogConfig,
     /// The part of `memory_max_bytes` for the index.
@@ -70,6 +76,11 @@ impl Context {
     pub(crate) fn request_restart(&self, reason: RestartReason) -> io::Error {
         let reason = self.requested_restart.get_or_init(|| reason);
         io::Error::other(format!("the node restarts: {}", reason.as_str()))
+    }
+
+    /// Whether this node is within its [`STARTUP_GRACE`].
+    pub(crate) fn is_starting(&self) -> bool {
+        self.os.clock.monotonic() < self.started_at + STARTUP_GRACE
     }
 
     /// How long a message to another node may make no progress.
@@ -137,6 +148,7 @@ pub(crate) mod tests {
                 node: RaftId::new(1),
             },
             name: "node1".parse().unwrap(),
+            started_at: Duration::ZERO,
             timing: TimingConfig::default(),
             divergence: Divergence::default(),
             lease_source: OnceLock::new(),

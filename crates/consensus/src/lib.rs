@@ -161,6 +161,7 @@ impl Consensus {
                 log: config.log.clone(),
                 state_max_bytes: config.limits.state_max_bytes,
                 memory: parts.memory,
+                started_at: parts.os.clock.monotonic(),
                 os: parts.os,
                 transport: parts.transport,
                 tasks: parts.tasks,

@@ -210,10 +210,12 @@ impl Monitor {
                 self.warn_leaderless(consensus, status, now.saturating_sub(leaderless_since));
             }
         }
-        let raft = &consensus.raft;
-        raft.context()
-            .transcript
-            .tick(status, raft.heartbeats_received(), now);
+        let context = consensus.raft.context();
+        let received = consensus.raft.heartbeats_received();
+        context.transcript.tick(status, received, now);
+        if !context.is_starting() {
+            context.transcript.warn_about_outages(status, now);
+        }
     }
 
     /// Counts the elections that this node has won or lost since the last check, and records the

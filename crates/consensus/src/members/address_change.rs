@@ -380,13 +380,12 @@ impl Cluster {
 
     /// Sets what this node waits for while it has no leader.
     pub(super) fn set_leaderless_reason(&self, reason: &str) {
-        let is_changed = self.inner.wait_reason.send_if_modified(|current| {
-            let is_changed = current != reason;
-            reason.clone_into(current);
-            is_changed
-        });
+        self.inner.wait_reason.send_replace(reason.to_owned());
         let raft = &self.inner.raft;
-        if is_changed && raft.active_leader(&raft.status()).is_none() {
+        if raft.context().is_starting() {
+            return;
+        }
+        if self.inner.wait_log.is_new(reason) && raft.active_leader(&raft.status()).is_none() {
             tracing::info!(
                 event = "waiting_for_leader",
                 "waiting for a leader: {reason}"

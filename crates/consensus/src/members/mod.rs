@@ -8,6 +8,7 @@ mod handlers;
 pub mod plan;
 mod reconcile;
 mod recovery;
+mod wait_log;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 pub use crate::integrity::LostEntries;
 
 use self::addresses::{AdvertisedAddresses, RemovalReason};
+use self::wait_log::WaitLog;
 use super::disk_space::DiskSpaceMonitor;
 use super::identity::Identity;
 use super::integrity::DiskIntegrity;
@@ -45,6 +47,7 @@ struct Inner {
     rejoining: Mutex<Option<RejoiningMember>>,
     /// What this node waits for while it has no leader, as text.
     wait_reason: watch::Sender<String>,
+    wait_log: WaitLog,
     /// Set when this node learns that it must exit.
     removal: watch::Sender<Option<RemovalReason>>,
 }
@@ -67,6 +70,7 @@ impl Cluster {
             may_be_single_voter: AtomicBool::new(identity.has_log),
             change_lock: tokio::sync::Mutex::new(()),
             wait_reason: watch::Sender::new("the other members are being asked".to_owned()),
+            wait_log: WaitLog::default(),
             rejoining: Mutex::default(),
             removal: watch::Sender::new(None),
             raft,

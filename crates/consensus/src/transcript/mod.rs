@@ -121,19 +121,17 @@ impl Transcript {
         }
     }
 
-    /// Logs the summaries and warnings that are due. `received` counts all heartbeats that this
-    /// node has got.
+    /// Logs the summaries that are due. `received` counts all heartbeats that this node has got.
     pub(crate) fn tick(&self, status: &Status, received: u64, now: Duration) {
         let totals = lock(&self.writes).end_interval(now);
         if let Some(totals) = totals {
             self.log(&Event::Summary(totals));
         }
         self.log_heartbeats(status, received, now);
-        self.warn_about_outages(status, now);
     }
 
     /// Warns about lost followers, and forgets the outages of nodes that this one no longer leads.
-    fn warn_about_outages(&self, status: &Status, now: Duration) {
+    pub(crate) fn warn_about_outages(&self, status: &Status, now: Duration) {
         lock(&self.outages).retain(|node, outage| {
             if status.role != Role::Leader {
                 return false;

@@ -30,11 +30,13 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::discovery::{ClusterMember, DiscoveryRound, ExpectedPeer, LocalNode, ReadyPeer};
+use crate::context::STARTUP_GRACE;
 use crate::control::{
     self, BootstrapMode, ControlRequest, Done, Hello, Introduction, Join, Responder,
     send_control_request,
 };
 use crate::identity::{self, Identity, IdentityError, InitialMember, random_raft_id};
+use crate::members::wait_log::WaitLog;
 
 /// Pause before absent members are asked again.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -131,6 +133,7 @@ pub struct Bootstrapper {
     write_lock: Mutex<()>,
     /// When this node began to wait for a cluster.
     started_at: Duration,
+    wait_log: WaitLog,
     /// When this node last found that all silent members refuse connections.
     absence_confirmed_at: Mutex<Option<Duration>>,
 }
@@ -180,6 +183,7 @@ impl Bootstrapper {
             bootstrap_instance: Mutex::default(),
             previous_cluster,
             started_at: os.clock.monotonic(),
+            wait_log: WaitLog::default(),
             absence_confirmed_at: Mutex::new(None),
             config,
             os,
@@ -571,9 +575,7 @@ impl Bootstrapper {
     /// The fields of the log event list the nodes that this one waits for. They are left out if a
     /// node is misconfigured, because then waiting is not enough.
     fn report_round(&self, round: &DiscoveryRound, text: &str) {
-        if !self.set_progress(StartupPhase::FindingCluster, text) {
-            return;
-        }
+        self.set_progress(StartupPhase::FindingCluster, text);
         let list = |urls: &[NodeUrl]| {
             if urls.is_empty() || !round.misconfigured.is_empty() {
                 return None;
@@ -583,7 +585,14 @@ impl Bootstrapper {
         };
         let absent = list(&round.silent);
         let misdirected = list(&round.misdirected);
-        tracing::info!(event = "waiting", absent, misdirected, "{text}");
+        let is_starting = self.os.clock.monotonic() < self.started_at + STARTUP_GRACE;
+        let line = match &absent {
+            Some(absent) if is_starting => &format!("waiting for {absent}"),
+            _ => text,
+        };
+        if self.wait_log.is_new(line) {
+            tracing::info!(event = "waiting", absent, misdirected, "{line}");
+        }
     }
 
     /// Publishes the progress without logging it. Returns whether it has changed.

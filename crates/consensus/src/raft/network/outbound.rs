@@ -266,7 +266,7 @@ impl PeerClient {
             (Ok(_), _) => {}
             (Err(error), _) => {
                 let end = self.shared.followers.appended.last_index();
-                if self.log_end_at_failure != end {
+                if self.log_end_at_failure != end && !self.shared.context.is_starting() {
                     self.log_end_at_failure = end;
                     transcript.log(&Event::ReplicationFailed { peer, error });
                 }
@@ -427,7 +427,7 @@ impl PeerClient {
             Ok(response) => response,
             Err(error) => {
                 // Failed pre-votes are not logged: a node without a majority repeats them forever.
-                if !is_pre_vote {
+                if !is_pre_vote && !self.shared.context.is_starting() {
                     transcript.log(&Event::VoteFailed {
                         peer,
                         error: &error,
