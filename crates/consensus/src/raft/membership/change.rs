@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::raft::node::Raft;
 use crate::raft::types::{ChangeMembers, StoredMembership};
+use crate::status::Role;
 
 /// Why a membership change has not completed.
 #[derive(Debug)]
@@ -35,6 +36,13 @@ impl Raft {
         from: &StoredMembership,
         deadline: Instant,
     ) -> Result<Index, ChangeMembersError> {
+        // openraft would refuse the change too, but log an error. Each restore can get here.
+        let status = self.status();
+        let has_committed_in_term = self.committed().is_some_and(|at| at.term == status.term);
+        if status.role == Role::Leader && !has_committed_in_term {
+            return Err(ChangeMembersError::InProgress);
+        }
+
         let precondition = Precondition::LastMembershipLogId {
             last_membership_log_id: *from.log_id(),
         };
