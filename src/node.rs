@@ -88,11 +88,10 @@ pub async fn run(
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), NodeError> {
     let mut stop = std::pin::pin!(stop);
-    telemetry
-        .metrics
-        .state
-        .max
-        .set(config.limits.state_max_bytes);
+    let metrics = &telemetry.metrics;
+    metrics.state.max.set(config.limits.state_max_bytes);
+    // The recording rules identify a process by this time. That of `/proc` moves with the clock.
+    metrics.machine.started.set_unix_ms(os.clock.wall_unix_ms());
     loop {
         let node = Node::new(
             config.clone(),

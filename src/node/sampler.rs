@@ -130,7 +130,6 @@ impl ResourceSampler {
         machine.resident.set(usage.resident);
         machine.virtual_memory.set(usage.address_space);
         machine.threads.set(usage.threads);
-        machine.started.set_unix_ms(usage.started_unix_ms);
     }
 
     fn sample_disk_space(&self) {

@@ -262,8 +262,6 @@ pub struct Usage {
     pub address_space: u64,
     /// Number of threads.
     pub threads: u64,
-    /// Start time in milliseconds since 1970.
-    pub started_unix_ms: u64,
 }
 
 /// CPU time of all threads of this process. The call takes less than a microsecond.
@@ -281,7 +279,6 @@ pub fn usage() -> io::Result<Usage> {
     let read = || -> procfs::ProcResult<Usage> {
         let process = procfs::process::Process::myself()?;
         let stat = process.stat()?;
-        let since_boot_ms = stat.starttime.saturating_mul(1000) / procfs::ticks_per_second();
         Ok(Usage {
             cpu: cpu_time(),
             // `process` holds one of them.
@@ -290,7 +287,6 @@ pub fn usage() -> io::Result<Usage> {
             resident: stat.rss.saturating_mul(procfs::page_size()),
             address_space: stat.vsize,
             threads: stat.num_threads.unsigned_abs(),
-            started_unix_ms: procfs::boot_time_secs()? * 1000 + since_boot_ms,
         })
     };
     read().map_err(io::Error::other)
@@ -498,6 +494,5 @@ mod tests {
             (3..usage.open_files_max).contains(&usage.open_files),
             "{usage:?}"
         );
-        assert!(usage.started_unix_ms > 1_600_000_000_000, "{usage:?}");
     }
 }
