@@ -99,7 +99,7 @@ fn every_row_is_rendered_with_its_kind_and_labels_and_nothing_else_is() {
     let mut families = parse_label_names(&text);
     for row in METRICS {
         let kind = match row.kind {
-            MetricKind::Counter | MetricKind::SecondsCounter => "counter",
+            MetricKind::Counter | MetricKind::SecondsCounter | MetricKind::Total => "counter",
             MetricKind::Gauge => "gauge",
             MetricKind::Histogram(_) => "histogram",
         };

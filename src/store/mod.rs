@@ -160,6 +160,11 @@ impl Store {
         }
     }
 
+    /// Updates the metrics that must be current at a scrape.
+    pub fn update_metrics(&self) {
+        self.inner.consensus.update_metrics_for_scrape();
+    }
+
     /// Waits until this node knows a leader. If this node leads, waits until a majority responds.
     ///
     /// # Errors

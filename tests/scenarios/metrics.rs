@@ -147,6 +147,53 @@ fn a_dead_follower_is_visible_in_the_leaders_metrics() {
     assert_eq!(metric(node, "replication_lag_seconds"), 0.0);
 }
 
+/// Waits until the leader counts as many entries for each follower as that one has applied.
+fn wait_for_true_acks(cluster: &Cluster) {
+    eventually("the acks are the entries", WAIT_TIMEOUT, || {
+        let leader = &cluster.nodes[cluster.leader()];
+        let is_true = |position: usize| {
+            let follower = &cluster.nodes[position];
+            let peer = format!("peer=\"{}\"", follower.name);
+            let entries = value(follower, "raft_applied_index", "") + 1.0;
+            value(leader, "replication_acked_entries_total", &peer) == entries
+        };
+        cluster.followers().into_iter().all(is_true).then_some(())
+    });
+}
+
+#[test]
+fn the_acks_of_a_follower_are_its_entries_whichever_node_has_led() {
+    let mut cluster = Cluster::start_three();
+    let write = |cluster: &Cluster, count| {
+        for _ in 0..count {
+            cluster.nodes[cluster.leader()]
+                .send(&put("/v1/kv/k?timeout=20s", "v").timeout(WAIT_TIMEOUT))
+                .expect_status(200);
+        }
+        cluster.wait_all_caught_up();
+    };
+    write(&cluster, 40);
+    wait_for_true_acks(&cluster);
+
+    let old = cluster.leader();
+    cluster.nodes[old].kill();
+    write(&cluster, 3);
+    cluster.nodes[old].start();
+    cluster.wait_until_ready();
+    cluster.wait_all_caught_up();
+    wait_for_true_acks(&cluster);
+
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    for node in &mut cluster.nodes {
+        node.start();
+    }
+    cluster.wait_until_ready();
+    write(&cluster, 1);
+    wait_for_true_acks(&cluster);
+}
+
 #[test]
 fn followers_count_missed_heartbeats_and_a_resumed_leader_exports_no_peers() {
     let mut cluster = Cluster::start_with_fast_elections();

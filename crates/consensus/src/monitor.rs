@@ -55,6 +55,41 @@ impl Consensus {
         }
     }
 
+    /// On a leader, updates the metrics that must not wait for the next check: the acks of a write
+    /// that has its receipt, and the voters that have just responded to a new leader.
+    pub fn update_metrics_for_scrape(&self) {
+        let status = self.raft.status();
+        if status.role == Role::Leader {
+            self.raft.update_followers_from_metrics();
+            self.export_voters_and_acks(&status);
+        }
+    }
+
+    /// Exports the healthy voters, and how many committed entries each follower has acknowledged.
+    /// All members share and save these acknowledgements, so the count does not depend on who has
+    /// led. Returns the statuses of the members.
+    fn export_voters_and_acks(&self, status: &Status) -> Vec<MemberStatus> {
+        let metrics = &self.raft.context().metrics;
+        let statuses = self
+            .leadership
+            .member_statuses(status, self.raft.leader_lease());
+        let voters = ClusterHealth::from_members(&statuses).writable_voters;
+        metrics.raft.voters_healthy.set(voters as u64);
+        for follower in statuses.iter().filter(|member| !member.is_leader) {
+            let acked = self.raft.last_acked_index_of(follower.node);
+            let peer = metrics.peer(&follower.name);
+            peer.acked_entries.set(self.entry_count(acked));
+        }
+        statuses
+    }
+
+    /// The number of entries of a log that ends at `last`.
+    fn entry_count(&self, last: Option<Index>) -> u64 {
+        last.map_or(0, |last| {
+            self.raft.with_state(|view| view.entry_count(last))
+        })
+    }
+
     /// Exports the role of this node, the bounds of its log, and the size of the cluster.
     fn update_raft_metrics(&self, status: &Status) {
         let raft = &self.raft.context().metrics.raft;
@@ -114,14 +149,7 @@ impl Consensus {
             metrics.raft.voters_healthy.set(0);
             return;
         }
-        let statuses = self
-            .leadership
-            .member_statuses(status, self.raft.leader_lease());
-        metrics
-            .raft
-            .voters_healthy
-            .set(ClusterHealth::from_members(&statuses).writable_voters as u64);
-
+        let statuses = self.export_voters_and_acks(status);
         let followers = statuses.iter().filter(|member| !member.is_leader);
         for follower in followers.clone() {
             // If a follower has not responded to this leader yet, it is assumed to have what was
@@ -133,7 +161,8 @@ impl Consensus {
         metrics.set_visible_peers(&names);
     }
 
-    /// Exports the lag of one follower, measured from `assumed_match`, and its snapshot transfer.
+    /// Exports the lag of one follower, and its snapshot transfer. The lag in seconds is measured
+    /// from `assumed_match`.
     fn update_follower_metrics(
         &self,
         follower: &MemberStatus,
@@ -147,7 +176,10 @@ impl Consensus {
         let lag = backlog
             .since
             .map_or(Duration::ZERO, |since| now.saturating_sub(since));
-        let lag_entries = index_or_zero(status.last).saturating_sub(index_or_zero(assumed_match));
+        let acked = self.raft.last_acked_index_of(follower.node);
+        let lag_entries = self
+            .entry_count(status.last)
+            .saturating_sub(self.entry_count(follower.matched.max(acked)));
         peer.match_index.set(index_or_zero(follower.matched));
         peer.lag_entries.set(lag_entries);
         peer.lag_seconds.set_duration(lag);

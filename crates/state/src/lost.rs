@@ -9,6 +9,17 @@ use crate::kv::StateView;
 use crate::tables::ReadError;
 
 impl StateView {
+    /// The number of entries from index 0 up to and including `last`. The indexes that a restore
+    /// has skipped are no entries.
+    pub fn entry_count(&self, last: Index) -> u64 {
+        let end = last.next();
+        let skipped = self.lost.iter().map(|lost| {
+            let skipped_end = lost.end.min(end);
+            skipped_end.get().saturating_sub(lost.start.get())
+        });
+        end.get().saturating_sub(skipped.sum())
+    }
+
     /// This index, or the entry of the restore that has skipped it.
     pub(crate) fn skip_lost(&self, index: Index) -> Index {
         self.lost_range(index).map_or(index, |lost| lost.end)

@@ -1559,6 +1559,22 @@ fn there_are_at_most_10000_tokens_and_without_them_the_state_is_as_before() {
 }
 
 #[test]
+fn the_indexes_that_restores_have_skipped_are_not_counted_as_entries() {
+    let mut state = State::new();
+    for index in 0..5 {
+        state.apply(at(index), None).unwrap();
+    }
+    state.start_new_cluster(at(1000), 0);
+    state.apply(at(1001), None).unwrap();
+    state.start_new_cluster(at(2000), 0);
+    let count = |last| state.current().entry_count(Index::new(last));
+    assert_eq!(
+        [0, 4, 500, 1000, 1001, 2000, 2003].map(count),
+        [1, 5, 5, 6, 7, 8, 11]
+    );
+}
+
+#[test]
 fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
     let put = |name: &str| put(name, "1", Precondition::None);
     let lease = LeaseId::new(7).unwrap();

@@ -17,7 +17,9 @@ use bitacora_config::TimingConfig;
 pub use super::labels::*;
 pub use super::recorder::{Buckets, MetricKind, MetricSpec};
 
-use super::recorder::{Counter, Gauge, Histogram, Labeled, Recorder, SecondsCounter, Series};
+use super::recorder::{
+    Counter, Gauge, Histogram, Labeled, Recorder, SecondsCounter, Series, Total,
+};
 
 /// The type of a handle: one series, or one for each value of each label.
 macro_rules! handle {
@@ -204,14 +206,14 @@ table! {
              failed.";
         ack_duration: Histogram(Net) ["peer"] = "bitacora_replication_ack_duration_seconds"
             "Time from sending entries to a follower until it acknowledges them as durable.";
-        acked_entries: Counter ["peer"] = "bitacora_replication_acked_entries_total"
-            "Entries that a follower has acknowledged as durable. One acknowledgement may cover \
-             many entries.";
+        acked_entries: Total ["peer"] = "bitacora_replication_acked_entries_total"
+            "Committed entries that a follower is known to have on disk, from index 0 on and \
+             whichever node has led. The indexes that a restore has skipped do not count. It \
+             starts again if the follower loses its disk.";
         match_index: Gauge ["peer"] = "bitacora_replication_match_index"
             "Last index that is known to be on a follower's disk.";
         lag_entries: Gauge ["peer"] = "bitacora_replication_lag_entries"
-            "Entries that a follower has not acknowledged yet. Until its first response to a new \
-             leader, only the newest entries count.";
+            "Entries in the leader's log that a follower is not known to have acknowledged.";
         lag_seconds: Gauge ["peer"] = "bitacora_replication_lag_seconds"
             "Age of the oldest entry that a follower has not acknowledged yet. If it keeps \
              growing, the follower cannot keep up.";

@@ -28,6 +28,9 @@ pub enum MetricKind {
     /// A counter of seconds. The counters of the library are integers, so it is registered as a
     /// gauge.
     SecondsCounter,
+    /// A counter whose value is kept elsewhere, and outlives the process. It is registered as a
+    /// gauge, because the counters of the library cannot be reset.
+    Total,
     /// Can increase and decrease.
     Gauge,
     /// Counts observations in buckets.
@@ -38,7 +41,7 @@ impl MetricKind {
     /// The kind as Prometheus calls it.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Counter | Self::SecondsCounter => "counter",
+            Self::Counter | Self::SecondsCounter | Self::Total => "counter",
             Self::Gauge => "gauge",
             Self::Histogram(_) => "histogram",
         }
@@ -110,7 +113,7 @@ impl Recorder {
             let help = row.help.into();
             match row.kind {
                 MetricKind::Counter => recorder.describe_counter(name, None, help),
-                MetricKind::SecondsCounter | MetricKind::Gauge => {
+                MetricKind::SecondsCounter | MetricKind::Total | MetricKind::Gauge => {
                     recorder.describe_gauge(name, None, help);
                 }
                 MetricKind::Histogram(_) => recorder.describe_histogram(name, None, help),
@@ -235,6 +238,9 @@ impl Gauge {
         GaugeGuard(self.clone())
     }
 }
+
+/// A counter that is set: see [`MetricKind::Total`].
+pub(super) type Total = Gauge;
 
 /// Keeps a gauge increased by 1 until it is dropped.
 pub struct GaugeGuard(Gauge);

@@ -126,7 +126,8 @@ impl Raft {
         self.update_commit_hint();
     }
 
-    fn update_followers_from_metrics(&self) {
+    /// Like [`Self::record_acknowledged`], but saves nothing.
+    pub(crate) fn update_followers_from_metrics(&self) {
         let followers = &self.inner.followers;
         let metrics = self.metrics();
         if let (Some(replication), Some(committed)) =

@@ -32,6 +32,7 @@ pub(crate) async fn readyz(State(app): State<App>, head: Parts) -> Result<&'stat
 /// `GET /metrics`: Prometheus text, or OpenMetrics with exemplars if the client accepts it.
 pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
     app.admission.update_metrics();
+    app.store.update_metrics();
     // Updated for each scrape, so that two scrapes show exactly the CPU time between them.
     app.metrics.machine.cpu.set(process::cpu_time());
     if let Some(injector) = &app.fault_injector {

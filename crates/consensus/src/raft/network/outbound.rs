@@ -334,7 +334,6 @@ impl PeerClient {
         self.shared
             .followers
             .record_durable(self.target, upto, sent, now);
-        self.metrics.acked_entries.add(request.entries.len() as u64);
         Some(now.saturating_sub(sent))
     }
 
