@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use crate::fixtures::cli::UpCluster;
 use crate::support;
-use support::http::{put, send_request};
+use support::http::{get, put, send_request};
 use support::ports::Ports;
 use support::process::command;
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
@@ -31,6 +31,21 @@ fn the_first_node_leads_again_when_up_resumes() {
     });
     assert_eq!(up.run_ok(&["get", "colour"]), "blue");
     up.stop();
+}
+
+#[test]
+fn up_and_bench_say_when_the_nodes_are_not_optimised() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let up = UpCluster::start(dir.path(), ports.at(0));
+    let metrics = send_request(ports.at(0), &get("/metrics")).unwrap().text();
+    let expected = usize::from(metrics.contains(r#"profile="debug""#));
+    // The exit code depends on the speed of the machine.
+    let (_, _, messages) = up.run(&["bench", "--duration", "100ms", "--warmup", "0s"]);
+    for output in [messages, up.stop()] {
+        let lines = output.matches("not optimised").count();
+        assert_eq!(lines, expected, "{output}");
+    }
 }
 
 #[test]

@@ -52,6 +52,11 @@ pub fn revision() -> &'static str {
     option_env!("BITACORA_REVISION").unwrap_or("unknown")
 }
 
+/// Whether this binary was built with Cargo's profile `dev` or `test`.
+pub fn is_debug_build() -> bool {
+    env!("BITACORA_PROFILE") == "debug"
+}
+
 impl Metrics {
     /// The metrics of a new node. All counters are 0.
     pub fn new() -> Self {

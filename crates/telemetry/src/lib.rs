@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub use self::metrics::{FaultMetrics, PeerMetrics};
 pub use context::{Exemplar, TraceContext};
-pub use handles::{Metrics, revision};
+pub use handles::{Metrics, is_debug_build, revision};
 pub use recorder::{Counter, GaugeGuard};
 pub use traces::{Span, Traces};
 

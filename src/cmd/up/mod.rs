@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bitacora_api::Heartbeat;
+use bitacora_cli::bench::UNOPTIMISED_NOTE;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::output;
@@ -73,6 +74,10 @@ pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
         supervisor,
     };
     cluster.print_timestamped(&cluster.startup_message());
+    // The nodes run this binary.
+    if bitacora_telemetry::is_debug_build() {
+        cluster.print_timestamped(&format!("the nodes are {UNOPTIMISED_NOTE}"));
+    }
 
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -81,15 +81,23 @@ impl CpuUsage {
 }
 
 async fn fetch_cpu_seconds(client: &Client, url: &str) -> Result<f64, String> {
+    let text = fetch_metrics(client, url).await?;
+    let seconds = text
+        .lines()
+        .find_map(|line| line.strip_prefix(CPU_METRIC)?.trim().parse().ok());
+    seconds.ok_or_else(|| format!("{url}/metrics has no {}", CPU_METRIC.trim_end()))
+}
+
+/// The text of a node's metrics, or why it is not known.
+pub(super) async fn fetch_metrics(client: &Client, url: &str) -> Result<String, String> {
     let reply = client
         .send_once(url, &Request::new(Method::GET, "/metrics"))
         .await;
     let reply = reply.map_err(|error| format!("{url}: {}", error.reason))?;
-    let text = String::from_utf8_lossy(&reply.body);
-    let seconds = text
-        .lines()
-        .find_map(|line| line.strip_prefix(CPU_METRIC)?.trim().parse().ok());
-    seconds.ok_or_else(|| format!("{url}/metrics has no {CPU_METRIC}(HTTP {})", reply.status))
+    if reply.status != 200 {
+        return Err(format!("{url}/metrics: HTTP {}", reply.status));
+    }
+    Ok(String::from_utf8_lossy(&reply.body).into_owned())
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ use bitacora_os::random::Random;
 use bitacora_os::signal::wait_for_stop_signal;
 use bitacora_os::{LockGuard, lock};
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -43,6 +44,9 @@ use report::Report;
 use router::NodeRouter;
 use workload::{Access, Workload};
 
+/// What `bench` and `up` say about nodes that run a debug build.
+pub const UNOPTIMISED_NOTE: &str =
+    "not optimised (a debug build); to measure or deploy, build with `cargo build --release`";
 /// Open files that the process needs in addition to the connections of the clients.
 const RESERVED_FILE_DESCRIPTORS: u64 = 32;
 /// How long one of the writes before the measurement may take.
@@ -115,6 +119,10 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
     let mut workload = Workload::new(args)?;
     let router = NodeRouter::discover(args).await?;
     workload.credentials = router.client.credentials().clone();
+    let unoptimised = unoptimised_nodes(&router).await;
+    if !unoptimised.is_empty() {
+        progress(&format!("{}: {UNOPTIMISED_NOTE}", unoptimised.join(", ")));
+    }
     if args.needs_prefill() {
         progress(&format!("writing {} keys first", args.keys));
         prefill(&router.client, &workload).await?;
@@ -137,6 +145,23 @@ pub async fn measure(args: &BenchArgs, progress: impl Fn(&str)) -> Result<Report
     }
     let (end, cpu) = monitor_clients(&shared, &mut clients, progress).await?;
     Ok(build_report(args, &shared, end, cpu))
+}
+
+/// The names of the nodes whose metrics say that they run a debug build.
+async fn unoptimised_nodes(router: &NodeRouter) -> Vec<&str> {
+    let fetch = |url| cpu::fetch_metrics(&router.client, url);
+    let responses = join_all(router.members.values().map(String::as_str).map(fetch)).await;
+    let is_debug_build = |line: &str| {
+        line.starts_with("bitacora_build_info{") && line.contains(r#"profile="debug""#)
+    };
+    let mut names = Vec::new();
+    for (name, response) in router.members.keys().zip(responses) {
+        // The report names a node whose metrics cannot be read.
+        if response.is_ok_and(|text| text.lines().any(is_debug_build)) {
+            names.push(name.as_str());
+        }
+    }
+    names
 }
 
 /// Takes the counters of a run whose measurement ended at `end`, and summarizes them.
