@@ -26,7 +26,7 @@ scrape_configs:
       - source_labels: [__address__]
         regex: '([^:]+)(?::\d+)?'
         target_label: instance
-    # A node exports fewer than 1,000 samples in a cluster of three. The limit protects Prometheus
+    # A node exports fewer than 1,200 samples in a cluster of three. The limit protects Prometheus
     # from a cardinality bug.
     sample_limit: 10000
 

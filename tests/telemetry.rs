@@ -11,7 +11,9 @@ use std::time::Duration;
 use bitacora_config::TimingConfig;
 use bitacora_telemetry::Metrics;
 use bitacora_telemetry::endpoints::{EndpointInfo, RequestOrigin};
-use bitacora_telemetry::metrics::{self, AckResult, METRICS, MetricKind, WriteOp, WriteResult};
+use bitacora_telemetry::metrics::{
+    self, AckResult, Buckets, METRICS, MetricKind, WriteOp, WriteResult,
+};
 use bitacora_types::{ClusterId, NodeName};
 
 const KEY: EndpointInfo = EndpointInfo {
@@ -48,7 +50,7 @@ fn every_name_follows_the_rules() {
             .iter()
             .any(|prefix| row.name.starts_with(prefix));
         assert!(ours, "{}", row.name);
-        let is_counter = matches!(row.kind, MetricKind::Counter | MetricKind::SecondsCounter);
+        let is_counter = row.kind.as_str() == "counter";
         assert_eq!(is_counter, row.name.ends_with("_total"), "{}", row.name);
         assert!(row.help.ends_with('.'), "{}", row.name);
         if let MetricKind::Histogram(buckets) = row.kind {
@@ -182,6 +184,32 @@ fn a_request_is_counted_by_route_template_and_status() {
     assert!(text.contains(&line("GET", "/v1/kv/{key}", 418)), "{text}");
     assert!(text.contains(&line("other", "other", 405)), "{text}");
     assert!(!text.contains("coffee"));
+    for code in ["200", "405", "other"] {
+        let line = format!("bitacora_http_responses_total{{code=\"{code}\"}} 1\n");
+        assert!(text.contains(&line), "{text}");
+    }
+}
+
+#[test]
+fn every_status_of_the_api_is_counted_from_zero() {
+    let text = Metrics::new().render();
+    let document = bitacora::api::openapi_document();
+    let paths = document["paths"].as_object().unwrap().values();
+    let operations = paths.flat_map(|path| path.as_object().unwrap().values());
+    let responses = operations.filter_map(|operation| operation["responses"].as_object());
+    let statuses: BTreeSet<_> = responses.flat_map(|responses| responses.keys()).collect();
+    assert!(statuses.len() > 10, "{statuses:?}");
+    for status in statuses.into_iter().filter(|status| *status != "default") {
+        let line = format!("bitacora_http_responses_total{{code=\"{status}\"}} 0\n");
+        assert!(text.contains(&line), "{line}");
+    }
+}
+
+#[test]
+fn a_quantile_of_requests_is_wrong_by_less_than_30_percent_up_to_the_longest_timeout() {
+    let bounds = Buckets::Request.bounds();
+    assert!(bounds.is_sorted_by(|lower, upper| lower < upper && upper / lower < 1.3));
+    assert!(bounds.last().unwrap() > &60.0);
 }
 
 #[test]
@@ -233,6 +261,7 @@ fn probes_and_forwarded_requests_are_not_counted_as_requests_of_clients() {
             .count()
     };
     assert_eq!(count("bitacora_http_requests_total"), 0);
+    assert_eq!(count("bitacora_http_responses_total"), 0);
     assert_eq!(count("bitacora_http_internal_requests_total"), 2);
 }
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use bitacora_os::lock;
 
 use super::handles::Metrics;
-use super::metrics::{HTTP_INTERNAL_REQUESTS, HTTP_REQUESTS};
-use super::recorder::{Counter, Recorder, Series};
+use super::metrics::{HTTP_INTERNAL_REQUESTS, HTTP_REQUESTS, HttpStatus};
+use super::recorder::{Counter, Labeled, Recorder, Series};
 
 /// How the requests of an endpoint are counted and traced. `api` has the table of all endpoints.
 #[derive(Debug, Clone, Copy)]
@@ -48,6 +48,8 @@ pub struct EndpointMetrics {
     pub endpoint: EndpointInfo,
     /// The counters by status code and origin. At first, only the one for 200 exists.
     codes: Mutex<BTreeMap<(u16, RequestOrigin), Counter>>,
+    /// The responses of all endpoints together.
+    responses: Labeled<HttpStatus, Counter>,
     recorder: Arc<Recorder>,
 }
 
@@ -55,7 +57,7 @@ impl Metrics {
     /// Returns the metrics of the endpoints of the HTTP server. Their series exist from the first
     /// call on.
     pub fn endpoints(&self, all: impl Iterator<Item = EndpointInfo>) -> Endpoints {
-        let one = |endpoint| EndpointMetrics::new(&self.recorder, endpoint);
+        let one = |endpoint| EndpointMetrics::new(self, endpoint);
         Endpoints {
             all: all.map(one).collect(),
             other: one(OTHER),
@@ -74,22 +76,36 @@ impl Endpoints {
 }
 
 impl EndpointMetrics {
-    fn new(recorder: &Arc<Recorder>, endpoint: EndpointInfo) -> Self {
+    fn new(all: &Metrics, endpoint: EndpointInfo) -> Self {
         let metrics = Self {
             endpoint,
             codes: Mutex::default(),
-            recorder: recorder.clone(),
+            responses: all.api.http_responses.clone(),
+            recorder: all.recorder.clone(),
         };
-        metrics.count(200, RequestOrigin::Client, 0);
+        metrics.count(200, metrics.counted_origin(RequestOrigin::Client), 0);
         metrics
     }
 
-    fn count(&self, code: u16, origin: RequestOrigin, amount: u64) {
-        let origin = if self.endpoint.is_internal {
+    /// Counts a response.
+    pub fn record_response(&self, code: u16, origin: RequestOrigin) {
+        let origin = self.counted_origin(origin);
+        self.count(code, origin, 1);
+        if origin == RequestOrigin::Client {
+            self.responses.increment(HttpStatus::from_code(code));
+        }
+    }
+
+    /// At an internal endpoint, every request counts as internal.
+    const fn counted_origin(&self, origin: RequestOrigin) -> RequestOrigin {
+        if self.endpoint.is_internal {
             RequestOrigin::Internal
         } else {
             origin
-        };
+        }
+    }
+
+    fn count(&self, code: u16, origin: RequestOrigin, amount: u64) {
         let counter = || {
             let code = code.to_string();
             let EndpointInfo { method, route, .. } = self.endpoint;
@@ -104,10 +120,5 @@ impl EndpointMetrics {
             .entry((code, origin))
             .or_insert_with(counter)
             .add(amount);
-    }
-
-    /// Counts a response. At an internal endpoint, every request counts as internal.
-    pub fn record_response(&self, code: u16, origin: RequestOrigin) {
-        self.count(code, origin, 1);
     }
 }

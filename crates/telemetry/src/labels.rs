@@ -35,6 +35,17 @@ macro_rules! label {
     };
 }
 
+label! { /// The status code of a response to a client.
+"code" HttpStatus {
+    Ok = "200", NoContent = "204", NotModified = "304", TemporaryRedirect = "307",
+    BadRequest = "400", Unauthorized = "401", Forbidden = "403", NotFound = "404",
+    MethodNotAllowed = "405", RequestTimeout = "408", Conflict = "409", Gone = "410",
+    PreconditionFailed = "412", ContentTooLarge = "413", UnsupportedMediaType = "415",
+    MisdirectedRequest = "421", UnprocessableContent = "422", TooManyRequests = "429",
+    ClientClosedRequest = "499", InternalServerError = "500",
+    ServiceUnavailable = "503", GatewayTimeout = "504", InsufficientStorage = "507",
+    Other = "other",
+} }
 label! { /// The operation of a write.
 "op" WriteOp { Write = "write", Put = "put", Delete = "delete", } }
 label! { /// The result of a write.
@@ -105,6 +116,15 @@ label! { /// Why a message from another node was refused.
 "reason" RefusedReason {
     WrongCluster = "wrong_cluster", WrongNode = "wrong_node", Malformed = "malformed",
 } }
+
+impl HttpStatus {
+    /// The value for this status code.
+    pub fn from_code(code: u16) -> Self {
+        let mut all = Self::ALL.iter().copied();
+        all.find(|status| status.as_str().parse() == Ok(code))
+            .unwrap_or(Self::Other)
+    }
+}
 
 impl OkOrError {
     /// `Ok` or `Error`, like the result.

@@ -103,6 +103,9 @@ table! {
     }
     /// Requests, writes and reads.
     ApiMetrics {
+        http_responses: Counter [HttpStatus] = "bitacora_http_responses_total"
+            "Responses to clients by status code. Unlike in `bitacora_http_requests_total`, every \
+             code starts at 0, so a rate shows its first response. gRPC always has 200.";
         http_in_flight: Gauge [] = "bitacora_http_requests_in_flight"
             "HTTP requests that are being processed.";
         http_connections: Gauge [] = "bitacora_http_connections"
@@ -113,7 +116,7 @@ table! {
             "Bytes sent on connections that clients and other nodes have opened.";
         writes: Counter [WriteOp WriteResult] = "bitacora_writes_total"
             "Writes by operation and result, counted on the node that the client contacted.";
-        write_duration: Histogram(Net) [WriteOp] = "bitacora_write_duration_seconds"
+        write_duration: Histogram(Request) [WriteOp] = "bitacora_write_duration_seconds"
             "Time from receiving a write to its result, on the node that the client contacted.";
         write_phases: Histogram(Disk) [WritePhase] = "bitacora_write_phase_duration_seconds"
             "Time of each phase of a write. The phases follow each other; together they are the \
@@ -126,7 +129,7 @@ table! {
              node did not respond, or was not the leader.";
         reads: Counter [ReadConsistency ReadResult] = "bitacora_reads_total"
             "Reads by consistency and result, counted on the node that served them.";
-        read_duration: Histogram(Net) [ReadConsistency] = "bitacora_read_duration_seconds"
+        read_duration: Histogram(Request) [ReadConsistency] = "bitacora_read_duration_seconds"
             "Time from receiving a read to its result.";
         read_barrier_duration: Histogram(Net) [] = "bitacora_read_barrier_duration_seconds"
             "Time that a linearizable read waits until a majority has confirmed the leader, and \
@@ -422,8 +425,8 @@ pub fn reference_markdown() -> String {
          <!-- Generated from crates/telemetry/src/metrics.rs by:\n\
          UPDATE_GENERATED=1 cargo test --test telemetry -->\n\n\
          `GET /metrics` returns the Prometheus text format. All series exist from the start with\n\
-         the value 0, except those for a `code` other than 200. Series with the label `peer` show\n\
-         the leader's view of its followers, and exist only on the leader.\n\n\
+         the value 0, except those for a `route` with a `code` other than 200. Series with the label\n\
+         `peer` show the leader's view of its followers, and exist only on the leader.\n\n\
          | metric | kind | labels | meaning |\n|---|---|---|---|\n",
     );
     for row in METRICS {
@@ -443,7 +446,7 @@ pub fn reference_markdown() -> String {
         let _ = writeln!(out, "| `{name}` | {kind} | {labels} | {help} |");
     }
     out.push_str("\n## Buckets\n\n");
-    for buckets in [Buckets::Disk, Buckets::Net, Buckets::Long] {
+    for buckets in [Buckets::Disk, Buckets::Net, Buckets::Request, Buckets::Long] {
         let bounds: Vec<_> = buckets.bounds().iter().map(f64::to_string).collect();
         let _ = writeln!(out, "- {buckets:?}: {}", bounds.join(", "));
     }

@@ -53,8 +53,12 @@ impl MetricKind {
 pub enum Buckets {
     /// Seconds, for disk operations.
     Disk,
-    /// Seconds, for network operations and whole requests.
+    /// Seconds, for network operations.
     Net,
+    /// Seconds, for whole requests, up to their longest timeout. A bound is less than 30 % above
+    /// the one before, which limits the error of a quantile. The bounds are the preferred numbers
+    /// R10 of ISO 3, and one more just above the default timeout of 5 s.
+    Request,
     /// Seconds, for long operations.
     Long,
 }
@@ -70,6 +74,14 @@ impl Buckets {
             Self::Net => &[
                 0.000_05, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.15,
                 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+            ],
+            Self::Request => &[
+                0.000_05, 0.000_063, 0.000_08, 0.000_1, 0.000_125, 0.000_16, 0.000_2, 0.000_25,
+                0.000_315, 0.000_4, 0.000_5, 0.000_63, 0.000_8, 0.001, 0.001_25, 0.001_6, 0.002,
+                0.002_5, 0.003_15, 0.004, 0.005, 0.006_3, 0.008, 0.01, 0.012_5, 0.016, 0.02, 0.025,
+                0.031_5, 0.04, 0.05, 0.063, 0.08, 0.1, 0.125, 0.16, 0.2, 0.25, 0.315, 0.4, 0.5,
+                0.63, 0.8, 1.0, 1.25, 1.6, 2.0, 2.5, 3.15, 4.0, 5.0, 5.1, 6.3, 8.0, 10.0, 12.5,
+                16.0, 20.0, 25.0, 31.5, 40.0, 50.0, 63.0,
             ],
             Self::Long => &[0.001, 0.01, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0],
         }
