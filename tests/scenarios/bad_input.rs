@@ -682,6 +682,17 @@ fn a_wrong_method_gets_405_with_allow_and_an_unknown_route_gets_404() {
     });
 }
 
+#[test]
+fn a_posted_heartbeat_points_to_get() {
+    let secured = Cluster::start_secured(1, &[], &support::secret::new());
+    let open = Cluster::start(1, &[]);
+    for (cluster, status) in [(&secured, 404), (&open, 400)] {
+        let response = cluster.nodes[0].send(&post("/heartbeat", ""));
+        let problem = response.expect_status(status).text();
+        assert!(problem.contains("use GET /heartbeat"), "{problem}");
+    }
+}
+
 struct FakePeer {
     cluster: ClusterId,
     to: RaftId,

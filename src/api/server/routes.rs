@@ -200,8 +200,25 @@ fn add_peer_routes(mut router: Router<App>) -> Router<App> {
 async fn receive_peer_message(app: App, rpc: Rpc, request: Request) -> Response {
     match peers::handle_message(app.peer_context(), rpc, request).await {
         Ok(response) => Response::new(response.into()),
+        Err(error) if rpc == Rpc::Heartbeat => point_to_get_heartbeat(error).into_response(),
         Err(error) => error.into_response(),
     }
+}
+
+/// Heartbeats between nodes have the path of a node's status, so people send them by mistake. The
+/// code stays, because nodes act on it.
+fn point_to_get_heartbeat(error: ApiError) -> ApiError {
+    let code = error.code();
+    if !matches!(code, ErrorCode::RouteNotFound | ErrorCode::BadPeerMessage) {
+        return error;
+    }
+    let detail = error.detail();
+    ApiError::new(
+        code,
+        format!(
+            "use GET /heartbeat for the status of this node. POST is for other nodes: {detail}"
+        ),
+    )
 }
 
 /// The response to a request for which there is no memory at all.

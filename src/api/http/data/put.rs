@@ -21,6 +21,8 @@ use crate::store::valid_json::ValidJson;
 
 /// Maximum fields of one write. While its entry is applied, other requests wait.
 const FIELDS_MAX: usize = 4096;
+const OBJECT_ADVICE: &str =
+    r#"send an object like {"colour":"blue"}, which sets the key colour to blue"#;
 
 /// `POST /write`: each field of a JSON object becomes a key, all in one log entry.
 pub(crate) async fn put_json_fields(mut write: WriteRequest) -> Result<Written, ApiError> {
@@ -95,8 +97,7 @@ pub(crate) fn parse_pairs(body: &Bytes) -> Result<Vec<(Key, Value)>, ApiError> {
     let OrderedJsonObject { fields, omitted } = match serde_json::from_slice(body) {
         Ok(object) => object,
         Err(error) if error.is_data() => {
-            let detail = "the body is JSON, but not an object; send an object like \
-                          {\"key\":\"value\"}, in which each field becomes a key";
+            let detail = format!("the body is JSON, but not an object; {OBJECT_ADVICE}");
             return Err(ApiError::new(ErrorCode::NotAnObject, detail));
         }
         Err(error) => return Err(bad_json(&error)),
@@ -132,8 +133,7 @@ pub(crate) fn parse_field_value(json: &RawValue) -> Result<Value, ApiError> {
 }
 
 pub(crate) fn bad_json(error: &serde_json::Error) -> ApiError {
-    let detail =
-        format!("the body is not JSON ({error}); send an object like {{\"key\":\"value\"}}");
+    let detail = format!("the body is not JSON ({error}); {OBJECT_ADVICE}");
     ApiError::new(ErrorCode::BadJson, detail)
 }
 
