@@ -141,7 +141,7 @@ export function animateElection(members: Member[]) {
     const animation: Animation = {
         id: `election ${term} ${name}`,
         kind: 'election',
-        title: () => t(`Election of term ${term}`, `Elección del mandato ${term}`),
+        title: () => t(`Election of term ${term}`, `Elección del término ${term}`),
         steps: [],
         messages: [],
         badges: [

@@ -184,7 +184,7 @@ function Link({ from, to, node, time }: { from: Point; to: Point; node: Node; ti
                 y2={b.y}
             />
             <text class="link-label" x={(a.x + b.x) / 2} y={(a.y + b.y) / 2 + 3}>
-                {isConnected ? t('heartbeats', 'latidos') : t('no contact', 'sin contacto')}
+                {isConnected ? 'heartbeats' : t('no contact', 'sin contacto')}
             </text>
             {node.heartbeats > 0 && (
                 <circle key={time} class="heartbeat" r={4} style={{ offsetPath: path }} />

@@ -55,7 +55,7 @@ export function Faults({ frame }: { frame: Frame }) {
                         'El laboratorio de fallos está apagado. Arranca los nodos con él, pero solo si sus datos no importan:',
                     )}
                 </p>
-                <Command line="cargo run --release -- up -- --enable-faults" />
+                <Command line="cargo run -- up -- --enable-faults" />
             </>
         );
     }

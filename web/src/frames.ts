@@ -217,7 +217,7 @@ function events(before: Frame, now: Frame) {
                 : `, ${t('since', 'desde las')} ${formatTime(now.time - now_ms + servedBy)}`;
         found.push(
             () =>
-                t(`${name} leads in term ${term}`, `${name} lidera en el mandato ${term}`) +
+                t(`${name} leads in term ${term}`, `${name} lidera en el término ${term}`) +
                 since(),
         );
     } else if (term !== old) {

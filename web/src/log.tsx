@@ -204,7 +204,7 @@ function describeAction(record: LogRecord) {
     const kinds: Record<string, string> = {
         write: '',
         undo: t(`undo of ${undoes}`, `deshace el ${undoes}`),
-        leader: t(`${node} leads in term ${term}`, `${node} lidera en el mandato ${term}`),
+        leader: t(`${node} leads in term ${term}`, `${node} lidera en el término ${term}`),
         membership: t(`the voters are ${names}`, `los votantes son ${names}`),
         upgrade: t('the nodes agree on a format', 'los nodos acuerdan un formato'),
         retention: t(

@@ -37,7 +37,7 @@ function status(frame: Frame): Status {
     const { term } = leader.activity!.report;
     const leads = t(
         `${leader.name} leads in term ${term}.`,
-        `${leader.name} lidera en el mandato ${term}.`,
+        `${leader.name} lidera en el término ${term}.`,
     );
     if (faultTolerance === undefined) {
         const why = t(
@@ -152,7 +152,7 @@ function Row({ frame, node }: { frame: Frame; node: Node }) {
 
 const columns = () => [
     t('Role', 'Papel'),
-    t('Term', 'Mandato'),
+    t('Term', 'Término'),
     t('Last entry applied', 'Última entrada aplicada'),
     t('Entries behind', 'Entradas de retraso'),
     t('Disk', 'Disco'),

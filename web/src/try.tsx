@@ -95,7 +95,7 @@ function explainReceipt(receipt: Write & { succeeded?: boolean }): LazyText[] {
         () =>
             t(
                 `It is entry ${index} of the log (index), from the leader of term ${term}.`,
-                `Es la entrada ${index} del registro (index), del líder del mandato ${term} (term).`,
+                `Es la entrada ${index} del registro (index), del líder del término ${term} (term).`,
             ),
         () => t(`On disk (durable): ${names(true)}.`, `En disco (durable): ${names(true)}.`),
     ];
