@@ -235,7 +235,8 @@ def requests(dashboard):
     dashboard.row("Requests")
     dashboard.graph(
         "Requests by route",
-        "Requests of clients per second, by route.",
+        "Requests of clients per second, by route. The first error of each kind on a route is not visible here, "
+        "but in Requests by status on the overview.",
         [
             Query(
                 rate(

@@ -5,20 +5,21 @@ from style import (
     NODE,
     NODE_COLOURS,
     PEER,
-    PER_SECOND,
+    RATE,
+    SORTED_BY_NAME,
     Dashboard,
     Query,
     colours,
     column,
     dashboard_link,
-    dashed,
     fixed,
-    follower_total,
+    labelled,
     leader_rate,
     leader_value,
     matching,
     mean,
     node_link,
+    on_leader,
     override,
     quantile,
     rate,
@@ -29,7 +30,10 @@ from style import (
 )
 
 ACK = "bitacora_replication_ack_duration_seconds"
+ACKED = "bitacora_replication_acked_entries_total"
 WRITE = "bitacora_write_duration_seconds"
+# The cluster has a leader, but Prometheus cannot scrape it.
+UNSEEN_LEADER = 'cluster:bitacora_unseen_leader:bool{cluster="$cluster"} == 1'
 # One event in a rate interval of 20 s fills half of an axis that ends here.
 ONE_EVENT_AXIS_MAX = 0.1
 ACK_BOUNDS = steps("green", (0.05, "orange"), (0.15, "red"))
@@ -87,18 +91,53 @@ def build():
     totals(dashboard)
     rates(dashboard)
     summary(dashboard)
-    heartbeats(dashboard)
+    backups(dashboard)
     reads(dashboard)
     machines(dashboard)
     return dashboard
 
 
+def heartbeat_misses():
+    """The total of each current follower, with the label `state`: rising or steady."""
+    counter = f"bitacora_heartbeat_misses_total{{{PEER}}}"
+    misses = total(f"process_peer:bitacora_heartbeat_misses:sum{{{PEER}}}", "peer")
+
+    # A partitioned old leader still counts misses, so it counts here too. After the first scrape of a new
+    # leader, irate has no value yet.
+    rising = (
+        f"(({counter} > 0 unless irate({counter}[1m]) == 0)"
+        f" and on (instance) bitacora_raft_is_leader{{{CLUSTER}}} == 1)"
+    )
+    followers = f"{misses} and on (peer) {on_leader(counter)}"
+    return (
+        f"{labelled(f'{followers} and on (peer) {rising}', 'state', 'rising')}"
+        f" or on (peer) {labelled(followers, 'state', 'steady')}"
+    )
+
+
+def acks_per_second():
+    """All leaders report the same count, so their rates do not add up.
+
+    After a crash, a leader may know of a few entries less. `rate` would take that for a reset, and show
+    the whole log as new.
+    """
+    counter = f"{ACKED}{{{PEER}}}[{RATE}]"
+    return f"max by (peer) (rate({counter}) unless resets({counter}) > 0)"
+
+
 def totals(dashboard):
     dashboard.stat(
         "Leader",
-        "The node that orders all writes. If the leader hangs, the followers elect a new one in up to about "
-        "2 seconds; if its process exits, in less than 1 second.",
-        [Query('instance:bitacora_leads:bool{cluster="$cluster"} == 1', "{{instance}}")],
+        "The node that orders all writes, while a majority responds to it. If the leader hangs, the followers "
+        "elect a new one in up to about 2 seconds; if its process exits, in less than 1 second. unknown: "
+        "the followers know a leader that Prometheus has not scraped.",
+        [
+            Query(
+                f"{labelled(UNSEEN_LEADER, 'instance', 'unknown')} or on (cluster) "
+                'instance:bitacora_leads_quorum:bool{cluster="$cluster"} == 1',
+                "{{instance}}",
+            )
+        ],
         "none",
         w=3,
         show="name",
@@ -109,42 +148,49 @@ def totals(dashboard):
         "Quorum",
         "How many more nodes may fail before writes stop. Writes need a majority of the voters: 2 of 3. "
         "At 0, do not stop or restart any node.",
-        [Query('cluster:bitacora_spare_voters:count{cluster="$cluster"}')],
+        [
+            Query(
+                'cluster:bitacora_spare_voters:count{cluster="$cluster"}'
+                f" unless on (cluster) {UNSEEN_LEADER}"
+            )
+        ],
         "suffix: spare",
         w=3,
         colour_mode="background",
-        thresholds=steps("red", (1, "green")),
+        thresholds=steps("orange", (1, "green")),
         mappings=value_mappings({(-100, -1): ("lost", "dark-red")}),
         empty="unknown",
     )
     dashboard.stat(
         "Writes",
-        "Successful writes: a majority has them on disk. It includes those before a restart of a node "
-        "in the last 6 hours.",
-        [Query(total("bitacora_writes_total", CLUSTER + OK))],
+        "Writes that got a successful response, also from nodes that have stopped in the last 24 hours. "
+        "Prometheus cannot count what a node served between its last scrape and its stop.",
+        [Query(total(f"process:bitacora_writes_ok:sum{{{CLUSTER}}}", "cluster"))],
         "locale",
         w=4,
-        empty="0",
+        empty="unknown",
     )
     dashboard.stat(
         "Replication acks",
-        "Log entries that each follower has acknowledged as a follower. "
-        "Each write is one entry. Elections and changes of members add a few.",
-        [Query(follower_total("bitacora_replication_acked_entries_total"), "{{peer}}")],
+        "Log entries that each follower is known to have on disk, whichever node has led. Each write adds one, and so "
+        "does each election. The entries are numbered from 0.",
+        [Query(leader_value(ACKED), "{{peer}}")],
         "locale",
         w=5,
         show="value_and_name",
+        transformations=SORTED_BY_NAME,
         empty="no leader",
     )
     dashboard.stat(
         "Heartbeat misses",
-        "Heartbeats of a leader to which each follower has not responded. "
-        "The number rises while a follower is down.",
-        [Query(follower_total("bitacora_heartbeat_misses_total"), "{{peer}}")],
+        "Heartbeats to which each follower has not responded, from all leaders of the last 24 hours. "
+        "The number is orange while it rises: the follower is down, or a leader is cut off from it.",
+        [Query(heartbeat_misses(), "{{peer}} ({{state}})")],
         "locale",
         w=5,
         show="value_and_name",
-        thresholds=steps("green", (1, "orange")),
+        transformations=SORTED_BY_NAME,
+        overrides=[matching("rising", color=fixed("orange"))],
         empty="no leader",
     )
     dashboard.stat(
@@ -180,12 +226,12 @@ def rates(dashboard):
         "Acks per second",
         "Log entries per second that each follower has on disk and has acknowledged. The lines cover each "
         "other while all followers keep up.",
-        [Query(rate("bitacora_replication_acked_entries_total", PEER, "peer"), "{{peer}}")],
+        [Query(acks_per_second(), "{{peer}}")],
         "short",
         w=6,
         h=7,
         soft_max=ONE_EVENT_AXIS_MAX,
-        empty="no leader",
+        empty="no data in this range",
     )
     dashboard.graph(
         "Misses per second",
@@ -196,7 +242,7 @@ def rates(dashboard):
         w=6,
         h=7,
         soft_max=ONE_EVENT_AXIS_MAX,
-        empty="no leader",
+        empty="no data in this range",
     )
     dashboard.graph(
         "Write latency over time",
@@ -216,17 +262,22 @@ def rates(dashboard):
 def summary(dashboard):
     dashboard.stat(
         "Alerts",
-        "Number of firing alerts. Each has a runbook in docs/runbooks.",
+        "firing: the alert has been sent. pending: its condition holds, but not yet for long enough. The "
+        "page Alerts of Prometheus names them, and each has a runbook in docs/runbooks.",
         [
             Query(
-                'count(ALERTS{alertname=~"Bitacora.+",cluster="$cluster",alertstate="firing"}) or vector(0)'
+                'count by (alertstate) (ALERTS{alertname=~"Bitacora.+",cluster="$cluster"})',
+                "{{alertstate}}",
             )
         ],
         "none",
         w=3,
         h=5,
-        mappings=value_mappings({0: ("none", "green")}),
-        thresholds=steps("green", (1, "orange")),
+        show="value_and_name",
+        thresholds=steps("green"),
+        transformations=SORTED_BY_NAME,
+        overrides=colours(firing="red", pending="orange"),
+        empty="none",
     )
     dashboard.stat(
         "Failed writes",
@@ -280,7 +331,7 @@ def summary(dashboard):
         overrides=[
             override("Follower", links=node_link()),
             column("Ack p99", "s", cell_thresholds(ACK_BOUNDS)),
-            column("Missing", "suffix: entries", decimals=0),
+            column("Missing", "locale"),
             column("Behind", "s", steps("transparent", (1, "orange"), (10, "red"))),
             column(
                 "Success",
@@ -346,40 +397,28 @@ def summary(dashboard):
     )
 
 
-def heartbeats(dashboard):
-    dashboard.row("Heartbeats: can the nodes reach each other?")
-    dashboard.graph(
-        "Missed heartbeats (follower view)",
-        "Heartbeat intervals per second in which a follower received no heartbeat. If the heartbeats stop "
-        "for the election timeout, the follower starts an election. If one node misses heartbeats, check "
-        "that node and its network. If all do, check the leader.",
-        [
-            Query(
-                f"{rate('bitacora_leader_heartbeat_misses_total', NODE, 'instance')} > 0",
-                "{{instance}}",
-            )
-        ],
-        PER_SECOND,
-        w=12,
-        bars=True,
-        soft_max=1,
-        empty="no missed heartbeats in this range",
-    )
-    dashboard.graph(
-        "Heartbeat RTT",
-        "Time from sending a heartbeat until its response arrives (p99). Good values are far below the "
-        "heartbeat interval (dashed line). Near the line, heartbeats begin to time out.",
-        [
-            Query(
-                quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", leader_only=True),
-                "{{peer}}",
-            ),
-            Query(f"max(bitacora_config_heartbeat_interval_seconds{{{CLUSTER}}})", "interval"),
-        ],
+def backups(dashboard):
+    dashboard.row("Backups and history")
+    interval = f"bitacora_backup_interval_seconds{{{CLUSTER}}}"
+    lag = f"(bitacora_backup_lag_seconds{{{CLUSTER}}} and {interval} > 0)"
+    dashboard.stat(
+        "Backup lag",
+        "Age of the oldest entry that the continuous backup lacks: a restore would lose the writes since "
+        "then. Up to the option backup_interval is normal. A new leader that cannot read the backups counts "
+        "from its election, so the true lag may be longer.",
+        [Query(f"max({on_leader(lag)}) or max({on_leader(f'{interval} == 0')}) - 1")],
         "s",
         w=12,
-        overrides=[dashed("interval")],
+        mappings=value_mappings({-1: ("no backup_dir", "text")}),
         empty="no leader",
+    )
+    dashboard.stat(
+        "History",
+        "Age of the oldest record: log, undo and rollback reach this far back.",
+        [Query(f"time() - max(bitacora_history_start_timestamp_seconds{{{CLUSTER}}} > 0)")],
+        "s",
+        w=12,
+        empty="unknown",
     )
 
 
@@ -420,8 +459,8 @@ def reads(dashboard):
     dashboard.graph(
         "Requests by status",
         "HTTP requests of clients per second. 412: a precondition failed. 503: refused and "
-        "not applied. 504: may have been applied.",
-        [Query(f"{rate('bitacora_http_requests_total', NODE, 'code')} > 0", "{{code}}")],
+        "not applied. 504: may have been applied. A gRPC call always counts as 200.",
+        [Query(f"{rate('bitacora_http_responses_total', NODE, 'code')} > 0", "{{code}}")],
         "reqps",
         w=8,
         stack=True,

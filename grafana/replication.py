@@ -203,15 +203,7 @@ def leader_side(dashboard):
                 + ")",
                 "retained",
             ),
-            Query(
-                "max by (peer) ("
-                + on_leader(
-                    f"bitacora_raft_last_log_index{{{CLUSTER}}} - on (cluster, job, instance) group_right ()"
-                    f" bitacora_replication_match_index{{{PEER}}}"
-                )
-                + ")",
-                "{{peer}} is behind",
-            ),
+            Query(leader_value("bitacora_replication_lag_entries"), "{{peer}} is behind"),
         ],
         "short",
         w=8,
@@ -282,6 +274,39 @@ def heartbeats(dashboard):
         ],
         soft_max=1,
         empty="no missed or late heartbeats in this range",
+    )
+    dashboard.graph(
+        "Missed heartbeats (follower view)",
+        "Heartbeat intervals per second in which a follower received no heartbeat. If the heartbeats stop "
+        "for the election timeout, the follower starts an election. If one node misses heartbeats, check "
+        "that node and its network. If all do, check the leader. A stopped node counts nothing.",
+        [
+            Query(
+                f"{rate('bitacora_leader_heartbeat_misses_total', NODE, 'instance')} > 0",
+                "{{instance}}",
+            )
+        ],
+        PER_SECOND,
+        w=12,
+        bars=True,
+        soft_max=1,
+        empty="no running follower has missed one",
+    )
+    dashboard.graph(
+        "Heartbeat RTT",
+        "Time from sending a heartbeat until its response arrives (p99). Good values are far below the "
+        "heartbeat interval (dashed line). Near the line, heartbeats begin to time out.",
+        [
+            Query(
+                quantile(0.99, "bitacora_heartbeat_rtt_seconds", PEER, "peer", leader_only=True),
+                "{{peer}}",
+            ),
+            Query(f"max(bitacora_config_heartbeat_interval_seconds{{{CLUSTER}}})", "interval"),
+        ],
+        "s",
+        w=12,
+        overrides=[dashed("interval")],
+        empty="no leader",
     )
 
 

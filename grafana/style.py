@@ -27,6 +27,16 @@ _ON_LEADER = 'and on (cluster, job, instance) instance:bitacora_leads:bool{clust
 
 RATE = "$__rate_interval"
 
+# Sorts the series of an instant query by their legends. Prometheus returns them in any order.
+SORTED_BY_NAME = [
+    {"id": "seriesToRows", "options": {}},
+    {"id": "sortBy", "options": {"sort": [{"field": "Metric"}]}},
+    {
+        "id": "groupingToMatrix",
+        "options": {"columnField": "Metric", "rowField": "Time", "valueField": "Value"},
+    },
+]
+
 
 # --- expressions ---------------------------------------------------------------------------------
 
@@ -34,6 +44,11 @@ RATE = "$__rate_interval"
 def on_leader(expr):
     """The value of `expr` on the current leader."""
     return f"({expr} {_ON_LEADER})"
+
+
+def labelled(expr, label, value):
+    """`expr` with a constant label, for its legend."""
+    return f'label_replace({expr}, "{label}", "{value}", "", "")'
 
 
 def rate(metric, selector, by, only=""):
@@ -46,21 +61,9 @@ def leader_rate(metric, by="peer", only="", window=RATE):
     return f"sum by ({by}) ({on_leader(f'rate({metric}{{{PEER}{only}}}[{window}])')})"
 
 
-def total(metric, selector, by="cluster"):
-    """The exact sum of a counter over all nodes, which a stop or a restart does not lower for 6 hours.
-
-    `increase` extrapolates, and misses what happens before the first scrape.
-    """
-    series = f"{metric}{{{selector}}}"
-    resets = f"sum_over_time((last_over_time({series}[6h] offset 5s) > {series})[6h:5s])"
-    # `or` keeps both sides only if their labels differ.
-    resets = f'label_replace({resets}, "part", "resets", "", "")'
-    return f"sum by ({by}) (last_over_time({series}[6h]) or {resets})"
-
-
-def follower_total(metric):
-    """What all leaders have counted for each current follower."""
-    return f"{total(metric, PEER, 'peer')} and on (peer) {on_leader(f'{metric}{{{PEER}}}')}"
+def total(series, by):
+    """The sum over all processes of the last day, for a series of the rule group bitacora-totals."""
+    return f"sum by ({by}) (max_over_time({series}[1d]))"
 
 
 def leader_value(metric):
@@ -223,9 +226,12 @@ def _link(title, url, tooltip, kind="link", **kwargs):
     }
 
 
-def dashboard_link(uid, title, tooltip=""):
-    """A link to another dashboard, with the same variables and time range."""
-    return _link(title, f"/d/{uid}", tooltip, includeVars=True, keepTime=True)
+def dashboard_link(uid, title):
+    """A link from a panel to another dashboard, with the same variables and time range.
+
+    In the link of a panel, Grafana ignores `includeVars` and `keepTime`.
+    """
+    return _link(title, f"/d/{uid}?${{__all_variables}}&${{__url_time_range}}", "")
 
 
 def node_link():
@@ -234,7 +240,7 @@ def node_link():
         {
             "title": "${__value.raw} on the node dashboard",
             "targetBlank": False,
-            "url": "/d/bitacora-node?var-datasource=${datasource:queryparam}&var-cluster=${cluster}"
+            "url": "/d/bitacora-node?${datasource:queryparam}&${cluster:queryparam}"
             "&var-instance=${__value.raw}&${__url_time_range}",
         }
     ]

@@ -32,7 +32,7 @@ WITH_EXEMPLARS = [
     "bitacora_replication_ack_duration_seconds",
     "bitacora_read_duration_seconds",
 ]
-COUNTED = re.compile(r"\b(?:rate|increase)\(\s*$")
+COUNTED = re.compile(r"\b(?:rate|increase|resets)\(\s*$")
 METRICS = observability.Metrics()
 DASHBOARDS = observability.dashboards()
 PANELS = [

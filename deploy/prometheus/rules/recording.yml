@@ -28,6 +28,12 @@ groups:
             == bool on (cluster, job) group_left ()
           clamp_min(max by (cluster, job) (instance:bitacora_leader_term:max), 1)
 
+      # The same, but 0 for a leader that a majority no longer responds to. Such a node keeps its role.
+      - record: instance:bitacora_leads_quorum:bool
+        expr: |
+          instance:bitacora_leads:bool * on (cluster, job, instance) bitacora_raft_has_leader{job="bitacora"}
+            or instance:bitacora_leads:bool * 0
+
       # 1 if a node follows a leader with a newer term than every leader that Prometheus can see.
       # Then the cluster has a leader, but Prometheus cannot reach it. Terms are compared because
       # a minority of nodes may still follow an old leader.
@@ -74,6 +80,31 @@ groups:
       - record: cluster:bitacora_spare_voters:count
         expr: |
           cluster:bitacora_voters_in_sync:count - cluster:bitacora_quorum_size:max
+
+  # Counters with one series for each process, which the label `started` identifies. Such a series
+  # never resets, so a total over restarts is the sum of their last values. increase() would
+  # extrapolate, and miss what a process has counted before its first scrape.
+  - name: bitacora-totals
+    # No longer than the scrape interval, or the last scrape of a process may be missed.
+    interval: 5s
+    rules:
+      - record: process:bitacora_writes_ok:sum
+        expr: |
+          sum by (cluster, job, instance) (bitacora_writes_total{job="bitacora",result="ok"})
+            * on (cluster, job, instance) group_left (started)
+          count_values by (cluster, job, instance) ("started", process_start_time_seconds{job="bitacora"} > 0)
+
+      # Only a leader exports misses. After a restart of Prometheus, those of an earlier process may
+      # still be visible, so both samples must come from the same scrape.
+      - record: process_peer:bitacora_heartbeat_misses:sum
+        expr: |
+          sum by (cluster, job, instance, peer) (
+            bitacora_heartbeat_misses_total{job="bitacora"}
+              and timestamp(bitacora_heartbeat_misses_total{job="bitacora"})
+                == on (cluster, job, instance) group_left () timestamp(process_start_time_seconds{job="bitacora"})
+          )
+            * on (cluster, job, instance) group_left (started)
+          count_values by (cluster, job, instance) ("started", process_start_time_seconds{job="bitacora"} > 0)
 
   - name: bitacora-writes
     rules:
