@@ -46,6 +46,8 @@ x-node-environment: &node-environment
   # important data: docs/guides/verify.md.
   BITACORA_ENABLE_FAULTS: "true"
   BITACORA_BACKUP_DIR: /var/backups/bitacora
+  # If all nodes have lost their volumes, the cluster returns from its backups.
+  BITACORA_RESTORE_FROM: /var/backups/bitacora
   BITACORA_BACKUPS_KEPT: "3"
   # Prints each write and its acks; under load, one summary per second.
   BITACORA_LOG_LEVEL: info,bitacora_consensus::transcript=debug
@@ -247,6 +249,26 @@ services:
       node3: { condition: service_healthy }
       grafana: { condition: service_healthy }
       jaeger: { condition: service_healthy }
+
+  # The command line, which works with any node stopped: `docker compose run --rm cli status`.
+  cli:
+    <<: *node
+    profiles: [ cli ]
+    restart: "no"
+    depends_on: {}
+    # Without a path, so that the commands that it suggests fit the README's shell function.
+    entrypoint: [ bitacora ]
+    command: --help
+    environment:
+      BITACORA_URL: node1.peers:5000,node2.peers:5000,node3.peers:5000
+      BITACORA_CLUSTER_SECRET_FILE: /etc/bitacora/cluster.secret
+      # Without a value: that of your shell, if it has one.
+      BITACORA_TOKEN:
+    volumes: [ "backups:/var/backups/bitacora:ro", "secret:/etc/bitacora:ro" ]
+    networks: [ peers ]
+    healthcheck: { disable: true }
+    # So that Ctrl-C interrupts a command.
+    init: true
 
   # Steady reads and writes of the keys bench-…: `docker compose --profile load up`.
   load:
