@@ -24,7 +24,6 @@ import re
 import secrets
 import shlex
 import ssl
-import string
 import subprocess
 import threading
 import time
@@ -34,8 +33,9 @@ import urllib.request
 
 import pytest
 
-import observability
 from cluster import ROOT
+from prometheus import draw_dashboards, overview_panel, with_default_variables
+from readme import blocks, with_own_index
 from registry import registry
 
 PROJECT = os.environ.get("BITACORA_COMPOSE_PROJECT", "bitacora-ci")
@@ -329,11 +329,7 @@ def written_key(stack):
 
 def panel(title):
     """What the first query of a panel of the overview shows now: {node, or None: value}."""
-    (found,) = (
-        it for it in observability.dashboards()["overview"]["panels"] if it["title"] == title
-    )
-    variables = {"cluster": "bitacora", "instance": ".+", "__rate_interval": "20s"}
-    result = query(string.Template(found["targets"][0]["expr"]).substitute(variables))
+    result = query(with_default_variables(overview_panel(title)["targets"][0]["expr"]))
     return {labels.get("peer", labels.get("instance")): value for labels, value in result}
 
 
@@ -342,40 +338,52 @@ def draw(name=None, after_s=30):
     if not (directory := os.environ.get("BITACORA_COMPOSE_PICTURES")):
         return
     time.sleep(after_s)
-    command = [ROOT / "grafana/preview/shoot", PROMETHEUS, ROOT / directory]
-    subprocess.check_call(command, env=os.environ | ({"FIRST_SCREEN": "overview"} if name else {}))
-    if name:
-        (ROOT / directory / "overview.png").rename(ROOT / directory / f"overview-{name}.png")
+    draw_dashboards(PROMETHEUS, ROOT / directory, name)
 
 
-def readme_block(words):
-    """The only block of commands in the README that has these words, with this stack's ports."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
-    (script,) = (block for block in blocks if words in block)
+def command_block(page, words):
+    """The first block of commands on a page that has these words, for this stack."""
+    script = next(block for block in blocks((ROOT / page).read_text()) if words in block)
+    script = script.replace(" bitacora_", f" {PROJECT}_")
     return re.sub(r":500(\d)", lambda port: f":{PORT + int(port[1])}", script)
 
 
-def run_readme(stack, *words):
-    """Runs these blocks of the README in one shell."""
-    return stack.run("bash", "-ec", "".join(map(readme_block, words)))
+def run_readme(stack, words, page="README.md", printed_before=""):
+    """Runs a block of the README, in a shell that has its function `bitacora`."""
+    script = with_own_index(command_block(page, words), printed_before)
+    function = command_block(page, "bitacora() { docker")
+    return stack.run("bash", "-ec", function + script, timeout_s=START_TIMEOUT_S)
 
 
 def check_readme_lines(stack):
-    """Runs the writes, the reads and the rollback of the README."""
+    """Runs the writes, the reads, the undo and the delete of the README."""
     assert run_readme(stack, "/replicate").count('"quorum":2') == 3
     printed = run_readme(stack, "/heartbeat")
     assert "Quito" in printed and '"role":"leader"' in printed, printed
-    printed = run_readme(stack, "compose exec", "bitacora token create", "bitacora rollback")
-    assert "2 written" in printed and printed.split()[-1] == "3", printed
+    check_readme_undo(stack)
+    printed = run_readme(stack, "DELETE")
+    assert '{"key":"price","value":"3",' in printed and '"deleted":true' in printed, printed
+
+
+def check_readme_undo(stack):
+    log = run_readme(stack, "bitacora log")
+    assert re.search(r"admin +price = 300", log), log
+    printed = run_readme(stack, "bitacora undo", printed_before=log)
+    assert "price = 3 (was 300)" in printed, printed
+
+
+def check_start_is_clean(stack, since="24h"):
+    """The only warning is that clients need no token, and no line reports an error."""
+    alarming = re.compile("ERROR|WARN|has moved|does not find|refused|cannot|network")
+    for line in stack.compose("logs", "--since", since, "secret", *NODES).splitlines():
+        assert "clients need no token" in line or not alarming.search(line), line
 
 
 # The tests of the first use come first and in this order: they need a new stack.
 def test_first_use_starts_cleanly_and_ends_with_a_curl_line(stack):
     lines = stack.compose("logs", "--no-log-prefix", "--timestamps").splitlines()
     assert f"curl {NODES['node1']}/write" in max(lines), sorted(lines)[-15:]
-    for line in stack.compose("logs", "secret", *NODES).splitlines():
-        is_true = re.search('event="(insecure|fault_injection)"', line)
-        assert is_true or not re.search("ERROR|WARN|has moved|does not find", line), line
+    check_start_is_clean(stack)
     # An alert that would fire hours later is pending now. The disk is that of the host.
     wait_for(
         "no alert is pending",
@@ -443,11 +451,29 @@ def test_first_use_load_profile_makes_steady_traffic(stack):
     stack.compose("stop", "load")
 
 
-def test_first_use_rollback_brings_the_former_values_back(stack):
+def test_first_use_undo_brings_the_former_value_back(stack):
     check_readme_lines(stack)
 
 
+def test_the_readmes_function_works_while_the_leader_is_stopped(stack):
+    stack.compose("stop", "node1")
+    check_readme_undo(stack)
+    stack.compose("up", "-d", "--wait", timeout_s=START_TIMEOUT_S)
+
+
+def test_the_stack_returns_from_its_backups(stack):
+    """Follows docs/guides/docker.md."""
+    assert put("node1", "colour", "white")[0] == 200
+    run_readme(stack, "docker volume rm", page="docs/guides/docker.md")
+    printed = run_readme(stack, "--kind restore", page="docs/guides/docker.md")
+    assert "\nwhite\n" in printed and "restore of a backup" in printed, printed
+    assert "ERROR" not in stack.compose("logs", *NODES)
+    assert "price = 300 (was 3)" in stack.compose("run", "--rm", "cli", "log", "price")
+    retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
+
+
 def check_restarted_stack(stack, stopped_at):
+    check_start_is_clean(stack, since=stopped_at)
     assert "node1 is the leader" in stack.compose("logs", "--since", stopped_at, "ready")
     check_readme_lines(stack)
     # Longer than the `for` of the alerts about two leaders and about no leader.

@@ -11,6 +11,8 @@ fails. The only exception is curl's exit code 28 if the line sets --max-time.
 `<!-- ctrl-c: N -->` stops the node in the terminal N.
 `<!-- shows: N -->` before a ```text block: waits until the terminal N has printed each of its lines
 since the last command. `…` stands for any text.
+
+The index in a line `bitacora undo N` is replaced by that in the last line of the block before.
 """
 
 import contextlib
@@ -24,6 +26,7 @@ import subprocess
 import pytest
 
 from cluster import BINARY, ROOT, Up, bitacora, eventually, free_ports
+from readme import blocks, with_own_index
 
 LINE_TIMEOUT_S = 60
 
@@ -127,14 +130,18 @@ class Terminal(Shell):
 
 def follow(documents, base_port, directory, cluster=None):
     """Runs the commands of the documents, and checks their output."""
-    markdown = "\n".join((ROOT / document).read_text() for document in documents).replace(
-        "target/release/bitacora", BINARY
-    )
+    markdown = "\n".join((ROOT / document).read_text() for document in documents)
+    follow_text(markdown, base_port, directory, cluster)
+
+
+def follow_text(markdown, base_port, directory, cluster=None, binary=BINARY):
+    markdown = markdown.replace("target/debug/bitacora", binary)
     shell, terminals, printed, lines = Shell(directory), {}, "", 0
+    printed_before = ""
     try:
         for kind, text, name in steps(markdown, base_port):
             if kind == "block":
-                printed = ""
+                printed_before, printed = printed, ""
                 for terminal in terminals.values():
                     terminal.clear()
             elif kind == "stop":
@@ -155,6 +162,7 @@ def follow(documents, base_port, directory, cluster=None):
             elif kind == "shows":
                 terminals[name].wait_for(text)
             elif kind == "line":
+                text = with_own_index(text, printed_before)
                 print(f"$ {text}", flush=True)
                 status, output = shell.run(text)
                 print(output, end="", flush=True)
@@ -212,6 +220,37 @@ def test_readme_and_tour(tmp_path, base_port):
         follow(["README.md", "docs/guides/tour.md"], base_port, tmp_path, cluster)
 
 
+def test_every_command_of_the_readme_has_a_test():
+    """Of those outside the tour, test_compose.py runs Docker's, and .ci/run `cargo test`."""
+    text = (ROOT / "README.md").read_text()
+    outside = re.sub(r"<!-- tour: begin -->.*?<!-- tour: end -->", "", text, flags=re.S)
+    assert "".join(blocks(outside)).splitlines() == [
+        "docker compose up",
+        "cargo run -- up",
+        "cargo test",
+        "docker compose stop node3",
+        "docker compose start node3",
+        'bitacora() { docker compose run --rm cli "$@"; }',
+    ]
+
+
+@pytest.mark.skipif("BITACORA_TEST_PROGRAM" in os.environ, reason="it builds a binary of its own")
+@pytest.mark.usefixtures("default_urls")
+def test_readme_with_cargo_run(tmp_path, base_port):
+    subprocess.check_call(["cargo", "build", "--locked"], cwd=ROOT)
+    terminal = Terminal(tmp_path, "cargo")
+    try:
+        data_dir = tmp_path / "data"
+        terminal.type(f"cd {ROOT} && cargo run -- up --base-port {base_port} --data-dir {data_dir}")
+        terminal.wait_for("the nodes are not optimised")
+        terminal.wait_for("Running:")
+        readme = (ROOT / "README.md").read_text()
+        follow_text(readme, base_port, ROOT, binary="target/debug/bitacora")
+        terminal.ctrl_c()
+    finally:
+        terminal.kill()
+
+
 @pytest.mark.usefixtures("default_urls")
 def test_readme_after_a_restart(tmp_path, base_port):
     def has_printed_hints(starts):
@@ -224,8 +263,19 @@ def test_readme_after_a_restart(tmp_path, base_port):
             bitacora("cluster", "transfer", "node3", "--url", cluster.urls[0])
 
 
-def test_spanish_guide(tmp_path, base_port):
-    follow(["docs/es/README.md"], base_port, tmp_path)
+def spanish_guide():
+    """Its part that follows the README, and the part with three terminals."""
+    return (ROOT / "docs/es/README.md").read_text().split("## Las tres terminales")
+
+
+@pytest.mark.usefixtures("default_urls")
+def test_spanish_start(tmp_path, base_port):
+    with Up(tmp_path, base_port):
+        follow_text(spanish_guide()[0], base_port, tmp_path)
+
+
+def test_spanish_terminals(tmp_path, base_port):
+    follow_text(spanish_guide()[1], base_port, tmp_path)
 
 
 def test_logbook_guide(tmp_path, base_port):

@@ -2,7 +2,7 @@
 
 import { expect, type Page } from '@playwright/test';
 import { animation, button, checkPage, headline, type Node, open } from './support';
-import { section, send, summary, test } from './support';
+import { run, section, send, summary, test } from './support';
 
 test('a write is animated with the timings of its receipt', async ({ page, cluster }) => {
     await cluster.start(3);
@@ -101,6 +101,25 @@ test('with the three terminals of the original program too', async ({ page, clus
     await expect.poll(async () => (await cluster.byRole())[0].name).toBe('node1');
     await page.goto(nodes[0]!.url);
     await expectElectionAfter(page, nodes[0]!, () => nodes[0]!.kill());
+});
+
+test('a record shows its author, its reason and its diff', async ({ page, cluster }) => {
+    const [node] = await cluster.start(3);
+    const put = async (author: string, reason: string, body: string) => {
+        const token = run('token', 'create', author, '--write', 'shop/', '--url', node!.url);
+        const headers = { Authorization: `Bearer ${token}`, 'Bitacora-Message': reason };
+        const url = `${node!.url}/v1/kv/shop/database.yaml`;
+        return (await fetch(url, { method: 'PUT', headers, body })).json();
+    };
+    const file = (pool: number) => `host: db.internal\npool: ${pool}\ntimeout: 5s\n`;
+    await put('ana', 'first release', file(10));
+    const { index } = await put('luis', 'more connections for the sale', file(1000));
+    await page.setViewportSize({ width: 900, height: 400 });
+    await page.goto(`${node!.url}/#log?record=${index}`);
+    await expect(section(page)).toContainText(/luis.*more connections for the sale/s);
+    await expect(page.locator('.diff')).toContainText('- pool: 10 + pool: 1000');
+    await expect(headline(page)).toHaveText('3 of 3 nodes are up; writes work');
+    await checkPage(page, 'undo');
 });
 
 test('an old write is not shown with the members of today', async ({ page, cluster }) => {

@@ -1,0 +1,17 @@
+"""Reads the commands of the documents, for the tests that run them."""
+
+import re
+
+
+def blocks(markdown):
+    """The text of each block of shell commands."""
+    return re.findall(r"```sh\n(.*?)```", markdown, re.S)
+
+
+def with_own_index(script, log):
+    """Replaces the index of `bitacora undo N` by that of the last record in `log`, as a reader does."""
+    return re.sub(
+        r"^bitacora undo \d+$",
+        lambda _: f"bitacora undo {log.strip().splitlines()[-1].split()[0]}",
+        script,
+    )
