@@ -105,6 +105,7 @@ doc:
 deny:
     cargo deny check
 
-# Draws the pictures of the dashboards in docs/images from a new compose stack.
+# Draws the pictures of the dashboards in docs/images from a new compose stack, and from the drill.
 pictures:
+    BITACORA_DRILL_PICTURES=docs/images/drill scripts/pytest -x tests/e2e/test_drill.py
     BITACORA_COMPOSE_PICTURES=docs/images scripts/pytest -x tests/e2e/test_compose.py -k first_use
