@@ -349,9 +349,9 @@ def command_block(page, words):
 
 
 def run_readme(stack, words, page="README.md", printed_before=""):
-    """Runs a block of the README, in a shell that has its function `bitacora`."""
+    """Runs a block of a page, in a shell that has the README's function `bitacora`."""
     script = with_own_index(command_block(page, words), printed_before)
-    function = command_block(page, "bitacora() { docker")
+    function = command_block("README.md", "bitacora() { docker")
     return stack.run("bash", "-ec", function + script, timeout_s=START_TIMEOUT_S)
 
 
@@ -448,7 +448,7 @@ def test_first_use_load_profile_makes_steady_traffic(stack):
     stack.compose("--profile", "load", "up", "-d", timeout_s=START_TIMEOUT_S)
     wait_for("there are writes", CATCH_UP_TIMEOUT_S, lambda: panel("Writes per second")[None] > 10)
     draw(after_s=60)
-    stack.compose("stop", "load")
+    run_readme(stack, "rm -sfv load", page="docs/guides/docker.md")
 
 
 def test_first_use_undo_brings_the_former_value_back(stack):
