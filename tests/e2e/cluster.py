@@ -26,13 +26,18 @@ TIMEOUT_S = 30.0
 """The default limit of a wait. Tests never wait for a fixed time."""
 
 
-def eventually(what: str, poll: Callable[[], T | None], timeout_s: float = TIMEOUT_S) -> T:
+def eventually(
+    what: str,
+    poll: Callable[[], T | None],
+    timeout_s: float = TIMEOUT_S,
+    interval_s: float = 0.02,
+) -> T:
     """Calls `poll` until its result is true, and returns the result."""
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         if result := poll():
             return result
-        time.sleep(0.02)
+        time.sleep(interval_s)
     raise AssertionError(f"not within {timeout_s:g} s: {what}")
 
 

@@ -27,6 +27,8 @@ pytestmark = pytest.mark.timeout(300)
 QUORUM = 2
 # Prometheus shows a change after a scrape and an evaluation: within 10 s on an idle machine.
 SETTLE_TIMEOUT_S = 60
+# One comparison takes about twenty queries, which must not become a load on the machine.
+POLL_INTERVAL_S = 0.5
 # The window of the tiles Write latency and Failed writes.
 WINDOW_S = 300
 # A follower that is down misses up to 50 heartbeats between two scrapes. Prometheus never sees those
@@ -52,6 +54,10 @@ class Row:
     labels: dict
     value: float
     colour: str
+
+
+def wait_until(what, poll):
+    eventually(what, poll, SETTLE_TIMEOUT_S, POLL_INTERVAL_S)
 
 
 def colour_of(panel, name, value):
@@ -134,6 +140,8 @@ class Drill:
         self.misses = {}
         # The highest value that each total has shown.
         self.highest = {}
+        # The tiles with a total for each follower that must not fall.
+        self.follower_totals = ["Replication acks", "Heartbeat misses"]
 
     def running(self):
         return [node for node in self.cluster.nodes if node.name not in self.stopped]
@@ -188,7 +196,7 @@ class Drill:
     def check_totals(self, screen):
         """No total ever falls."""
         totals = {"Writes": screen.value("Writes") or 0}
-        for title in ("Replication acks", "Heartbeat misses"):
+        for title in self.follower_totals:
             for peer, value in screen.values(title, "peer").items():
                 totals[f"{title} of {peer}"] = value
         for name, value in totals.items():
@@ -285,7 +293,7 @@ class Drill:
             return not wrong
 
         try:
-            eventually("all tiles are true", is_true, SETTLE_TIMEOUT_S)
+            wait_until("all tiles are true", is_true)
         finally:
             for tile, (shown, true) in wrong.items():
                 logging.error(f"{tile}: {shown}, but the truth is {true}")
@@ -299,7 +307,7 @@ class Drill:
             shown = Screen(self.prometheus).values("Requests by status", "code")
             return {str(status) for status in statuses} <= shown.keys()
 
-        eventually(f"the statuses {statuses} are shown", is_shown, SETTLE_TIMEOUT_S)
+        wait_until(f"the statuses {statuses} are shown", is_shown)
 
 
 @pytest.fixture(scope="module")
@@ -404,9 +412,9 @@ def test_cut_off_the_leader(drill):
             and colours == ["orange", "orange"]
         )
 
-    eventually("the new leader and the rising misses are shown", is_shown, SETTLE_TIMEOUT_S)
+    wait_until("the new leader and the rising misses are shown", is_shown)
     assert old.request("/v1/faults", "DELETE")[0] == 200
-    eventually("the old leader follows", lambda: not old.is_leader())
+    wait_until("the old leader follows", lambda: not old.is_leader())
     drill.check("8-reconnected")
 
 
@@ -415,10 +423,9 @@ def test_break_the_backups(drill):
     aside = backups.rename(drill.directory / "aside")
     backups.touch()
     drill.write_through_each_node()
-    eventually(
+    wait_until(
         "the lag is far above the tolerance",
         lambda: backup_lag_s(drill.cluster.leader()) > 20,
-        SETTLE_TIMEOUT_S,
     )
     drill.check("9-backups-fail")
     backups.unlink()
@@ -430,12 +437,12 @@ def test_lose_all_disks(drill):
         leader = drill.cluster.leader()
         return get_json(leader, "/v1/node").get("backup_index") == records(leader)[-1]["index"]
 
-    eventually("the backups have all entries", is_saved, SETTLE_TIMEOUT_S)
+    wait_until("the backups have all entries", is_saved)
     for node in drill.running():
         drill.stop(node, Node.kill)
         shutil.rmtree(drill.directory / node.name)
     # The followers begin with empty disks, so their acks may fall.
-    drill.highest.clear()
+    drill.follower_totals.remove("Replication acks")
     drill.start_all()
     drill.write_through_each_node()
     assert records(drill.cluster.leader())[-1]["index"] > 10**12, "the index has not jumped"
