@@ -36,6 +36,8 @@ pub enum DecodeError {
     InvalidIndex,
     #[error("a transaction has more than {} others inside each other", NESTING_MAX)]
     TooDeep,
+    #[error("a transaction has more conditions and operations than any request can have")]
+    TooLarge,
     #[error("{found} bytes are too few for {count} conditions or operations")]
     TooMany { count: u32, found: usize },
     #[error("the proposal contains an invalid {what}")]
@@ -94,11 +96,16 @@ pub(super) fn put_index(out: &mut BytesMut, index: Option<Index>) {
 pub(super) struct Decoder<'a> {
     /// The bytes that are not decoded yet.
     pub(super) rest: &'a [u8],
+    /// The number of conditions and operations so far.
+    pub(super) elements: usize,
 }
 
 impl<'a> Decoder<'a> {
     pub(super) const fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+        Self {
+            rest: bytes,
+            elements: 0,
+        }
     }
 
     /// Checks that all bytes were decoded.

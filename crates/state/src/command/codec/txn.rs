@@ -26,6 +26,9 @@ use crate::command::txn::{
 const CONDITION_MIN_BYTES: usize = 3 + 1 + 1 + 4;
 /// Smallest size of an operation: its kind and a range without bounds.
 const OP_MIN_BYTES: usize = 1 + 3;
+/// Maximum number of conditions and operations. The APIs accept 4096, and `prev_kv` doubles an
+/// operation. One takes far more memory than bytes, so the length of a forged proposal is no bound.
+const ELEMENTS_MAX: usize = 3 * 4096;
 
 const RELATION_EQUAL: u8 = 1;
 const RELATION_NOT_EQUAL: u8 = 2;
@@ -203,7 +206,7 @@ impl Decoder<'_> {
         if depth > NESTING_MAX {
             return Err(DecodeError::TooDeep);
         }
-        let count = self.count("number of conditions", CONDITION_MIN_BYTES)?;
+        let count = self.element_count("number of conditions", CONDITION_MIN_BYTES)?;
         let conditions = (0..count)
             .map(|_| self.condition())
             .collect::<Result<_, _>>()?;
@@ -218,8 +221,21 @@ impl Decoder<'_> {
     }
 
     fn ops(&mut self, depth: u32) -> Result<Vec<TxnOp>, DecodeError> {
-        let count = self.count("number of operations", OP_MIN_BYTES)?;
+        let count = self.element_count("number of operations", OP_MIN_BYTES)?;
         (0..count).map(|_| self.op(depth)).collect()
+    }
+
+    fn element_count(
+        &mut self,
+        what: &'static str,
+        min_bytes: usize,
+    ) -> Result<usize, DecodeError> {
+        let count = self.count(what, min_bytes)?;
+        self.elements += count;
+        if self.elements > ELEMENTS_MAX {
+            return Err(DecodeError::TooLarge);
+        }
+        Ok(count)
     }
 
     fn condition(&mut self) -> Result<Condition, DecodeError> {
