@@ -32,6 +32,7 @@ const CONSENSUS_LAYERS: &[&str] = &[
 /// The modules of `state`, in order. Each may import only those before it.
 const STATE_LAYERS: &[&str] = &[
     "format",
+    "ancestry",
     "key_range",
     "retention",
     "record",

@@ -92,14 +92,10 @@ fn config_toml(config: &Config) -> String {
         "restore_from",
         &location(config.backups.restore_from.as_ref()),
     );
-    text(
-        "restore_to",
-        &config
-            .backups
-            .restore_to
-            .map(|point| point.to_string())
-            .unwrap_or_default(),
-    );
+    let point = config.backups.restore_to.map(|point| point.to_string());
+    text("restore_to", &point.unwrap_or_default());
+    let key_file = config.backups.key_file.clone().unwrap_or_default();
+    text("backup_key_file", &key_file.to_string_lossy());
     text("log_level", &config.telemetry.log_level);
     let format = match config.telemetry.log_format {
         LogFormat::Auto => "auto",
@@ -197,9 +193,12 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
             ]
             .boxed(),
             "join_as" => "voter|learner".boxed(),
-            "cluster_secret_file" | "tls_cert" | "tls_key" | "client_ca" | "credentials_file" => {
-                "[a-z/]{0,4}".boxed()
-            }
+            "cluster_secret_file"
+            | "tls_cert"
+            | "tls_key"
+            | "client_ca"
+            | "credentials_file"
+            | "backup_key_file" => "[a-z/]{0,4}".boxed(),
             "insecure" => "|clients|all".boxed(),
             "backup_dir" | "restore_from" => "s3://bucket/[a-z]{0,3}|[a-z \"\\\\/é]{0,12}".boxed(),
             "restore_to" => "[0-9]{1,2}:[0-9]{1,3}|[a:]{0,3}".boxed(),

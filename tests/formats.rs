@@ -522,6 +522,7 @@ fn history_items_match_the_golden_file() {
                     wall_unix_ms: 9,
                     action,
                     format: Format::OLDEST,
+                    timeline: None,
                 },
             )
             .unwrap();
@@ -597,10 +598,10 @@ fn decode_errors_identify_the_invalid_field() {
         decode(&|bytes| bytes.push(0)),
         DecodeError::TrailingBytes(1)
     );
-    let newer = decode(&|bytes| bytes[0] = 15).to_string();
+    let newer = decode(&|bytes| bytes[0] = 16).to_string();
     assert_eq!(
         newer,
-        "the log has format 15, but this release reads only formats up to 14. Use a newer release"
+        "the log has format 16, but this release reads only formats up to 15. Use a newer release"
     );
 }
 

@@ -1,12 +1,13 @@
-//! `bitacora backup FILE`, `bitacora backup verify FILE` and `bitacora backup list FOLDER`.
+//! `bitacora backup FILE`, and its subcommands.
 
-mod list;
+mod folder;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bitacora_backups::{
-    Archive, Backup, BackupSummary, Content, Folder, Replayed, Target, Uploaded, read_header,
+    Access, Archive, Backup, BackupSummary, Content, Folder, HashCheck, Keys, Source, Uploaded,
+    read_header,
 };
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
@@ -25,7 +26,10 @@ use bitacora_tasks::StopToken;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use super::archive::{self, cli_error, describe_history, describe_import, describe_segments};
+use super::archive::{
+    self, Description, KeyArgs, SelectionArgs, cli_error, describe_history, describe_import,
+    describe_segments,
+};
 use super::check::lock_data_dir;
 use crate::node::LOG_DIR;
 
@@ -51,6 +55,8 @@ pub struct BackupArgs {
     #[arg(long, requires = "data_dir")]
     skip_damaged: bool,
     #[command(flatten)]
+    key: KeyArgs,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -58,11 +64,17 @@ pub struct BackupArgs {
 enum BackupCommand {
     /// Verify a backup or an etcd snapshot, and summarize its contents
     ///
+    /// The generations of a folder are restored into a temporary directory in $TMPDIR. That takes
+    /// the memory and the disk space of a restore.
+    ///
     /// Example: bitacora backup verify state.bitacora
     Verify {
-        /// A path, a URL (s3://, gs://, az://), or - for stdin. Of a folder: the newest generation,
-        /// with its segments
+        /// A path, a URL (s3://, gs://, az://), or - for stdin. Of a folder: what a restore takes
         file: Location,
+        #[command(flatten)]
+        selection: SelectionArgs,
+        #[command(flatten)]
+        key: KeyArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value = "table")]
         output: OutputFormat,
@@ -71,12 +83,17 @@ enum BackupCommand {
     ///
     /// Example: bitacora backup list /var/backups/bitacora
     #[command(alias = "ls")]
-    List {
-        /// A directory, or a URL (s3://, gs://, az://)
-        folder: Location,
-        /// Output format
-        #[arg(short, long, value_enum, default_value = "table")]
-        output: OutputFormat,
+    List(folder::FolderArgs),
+    /// Settle which head of a folder counts, if several clusters have used it. Deletes nothing
+    ///
+    /// Example: bitacora backup choose /var/backups/bitacora --head 5f0c21aa
+    Choose {
+        /// The head, as `bitacora backup list` or `bitacora doctor` shows it. The first digits are
+        /// enough
+        #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        head: String,
+        #[command(flatten)]
+        folder: folder::FolderArgs,
     },
 }
 
@@ -87,26 +104,46 @@ fn parse_file(text: &str) -> Result<Location, String> {
     text.parse()
 }
 
-/// Saves, verifies or lists backups.
+/// Saves, verifies or lists backups, or chooses a head.
 ///
 /// # Errors
 /// Fails if the node, its data directory or the backup cannot be read or is corrupt, if the output
 /// file exists without `--force` or cannot be written, and if a signal interrupts the command.
 pub fn backup(args: &BackupArgs, stop: &StopToken) -> Result<Exit, CliError> {
     match (&args.command, &args.file) {
-        (Some(BackupCommand::Verify { file, output }), _) => verify(file, *output, stop),
-        (Some(BackupCommand::List { folder, output }), _) => list::list(folder, *output, stop),
+        (
+            Some(BackupCommand::Verify {
+                file,
+                selection,
+                key,
+                output,
+            }),
+            _,
+        ) => verify(selection.open(file, &key.access(stop)?)?, *output),
+        (Some(BackupCommand::List(folder)), _) => folder.list(stop),
+        (Some(BackupCommand::Choose { head, folder }), _) => folder.choose(head, stop),
         (None, Some(file)) => save(args, file, stop),
         (None, None) => Err(CliError::Usage("name the file to write".to_owned())),
     }
 }
 
-fn verify(file: &Location, output: OutputFormat, stop: &StopToken) -> Result<Exit, CliError> {
-    let source = archive::open(file, Target::Latest, stop)?;
+fn verify(source: Source, output: OutputFormat) -> Result<Exit, CliError> {
     let name = source.name.clone();
-    let verified = source.verify(&std::env::temp_dir()).map_err(cli_error)?;
-    match verified.archive {
-        Archive::Backup(backup) => print_summary(&name, &backup, verified.segments, output),
+    let key_id = source.key_id.clone();
+    let mut segments = None;
+    let archive = if source.has_segments() {
+        let dir = tempfile::tempdir()
+            .map_err(|error| CliError::io("cannot create a directory in $TMPDIR", error))?;
+        let (loaded, _) = archive::load(source, dir.path(), HashCheck::Required)?;
+        segments = describe_segments(&loaded);
+        loaded.archive
+    } else {
+        source.verify(&std::env::temp_dir()).map_err(cli_error)?
+    };
+    match archive {
+        Archive::Backup(backup) => {
+            print_summary(&name, &backup, segments.as_ref(), key_id.as_deref(), output);
+        }
         Archive::Etcd(import) => print_import(&name, &import, output),
     }
     Ok(Exit::Ok)
@@ -121,10 +158,11 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
         return Ok(exit);
     }
 
+    let access = args.key.access(stop)?;
     let target = if file.is_stdio() {
         None
     } else {
-        Some(open_target(args, file, stop)?)
+        Some(open_target(args, file, &access)?)
     };
     // Held to the end, because the values are read while the backup is written.
     let _lock = args.data_dir.as_deref().map(lock_data_dir).transpose()?;
@@ -148,22 +186,35 @@ fn save(args: &BackupArgs, file: &Location, stop: &StopToken) -> Result<Exit, Cl
     }
 
     let Some((folder, name)) = target else {
-        write_to_stdout(chunks)?;
+        write_to_stdout(chunks, &access.keys)?;
         return Ok(Exit::Ok);
     };
     let saved = itertools::process_results(chunks, |chunks| folder.upload(name, chunks.map(Ok)));
     let contents = saved?.and_then(Uploaded::read_back).map_err(cli_error)?;
-    print_summary(&file.to_string(), &contents, None, args.client.output);
+    print_summary(
+        &file.to_string(),
+        &contents,
+        None,
+        access.keys.current_id(),
+        args.client.output,
+    );
     warn_if_incomplete(&contents);
     Ok(Exit::Ok)
 }
 
-fn write_to_stdout(chunks: impl Iterator<Item = Result<Bytes, CliError>>) -> Result<(), CliError> {
+fn write_to_stdout(
+    chunks: impl Iterator<Item = Result<Bytes, CliError>>,
+    keys: &Keys,
+) -> Result<(), CliError> {
     let write_error = |error| CliError::io("cannot write stdout", error);
     let mut stdout = io::stdout().lock();
+    let mut encryptor = keys.encryptor(None).map_err(write_error)?;
     for chunk in chunks {
-        stdout.write_all(&chunk?).map_err(write_error)?;
+        let bytes = encryptor.push(&chunk?).map_err(write_error)?;
+        stdout.write_all(&bytes).map_err(write_error)?;
     }
+    let bytes = encryptor.finish().map_err(write_error)?;
+    stdout.write_all(&bytes).map_err(write_error)?;
     stdout.flush().map_err(write_error)
 }
 
@@ -187,7 +238,7 @@ fn warn_if_incomplete(contents: &BackupSummary) {
 fn open_target<'a>(
     args: &BackupArgs,
     file: &'a Location,
-    stop: &StopToken,
+    access: &Access,
 ) -> Result<(Folder, &'a str), CliError> {
     let is_special = matches!(file, Location::Local(path) if path.exists() && !path.is_file());
     let not_a_file = || {
@@ -211,13 +262,12 @@ fn open_target<'a>(
 
     // A bucket allows an object with the name of a folder, but a restore would not find it. If the
     // name cannot be listed, it is no folder.
-    let os = Os::system();
-    let listing = Folder::open(file, &os, stop).and_then(|folder| folder.list());
+    let listing = Folder::open(file, access).and_then(|folder| folder.list());
     if listing.is_ok_and(|listing| !listing.is_empty()) {
         return Err(not_a_file());
     }
 
-    let folder = Folder::open(&parent, &os, stop).map_err(cli_error)?;
+    let folder = Folder::open(&parent, access).map_err(cli_error)?;
     if !args.force && folder.find(name).map_err(cli_error)?.is_some() {
         return Err(CliError::Other(format!(
             "{file} already exists; --force replaces it"
@@ -367,12 +417,13 @@ fn print_import(name: &str, import: &Import, format: OutputFormat) {
 fn print_summary(
     name: &str,
     contents: &BackupSummary,
-    segments: Option<Replayed>,
+    segments: Option<&Description>,
+    key_id: Option<&str>,
     format: OutputFormat,
 ) {
     let summary = match format {
-        OutputFormat::Json => summary_json(name, contents, segments.as_ref()).to_string(),
-        OutputFormat::Table => format_summary(name, contents, segments.as_ref()),
+        OutputFormat::Json => summary_json(name, contents, segments, key_id).to_string(),
+        OutputFormat::Table => format_summary(name, contents, segments, key_id),
     };
     output::print_line(&summary);
 }
@@ -380,7 +431,8 @@ fn print_summary(
 fn summary_json(
     name: &str,
     contents: &BackupSummary,
-    segments: Option<&Replayed>,
+    segments: Option<&Description>,
+    key_id: Option<&str>,
 ) -> serde_json::Value {
     let mut document = serde_json::json!(contents.header);
     if let Some(fields) = document.as_object_mut() {
@@ -390,19 +442,29 @@ fn summary_json(
         fields.insert("bytes".to_owned(), contents.bytes.into());
         fields.insert("state_hash".to_owned(), state_hash.into());
         fields.insert("history".to_owned(), history.json);
+        fields.insert("key_id".to_owned(), key_id.into());
         if let Some(segments) = segments {
-            fields.insert("replay".to_owned(), describe_segments(segments).json);
+            fields.insert("replay".to_owned(), segments.json.clone());
         }
     }
     document
 }
 
-fn format_summary(name: &str, contents: &BackupSummary, segments: Option<&Replayed>) -> String {
+fn format_summary(
+    name: &str,
+    contents: &BackupSummary,
+    segments: Option<&Description>,
+    key_id: Option<&str>,
+) -> String {
     let header = &contents.header;
     let history = describe_history(contents.history).text;
     let replay = match segments {
-        Some(segments) => format!("\nthen       {}", describe_segments(segments).text),
+        Some(segments) => format!("\nthen       {}", segments.text),
         None => String::new(),
+    };
+    let key = match key_id {
+        Some(id) => format!("encrypted with the key {id}"),
+        None => "not encrypted".to_owned(),
     };
     let age = match (header.current, header.staleness_ms) {
         (true, Some(ms)) => format!("in contact with a majority, at most {ms} ms old"),
@@ -411,7 +473,7 @@ fn format_summary(name: &str, contents: &BackupSummary, segments: Option<&Replay
         (false, None) => "no contact with a majority, age unknown".to_owned(),
     };
     format!(
-        "{name}: good, {} bytes\n\
+        "{name}: good, {} bytes, {key}\n\
          taken      {} from {} ({age})\n\
          cluster    {}, members {}\n\
          state      {}, {} bytes, as of index {} in term {}, hash {}\n\

@@ -57,7 +57,7 @@ enum CliCommand {
     ///
     /// Example: bitacora check ./bitacora-data/node1
     Check(check::CheckArgs),
-    /// Back up a running or stopped node to a file, or list and verify backups
+    /// Back up a running or stopped node to a file, or list, verify and choose backups
     ///
     /// A running node keeps serving. The file is renamed into place only when it is complete
     /// and verified.

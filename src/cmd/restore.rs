@@ -5,31 +5,28 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use bitacora_backups::{Archive, HashCheck, Loaded, Loader, Progress, Source, Target};
+use bitacora_backups::{Archive, HashCheck, Loaded};
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
 use bitacora_cli::options::parse_url;
 use bitacora_cli::output::shell_quote;
 use bitacora_cli::output::{self, OutputFormat};
-use bitacora_cli::progress;
 use bitacora_client::tools::authority;
-use bitacora_config::{
-    Location, LogConfig, MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE, describe_oversized_state, load,
-};
+use bitacora_config::{Location, MEMORY_MIN_BYTES, MEMORY_PER_STATE_BYTE};
 use bitacora_consensus::archive::RestoreTarget;
 use bitacora_consensus::error::{StartError, WalError};
 use bitacora_consensus::identity::{self, Identity, IdentityError};
-use bitacora_os::clock::parse_rfc3339;
+use bitacora_os::Os;
 use bitacora_os::disk::is_disk_failure;
-use bitacora_os::{Os, process};
-use bitacora_state::{StateView, Token, snapshot};
+use bitacora_state::{StateView, Token};
 use bitacora_storage::STATE_DIR;
 use bitacora_tasks::StopToken;
-use bitacora_types::{Index, NodeName, NodeUrl, parse_duration, parse_size, whole_ms};
+use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::{Map, Value as Json, json};
 
-use super::archive::{self, cli_error, describe_history, describe_import, describe_segments};
-use super::serve::memory_max_bytes;
+use super::archive::{
+    self, KeyArgs, SelectionArgs, describe_history, describe_import, describe_segments,
+};
 use crate::node::{LOCK_FILE, LOG_DIR};
 
 /// The directory that a new file system contains.
@@ -41,12 +38,12 @@ const SERVICE_DATA_DIR: &str = "/var/lib/bitacora";
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
     /// A backup, or a file from `etcdctl snapshot save`: a path, a URL (s3://, gs://, az://), or -
-    /// for stdin. Of a folder: the newest generation, with its segments
+    /// for stdin. Of a folder: its only head, up to the last entry
     file: Location,
-    /// Stop after this index, at a time like 2026-12-31T23:59:00Z, or some time ago, like 10m.
-    /// `bitacora backup list` shows what a folder has
-    #[arg(long, value_name = "WHEN", value_parser = parse_target)]
-    to: Option<Target>,
+    #[command(flatten)]
+    selection: SelectionArgs,
+    #[command(flatten)]
+    key: KeyArgs,
     /// The data directory of the new node: it must be empty or not exist
     #[arg(long, value_name = "DIRECTORY", value_parser = bitacora_config::parse_path)]
     data_dir: PathBuf,
@@ -70,23 +67,6 @@ pub struct RestoreArgs {
     output: OutputFormat,
 }
 
-fn parse_target(text: &str) -> Result<Target, String> {
-    if let Ok(index) = text.parse() {
-        return Ok(Target::Index(Index::new(index)));
-    }
-    let ago = |age| {
-        Os::system()
-            .clock
-            .wall_unix_ms()
-            .saturating_sub(whole_ms(age))
-    };
-    let unix_ms = parse_rfc3339(text).or_else(|| parse_duration(text).ok().map(ago));
-    let expected = "expected an index, a time like 2026-12-31T23:59:00Z, or an age like 10m";
-    Ok(Target::Time {
-        unix_ms: unix_ms.ok_or(expected)?,
-    })
-}
-
 /// Restores a backup into an empty data directory.
 ///
 /// # Errors
@@ -102,7 +82,7 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
         )));
     }
 
-    let source = archive::open(&args.file, args.to.unwrap_or(Target::Latest), stop)?;
+    let source = args.selection.open(&args.file, &args.key.access(stop)?)?;
     let os = Os::system();
     let is_new_dir = !args.data_dir.exists();
     os.disk.create_dir_all(&args.data_dir).map_err(dir_error)?;
@@ -110,13 +90,19 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
         .disk
         .lock(&args.data_dir.join(LOCK_FILE))
         .map_err(dir_error)?;
-    let (mut loaded, index) = load_source(args, source, &os).inspect_err(|_| {
-        remove_files(&args.data_dir);
-        if is_new_dir {
-            // If this fails, an empty directory stays, which does no harm.
-            let _ = fs::remove_dir(&args.data_dir);
-        }
-    })?;
+    let hash_check = if args.skip_hash_check {
+        HashCheck::Skipped
+    } else {
+        HashCheck::Required
+    };
+    let (mut loaded, index) =
+        archive::load(source, &args.data_dir, hash_check).inspect_err(|_| {
+            remove_files(&args.data_dir);
+            if is_new_dir {
+                // If this fails, an empty directory stays, which does no harm.
+                let _ = fs::remove_dir(&args.data_dir);
+            }
+        })?;
 
     let log_dir = args.data_dir.join(LOG_DIR);
     let target = RestoreTarget {
@@ -124,10 +110,7 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
         name: args.node_id.clone(),
         url: args.advertise.clone(),
     };
-    let view_with_tokens = loaded.state.view();
-    if args.drop_tokens {
-        loaded.state.drop_tokens();
-    }
+    loaded.drops_tokens |= args.drop_tokens;
     let written = loaded
         .write_files(&os, index, &target)
         .and_then(|identity| {
@@ -136,7 +119,7 @@ pub fn restore(args: &RestoreArgs, stop: &StopToken) -> Result<Exit, CliError> {
         });
     match written {
         Ok(identity) => {
-            print_result(args, &loaded, &view_with_tokens, &identity, index);
+            print_result(args, &loaded, &identity, index);
             Ok(Exit::Ok)
         }
         Err(error) => Ok(report_write_failure(args, &error)),
@@ -158,72 +141,11 @@ fn report_write_failure(args: &RestoreArgs, error: &StartError) -> Exit {
     }
 }
 
-/// Loads the state, and finds the index at which the new cluster continues.
-fn load_source(args: &RestoreArgs, source: Source, os: &Os) -> Result<(Loaded, Index), CliError> {
-    let mut bar = None;
-    let mut reported_entries = 0;
-    let loader = Loader {
-        os,
-        data_dir: &args.data_dir,
-        table_bytes: LogConfig::table_bytes_within(memory_bytes()),
-        hash_check: if args.skip_hash_check {
-            HashCheck::Skipped
-        } else {
-            HashCheck::Required
-        },
-        progress: &mut |step| match step {
-            // Warn early, because the loading itself may exceed the memory limit.
-            Progress::Loading(header) => {
-                if let Some(limit) = process::cgroup_memory_limit_bytes() {
-                    warn_if_oversized(snapshot::decoded_bytes_min(header.keys), limit / 2);
-                }
-            }
-            Progress::Replayed(replayed) => {
-                let bar = bar.get_or_insert_with(|| progress::Progress::entries("replaying"));
-                bar.advance(
-                    usize::try_from(replayed.entries - reported_entries).unwrap_or(usize::MAX),
-                );
-                reported_entries = replayed.entries;
-            }
-        },
-    };
-    let loaded = loader.load(source).map_err(cli_error)?;
-    warn_if_oversized(loaded.state.current().estimated_bytes(), state_max_bytes());
-    let index = loaded.restored_index(os.clock.wall_unix_ms());
-    Ok((loaded, index.map_err(|error| cli_error(error.into()))?))
-}
-
 /// Removes what a failed load has left: values are written before the archive is known to be good.
 /// Errors are ignored, because the next attempt reports that the directory is not empty.
 fn remove_files(data_dir: &Path) {
     let _ = fs::remove_dir_all(data_dir.join(STATE_DIR));
     let _ = fs::remove_file(data_dir.join(LOCK_FILE));
-}
-
-/// The limit on the index that a node would have in this environment.
-fn state_max_bytes() -> u64 {
-    memory_bytes() / MEMORY_PER_STATE_BYTE
-}
-
-/// The memory limit that a node would have in this environment.
-fn memory_bytes() -> u64 {
-    let option = load::environment()
-        .into_iter()
-        .find(|(name, _)| name == "BITACORA_MEMORY_MAX_BYTES");
-    // The limit only sizes tables and warnings, so an invalid value counts as not set.
-    let option = option
-        .and_then(|(_, value)| parse_size(&value).ok())
-        .unwrap_or_default();
-    let cgroup = process::cgroup_memory_limit_bytes();
-    let machine = process::machine_memory_bytes();
-    memory_max_bytes(option, cgroup, machine)
-}
-
-fn warn_if_oversized(state_bytes: u64, threshold_bytes: u64) {
-    if state_bytes > threshold_bytes {
-        let message = describe_oversized_state(state_bytes, state_max_bytes());
-        output::print_stderr(&format!("bitacora: warning: {message}"));
-    }
 }
 
 /// Where the state comes from, as lines and as the fields of a JSON object.
@@ -246,30 +168,34 @@ fn describe_origin(loaded: &Loaded) -> (String, Map<String, Json>) {
     );
     fields.insert("from_cluster_id".to_owned(), json!(old));
     fields.insert("history".to_owned(), history.json);
-    if let Some(replayed) = &loaded.replayed {
-        let segments = describe_segments(replayed);
+    if let Some(segments) = describe_segments(loaded) {
         text = format!("{text}\nthen       {}", segments.text);
         fields.insert("replay".to_owned(), segments.json);
     }
+    let last_unix_ms = loaded.state.current().history_end_unix_ms();
+    let time = match last_unix_ms {
+        Some(unix_ms) => output::format_utc(unix_ms),
+        None => format!(
+            "before {}",
+            output::format_utc(backup.header.created_unix_ms.saturating_add(1000))
+        ),
+    };
+    text = format!("{text}\nlast write {time}");
+    fields.insert("last_unix_ms".to_owned(), json!(last_unix_ms));
     (text, fields)
 }
 
-/// Prints what was created and how to start it. `view` is the state with all its tokens.
-fn print_result(
-    args: &RestoreArgs,
-    loaded: &Loaded,
-    view: &StateView,
-    identity: &Identity,
-    index: Index,
-) {
+/// Prints what was created and how to start it.
+fn print_result(args: &RestoreArgs, loaded: &Loaded, identity: &Identity, index: Index) {
     let dir = args.data_dir.display();
     let name = &args.node_id;
     let url = &args.advertise;
+    let view = loaded.state.current();
     let keys = view.len();
     let last = loaded.last().index.get();
     let (origin, fields) = describe_origin(loaded);
     if args.output == OutputFormat::Json {
-        let tokens: Vec<_> = if args.drop_tokens {
+        let tokens: Vec<_> = if loaded.drops_tokens {
             Vec::new()
         } else {
             tokens(view).map(|token| token.name.as_str()).collect()
@@ -298,7 +224,7 @@ fn print_result(
          {}\n{}",
         output::count(keys, "key"),
         identity.cluster,
-        describe_tokens(args, view),
+        describe_tokens(loaded),
         next_steps(args, view),
     ));
 }
@@ -310,12 +236,13 @@ fn tokens(view: &StateView) -> impl Iterator<Item = &Token> {
         .filter(|token| !token.name.is_certificate())
 }
 
-fn describe_tokens(args: &RestoreArgs, view: &StateView) -> String {
+fn describe_tokens(loaded: &Loaded) -> String {
+    let view = loaded.state.current();
     let count = tokens(view).count();
     if count == 0 {
         return String::new();
     }
-    if args.drop_tokens {
+    if loaded.drops_tokens {
         return format!("\nThe {count} tokens of the backup are left out: create new ones.\n");
     }
     let expiry = |token: &Token| output::or_dash(token.expires_unix_ms().map(output::format_utc));

@@ -8,8 +8,10 @@ use std::error::Error as StdError;
 use std::io;
 use std::path::Path;
 
-use bitacora_backups::{Catalog, Error, Folder, HashCheck, Loader, Progress, Source, Target};
-use bitacora_config::{Config, Location, RestorePoint};
+use bitacora_backups::{
+    Access, Alternative, Error, Folder, HashCheck, Loader, Progress, Selection, Source,
+};
+use bitacora_config::{Config, Location};
 use bitacora_consensus::archive::RestoreTarget;
 use bitacora_consensus::identity::{self, Identity, IdentityError, InitialMember};
 use bitacora_consensus::members::bootstrap::new_cluster::{BootstrapError, Bootstrapper, Restore};
@@ -19,7 +21,7 @@ use bitacora_os::disk::{self, Disk};
 use bitacora_peer::BoxFuture;
 use bitacora_storage::STATE_DIR;
 use bitacora_tasks::StopToken;
-use bitacora_types::Index;
+use itertools::Itertools;
 
 use super::shared_directory::SharedDirectory;
 use super::{LOG_DIR, Node};
@@ -93,7 +95,7 @@ impl Restore for Node {
                 };
                 restore
                     .run(origin)
-                    .map_err(|error| describe(&restore.advise(&*error)))
+                    .map_err(|error| describe(&advise(&*error)))
             });
             restored.await.map_err(|failure| describe(&failure))?
         })
@@ -108,7 +110,7 @@ impl Restore for Node {
 fn describe(error: &dyn std::fmt::Display) -> String {
     format!(
         "the cluster does not start, because restore_from has failed: {error}. The node tries \
-         again. For an empty cluster, remove that option"
+         again. For an empty cluster, remove restore_from"
     )
 }
 
@@ -159,53 +161,31 @@ impl RestoreFrom<'_> {
         let Some(from) = &self.config.backups.restore_from else {
             return Ok(None);
         };
-        let target = self.target(from)?;
+        let key_file = self.config.backups.key_file.as_deref();
+        let access = Access::new(
+            self.os,
+            self.stop,
+            key_file,
+            self.config.limits.memory_max_bytes,
+        )?;
         let source = match origin {
-            Origin::BackupDir => self.open_backup_dir(from, target)?,
-            Origin::Elsewhere => Some(self.open_elsewhere(from, target)?),
+            Origin::BackupDir => self.open_backup_dir(from, &access)?,
+            Origin::Elsewhere => Some(self.open_elsewhere(from, &access)?),
         };
         source.map(|source| self.write_files(source)).transpose()
     }
 
-    /// Returns how far to restore. Fails unless `restore_to` is meant for the backups that the
-    /// folder has now.
-    fn target(&self, from: &Location) -> Result<Target, Box<dyn StdError>> {
-        let Some(point) = self.config.backups.restore_to else {
-            return Ok(Target::Latest);
-        };
-        let folder = Folder::open(from, self.os, self.stop)?;
-        let catalog = folder.catalog()?;
-        let end = folder
-            .end(&catalog)?
-            .ok_or("restore_to needs a folder with generations")?;
-
-        if end.get() == point.end {
-            return Ok(Target::Index(Index::new(point.index)));
-        }
-        if is_of_earlier_cluster(point, &catalog) {
-            warn(&format!(
-                "restore_to = {point} was for an earlier cluster, and is ignored"
-            ));
-            return Ok(Target::Latest);
-        }
-        if point.index > end.get() {
-            // The advice below would restore an older timeline instead of the newest one.
-            let error =
-                format!("restore_to is {point}, but the backups end at index {end}. Remove it");
-            return Err(error.into());
-        }
-        Err(format!(
-            "restore_to is {point}, but the backups end at index {end}. To lose all entries after \
-             index {0}, set it to {0}:{end}. To keep them, remove it",
-            point.index
-        )
-        .into())
+    fn selection(&self) -> Selection {
+        self.config
+            .backups
+            .restore_to
+            .map_or(Selection::LATEST, Selection::Point)
     }
 
     /// Opens a backup outside `backup_dir`. An empty location is an error, and so is a missing
     /// directory: its volume may not be mounted.
-    fn open_elsewhere(&self, from: &Location, target: Target) -> Result<Source, Error> {
-        let source = Source::open(from, target, self.os, self.stop, &warn)?;
+    fn open_elsewhere(&self, from: &Location, access: &Access) -> Result<Source, Error> {
+        let source = Source::open(from, &self.selection(), access, &warn)?;
         if let Some(dir) = &self.config.backups.dir {
             warn(&format!(
                 "restore_from ignores any newer backup in {dir}. After this restore, set it to \
@@ -217,21 +197,21 @@ impl RestoreFrom<'_> {
 
     /// Opens the backups in `backup_dir`. Returns `None` if it is empty, as it is before the first
     /// start of a cluster.
-    fn open_backup_dir(&self, dir: &Location, target: Target) -> Result<Option<Source>, Error> {
-        let folder = Folder::open(dir, self.os, self.stop)?;
+    fn open_backup_dir(&self, dir: &Location, access: &Access) -> Result<Option<Source>, Error> {
+        let folder = Folder::open(dir, access)?;
         let mut listing = folder.list()?;
         if listing.is_empty() {
             // Any page with the status 200 looks like an empty listing, so test the folder.
             listing = folder.probe(&self.config.node.name)?;
         }
-        if listing.is_empty() {
+        if listing.is_empty() && self.config.backups.restore_to.is_none() {
             tracing::info!(
                 event = "nothing_to_restore",
                 "{dir} is empty, so a new cluster starts empty"
             );
             return Ok(None);
         }
-        Source::open_folder(&folder, listing, target, &warn).map(Some)
+        Source::open_folder(&folder, &self.selection(), &warn).map(Some)
     }
 
     /// Loads the backup, and writes it to the data directory as the files of a node.
@@ -247,7 +227,6 @@ impl RestoreFrom<'_> {
         disk::replace_file(&*os.disk, data_dir, MARKER_FILE, b"")?;
 
         let loader = Loader {
-            os,
             data_dir,
             table_bytes: config.log.table_bytes,
             hash_check: HashCheck::Required,
@@ -270,45 +249,28 @@ impl RestoreFrom<'_> {
         };
         Ok(loaded.write_files(os, index, &target)?)
     }
-
-    /// Describes `error`. If the backups are incomplete, adds how to accept the loss.
-    fn advise(&self, error: &(dyn StdError + 'static)) -> String {
-        let Some(Error::Incomplete { last, .. }) = error.downcast_ref() else {
-            return error.to_string();
-        };
-        let end = match self.end_of_backups() {
-            Some(end) => end.to_string(),
-            None => "END".to_owned(),
-        };
-        format!("{error}. To accept the loss of the later entries, set restore_to to {last}:{end}")
-    }
-
-    /// The index at which the backups in `restore_from` end, if it can be determined.
-    fn end_of_backups(&self) -> Option<Index> {
-        let from = self.config.backups.restore_from.as_ref()?;
-        // Errors are ignored: the index only completes a message, and the next attempt to restore
-        // lists the folder again.
-        let folder = Folder::open(from, self.os, self.stop).ok()?;
-        let catalog = folder.catalog().ok()?;
-        folder.end(&catalog).ok()?
-    }
 }
 
-/// Whether `point` fits a cluster in the folder, and a later one has written a full backup since.
-fn is_of_earlier_cluster(point: RestorePoint, catalog: &Catalog) -> bool {
-    let generations = &catalog.generations;
-    let Some(newest) = generations
-        .iter()
-        .rfind(|generation| generation.full.is_some())
-    else {
-        return false;
-    };
-    let clusters_at_point: Vec<&String> = generations
-        .iter()
-        .filter(|generation| generation.name.index.get() <= point.end)
-        .map(|generation| &generation.name.cluster_id)
-        .collect();
-    !clusters_at_point.is_empty() && !clusters_at_point.contains(&&newest.name.cluster_id)
+/// Describes `error`, with the values of `restore_to` that would end it.
+fn advise(error: &(dyn StdError + 'static)) -> String {
+    match error.downcast_ref() {
+        Some(Error::Incomplete { last, check, .. }) => {
+            format!(
+                "{error}. To accept the loss of the later entries, set restore_to to {last}:{check}"
+            )
+        }
+        Some(Error::Undecided { alternatives, .. }) => {
+            let mut offers = alternatives.iter().map(|Alternative { branch, target }| {
+                let index = target.unwrap_or(branch.end);
+                format!(
+                    ". For index {index} of the {branch}, set restore_to to {index}:{}",
+                    branch.check
+                )
+            });
+            format!("{error}{}", offers.join(""))
+        }
+        _ => error.to_string(),
+    }
 }
 
 fn warn(line: &str) {

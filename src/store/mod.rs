@@ -17,6 +17,7 @@ mod journal;
 mod leases;
 mod locks;
 mod members;
+pub(crate) mod moment;
 mod read;
 mod retained;
 mod subscriptions;

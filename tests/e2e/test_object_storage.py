@@ -5,6 +5,7 @@ import http.server
 import json
 import logging
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -38,7 +39,7 @@ def run(env, *arguments, code=0, binary=BINARY):
     done = subprocess.run(
         [binary, *arguments], env=env, capture_output=True, text=True, timeout=200
     )
-    assert done.returncode == code, done.stdout + done.stderr
+    assert code in (None, done.returncode), done.stdout + done.stderr
     return done
 
 
@@ -60,11 +61,16 @@ def wait_for_backup(index, *nodes):
 
 def generations(env):
     lines = run(env, "backup", "list", FOLDER, "-o", "json").stdout.splitlines()
-    return [row for row in map(json.loads, lines) if row["generation"]]
+    return [row for row in map(json.loads, lines) if row["timeline"]]
 
 
 def wait_for_text(node, path, text):
     eventually(f"{text} in {path}", lambda: text.encode() in node.request(path)[1], 120)
+
+
+def wait_for_log(directory, node, pattern):
+    log = directory / f"{node.name}.log"
+    eventually(f"{pattern} in {log}", lambda: re.search(pattern, log.read_text()), 120)
 
 
 def wipe(directory, nodes):
@@ -74,28 +80,30 @@ def wipe(directory, nodes):
 
 
 def begin_generation(env, node):
-    """A discard begins one."""
+    """A discard begins one. Returns the name of its full backup."""
     wait_for_backup(put(node, b"saved"), node)
     index = put(node, b"discarded")
     run({}, "discard", "--until", str(index), "--url", node.url)
 
-    def is_verified():
-        return any(it["first_index"] > index and it["verified"] for it in generations(env))
+    def find_verified():
+        new = (it for it in generations(env) if it["first_index"] > index and it["verified"])
+        return next(new, None)
 
-    eventually("a new generation", is_verified, 120)
+    return eventually("a new generation", find_verified, 120)["file"]
+
+
+def reports_conflict(node):
+    findings = node.request("/v1/cluster/doctor")[1]
+    return b"backup_conflict" in findings and node.metric("bitacora_backup_heads") == 2
 
 
 def test_the_schedule_prunes_only_its_own_backups_and_outlasts_an_outage(store, tmp_path):
-    foreign = f"prod/{'0' * 32}-{1:020}.bitacora"
+    foreign = "prod/other.bitacora"
     store.put(f"backups/{foreign}", b"of another cluster")
     with Node(tmp_path, env=store.env | SCHEDULE | {"AWS_TIMEOUT": "2s"}) as node:
         wait_until_ready(node.url)
-        for _ in range(3):
-            begin_generation(store.env, node)
-        kept = [3, 4]
-        eventually(
-            "two are kept", lambda: [it["generation"] for it in generations(store.env)] == kept
-        )
+        _, *kept = (begin_generation(store.env, node) for _ in range(3))
+        eventually("two are kept", lambda: [it["file"] for it in generations(store.env)] == kept)
         assert foreign in store.keys("backups")
         with store.frozen():
             # Each write must succeed.
@@ -263,6 +271,63 @@ def test_a_restore_replaces_only_the_bootstrap(store, tmp_path):
         # The folder now has the backups of two clusters.
         wait_for_backup(put(first, b"later"), *cluster.nodes)
         assert new_id in run(store.env, "backup", "verify", FOLDER).stdout
+
+
+def test_with_a_key_the_bucket_has_no_plain_text_and_a_restore_needs_the_key(store, tmp_path):
+    env = store.env | SCHEDULE | {"BITACORA_RESTORE_FROM": FOLDER}
+    for name in ("right.key", "wrong.key"):
+        (tmp_path / name).write_text(f"{os.urandom(32).hex()}\n")
+    right, wrong = (("--backup-key-file", tmp_path / name) for name in ("right.key", "wrong.key"))
+    # Compression does not hide random bytes.
+    secret = os.urandom(64)
+    with Node(tmp_path, *right, env=env) as node:
+        wait_until_ready(node.url)
+        put(node, secret, "in-full-backup")
+        begin_generation(store.env | {"BITACORA_BACKUP_KEY_FILE": right[1]}, node)
+        wait_for_backup(put(node, secret, "in-segment"), node)
+        node.stop()
+    files = {name: store.get(f"backups/{name}") for name in store.keys("backups")}
+    assert {"lineage", "bitacora", "segment"} <= {name.rpartition(".")[2] for name in files}
+    for name, content in files.items():
+        assert content.startswith(b'{"format":"bitacora-encrypted"') and secret not in content, name
+
+    for name, options in {"without": (), "wrong": wrong}.items():
+        with Node(tmp_path, *options, name=name, env=env) as node:
+            wait_for_log(tmp_path, node, "is encrypted with the key [0-9a-f]{16}")
+            assert node.heartbeat()["cluster_id"] is None
+    with Node(tmp_path, *right, name="right", env=env) as node:
+        wait_until_ready(node.url)
+        for key in ("in-full-backup", "in-segment"):
+            assert node.request(f"/v1/kv/{key}") == (200, secret)
+
+
+def test_with_two_heads_both_clusters_save_and_a_restore_waits_for_a_choice(store, tmp_path):
+    env = store.env | SCHEDULE
+    with Node(tmp_path, name="prod", env=env) as prod:
+        wait_until_ready(prod.url)
+        wait_for_backup(put(prod, b"first"), prod)
+        (head,) = {it["timeline"] for it in generations(store.env)}
+        with Node(tmp_path, name="staging", env=env) as staging:
+            wait_until_ready(staging.url)
+            eventually("both report it", lambda: all(map(reports_conflict, (prod, staging))), 60)
+            for node in (prod, staging):
+                wait_for_backup(put(node, node.name.encode()), node)
+
+    restore = ("restore", FOLDER, "--data-dir")
+    refused = run(store.env, *restore, tmp_path / "refused", code=None)
+    assert refused.returncode and f"--head {head}" in refused.stderr
+    assert run(store.env, "backup", "verify", FOLDER, code=None).returncode
+    files = store.keys("backups")
+    run(store.env, *restore, tmp_path / "explicit", "--head", head)
+    assert store.keys("backups") == files
+
+    with Node(tmp_path, "--restore-from", FOLDER, env=env) as node:
+        wait_for_text(node, "/heartbeat", "restore_from has failed")
+        run(store.env, "backup", "choose", FOLDER, "--head", head)
+        wait_for_text(node, "/v1/cluster", '"writable":true')
+        assert node.request("/v1/kv/key") == (200, b"prod")
+        eventually("one head", lambda: node.metric("bitacora_backup_heads") == 1, 60)
+    assert set(files) <= set(store.keys("backups"))
 
 
 @pytest.mark.parametrize("source", [FOLDER, "s3://backups/typo", "s3://missing/prod"])

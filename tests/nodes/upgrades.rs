@@ -3,9 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::fixtures::backup::{path, wait_until_saved};
 use crate::fixtures::upgrades::checksums;
 use crate::support;
 use support::cluster::{Cluster, Node};
+use support::http::put;
 use support::{WAIT_TIMEOUT, eventually};
 
 /// Only its export can be read.
@@ -117,4 +119,30 @@ fn the_backups_of_each_release_since_0_2_0_are_restored() {
         extract(&cluster.nodes[0], &release.join("backups.tar.gz"), &folder);
         restore(cluster, &folder, &release);
     }
+}
+
+#[test]
+fn an_upgraded_cluster_continues_the_folder_of_0_3_0() {
+    let release = Path::new("tests/data/releases/0.3.0")
+        .canonicalize()
+        .unwrap();
+    let mut cluster = Cluster::unstarted(1, &["--backup-interval", "1s"]);
+    let folder = cluster.path().join("backups");
+    let node = &mut cluster.nodes[0];
+    extract(node, &release.join("node1.tar.gz"), &node.data_dir);
+    extract(node, &release.join("backups.tar.gz"), &folder);
+    node.set_flag("--backup-dir", path(&folder));
+    node.start();
+    cluster.wait_until_ready();
+    let written = cluster.nodes[0]
+        .send(&put("/v1/kv/upgraded", "yes"))
+        .expect_status(200);
+    wait_until_saved(&cluster, written.field("index").as_u64().unwrap());
+    cluster.nodes[0].kill();
+
+    let restored = Cluster::start(1, &["--restore-from", path(&folder)]);
+    restored.nodes[0].shell(
+        "bitacora get upgraded && bitacora log colour | grep 'was red'",
+        0,
+    );
 }

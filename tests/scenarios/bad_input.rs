@@ -745,7 +745,7 @@ fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
                 assert_problem(&response, 421, "wrong_cluster");
                 let response = node.send(&post(route, misaddressed.seal(b"")));
                 assert_problem(&response, 421, "wrong_node");
-                for version in [0, 2, 4, 255] {
+                for version in [0, 3, 5, 255] {
                     let mut old = right.seal(b"");
                     old[3] = version;
                     assert_problem(&node.send(&post(route, old)), 400, "bad_peer_message");
@@ -816,7 +816,7 @@ fn garbage() -> Vec<Vec<u8>> {
         vec![0; 36],
         vec![0xff; 36],
         vec![0xff; 4096],
-        b"BPM\x03".to_vec(),
+        b"BPM\x04".to_vec(),
         b"GET / HTTP/1.1\r\n\r\n".to_vec(),
     ]
 }

@@ -3,16 +3,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bitacora_backups::{GenerationName, SegmentName};
+use bitacora_backups::{RunName, SegmentName};
+use serde_json::json;
 
 use crate::fixtures::backup::{EXIT_CORRUPT, wait_until_saved};
 use crate::support;
 use support::cluster::{Cluster, Node};
-use support::http::{get, put};
+use support::http::{get, post, put};
 use support::{WAIT_TIMEOUT, eventually};
 
 /// One node that restores from its own folder `saved`.
-fn start(interval: &str, kept: &str) -> Cluster {
+pub(crate) fn start(interval: &str, kept: &str) -> Cluster {
     let flags = [
         "--backup-dir",
         "saved",
@@ -35,13 +36,13 @@ fn write(node: &Node, value: &str) -> u64 {
         .unwrap()
 }
 
-fn save(cluster: &Cluster, value: &str) -> u64 {
+pub(crate) fn save(cluster: &Cluster, value: &str) -> u64 {
     let index = write(&cluster.nodes[0], value);
     wait_until_saved(cluster, index);
     index
 }
 
-fn lose_disk(node: &mut Node) {
+pub(crate) fn lose_disk(node: &mut Node) {
     if node.is_live() {
         node.kill();
     }
@@ -50,13 +51,13 @@ fn lose_disk(node: &mut Node) {
 }
 
 /// Returns the value of the key after the restore.
-fn restore(cluster: &mut Cluster) -> String {
+pub(crate) fn restore(cluster: &mut Cluster) -> String {
     lose_disk(&mut cluster.nodes[0]);
     cluster.wait_until_ready();
     cluster.nodes[0].send(&get("/v1/kv/key")).text()
 }
 
-fn wait_for_log(node: &Node, text: &str) {
+pub(crate) fn wait_for_log(node: &Node, text: &str) {
     eventually(text, WAIT_TIMEOUT, || {
         node.log_text().contains(text).then_some(())
     });
@@ -75,11 +76,11 @@ fn name(file: &Path) -> &str {
     file.file_name().unwrap().to_str().unwrap()
 }
 
-fn generations(cluster: &Cluster) -> Vec<GenerationName> {
+fn generations(cluster: &Cluster) -> Vec<RunName> {
     let files = files(&cluster.path().join("saved"));
     files
         .iter()
-        .filter_map(|file| GenerationName::of_full(name(file)))
+        .filter_map(|file| RunName::of_full(name(file)))
         .collect()
 }
 
@@ -119,48 +120,10 @@ fn a_leader_that_stops_saves_its_last_writes() {
 }
 
 #[test]
-fn after_empty_starts_the_warning_has_the_command_that_restores_the_hidden_backups() {
-    let mut cluster = Cluster::start(1, &["--backup-dir", "saved", "--backup-interval", "1s"]);
-    for value in ["first", "second", "third", "last"] {
-        save(&cluster, value);
-    }
-    for _ in 0..2 {
-        lose_disk(&mut cluster.nodes[0]);
-        cluster.wait_until_ready();
-        wait_until_saved(&cluster, 0);
-    }
-    let node = &mut cluster.nodes[0];
-    wait_for_log(node, "backups_hidden");
-    let restore = eventually("doctor warns", WAIT_TIMEOUT, || {
-        let diagnosis = node.send(&get("/v1/cluster/doctor")).text();
-        let mut quoted = diagnosis.split('`');
-        let command = quoted.find(|part| part.starts_with("bitacora restore "))?;
-        Some(command.to_owned())
-    });
-
-    node.kill();
-    node.wipe();
-    let options = format!(
-        "--data-dir '{}' --node-id {} --advertise {}",
-        node.data_dir.display(),
-        node.name,
-        node.url()
-    );
-    node.shell(&format!("{restore} {options}"), 0);
-    let log_bytes = node.log_text().len();
-    node.start();
-    cluster.wait_until_ready();
-    assert_eq!(cluster.nodes[0].send(&get("/v1/kv/key")).text(), "last");
-    // An entry counts as saved only after a survey has found the generation of this cluster.
-    save(&cluster, "restored");
-    assert!(!cluster.nodes[0].log_text()[log_bytes..].contains("backups_hidden"));
-}
-
-#[test]
 fn a_restart_continues_the_generation_and_a_discard_replaces_it() {
     let mut cluster = start("1s", "1");
     let secret = save(&cluster, "secret");
-    cluster.nodes[0].kill();
+    cluster.nodes[0].stop();
     cluster.nodes[0].start();
     cluster.wait_until_ready();
     let replaced = save(&cluster, "public");
@@ -169,11 +132,9 @@ fn a_restart_continues_the_generation_and_a_discard_replaces_it() {
 
     cluster.nodes[0].shell(&format!("bitacora discard --until {replaced}"), 0);
     wait_for_log(&cluster.nodes[0], "deleted old backups");
-    assert_eq!(
-        files(&cluster.path().join("saved")).len(),
-        2,
-        "a full backup and its folder"
-    );
+    let mut left = files(&cluster.path().join("saved"));
+    left.retain(|file| file.extension().unwrap() != "lineage");
+    assert_eq!(left.len(), 2, "a full backup and its folder: {left:?}");
     assert_eq!(restore(&mut cluster), "public");
     cluster.nodes[0]
         .send(&get(format!("/v1/kv/key?at={secret}")))
@@ -181,7 +142,7 @@ fn a_restart_continues_the_generation_and_a_discard_replaces_it() {
 }
 
 #[test]
-fn a_leader_replaces_a_generation_that_lacks_a_segment() {
+fn the_next_leader_saves_the_entries_of_a_missing_segment_again() {
     let mut cluster = start("1s", "2");
     let missing = save(&cluster, "first");
     save(&cluster, "second");
@@ -190,8 +151,24 @@ fn a_leader_replaces_a_generation_that_lacks_a_segment() {
     cluster.nodes[0].start();
     cluster.wait_until_ready();
     save(&cluster, "third");
-    assert_eq!(generations(&cluster).len(), 2);
+    assert_eq!(generations(&cluster).len(), 1);
     assert_eq!(restore(&mut cluster), "third");
+}
+
+#[test]
+fn a_leader_replaces_a_full_backup_that_was_truncated() {
+    let mut cluster = start("1s", "2");
+    save(&cluster, "value");
+    let full = cluster
+        .path()
+        .join("saved")
+        .join(generations(&cluster)[0].full());
+    let bytes = fs::read(&full).unwrap();
+    fs::write(&full, &bytes[..bytes.len() - 1]).unwrap();
+    eventually("the second generation", WAIT_TIMEOUT, || {
+        (generations(&cluster).len() == 2).then_some(())
+    });
+    assert_eq!(restore(&mut cluster), "value");
 }
 
 #[test]
@@ -202,15 +179,11 @@ fn a_damaged_last_segment_is_not_reported_as_saved() {
     let segment = segment_with(&cluster, damaged);
     let bytes = fs::read(&segment).unwrap();
     fs::write(&segment, &bytes[..bytes.len() - 1]).unwrap();
-    assert_eq!(saved_with_a_full_disk(&mut cluster.nodes[0]), None);
+    assert!(saved_with_a_full_disk(&mut cluster.nodes[0]) < Some(damaged));
 
     cluster.nodes[0].start();
     cluster.wait_until_ready();
     save(&cluster, "second");
-    // As if the leader had failed before the new full backup was complete.
-    cluster.nodes[0].kill();
-    fs::remove_file(last_folder(&cluster).join("verified")).unwrap();
-    assert_eq!(saved_with_a_full_disk(&mut cluster.nodes[0]), None);
     assert_eq!(restore(&mut cluster), "second");
 }
 
@@ -218,11 +191,13 @@ fn a_damaged_last_segment_is_not_reported_as_saved() {
 fn saved_with_a_full_disk(node: &mut Node) -> Option<u64> {
     node.set_flag("--disk-reserve-bytes", "1000000GiB");
     node.start();
-    // An error about a segment shows that it has listed the folder.
+    // The advice shows that it has listed the folder.
     let report = eventually("a failed upload", WAIT_TIMEOUT, || {
         let report = node.try_send(&get("/v1/node")).ok()?.json();
         let error = report["backup_error"].as_str()?;
-        error.contains(".segments").then_some(report)
+        error
+            .contains("No value of backups_kept fits")
+            .then_some(report)
     });
     node.kill();
     node.set_flag("--disk-reserve-bytes", "64MiB");
@@ -232,9 +207,10 @@ fn saved_with_a_full_disk(node: &mut Node) -> Option<u64> {
 #[test]
 fn a_loss_must_be_accepted_and_that_applies_to_no_later_restore() {
     let mut cluster = start("1s", "2");
+    write(&cluster.nodes[0], "too early");
     let kept = save(&cluster, "kept");
     let missing = save(&cluster, "missing");
-    let end = save(&cluster, "after the gap");
+    save(&cluster, "after the gap");
     cluster.nodes[0].kill();
     fs::remove_file(segment_with(&cluster, missing)).unwrap();
     let node = &mut cluster.nodes[0];
@@ -245,65 +221,59 @@ fn a_loss_must_be_accepted_and_that_applies_to_no_later_restore() {
         0,
     );
 
-    lose_disk(node);
-    wait_for_log(node, &format!("set restore_to to {kept}:{end}"));
-    for wrong in [format!("{kept}:{missing}"), "0:0".to_owned()] {
-        node.set_flag("--restore-to", &wrong);
-        lose_disk(node);
-        wait_for_log(
-            node,
-            &format!("is {wrong}, but the backups end at index {end}"),
-        );
-    }
-    node.set_flag("--restore-to", &format!("{0}:{0}", end + 1));
-    lose_disk(node);
-    wait_for_log(node, &format!("end at index {end}. Remove it"));
-    node.set_flag("--restore-to", &format!("{kept}:{end}"));
+    node.shell("bitacora backup verify saved", EXIT_CORRUPT);
+    node.shell(&format!("bitacora backup verify saved --to {kept}"), 0);
+
+    let point = offered_point(node, "the later entries, set");
+    assert!(point.starts_with(&format!("{kept}:")), "{point}");
+    let too_early = format!("{}:{}", kept - 1, point.split_once(':').unwrap().1);
+    node.set_flag("--restore-to", &too_early);
+    assert_eq!(restore(&mut cluster), "too early");
+    save(&cluster, "of the first attempt");
+
+    let node = &mut cluster.nodes[0];
+    node.set_flag("--restore-to", &point);
+    let corrected = offered_point(node, &format!("For index {kept} of the superseded head"));
+    node.set_flag("--restore-to", &corrected);
     assert_eq!(restore(&mut cluster), "kept");
 
     save(&cluster, "later");
     assert_eq!(restore(&mut cluster), "later");
-    wait_for_log(&cluster.nodes[0], "was for an earlier cluster");
+    wait_for_log(&cluster.nodes[0], "was for an earlier restore");
+}
+
+/// Starts the node with an empty disk. Returns the value of `restore_to` that it logs after `text`.
+fn offered_point(node: &mut Node, text: &str) -> String {
+    lose_disk(node);
+    eventually(text, WAIT_TIMEOUT, || {
+        let log = node.log_text();
+        let (_, advice) = log.split_once(text)?.1.split_once("restore_to to ")?;
+        Some(advice.split_once('.')?.0.to_owned())
+    })
 }
 
 #[test]
-fn after_a_rollback_of_all_volumes_a_restore_gets_the_current_data() {
+fn a_lower_count_deletes_generations_although_the_folder_is_full() {
     let mut cluster = start("1s", "5");
-    let copy = |node: &Node, from: &Path, to: &Path| {
-        node.shell(
-            &format!(
-                "rm -rf '{1}' && cp -a '{0}' '{1}'",
-                from.display(),
-                to.display()
-            ),
-            0,
-        );
-    };
-    let snapshot = cluster.path().join("snapshot");
-    let data_dir = cluster.nodes[0].data_dir.clone();
-    cluster.nodes[0].kill();
-    copy(&cluster.nodes[0], &data_dir, &snapshot);
-    cluster.nodes[0].start();
-    cluster.wait_until_ready();
-    for _ in 0..20 {
-        write(&cluster.nodes[0], "abandoned");
-    }
-    save(&cluster, "abandoned");
-    cluster.nodes[0].kill();
-    copy(&cluster.nodes[0], &snapshot, &data_dir);
-    cluster.nodes[0].start();
-    cluster.wait_until_ready();
-    let current = save(&cluster, "current");
-    let first_after_rollback = last_folder(&cluster);
-    cluster.nodes[0].shell(&format!("bitacora discard --until {current}"), 0);
-    eventually("the next generation", WAIT_TIMEOUT, || {
-        (last_folder(&cluster) != first_after_rollback).then_some(())
+    let last = save(&cluster, "value");
+    cluster.nodes[0].shell(&format!("bitacora discard --until {last}"), 0);
+    eventually("the second generation", WAIT_TIMEOUT, || {
+        (cluster.nodes[0]
+            .log_text()
+            .matches("backup_written")
+            .count()
+            == 2)
+            .then_some(())
     });
-    assert!(
-        last_folder(&cluster).join("forked").exists(),
-        "the first one may be deleted"
-    );
-    assert_eq!(restore(&mut cluster), "current");
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    node.set_flag("--backups-kept", "1");
+    node.set_flag("--disk-reserve-bytes", "1000000GiB");
+    node.start();
+    wait_for_log(node, "deleted old backups");
+    node.set_flag("--disk-reserve-bytes", "64MiB");
+    assert_eq!(generations(&cluster).len(), 1);
+    assert_eq!(restore(&mut cluster), "value");
 }
 
 #[test]
@@ -321,4 +291,21 @@ fn only_an_administrator_downloads_the_history() {
         summary.contains("history    none") && notice.contains("admin"),
         "{summary}{notice}"
     );
+}
+
+#[test]
+fn the_transaction_with_the_most_operations_is_restored() {
+    let mut cluster = start("1s", "2");
+    let delete = json!({"request_delete_range": {"key": "a2V5", "prev_kv": true}});
+    let nested = json!({"request_txn": {"success": vec![delete; 64]}});
+    let txn = |count| {
+        post(
+            "/v3/kv/txn",
+            json!({"success": vec![&nested; count]}).to_string(),
+        )
+    };
+    cluster.nodes[0].send(&txn(64)).expect_status(400);
+    cluster.nodes[0].send(&txn(63)).expect_status(200);
+    save(&cluster, "after it");
+    assert_eq!(restore(&mut cluster), "after it");
 }

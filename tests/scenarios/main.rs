@@ -43,6 +43,7 @@ mod leadership_transfer;
 mod leases;
 mod legacy;
 mod limits;
+mod lineage;
 mod locks;
 mod logbook;
 mod lost_entries;

@@ -3,11 +3,12 @@
 
 use std::fs;
 
+use crate::fixtures::backup::wait_until_saved;
 use crate::fixtures::upgrades::checksums;
+use crate::generations::wait_for_log;
 use crate::support;
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS, random_bytes};
 use support::http::{get, post, put};
-use support::load::WriteLoad;
 use support::process::command;
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
@@ -59,40 +60,48 @@ fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
     );
 }
 
-/// `scripts/test-upgrade` names the binary of the previous release. Without one, this is a rolling
-/// restart.
+/// `scripts/test-upgrade` names the binary of the previous release. Without one, this is a restart.
 #[test]
 #[ignore = "slow"]
-fn no_write_is_lost_in_a_rolling_upgrade_or_its_rollback() {
+fn an_upgrade_needs_all_nodes_and_continues_the_backups() {
     let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
     let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];
-    // Each build reads checkpoints of the other one.
-    let flags = [&SLOW_ELECTIONS[..], &["--snapshot-entries", "40"]].concat();
-    let mut cluster = Cluster::unstarted(3, &flags);
-    cluster
-        .nodes
-        .iter_mut()
-        .for_each(|node| node.start_with_wrapper(&run_previous));
+    let backups = ["--backup-dir", "saved", "--backup-interval", "1s"];
+    let mut cluster = Cluster::unstarted(3, &[SLOW_ELECTIONS, backups].concat());
+    for node in &mut cluster.nodes {
+        node.start_with_wrapper(&run_previous);
+    }
     cluster.wait_until_ready();
-    let ports: Vec<_> = cluster.nodes.iter().map(|node| node.port).collect();
-    let load = WriteLoad::start("load", &ports, 3);
-    for (wrapper, binary) in [(&[][..], BITACORA), (&run_previous, &previous)] {
-        let version = command(binary).arg("--version").output().unwrap().stdout;
-        let version = String::from_utf8(version).unwrap();
-        let version = format!("version=\"{}\"", version.split_whitespace().nth(1).unwrap());
-        for node in 0..3 {
-            load.wait_for_acks(50, "between two restarts");
-            assert_eq!(cluster.nodes[node].stop(), 0);
-            cluster.nodes[node].start_with_wrapper(wrapper);
-            cluster.wait_until_ready();
-            assert!(
-                cluster.nodes[node].metric("bitacora_build_info", &version) > 0.0,
-                "{version}"
-            );
+    let leader = cluster.leader();
+    wait_for_log(&cluster.nodes[leader], "backup_written");
+
+    let early = cluster.followers()[0];
+    assert_eq!(cluster.nodes[early].stop(), 0);
+    cluster.nodes[early].start_with_wrapper(&[]);
+    if previous != BITACORA {
+        for node in [early, leader] {
+            wait_for_log(&cluster.nodes[node], "stop all nodes");
         }
     }
-    load.wait_for_acks(50, "after the rollback");
-    support::history::check_history(&cluster, load.finish());
+    cluster.nodes[leader]
+        .send(&put("/v1/kv/before", "v"))
+        .expect_status(200);
+
+    for node in &mut cluster.nodes {
+        assert_eq!(node.stop(), 0);
+    }
+    for node in &mut cluster.nodes {
+        node.start_with_wrapper(&[]);
+    }
+    cluster.wait_until_ready();
+    let written = cluster.nodes[0]
+        .send(&put("/v1/kv/after", "v"))
+        .expect_status(200);
+    wait_until_saved(&cluster, written.field("index").as_u64().unwrap());
+    cluster.nodes[0].shell(
+        "bitacora restore saved --data-dir restored | grep 'restored 2 keys'",
+        0,
+    );
 }
 
 /// The nodes replay different parts of the log, with the entries that only the previous release wrote.
@@ -153,46 +162,5 @@ fn an_upgrade_keeps_all_records_on_nodes_whose_checkpoints_differ() {
             let logs: Vec<_> = cluster.running().map(Node::read_retained_log).collect();
             (logs[0][0]["index"] != 0 && logs.iter().all(|log| log[0] == logs[0][0])).then_some(())
         },
-    );
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_message_waits_for_the_last_member_of_the_previous_release() {
-    let previous = std::env::var("BITACORA_TEST_PREVIOUS").unwrap_or_else(|_| BITACORA.into());
-    let run_previous = ["sh", "-c", "shift; exec \"$0\" \"$@\"", &previous];
-    let mut cluster = Cluster::unstarted(3, &SLOW_ELECTIONS);
-    cluster
-        .nodes
-        .iter_mut()
-        .for_each(|node| node.start_with_wrapper(&run_previous));
-    cluster.wait_until_ready();
-    let write = put("/v1/kv/k", "v").header("Bitacora-Message", "why");
-    for node in 0..3 {
-        assert_eq!(cluster.nodes[node].stop(), 0);
-        cluster.nodes[node].start_with_wrapper(&[]);
-        cluster.wait_until_ready();
-        let response = cluster.nodes[0].send(&write);
-        assert!(
-            response.status == 200 || response.code() == "not_upgraded",
-            "{response}"
-        );
-        // An entry that a member cannot read would stop it.
-        cluster.nodes[0]
-            .send(&put("/v1/kv/other?acks=all", "v"))
-            .expect_status(200);
-        cluster.wait_all_caught_up();
-    }
-    let index = eventually("all members have reported the format", WAIT_TIMEOUT, || {
-        cluster.nodes[0].send(&write).field("index").as_u64()
-    });
-    cluster.wait_all_caught_up();
-    assert_eq!(cluster.nodes[2].read_log(index)[0]["message"], "why");
-    // The upgrade guide looks for this record before a rollback.
-    let (records, _) = cluster.nodes[2].shell("bitacora log --kind upgrade,retention", 0);
-    assert_eq!(
-        records.contains("format"),
-        previous != BITACORA,
-        "{records}"
     );
 }

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_backups::GenerationName;
 use bitacora_os::disk::{self, DirEntry, Disk, DiskFile, FileMetadata, OpenMode, Space};
 use bitacora_os::fake::MemDisk;
 use rand::rngs::StdRng;
@@ -13,6 +12,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 pub const FOLDER: &str = "/backups";
+pub const KEY_FILE: &str = "/backup.key";
 
 /// An upload that has timed out, and still arrives.
 struct LateFile {
@@ -68,28 +68,6 @@ impl BackupStore {
 
     pub fn set_slow_full_backups(&self, are_slow: bool) {
         self.faults.lock().unwrap().has_slow_full_backups = are_slow;
-    }
-
-    /// Another cluster claims the next generation, and writes nothing. So a leader begins a new one.
-    pub fn add_foreign_claim(&self) {
-        let entries = self.disk.read_dir(Path::new(FOLDER)).unwrap();
-        let generation = |entry: &DirEntry| {
-            GenerationName::of_full(&entry.name.replace(".segments", ".bitacora"))
-        };
-        let Some(highest) = entries.iter().filter_map(generation).max() else {
-            return;
-        };
-        let number = highest.number + 1;
-        let cluster_id = "f".repeat(32);
-        let claim = GenerationName {
-            number,
-            timeline: number,
-            cluster_id,
-            ..highest
-        };
-        self.disk
-            .create_dir_all(&Path::new(FOLDER).join(claim.folder()))
-            .unwrap();
     }
 
     /// Returns how many late files have arrived.

@@ -6,11 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_backups::{Archive, Error, Folder, HashCheck, Loaded, Loader, Source, Target};
-use bitacora_config::Location;
+use bitacora_backups::{
+    Access, Archive, BackupStatus, Error, Folder, HashCheck, Keys, Loaded, Loader, RunName,
+    Selection, Source, Target,
+};
+use bitacora_config::{Location, MEMORY_MIN_BYTES};
 use bitacora_consensus::Consensus;
 use bitacora_consensus::archive::trusted_hash;
 use bitacora_os::Os;
+use bitacora_os::clock::Clock;
 use bitacora_os::disk::Disk;
 use bitacora_os::fake::MemDisk;
 use bitacora_os::random::Random;
@@ -98,28 +102,6 @@ impl BackupChecker {
         }
     }
 
-    fn restore(&self, os: &Os, target: Target) -> Result<Loaded, Error> {
-        let disk = MountedDisk {
-            local: MemDisk::new(),
-            store: self.store.reliable(),
-        };
-        let os = Os {
-            disk: Arc::new(disk),
-            ..os.clone()
-        };
-        let tasks = Tasks::new();
-        let folder = Folder::open(&Location::Local(FOLDER.into()), &os, &tasks.stop_token())?;
-        let source = Source::open_folder(&folder, folder.list()?, target, &|_| {})?;
-        let loader = Loader {
-            os: &os,
-            data_dir: Path::new("/data"),
-            table_bytes: 50_000,
-            hash_check: HashCheck::Required,
-            progress: &mut |_| {},
-        };
-        loader.load(source)
-    }
-
     /// Returns whether the nodes were seen at the index of the restore.
     fn compare(&self, restored: &Loaded) -> Result<bool, String> {
         let view = restored.state.view().blocking();
@@ -157,6 +139,47 @@ impl BackupChecker {
     }
 }
 
+/// The machine of an operator, which reaches the store without faults.
+pub struct Operator {
+    pub folder: Folder,
+    _tasks: Tasks,
+}
+
+impl Operator {
+    pub fn new(store: &BackupStore, clock: Arc<dyn Clock>, keys: Keys) -> Self {
+        let disk = MountedDisk {
+            local: MemDisk::new(),
+            store: store.reliable(),
+        };
+        let tasks = Tasks::new();
+        let access = Access {
+            os: Os {
+                random: Random::from_seed(clock.wall_unix_ms()),
+                clock,
+                disk: Arc::new(disk),
+            },
+            stop: tasks.stop_token(),
+            keys: Arc::new(keys),
+            memory_max_bytes: MEMORY_MIN_BYTES,
+        };
+        Self {
+            folder: Folder::open(&Location::Local(FOLDER.into()), &access).unwrap(),
+            _tasks: tasks,
+        }
+    }
+
+    pub fn restore(self, target: Target) -> Result<Loaded, Error> {
+        let source = Source::open_folder(&self.folder, &Selection::Only(target), &|_| {})?;
+        let loader = Loader {
+            data_dir: Path::new("/data"),
+            table_bytes: 50_000,
+            hash_check: HashCheck::Required,
+            progress: &mut |_| {},
+        };
+        loader.load(source)
+    }
+}
+
 /// A restore gives large values other ids.
 fn without_value_ids(mut item: HistoryItem) -> HistoryItem {
     if let HistoryItem::Change(change) = &mut item {
@@ -180,7 +203,8 @@ impl Simulation {
             if let Some(consensus) = self.consensus(at) {
                 self.backups.observe(&consensus);
             }
-            self.backups.saved = self.backups.saved.max(self.reported_as_saved(at));
+            let saved = self.backup_status(at).and_then(|status| status.saved);
+            self.backups.saved = self.backups.saved.max(saved);
         }
         for _ in 0..self.backups.store.deliver_late_files() {
             self.net.count("backup_files_late");
@@ -196,9 +220,6 @@ impl Simulation {
                     .unwrap(),
             );
             backups.store.set_slow_full_backups(backups.saved.is_some());
-            if backups.random.random() {
-                backups.store.add_foreign_claim();
-            }
             backups.next_fault = Some(backups.after_seconds(15));
         }
         // A full backup that appears or disappears changes the choice of a restore.
@@ -210,7 +231,7 @@ impl Simulation {
         }
     }
 
-    fn reported_as_saved(&self, at: usize) -> Option<Index> {
+    pub fn backup_status(&self, at: usize) -> Option<BackupStatus> {
         let store = self.hosts[at]
             .process
             .as_ref()?
@@ -219,7 +240,7 @@ impl Simulation {
             .unwrap()
             .store
             .clone();
-        store?.backup_status()?.saved
+        store?.backup_status()
     }
 
     fn restore_and_report(&mut self) {
@@ -230,18 +251,23 @@ impl Simulation {
         }
     }
 
+    fn restore_to(&self, target: Target) -> Result<Loaded, Error> {
+        Operator::new(&self.backups.store, self.hosts[0].clock(), Keys::default()).restore(target)
+    }
+
     fn restore_now(&mut self) -> Checked {
-        let disk = Arc::new(MemDisk::new());
-        let os = Os {
-            clock: self.hosts[0].clock(),
-            disk,
-            random: Random::from_seed(0),
-        };
         let saved = self.backups.saved;
-        let restored = match self.backups.restore(&os, Target::Latest) {
+        let restored = match self.restore_to(Target::Latest) {
             Err(Error::Empty { .. } | Error::Corrupt { .. }) if saved.is_none() => return Ok(()),
-            restored => restored.map_err(|error| format!("{error}; saved is {saved:?}"))?,
+            // The log has dropped entries before they were saved, and the next full backup is not
+            // complete yet.
+            Err(Error::Incomplete { last, .. }) if self.has_run_after_gap(last) => {
+                self.net.count("backups_refused_at_a_gap");
+                self.restore_to(Target::Index(last))
+            }
+            restored => restored,
         };
+        let restored = restored.map_err(|error| format!("{error}; saved is {saved:?}"))?;
         let last = restored.last().index;
         ensure(
             Some(last) >= saved,
@@ -258,7 +284,7 @@ impl Simulation {
         if replayed.entries > 1 && self.backups.random.random_range(0..4) == 0 {
             let index =
                 Index::new(last.get() - self.backups.random.random_range(1..replayed.entries));
-            let earlier = self.backups.restore(&os, Target::Index(index));
+            let earlier = self.restore_to(Target::Index(index));
             let earlier = earlier.map_err(|error| format!("to {index}: {error}"))?;
             ensure(
                 earlier.last().index == index,
@@ -268,6 +294,14 @@ impl Simulation {
             self.net.count("backups_restored_to_an_index");
         }
         Ok(())
+    }
+
+    fn has_run_after_gap(&self, last: Index) -> bool {
+        let entries = self.backups.store.disk.read_dir(Path::new(FOLDER)).unwrap();
+        let mut runs = entries
+            .iter()
+            .filter_map(|entry| RunName::of_folder(&entry.name));
+        runs.any(|run| run.index > last)
     }
 
     /// After the faults, all entries are saved.

@@ -193,8 +193,9 @@ impl Host {
         // Long enough for the next leader to begin meanwhile.
         let uploads = [
             ("backup-full", 12_000),
-            ("backup-claim", 1_500),
-            ("backup-segment", 500),
+            ("backup-close", 1_500),
+            ("backup-prune", 1_000),
+            ("backup-write", 500),
         ];
         for (name, max_ms) in uploads {
             scope.set_blocking_duration(

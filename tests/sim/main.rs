@@ -40,6 +40,7 @@ mod large_messages;
 mod lease_client;
 mod lease_handover;
 mod legacy_mode;
+mod lineage;
 mod lock_client;
 mod log_reader;
 mod net;
@@ -73,10 +74,11 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 64] = [
+const REQUIRED_COUNTERS: [&str; 71] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
+    "backups_refused_at_a_gap",
     "ages",
     "logbooks_compared",
     "retentions_by_size",
@@ -122,6 +124,12 @@ const REQUIRED_COUNTERS: [&str; 64] = [
     "past_reads",
     "restores",
     "restore_from",
+    "lineage",
+    "lineage_restores",
+    "lineage_restores_to_a_time",
+    "lineage_refusals",
+    "lineage_choices",
+    "lineage_restore_points",
     "declared tokens",
     "secrets_changed",
     "tokens_revoked",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_config::{Bootstrap, Config, JoinAs, Location, NodeConfig, Peer};
+use bitacora_config::{Bootstrap, Config, JoinAs, Location, NodeConfig, Peer, RestorePoint};
 use bitacora_types::{NodeName, NodeUrl};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -44,6 +44,8 @@ pub struct Plan {
     pub has_backups: bool,
     /// A real file, outside the simulated disks.
     pub restore_from: Option<Location>,
+    pub restore_to: Option<RestorePoint>,
+    pub has_backup_key: bool,
     pub clients: usize,
     pub keys: u64,
     /// Mean pause of a client between two requests.
@@ -262,6 +264,8 @@ impl Plan {
             // Half of these runs have discards, after which a generation begins.
             has_backups: seed % 4 < 2,
             restore_from: None,
+            restore_to: None,
+            has_backup_key: false,
         }
     }
 
@@ -355,6 +359,8 @@ impl Plan {
         config.backups.interval = ms(1_000);
         config.backups.kept = 1 + self.seed / 2 % 3;
         config.backups.restore_from.clone_from(&self.restore_from);
+        config.backups.restore_to = self.restore_to;
+        config.backups.key_file = self.has_backup_key.then(|| backup_store::KEY_FILE.into());
         config.journal = self
             .is_legacy_mode
             .then(|| crate::legacy_mode::JOURNAL_PATH.into());

@@ -190,6 +190,7 @@ pub async fn run(plan: Plan) -> Report {
     if let Some(backup) = backup {
         Box::pin(run.check_restores(&backup)).await;
     }
+    Box::pin(run.check_lineage()).await;
     Box::pin(run.check_gray_failure()).await;
     Box::pin(run.check_illness()).await;
     Box::pin(run.check_overlapping_reads()).await;

@@ -162,7 +162,11 @@ pub struct Report {
     pub backup_error: Option<String>,
     /// What is wrong with its `backup_dir`, although the uploads work.
     pub backup_warning: Option<String>,
-    /// While it leads: the index that a restore from `backup_dir` would at least reach.
+    /// While it leads: why a restore from `backup_dir` would refuse, or take another cluster.
+    pub backup_conflict: Option<String>,
+    /// While it leads: the id of its head in `backup_dir`.
+    pub backup_head: Option<String>,
+    /// While it leads: the index that a restore of that head would at least reach.
     pub backup_index: Option<u64>,
     /// While it leads: the age of the oldest entry that such a restore would lack.
     pub backup_lag_ms: Option<u64>,

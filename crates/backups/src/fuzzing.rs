@@ -1,4 +1,4 @@
-//! The fuzz target for full backups and segments.
+//! The fuzz target for full backups, segments and notes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,7 +7,9 @@ use bitacora_consensus::fuzzing::assert_bit_flip_refused;
 use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 
-use crate::format::{self, Segment};
+use crate::format::{self, Note, SegmentReader};
+
+const MEMORY_MAX_BYTES: u64 = 8 << 20;
 
 /// Target `backups`: if the first byte is odd, the checksum of the header is corrected. The rest is
 /// the file.
@@ -23,8 +25,13 @@ pub fn fuzz_backups(bytes: &[u8]) {
     } else {
         file.to_vec()
     };
-    if Segment::decode(&file).is_ok() {
-        assert_bit_flip_refused(&file, |flipped| Segment::decode(flipped).is_err());
+    let is_valid = |file: &[u8]| {
+        let segment =
+            SegmentReader::new(file, MEMORY_MAX_BYTES).and_then(|mut reader| reader.read_times());
+        segment.is_ok() || Note::decode(file).is_ok()
+    };
+    if is_valid(&file) {
+        assert_bit_flip_refused(&file, |flipped| !is_valid(flipped));
     }
     let os = Os {
         disk: Arc::new(MemDisk::new()),
@@ -34,8 +41,12 @@ pub fn fuzz_backups(bytes: &[u8]) {
         return;
     };
     let verified = format::verify(file.as_slice());
-    let Ok((summary, state)) = format::import(file.as_slice(), &mut storage.import(), |_| {})
-    else {
+    let Ok((summary, state)) = format::import(
+        file.as_slice(),
+        &mut storage.import(),
+        MEMORY_MAX_BYTES,
+        |_| {},
+    ) else {
         return;
     };
     assert_eq!(

@@ -1,12 +1,13 @@
 //! Backups: their formats, their folders, the schedule that writes them, and the restore.
-//! `docs/adr/0046-continuous-backup.md` has the design.
+//! `docs/adr/0046-continuous-backup.md` and `docs/adr/0048-backup-lineage.md` have the design.
 //!
 //! | module | content |
 //! |---|---|
-//! | `format` | the bytes of a full backup and of a segment, and the names of their files |
+//! | `format` | the bytes of the files, their names and their encryption |
 //! | `folder` | a directory, or a prefix in a bucket |
-//! | `catalog` | the generations in a folder |
-//! | `restore` | chooses a backup, replays its segments, and writes a new cluster |
+//! | `lineage` | the tree of timelines, and its heads |
+//! | `catalog` | the runs and the lineage of a folder |
+//! | `restore` | chooses a head and a backup, replays its segments, and writes a new cluster |
 //! | `schedule` | the leader's uploads |
 //!
 //! Except in [`Schedule`], all functions block, and must not be called from a task. Their memory
@@ -15,13 +16,15 @@
 //! # Invariants
 //! - A file gets its name only when it is complete.
 //! - An error of the disk or the network is never taken for a corrupt backup or an empty folder.
-//! - A restore of a folder reaches each index that a leader has reported as saved there, or fails.
+//! - A restore of a folder has each entry that a leader has reported as saved there, or fails,
+//!   unless somebody has chosen an earlier point or another head.
 
 mod catalog;
 mod folder;
 mod format;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
+mod lineage;
 mod restore;
 mod schedule;
 
@@ -30,14 +33,14 @@ use std::io;
 use bitacora_state::snapshot::SnapshotError;
 use bitacora_types::Index;
 
-pub use self::catalog::{Catalog, Generation, GenerationSummary};
-pub use self::folder::{Folder, Listing, Object, PROBE_PREFIX, Uploaded};
+pub use self::catalog::{Branch, Catalog, GenerationSummary, Standing};
+pub use self::folder::{Access, Folder, Listing, Object, PROBE_PREFIX, Uploaded};
 pub use self::format::{
-    Backup, BackupError, BackupHeader, BackupSummary, Content, GenerationName, Segment,
-    SegmentHeader, SegmentName, read_header, verify, verify_chunks,
+    Backup, BackupError, BackupHeader, BackupSummary, Content, Encryptor, Keys, NameForm, RunName,
+    SegmentName, TimeSpan, read_header, verify, verify_chunks,
 };
 pub use self::restore::{
-    Archive, HashCheck, Loaded, Loader, Progress, Replayed, Source, Target, Verified, WrongClock,
+    Archive, HashCheck, Loaded, Loader, Progress, Replayed, Selection, Source, Target, WrongClock,
     create_storage,
 };
 pub use self::schedule::{BackupStatus, CORRUPT_BACKUP_ADVICE, Schedule};
@@ -54,6 +57,16 @@ pub enum Error {
     /// The file is intact, but this release cannot use it, or it lacks what was requested.
     #[error("{name}: {reason}")]
     Unsupported { name: String, reason: String },
+    /// The given keys do not accept the file.
+    #[error("{name}: {reason}")]
+    Key { name: String, reason: String },
+    /// The folder does not decide what to restore, so somebody must choose.
+    #[error("{name}: {reason}")]
+    Undecided {
+        name: String,
+        reason: String,
+        alternatives: Vec<Alternative>,
+    },
     /// The listing has succeeded, and is empty.
     #[error("there is no backup at {name}")]
     Empty { name: String },
@@ -63,6 +76,8 @@ pub enum Error {
         name: String,
         reason: String,
         last: Index,
+        /// The [`Branch::check`] of the head.
+        check: u64,
     },
     #[error(transparent)]
     Clock(#[from] WrongClock),
@@ -71,7 +86,20 @@ pub enum Error {
     Input(BackupError),
 }
 
+/// A restore that [`Error::Undecided`] offers.
+#[derive(Debug)]
+pub struct Alternative {
+    pub branch: Branch,
+    /// `None`: the target that was requested.
+    pub target: Option<Index>,
+}
+
 impl Error {
+    /// Whether the content of a file is known not to count, so that another file may replace it.
+    const fn is_unusable_file(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Key { .. })
+    }
+
     fn io(verb: &str, name: impl std::fmt::Display, source: io::Error) -> Self {
         Self::Io {
             context: format!("cannot {verb} {name}"),
@@ -88,8 +116,12 @@ impl Error {
         match error {
             BackupError::Snapshot(SnapshotError::Store(error)) => Self::data_dir(error),
             BackupError::Read(error) | BackupError::Snapshot(SnapshotError::Read(error)) => {
-                Self::io("read", name, error)
+                match BackupError::of_reader(error) {
+                    BackupError::Read(error) => Self::io("read", name, error),
+                    error => Self::decoding(name, error),
+                }
             }
+            BackupError::Key(reason) => Self::Key { name, reason },
             error if error.is_corruption() => Self::Corrupt {
                 name,
                 reason: error.to_string(),

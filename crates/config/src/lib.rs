@@ -245,6 +245,8 @@ pub struct BackupConfig {
     pub interval: Duration,
     /// `backups_kept`.
     pub kept: u64,
+    /// `backup_key_file`. `None`: backups are not encrypted.
+    pub key_file: Option<PathBuf>,
     /// `restore_from`. `None`: a new cluster is empty.
     pub restore_from: Option<Location>,
     /// `restore_to`. `None`: the restore takes all entries.
@@ -387,6 +389,7 @@ impl Default for BackupConfig {
             kept: 24,
             restore_from: None,
             restore_to: None,
+            key_file: None,
         }
     }
 }

@@ -122,30 +122,30 @@ impl fmt::Display for Location {
     }
 }
 
-/// `INDEX:END`. A restore stops at `index`, but only while the backups end at the index `end`. So an
-/// option that stays set cannot shorten a later restore.
+/// `INDEX:CHECK`. A restore stops at `index`. `check` is a digest of a head and of the state of its
+/// folder, so an option that stays set cannot shorten a later restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestorePoint {
     pub index: u64,
-    pub end: u64,
+    pub check: u64,
 }
 
 impl FromStr for RestorePoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const EXPECTED: &str = "expected INDEX:END, where END is the index at which the newest \
-                                generation ends. `bitacora backup list` shows it";
-        let (index, end) = text.split_once(':').ok_or(EXPECTED)?;
+        const EXPECTED: &str =
+            "expected INDEX:CHECK, an index and the number that `bitacora backup list` shows";
+        let (index, check) = text.split_once(':').ok_or(EXPECTED)?;
         let index = index.parse().map_err(|_| EXPECTED)?;
-        let end = end.parse().map_err(|_| EXPECTED)?;
-        Ok(Self { index, end })
+        let check = check.parse().map_err(|_| EXPECTED)?;
+        Ok(Self { index, check })
     }
 }
 
 impl fmt::Display for RestorePoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.index, self.end)
+        write!(f, "{}:{}", self.index, self.check)
     }
 }
 

@@ -296,18 +296,23 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("backups_kept", "24", "generations", Number(1, 1_000_000, |draft, n| draft.backups.kept = n),
         "Number of generations to retain in backup_dir. Each is a full backup with the entries \
          after it, and usually covers a day."),
+    row("backup_key_file", "\"\"", "FILE",
+        Text(|draft, text| { draft.backups.key_file = optional_path(text); Ok(()) }),
+        "File with the key that encrypts and authenticates backups: 64 hexadecimal digits. Further \
+         lines have old keys, for reading. restore_from then takes only files that one of them \
+         opens. Empty: backups are not encrypted."),
     row("restore_from", "\"\"", "PATH|URL",
         Text(|draft, text| { draft.backups.restore_from = optional_location(text)?; Ok(()) }),
-        "A new cluster starts from this backup or etcd snapshot, or from the newest generation in \
+        "A new cluster starts from this backup or etcd snapshot, or from the only head in \
          this folder. Used only if all initial members are present and empty. If it is backup_dir \
          and has no files, the cluster starts empty. After any error, the nodes wait."),
-    row("restore_to", "\"\"", "INDEX:END",
+    row("restore_to", "\"\"", "INDEX:CHECK",
         Text(|draft, text| {
             draft.backups.restore_to = non_empty(text).map(str::parse).transpose()?;
             Ok(())
         }),
-        "The restore of a folder stops after the entry INDEX. END is the last index in the folder, \
-         which `bitacora backup list` shows, so that this option cannot apply to a later restore."),
+        "The restore of a folder stops after the entry INDEX. CHECK, from `bitacora backup list`, \
+         names a head as it is now, so that this option cannot apply to a later restore."),
     row("log_level", "\"info\"", "LEVEL", Text(set_log_level),
         "Minimum log level: error, warn, info, debug or trace. \
          A module can have its own level: info,bitacora_consensus=debug."),

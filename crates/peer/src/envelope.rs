@@ -12,7 +12,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Refusal, RefusalReason};
 
 /// Magic and version.
-const MAGIC: &[u8; 4] = b"BPM\x03";
+const MAGIC: &[u8; 4] = b"BPM\x04";
+pub(crate) const OTHER_RELEASE: &str = "the releases of the two nodes cannot work together; stop all \
+                                        nodes, and start them with the same release";
 /// Bytes before the body.
 const ENVELOPE_BYTES: usize = 4 + 16 + 8 + 8;
 
@@ -34,6 +36,10 @@ pub fn seal(from: NodeIdentity, to: RaftId, body: &[u8]) -> Bytes {
     sealed.freeze()
 }
 
+pub(crate) fn is_of_other_release(sealed: &[u8]) -> bool {
+    sealed.starts_with(b"BPM") && !sealed.starts_with(MAGIC)
+}
+
 /// Opens an envelope that is for `me`. Returns the sender and the body.
 ///
 /// # Errors
@@ -42,10 +48,12 @@ pub fn open(me: NodeIdentity, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal
     let malformed = |why: &str| Refusal::new(RefusalReason::Malformed, why);
     let short = || malformed("a message between nodes has at least 36 bytes");
     let (magic, rest) = sealed.split_first_chunk::<4>().ok_or_else(short)?;
+    if is_of_other_release(sealed) {
+        return Err(malformed(OTHER_RELEASE));
+    }
     if magic != MAGIC {
         return Err(malformed(
-            "a message between nodes begins with BPM and version 3; clients write with POST /write \
-             or /escribir",
+            "a message between nodes begins with BPM; clients write with POST /write or /escribir",
         ));
     }
     let (cluster, rest) = rest.split_first_chunk::<16>().ok_or_else(short)?;

@@ -1,7 +1,7 @@
 //! Receives messages: opens the envelope and passes the body on.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bitacora_faults::{MessageDirection, PeerRef};
@@ -22,6 +22,8 @@ pub struct Inbox {
     me: Option<NodeIdentity>,
     handler: Arc<dyn Handler>,
     link_faults: LinkFaults,
+    /// Logs the first message of an incompatible release.
+    other_release: Arc<Once>,
 }
 
 impl Inbox {
@@ -31,6 +33,7 @@ impl Inbox {
             me,
             handler,
             link_faults: LinkFaults::default(),
+            other_release: Arc::new(Once::new()),
         }
     }
 
@@ -65,6 +68,15 @@ impl Inbox {
             let why = "this node belongs to no cluster yet";
             return Err(Refusal::new(RefusalReason::NotReady, why));
         };
+        if envelope::is_of_other_release(&sealed.body) {
+            self.other_release.call_once(|| {
+                tracing::error!(
+                    event = "release_mismatch",
+                    "refusing the messages of a node: {}",
+                    envelope::OTHER_RELEASE
+                );
+            });
+        }
         let (from, body) = envelope::open(me, &sealed.body)?;
         let message = Message { body, ..sealed };
         self.dispatch(PeerRef::Id(from), || self.handler.handle(from, message))

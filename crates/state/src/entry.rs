@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bitacora_types::Position;
+use bitacora_types::{Position, TimelineId};
 
 use crate::command::txn::{Txn, TxnKind, TxnOp, TxnResult};
 use crate::command::{Command, Outcome, Proposal, TokenChange, TokenOutcome};
@@ -21,6 +21,8 @@ pub enum EntryContent {
         action: Action,
         /// The cluster has at least this format from now on.
         format: Format,
+        /// The timeline that begins here, if this is the first entry of a leader.
+        timeline: Option<TimelineId>,
     },
 }
 
@@ -51,6 +53,7 @@ impl From<Option<Proposal>> for EntryContent {
             wall_unix_ms: 0,
             action: Action::Leader(None),
             format: Format::OLDEST,
+            timeline: None,
         };
         proposal.map_or(event, Self::Proposal)
     }

@@ -20,8 +20,11 @@ impl Format {
     pub const ANNOTATIONS: Self = Self::RETENTION;
     /// It also adds the record of a restore, and the history in a backup.
     pub const RESTORES: Self = Self::RETENTION;
+    /// Adds timelines. The first entry of each leader has this format, so nodes that cannot read it
+    /// are refused as peers.
+    pub const TIMELINES: Self = Self(15);
     /// The newest format that this release reads.
-    pub const NEWEST: Self = Self::RETENTION;
+    pub const NEWEST: Self = Self::TIMELINES;
 
     /// Any format, for example that of a peer with a newer release.
     pub const fn new(number: u8) -> Self {

@@ -9,12 +9,15 @@ use std::fmt;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use bitacora_types::{Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, Position, Value};
+use bitacora_types::{
+    Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, Position, Timeline, Value,
+};
 use bytes::BufMut;
 use imbl::OrdMap;
 use itertools::Either;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
+use crate::ancestry::Ancestry;
 use crate::changes::{ChangeHistory, ChangeSource};
 use crate::command::txn::{KeyRange, KeySnapshot};
 use crate::command::{Cutoff, Format, Retention};
@@ -132,6 +135,7 @@ pub struct StateView {
     /// The indexes that each restore has skipped, in order. A range ends at the entry of its
     /// restore.
     pub(super) lost: Arc<[Range<Index>]>,
+    pub(super) ancestry: Ancestry,
     pub(super) changes: ChangeHistory,
     pub(super) writes: DedupTable,
     pub(super) leases: Leases,
@@ -251,6 +255,11 @@ impl StateView {
         self.format
     }
 
+    /// The last 1,000 timelines of the log, the oldest first.
+    pub fn ancestry(&self) -> &[Timeline] {
+        self.ancestry.timelines()
+    }
+
     /// The revision: the index of the last entry that changed a key; 0 before the first one.
     pub fn revision(&self) -> Index {
         self.changes.changes_end.previous().unwrap_or_default()
@@ -271,7 +280,7 @@ impl StateView {
             let bounds = [lost.start.get(), lost.end.get()].map(u64::to_le_bytes);
             sum = sum.wrapping_add(xxh3_128(bounds.as_flattened()));
         }
-        StateHash(sum)
+        StateHash(sum.wrapping_add(self.ancestry.digest_sum()))
     }
 
     /// The part of the hash that covers the position, the format and the counters.

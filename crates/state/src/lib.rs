@@ -17,6 +17,7 @@
 //! - Every key has `create_index <= modify_index <= applied` and `version >= 1`.
 //! - S7 A view never changes: it is the state at its `applied` position.
 
+mod ancestry;
 mod changes;
 pub mod command;
 mod cost;
@@ -66,7 +67,7 @@ pub use self::record_scan::{
     Detail, ItemVerdict, RecordExtras, RecordPage, RecordPiece, RecordScan,
 };
 pub use self::tables::{Frontier, HistorySpan, HistoryStart, KeyIndex, ReadError, Records, Tables};
-pub use self::times::CLOCK_SKEW_MAX_MS;
+pub use self::times::{CLOCK_SKEW_MAX_MS, RecordTimes};
 pub use self::tokens::{DeclarationStatus, TOKENS_MAX, Token};
 pub use self::txn::TxnAbort;
 pub use self::values::{

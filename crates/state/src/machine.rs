@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, Value, WriteId};
+use bitacora_types::{
+    Index, IndexEntry, Key, LeaseId, Position, Term, Timeline, TimelineId, TimelineOrigin, Value,
+    WriteId,
+};
 
 use crate::changes::{ChangeHistory, ChangeSource};
 use crate::command::txn::{Txn, TxnKind, TxnOp, TxnResult};
@@ -100,7 +103,11 @@ impl State {
                 wall_unix_ms,
                 action,
                 format,
+                timeline,
             } => {
+                if let Some(id) = timeline {
+                    self.begin_term(id, at.index);
+                }
                 self.current.upgrade_format(format);
                 let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
                 self.current.changes.finish_event(header);
@@ -112,6 +119,30 @@ impl State {
         }
         self.current.debug_assert_consistent();
         result
+    }
+
+    fn begin_term(&mut self, id: TimelineId, first: Index) {
+        let parent = self.current.ancestry().last().map(|parent| parent.id);
+        let origin = if parent.is_some() {
+            TimelineOrigin::Election
+        } else if self.current.format() < Format::TIMELINES {
+            TimelineOrigin::Upgrade
+        } else {
+            TimelineOrigin::Bootstrap
+        };
+        self.begin_timeline(Timeline {
+            id,
+            first,
+            parent,
+            origin,
+            superseded: Vec::new(),
+        });
+    }
+
+    /// Adds a timeline to the ancestry. [`Self::apply`] adds those of leaders.
+    pub fn begin_timeline(&mut self, timeline: Timeline) {
+        self.current.upgrade_format(Format::TIMELINES);
+        self.current.ancestry.push(timeline);
     }
 
     fn apply_proposal(&mut self, at: Position, proposal: &Proposal) -> Result<Outcome, ReadError> {
@@ -175,7 +206,8 @@ impl State {
         };
         state.lost = state.lost.iter().cloned().chain([lost]).collect();
         state.advance_applied(at);
-        state.upgrade_format(Format::NEWEST);
+        // Not the newest format, because a later release must repeat this with the same result.
+        state.upgrade_format(Format::RESTORES);
         state.compacted_index = at.index;
         let header = RecordHeader::of_cluster(at, wall_unix_ms, action);
         state.changes.finish_event(header);

@@ -157,6 +157,7 @@ fn sections(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
         .chain(cutoffs.map(Section::Number))
         .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
         .chain(lost_list(view).map(Section::Number))
+        .chain(ancestry_field(view).map(Section::Bytes))
         .chain(counters.map(Section::Number))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum))
@@ -189,6 +190,15 @@ fn lost_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
     )
 }
 
+/// The length of the ancestry and its bytes, if the format has them.
+fn ancestry_field(view: &StateView) -> Option<Vec<u8>> {
+    (view.format() >= Format::TIMELINES).then(|| {
+        let bytes = view.ancestry.to_bytes();
+        let length = (bytes.len() as u64).to_le_bytes();
+        [length.as_slice(), &bytes].concat()
+    })
+}
+
 /// The last retention or zeros, if the format has that field.
 fn retention_field(view: &StateView) -> Option<[u8; Retention::BYTES]> {
     (view.format() >= Format::RETENTION).then(|| {
@@ -217,6 +227,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         },
         view.writes.content_bytes(),
         view.tokens.total_bytes(),
+        ancestry_field(view).map_or(0, |bytes| bytes.len() as u64),
         retention_field(view).map_or(0, |bytes| bytes.len() as u64),
     ];
     let fixed = fixed

@@ -23,6 +23,155 @@ fn horizon(unix_ms: u64, now_unix_ms: u64) -> u64 {
     now_unix_ms.max(unix_ms).saturating_add(CLOCK_SKEW_MAX_MS)
 }
 
+/// The times of a series of records, whose indexes may have gaps. The history and the backups
+/// implement it, so that a time means the same in both.
+#[expect(clippy::missing_errors_doc, reason = "`Error` describes them")]
+pub trait RecordTimes: Sized {
+    /// Why a record cannot be read.
+    type Error;
+
+    /// From the first record to the index after the last one.
+    fn indexes(&self) -> Range<Index>;
+
+    /// This index, or the first record after the gap that has it.
+    fn skip_gap(&self, index: Index) -> Index;
+
+    fn record_before(&self, index: Index) -> Option<Index>;
+
+    /// The time of a record. `None` after the last one.
+    fn unix_ms(&self, index: Index) -> Result<Option<u64>, Self::Error>;
+
+    /// The first of these records that has one of these times, or else the end of `indexes`.
+    fn first_within(
+        &self,
+        indexes: Range<Index>,
+        times: &RangeInclusive<u64>,
+    ) -> Result<Index, Self::Error>;
+
+    /// The index after the last of these records that has one of these times, or else the start of
+    /// `indexes`.
+    fn end_of_last_within(
+        &self,
+        indexes: Range<Index>,
+        times: &RangeInclusive<u64>,
+    ) -> Result<Index, Self::Error>;
+
+    /// Where the times pass `unix_ms`: the records that a wrong clock has left on an unknown side of
+    /// it. If the range is empty, it starts at the first later record, or else after the last one.
+    fn crossing(&self, unix_ms: u64, now_unix_ms: u64) -> Result<Range<Index>, Self::Error> {
+        // If the times are in order, the first later record follows the last earlier one.
+        let later_times = unix_ms.saturating_add(1)..=horizon(unix_ms, now_unix_ms);
+        let later = self.first_within(self.indexes(), &later_times)?;
+        let earlier_end = self.end_of_last_within(self.indexes(), &(0..=unix_ms))?;
+        let later = self.skip_gap(later);
+        let earlier_end = self.skip_gap(earlier_end);
+
+        if later == earlier_end {
+            uncertain_around(self, later, unix_ms)
+        } else if later < earlier_end && is_skew(self, later..earlier_end, unix_ms)? {
+            // The times cross `unix_ms` more than once, but only within the tolerated skew.
+            Ok(later..later)
+        } else {
+            Ok(later.min(earlier_end)..later.max(earlier_end))
+        }
+    }
+}
+
+/// The records on both sides of `crossing`, the only place where the times pass `unix_ms`,
+/// whose times are out of order. Such a record may really be on the other side.
+fn uncertain_around<T: RecordTimes>(
+    records: &T,
+    crossing: Index,
+    unix_ms: u64,
+) -> Result<Range<Index>, T::Error> {
+    let Range { start, end } = records.indexes();
+    let mut uncertain = crossing..crossing;
+    if let Some(previous) = records.record_before(crossing)
+        && previous >= start
+        && let Some(previous_unix_ms) = records.unix_ms(previous)?
+    {
+        let later = previous_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS + 1)..=unix_ms;
+        let found = records.end_of_last_within(start..crossing, &later)?;
+        if found > start {
+            uncertain.start = found;
+        }
+    }
+    if let Some(crossing_unix_ms) = records.unix_ms(crossing)? {
+        let earlier = unix_ms..=crossing_unix_ms.saturating_sub(CLOCK_SKEW_MAX_MS + 1);
+        let found = records.first_within(crossing.next()..end, &earlier)?;
+        if found < end {
+            uncertain.end = found;
+        }
+    }
+    Ok(uncertain)
+}
+
+/// Whether all these records are close to this time.
+fn is_skew<T: RecordTimes>(
+    records: &T,
+    indexes: Range<Index>,
+    unix_ms: u64,
+) -> Result<bool, T::Error> {
+    let earlier = unix_ms
+        .checked_sub(CLOCK_SKEW_MAX_MS + 1)
+        .map(|last| 0..=last);
+    let later = unix_ms
+        .checked_add(CLOCK_SKEW_MAX_MS + 1)
+        .map(|first| first..=u64::MAX);
+    for times in earlier.into_iter().chain(later) {
+        if records.first_within(indexes.clone(), &times)? < indexes.end {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+impl RecordTimes for StateView {
+    type Error = ReadError;
+
+    fn indexes(&self) -> Range<Index> {
+        self.records_start()..self.next_index()
+    }
+
+    fn skip_gap(&self, index: Index) -> Index {
+        self.skip_lost(index)
+    }
+
+    fn record_before(&self, index: Index) -> Option<Index> {
+        self.entry_before(index)
+    }
+
+    fn unix_ms(&self, index: Index) -> Result<Option<u64>, ReadError> {
+        self.record_unix_ms(index)
+    }
+
+    fn first_within(
+        &self,
+        indexes: Range<Index>,
+        times: &RangeInclusive<u64>,
+    ) -> Result<Index, ReadError> {
+        for part in self.parts(indexes.clone()) {
+            if let Some(bounds) = self.bounds_within(part, times)? {
+                return Ok(bounds.start);
+            }
+        }
+        Ok(indexes.end)
+    }
+
+    fn end_of_last_within(
+        &self,
+        indexes: Range<Index>,
+        times: &RangeInclusive<u64>,
+    ) -> Result<Index, ReadError> {
+        for part in self.parts(indexes.clone()).rev() {
+            if let Some(bounds) = self.bounds_within(part, times)? {
+                return Ok(bounds.end);
+            }
+        }
+        Ok(indexes.start)
+    }
+}
+
 impl StateView {
     /// The first entry after the time `unix_ms`, or else the next one. `now_unix_ms` is this node's
     /// clock.
@@ -41,23 +190,9 @@ impl StateView {
             self.check_records_retained(Index::default())?;
         }
 
-        // If the times are in order, the first later record follows the last earlier one.
-        let all = self.records_start()..self.next_index();
-        let later = self.first_within(all.clone(), &(unix_ms.saturating_add(1)..=horizon))?;
-        let earlier_end = self.end_of_last_within(all, &(0..=unix_ms))?;
-        let later = self.skip_lost(later);
-        let earlier_end = self.skip_lost(earlier_end);
-
-        let uncertain = if later == earlier_end {
-            self.uncertain_around(later, unix_ms)?
-        } else if later < earlier_end && self.is_skew(later..earlier_end, unix_ms)? {
-            // The times cross `unix_ms` more than once, but only within the tolerated skew.
-            later..later
-        } else {
-            later.min(earlier_end)..later.max(earlier_end)
-        };
+        let uncertain = self.crossing(unix_ms, now_unix_ms)?;
         if uncertain.is_empty() {
-            return Ok(later);
+            return Ok(uncertain.start);
         }
         let last = self.entry_before(uncertain.end).unwrap_or_default();
         Err(ReadError::AmbiguousTime {
@@ -133,77 +268,6 @@ impl StateView {
         recent.or_else(|| Some(self.spans().last()?.last_unix_ms))
     }
 
-    /// The records on both sides of `crossing`, the only place where the times pass `unix_ms`,
-    /// whose times are out of order. Such a record may really be on the other side.
-    fn uncertain_around(&self, crossing: Index, unix_ms: u64) -> Result<Range<Index>, ReadError> {
-        let start = self.records_start();
-        let end = self.next_index();
-        let mut uncertain = crossing..crossing;
-        if let Some(previous) = self.entry_before(crossing)
-            && previous >= start
-            && let Some(previous_unix_ms) = self.record_unix_ms(previous)?
-        {
-            let later = previous_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS + 1)..=unix_ms;
-            let found = self.end_of_last_within(start..crossing, &later)?;
-            if found > start {
-                uncertain.start = found;
-            }
-        }
-        if let Some(crossing_unix_ms) = self.record_unix_ms(crossing)? {
-            let earlier = unix_ms..=crossing_unix_ms.saturating_sub(CLOCK_SKEW_MAX_MS + 1);
-            let found = self.first_within(crossing.next()..end, &earlier)?;
-            if found < end {
-                uncertain.end = found;
-            }
-        }
-        Ok(uncertain)
-    }
-
-    /// Whether all these records are close to this time.
-    fn is_skew(&self, indexes: Range<Index>, unix_ms: u64) -> Result<bool, ReadError> {
-        let earlier = unix_ms
-            .checked_sub(CLOCK_SKEW_MAX_MS + 1)
-            .map(|last| 0..=last);
-        let later = unix_ms
-            .checked_add(CLOCK_SKEW_MAX_MS + 1)
-            .map(|first| first..=u64::MAX);
-        for times in earlier.into_iter().chain(later) {
-            if self.first_within(indexes.clone(), &times)? < indexes.end {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// The first of these records that has one of these times, or else the end of `indexes`.
-    fn first_within(
-        &self,
-        indexes: Range<Index>,
-        times: &RangeInclusive<u64>,
-    ) -> Result<Index, ReadError> {
-        for part in self.parts(indexes.clone()) {
-            if let Some(bounds) = self.bounds_within(part, times)? {
-                return Ok(bounds.start);
-            }
-        }
-        Ok(indexes.end)
-    }
-
-    /// The index after the last of these records that has one of these times, or else the start of
-    /// `indexes`.
-    fn end_of_last_within(
-        &self,
-        indexes: Range<Index>,
-        times: &RangeInclusive<u64>,
-    ) -> Result<Index, ReadError> {
-        for part in self.parts(indexes.clone()).rev() {
-            if let Some(bounds) = self.bounds_within(part, times)? {
-                return Ok(bounds.end);
-            }
-        }
-        Ok(indexes.start)
-    }
-
     /// From the first to the last record of a part that has one of these times.
     fn bounds_within(
         &self,
@@ -263,6 +327,7 @@ mod tests {
                         wall_unix_ms: time_s * 1000,
                         action,
                         format: crate::command::Format::OLDEST,
+                        timeline: None,
                     },
                 )
                 .unwrap();

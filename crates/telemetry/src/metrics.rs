@@ -329,6 +329,9 @@ table! {
         backup_lag: Gauge [] = "bitacora_backup_lag_seconds"
             "On the leader, the age of the oldest entry that a restore from `backup_dir` would lack; \
              otherwise 0.";
+        backup_heads: Gauge [] = "bitacora_backup_heads"
+            "On the leader, the number of heads in `backup_dir`, with its own even if that was \
+             rejected; otherwise 0. Above 1, a restore refuses, or takes another cluster.";
         backup_interval: Gauge [] = "bitacora_backup_interval_seconds"
             "The option `backup_interval`; 0 without `backup_dir`.";
         snapshot_sent_bytes: Counter [] = "bitacora_snapshot_sent_bytes_total"

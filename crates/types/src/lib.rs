@@ -5,6 +5,7 @@
 
 mod key;
 mod message;
+mod timeline;
 mod token;
 mod value;
 
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 pub use self::key::Key;
 pub use self::message::Message;
+pub use self::timeline::{RestoreRecord, Timeline, TimelineEnd, TimelineId, TimelineOrigin};
 pub use self::token::{PREFIXES_MAX, Prefix, PrincipalName, Right, Rights, TokenId, TokenName};
 pub use self::value::{Content, IndexEntry, KeyEntry, KeyMetadata, Value, ValueRef};
 
@@ -396,6 +398,7 @@ number! {
 }
 number! {
     /// The position of an entry in the replicated log. Indexes are consecutive and start at 0.
+    #[derive(serde::Serialize, serde::Deserialize)]
     Index
 }
 

@@ -59,6 +59,7 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
     memory_high,
     backup_failed,
     backup_behind,
+    backup_conflict,
     backup_folder,
     overloaded,
     short_history,
@@ -556,6 +557,16 @@ fn backup_behind(_: &MemberReport, report: &Report) -> CheckResult {
         format!("a restore would lack the writes of the last {lag_s} s{after_index}"),
         "if its log shows `backup_started`, wait for that full backup. Otherwise look for \
          `backup_failed` there, and run `bitacora backup list` on backup_dir",
+    ))
+}
+
+fn backup_conflict(_: &MemberReport, report: &Report) -> CheckResult {
+    let conflict = report.backup_conflict.clone()?;
+    Some(Warning.finding(
+        "backup_conflict",
+        conflict,
+        "new writes are still saved. Compare the heads with `bitacora backup list`, and give each \
+         cluster its own backup_dir (docs/guides/backup.md#choose-between-two-heads)",
     ))
 }
 

@@ -20,6 +20,7 @@ pub(crate) fn incomplete_target(name: &str) -> Option<&str> {
     Some(target)
 }
 
+#[derive(Clone)]
 pub(super) struct Directory {
     root: PathBuf,
     disk: Arc<dyn Disk>,
@@ -135,6 +136,23 @@ impl Backend for Directory {
         let mut upload = self.start_upload(path, bytes.len() as u64)?;
         upload.write(&bytes)?;
         upload.complete()
+    }
+
+    fn put_into_reserve(&self, path: &str, bytes: Bytes) -> io::Result<()> {
+        let unreserved = Self {
+            reserve_bytes: 0,
+            ..self.clone()
+        };
+        unreserved.put(path, bytes)
+    }
+
+    fn space_bytes(&self, freed_bytes: u64) -> Option<u64> {
+        let free_bytes = self.disk.space(&self.root).ok()?.free;
+        Some(
+            free_bytes
+                .saturating_add(freed_bytes)
+                .saturating_sub(self.reserve_bytes),
+        )
     }
 
     fn start_upload(&self, path: &str, estimated_bytes: u64) -> io::Result<Box<dyn Upload + '_>> {

@@ -1,13 +1,15 @@
-//! A folder of backups: a directory, or a prefix in a bucket.
+//! A folder of backups: a directory, or a prefix in a bucket. It encrypts what it writes, and
+//! decrypts what it reads.
 
 mod bucket;
 mod directory;
 mod upload;
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Cursor, Read};
+use std::path::Path;
 use std::sync::Arc;
 
-use bitacora_config::Location;
+use bitacora_config::{Location, MEMORY_MIN_BYTES};
 use bitacora_os::{Os, disk};
 use bitacora_tasks::StopToken;
 use bitacora_types::NodeName;
@@ -19,13 +21,68 @@ use self::bucket::Bucket;
 use self::directory::Directory;
 pub(crate) use self::directory::incomplete_target;
 use crate::Error;
-use crate::format::{self, BackupHeader, BackupSummary};
+use crate::format::{
+    self, BackupError, BackupHeader, BackupSummary, ExpectedName, Keys, Note, NoteName, PlainText,
+};
 
 /// The prefix of the files that [`Folder::probe`] writes. Listings leave them out.
 pub const PROBE_PREFIX: &str = ".probe-";
 
+/// At most this many files are downloaded at a time.
+const BATCH_FILES: usize = 16;
+/// At most this many bytes are downloaded at a time. A larger file is read as a stream.
+const BATCH_BYTES: u64 = 5 << 20;
+
+/// What is needed to read and write backups.
+#[derive(Clone)]
+pub struct Access {
+    pub os: Os,
+    /// Once it is requested, long calls fail.
+    pub stop: StopToken,
+    pub keys: Arc<Keys>,
+    /// The memory limit of this process.
+    pub memory_max_bytes: u64,
+}
+
+impl Access {
+    /// Reads the key file, if there is one.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if it is unreadable or not valid.
+    pub fn new(
+        os: &Os,
+        stop: &StopToken,
+        key_file: Option<&Path>,
+        memory_max_bytes: u64,
+    ) -> Result<Self, Error> {
+        let keys = match key_file {
+            Some(path) => Keys::read(&*os.disk, path)
+                .map_err(|error| Error::io("use the key file", path.display(), error))?,
+            None => Keys::default(),
+        };
+        Ok(Self {
+            os: os.clone(),
+            stop: stop.clone(),
+            keys: Arc::new(keys),
+            memory_max_bytes: memory_max_bytes.max(MEMORY_MIN_BYTES),
+        })
+    }
+
+    /// The limit on a block of a segment. It is three times the largest request that a node with
+    /// this memory accepts.
+    pub(crate) const fn block_max_bytes(&self) -> u64 {
+        self.memory_max_bytes / 8
+    }
+
+    /// The limit on what compressed data adds to the memory of a restore. It is twice the largest
+    /// index of a node with this memory.
+    pub(crate) const fn expanded_max_bytes(&self) -> u64 {
+        self.memory_max_bytes / 2
+    }
+}
+
 /// A file in a [`Folder`], or in one of its subfolders.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Object {
     /// Relative to the folder.
     pub path: String,
@@ -48,7 +105,7 @@ impl Object {
 }
 
 /// What a folder contains.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     /// The files, in the order of their names.
     pub objects: Vec<Object>,
@@ -80,6 +137,16 @@ trait Backend: Send + Sync {
     /// Writes a small file durably and atomically. After an error, it may still appear.
     fn put(&self, path: &str, bytes: Bytes) -> io::Result<()>;
 
+    /// Like [`Self::put`], but may use the space that is reserved for the nodes.
+    fn put_into_reserve(&self, path: &str, bytes: Bytes) -> io::Result<()> {
+        self.put(path, bytes)
+    }
+
+    /// The space for backups if `freed_bytes` were deleted. `None` if it is unknown.
+    fn space_bytes(&self, _freed_bytes: u64) -> Option<u64> {
+        None
+    }
+
     /// Like [`Self::put`], for a large file.
     fn start_upload(&self, path: &str, estimated_bytes: u64) -> io::Result<Box<dyn Upload + '_>>;
 
@@ -103,41 +170,37 @@ trait Upload {
 #[derive(Clone)]
 pub struct Folder {
     pub(crate) location: Location,
+    pub(crate) access: Access,
     backend: Arc<dyn Backend>,
 }
 
 impl Folder {
     /// Opens an existing folder. The credentials for a bucket come from the environment variables
-    /// of its provider. Once `stop` is requested, long calls fail.
+    /// of its provider.
     ///
     /// # Errors
     /// The directory does not exist, or a variable is not valid. No request is sent yet.
-    pub fn open(location: &Location, os: &Os, stop: &StopToken) -> Result<Self, Error> {
-        Self::connect(location, os, stop, 0)
+    pub fn open(location: &Location, access: &Access) -> Result<Self, Error> {
+        Self::connect(location, access, 0)
     }
 
     /// Like [`Self::open`], but creates a missing directory durably. Never creates a bucket. A
     /// write to a directory fails if it would leave less than `reserve_bytes` free.
     pub(crate) fn create(
         location: &Location,
-        os: &Os,
-        stop: &StopToken,
+        access: &Access,
         reserve_bytes: u64,
     ) -> Result<Self, Error> {
         if let Location::Local(dir) = location {
             let failed = |error| Error::io("create", location, error);
-            os.disk.create_dir_all(dir).map_err(failed)?;
-            disk::sync_ancestors(&*os.disk, dir).map_err(failed)?;
+            access.os.disk.create_dir_all(dir).map_err(failed)?;
+            disk::sync_ancestors(&*access.os.disk, dir).map_err(failed)?;
         }
-        Self::connect(location, os, stop, reserve_bytes)
+        Self::connect(location, access, reserve_bytes)
     }
 
-    fn connect(
-        location: &Location,
-        os: &Os,
-        stop: &StopToken,
-        reserve_bytes: u64,
-    ) -> Result<Self, Error> {
+    fn connect(location: &Location, access: &Access, reserve_bytes: u64) -> Result<Self, Error> {
+        let Access { os, stop, .. } = access;
         let failed = |error| Error::io("open", location, error);
         let backend: Arc<dyn Backend> = match location {
             Location::Local(dir) => {
@@ -151,6 +214,7 @@ impl Folder {
         };
         Ok(Self {
             location: location.clone(),
+            access: access.clone(),
             backend,
         })
     }
@@ -187,6 +251,7 @@ impl Folder {
         listing
             .objects
             .sort_by(|one, other| one.path.cmp(&other.path));
+        listing.folders.sort();
         // A new file system has this directory.
         listing.folders.retain(|name| name != "lost+found");
         Ok(listing)
@@ -229,10 +294,23 @@ impl Folder {
             .map_err(|error| Error::io("read", self.describe(path), error))
     }
 
-    pub(crate) fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
-        self.backend
-            .put(path, bytes)
+    pub(crate) fn put(&self, path: &str, bytes: &[u8]) -> Result<(), Error> {
+        let file = self.access.keys.encrypt(path, bytes);
+        file.and_then(|file| self.backend.put(path, file))
             .map_err(|error| Error::io("write", self.describe(path), error))
+    }
+
+    /// Also writes to a directory that is too full for backups, whose lineage must stay true.
+    pub(crate) fn put_note(&self, name: &NoteName, note: &Note) -> Result<(), Error> {
+        let path = name.to_string();
+        note.encode()
+            .and_then(|bytes| self.access.keys.encrypt(&path, &bytes))
+            .and_then(|file| self.backend.put_into_reserve(&path, file))
+            .map_err(|error| Error::io("write", self.describe(&path), error))
+    }
+
+    pub(crate) fn space_bytes(&self, freed_bytes: u64) -> Option<u64> {
+        self.backend.space_bytes(freed_bytes)
     }
 
     pub(crate) fn create_folder(&self, name: &str) -> Result<(), Error> {
@@ -260,42 +338,81 @@ impl Folder {
             .map_err(|error| Error::io("delete", self.describe(name), error))
     }
 
-    pub(crate) fn read(&self, object: &Object) -> Result<Box<dyn Read>, Error> {
-        self.backend
-            .open(object)
-            .map_err(|error| self.read_error(object, error))
+    /// The bytes of a file as they are stored.
+    pub(crate) fn read_raw(&self, object: &Object) -> io::Result<Box<dyn Read>> {
+        self.backend.open(object)
     }
 
-    /// Reads small files. The results are in the order of `objects`.
-    pub(crate) fn read_all(&self, objects: &[&Object]) -> Vec<Result<Bytes, Error>> {
-        self.backend
-            .read_all(objects)
-            .into_iter()
-            .zip(objects)
-            .map(|(result, object)| result.map_err(|error| self.read_error(object, error)))
-            .collect()
+    pub(crate) fn read(&self, object: &Object) -> Result<PlainText, Error> {
+        self.decrypt(object, self.read_raw(object))
     }
 
-    fn read_error(&self, object: &Object, error: io::Error) -> Error {
-        Error::io("read", self.describe(&object.path), error)
+    /// Opens these files in order. Small ones are downloaded ahead, concurrently.
+    pub(crate) fn read_each<'a>(
+        &'a self,
+        objects: impl Iterator<Item = &'a Object>,
+    ) -> impl Iterator<Item = Result<PlainText, Error>> {
+        batches(objects).flat_map(|batch| {
+            if let [object] = *batch
+                && object.size_bytes > BATCH_BYTES
+            {
+                return vec![self.read(object)];
+            }
+            let files = self.backend.read_all(&batch).into_iter().zip(batch);
+            files
+                .map(|(bytes, object)| self.decrypt(object, bytes.map(Cursor::new)))
+                .collect()
+        })
+    }
+
+    fn decrypt(
+        &self,
+        object: &Object,
+        file: io::Result<impl Read + 'static>,
+    ) -> Result<PlainText, Error> {
+        let name = ExpectedName::Listed(&object.path);
+        file.map_err(BackupError::Read)
+            .and_then(|file| self.access.keys.decrypt(file, name))
+            .map_err(self.decoding(object))
+    }
+
+    /// Classifies the errors from decoding this file.
+    pub(crate) fn decoding(&self, object: &Object) -> impl Fn(BackupError) -> Error {
+        |error| Error::decoding(self.describe(&object.path), error)
     }
 
     /// Reads only the header of a full backup.
     ///
     /// # Errors
     /// [`Error::Io`] if the file cannot be read, [`Error::Corrupt`] if it does not begin with an
-    /// intact header, and [`Error::Unsupported`] if this release cannot read its version.
+    /// intact header, [`Error::Key`] if the keys do not accept it, and [`Error::Unsupported`] if
+    /// this release cannot read its version.
     pub fn read_header(&self, object: &Object) -> Result<BackupHeader, Error> {
-        let reader = BufReader::new(self.read(object)?);
-        format::read_header(reader)
-            .map_err(|error| Error::decoding(self.describe(&object.path), error))
+        format::read_header(self.read(object)?.reader).map_err(self.decoding(object))
     }
 
     /// Reads and checks a whole full backup.
     pub(crate) fn verify(&self, object: &Object) -> Result<BackupSummary, Error> {
-        let reader = self.read(object)?;
-        format::verify(reader).map_err(|error| Error::decoding(self.describe(&object.path), error))
+        format::verify(self.read(object)?.reader).map_err(self.decoding(object))
     }
+}
+
+/// Groups files into batches that are downloaded together.
+fn batches<'a>(objects: impl Iterator<Item = &'a Object>) -> impl Iterator<Item = Vec<&'a Object>> {
+    let mut objects = objects.peekable();
+    std::iter::from_fn(move || {
+        let first = objects.next()?;
+        let mut bytes = first.size_bytes;
+        let mut batch = vec![first];
+        while batch.len() < BATCH_FILES
+            && let Some(object) =
+                objects.next_if(|next| bytes.saturating_add(next.size_bytes) <= BATCH_BYTES)
+        {
+            bytes += object.size_bytes;
+            batch.push(object);
+        }
+        Some(batch)
+    })
 }
 
 fn join(folder: &str, name: &str) -> String {

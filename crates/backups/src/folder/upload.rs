@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Folder, Upload};
 use crate::Error;
-use crate::format::{self, BackupError, BackupSummary, ChunkReader};
+use crate::format::{self, BackupError, BackupSummary, ChunkReader, Encryptor};
 
 impl Folder {
     /// Writes a full backup, if it is valid. Replaces a file of this name.
@@ -33,6 +33,7 @@ impl Folder {
         let mut tee = Tee {
             input: header_lines.as_slice().chain(input),
             upload: &mut *upload,
+            encryptor: self.access.keys.encryptor(Some(name)).map_err(failed)?,
             write_error: None,
         };
         let verified = format::verify(&mut tee);
@@ -40,6 +41,8 @@ impl Folder {
             return Err(failed(error));
         }
         verified.map_err(Error::Input)?;
+        let last_bytes = tee.encryptor.finish().map_err(failed)?;
+        upload.write(&last_bytes).map_err(failed)?;
         upload.complete().map_err(failed)?;
         Ok(Uploaded {
             folder: self.clone(),
@@ -53,6 +56,7 @@ impl Folder {
 struct Tee<'a, R> {
     input: R,
     upload: &'a mut dyn Upload,
+    encryptor: Encryptor,
     /// Why the upload has failed. It is kept apart, so that it is not taken for bad input.
     write_error: Option<io::Error>,
 }
@@ -61,7 +65,8 @@ impl<R: Read> Read for Tee<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
         let (filled, _) = buffer.split_at(length);
-        if let Err(error) = self.upload.write(filled) {
+        let encrypted = self.encryptor.push(filled);
+        if let Err(error) = encrypted.and_then(|bytes| self.upload.write(&bytes)) {
             self.write_error = Some(error);
             return Err(io::Error::other("the upload has failed"));
         }

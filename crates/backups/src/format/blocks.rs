@@ -73,16 +73,19 @@ fn length_field(bytes: &[u8]) -> io::Result<u32> {
 
 /// Decodes a series.
 pub(super) struct Decoder<R> {
-    reader: R,
+    pub(super) reader: R,
+    /// A block whose strings are longer is [`BackupError::TooLarge`].
+    max_bytes: u64,
     crc: u32,
     /// What is left of the current block.
     strings: Bytes,
 }
 
 impl<R: Read> Decoder<R> {
-    pub(super) const fn new(reader: R) -> Self {
+    pub(super) const fn new(reader: R, max_bytes: u64) -> Self {
         Self {
             reader,
+            max_bytes,
             crc: 0,
             strings: Bytes::new(),
         }
@@ -95,7 +98,7 @@ impl<R: Read> Decoder<R> {
             if data.is_empty() {
                 return Ok(None);
             }
-            self.strings = decompress(&data)?.into();
+            self.strings = decompress(&data, self.max_bytes)?.into();
         }
         let length = self
             .strings
@@ -136,11 +139,14 @@ impl<R: Read> Decoder<R> {
     }
 }
 
-fn decompress(data: &[u8]) -> Result<Vec<u8>, BackupError> {
+fn decompress(data: &[u8], max_bytes: u64) -> Result<Vec<u8>, BackupError> {
     let (length, compressed) =
         lz4_flex::block::uncompressed_size(data).map_err(BackupError::corrupt)?;
     if length > BLOCK_MAX_BYTES || length / RATIO_MAX > compressed.len() {
         return Err(BackupError::corrupt("a block is too long"));
+    }
+    if length as u64 > max_bytes {
+        return Err(BackupError::TooLarge);
     }
     lz4_flex::block::decompress(compressed, length).map_err(BackupError::corrupt)
 }
@@ -148,7 +154,7 @@ fn decompress(data: &[u8]) -> Result<Vec<u8>, BackupError> {
 /// Concatenates all strings of a series, so that a test can search them.
 #[cfg(test)]
 pub(crate) fn decompress_all(bytes: &[u8]) -> Vec<u8> {
-    let mut decoder = Decoder::new(bytes);
+    let mut decoder = Decoder::new(bytes, u64::MAX);
     std::iter::from_fn(|| decoder.next().unwrap())
         .flatten()
         .collect()

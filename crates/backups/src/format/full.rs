@@ -10,7 +10,7 @@ use bitacora_os::process;
 use bitacora_state::command::Format;
 use bitacora_state::snapshot::{self, Form, History, HistoryDecoder, HistorySink, HistorySummary};
 use bitacora_state::{DiscardValues, State, StateHash, StateView};
-use bitacora_types::{Position, whole_ms};
+use bitacora_types::{Position, TimelineId, whole_ms};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +18,11 @@ use super::{
     BackupError, ChunkReader, blocks, decode_header, encode_header, expect_end, read_header_lines,
 };
 
-const FORMAT: &str = "bitacora-backup";
+pub(super) const FORMAT: &str = "bitacora-backup";
 /// Size of the buffer for reading.
 const READ_BYTES: usize = 64 << 10;
+/// A part of the history has at most one value, so no block of it is longer.
+const HISTORY_BLOCK_MAX_BYTES: u64 = 8 << 20;
 
 /// The header of a full backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +47,9 @@ pub struct BackupHeader {
     pub staleness_ms: Option<u64>,
     /// Names of the cluster's members.
     pub members: Vec<String>,
+    /// The timeline of the last entry. `None` before format 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<TimelineId>,
     /// `None` if no history follows the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) history: Option<HistoryHeader>,
@@ -154,6 +159,7 @@ impl Backup {
             current: copy.is_current,
             staleness_ms: copy.staleness.map(whole_ms),
             members: copy.members.iter().map(ToString::to_string).collect(),
+            timeline: view.ancestry().last().map(|timeline| timeline.id),
             history: has_history.then(|| HistoryHeader {
                 estimated_bytes: copy.history_bytes,
                 basis: Basis::of(&view),
@@ -239,7 +245,7 @@ pub fn verify(reader: impl Read) -> Result<BackupSummary, BackupError> {
 
     let mut sink = DiscardValues::default();
     let decoder = HistoryDecoder::new(None, state.frontier, &mut sink);
-    let history = read_history(&mut reader, &header, decoder)?;
+    let history = read_history(&mut reader, &header, decoder, u64::MAX)?;
     Ok(BackupSummary {
         header,
         key_value_bytes: state.key_value_bytes,
@@ -259,10 +265,12 @@ pub fn verify_chunks(
     verify(ChunkReader::new(chunks))
 }
 
-/// Like [`verify`], and loads the state. `sink` gets its large values and its history.
+/// Like [`verify`], and loads the state. `sink` gets its large values and its history, of which
+/// at most `held_max_bytes` may be in memory.
 pub(crate) fn import(
     reader: impl Read,
     sink: &mut dyn HistorySink,
+    held_max_bytes: u64,
     on_header: impl FnOnce(&BackupHeader),
 ) -> Result<(BackupSummary, State), BackupError> {
     let mut reader = counted(reader);
@@ -275,7 +283,7 @@ pub(crate) fn import(
     header.check_content(view.applied(), view.len() as u64, meta.into())?;
 
     let decoder = HistoryDecoder::new(Some(view), view.frontier(), sink);
-    let history = read_history(&mut reader, &header, decoder)?;
+    let history = read_history(&mut reader, &header, decoder, held_max_bytes)?;
     let summary = BackupSummary {
         header,
         key_value_bytes: view.key_bytes() + view.value_bytes(),
@@ -315,14 +323,18 @@ fn read_history(
     mut reader: impl BufRead,
     header: &BackupHeader,
     mut decoder: HistoryDecoder<'_>,
+    held_max_bytes: u64,
 ) -> Result<Option<HistorySummary>, BackupError> {
     if !header.has_history() {
         expect_end(reader)?;
         return Ok(None);
     }
-    let mut parts = blocks::Decoder::new(&mut reader);
+    let mut parts = blocks::Decoder::new(&mut reader, HISTORY_BLOCK_MAX_BYTES);
     while let Some(part) = parts.next()? {
         decoder.add(&part)?;
+        if decoder.held_bytes() > held_max_bytes {
+            return Err(BackupError::TooLarge);
+        }
     }
     expect_end(reader)?;
     Ok(Some(decoder.finish()?))

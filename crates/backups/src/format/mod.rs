@@ -1,4 +1,4 @@
-//! The formats of full backups and segments. `docs/internals/formats.md` specifies the bytes.
+//! The formats of the files in a folder. `docs/internals/formats.md` specifies the bytes.
 //!
 //! Each file begins with one line of JSON, for people and programs, and a line with its CRC-32C.
 //!
@@ -6,8 +6,10 @@
 //! - A file with a flipped, missing or additional byte is refused.
 
 mod blocks;
+mod encryption;
 mod full;
 mod names;
+mod note;
 mod segment;
 
 use std::io::{self, BufRead, Read};
@@ -18,14 +20,16 @@ use bytes::{Buf, Bytes};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::encryption::{Encryptor, Keys};
+pub(crate) use self::encryption::{ExpectedName, PlainText};
 pub use self::full::{
     Backup, BackupHeader, BackupSummary, Content, read_header, verify, verify_chunks,
 };
 pub(crate) use self::full::{Basis, import};
-pub use self::names::{GenerationName, SegmentName};
-pub(crate) use self::names::{INDEX_LIMIT, parse_hourly_name};
-pub(crate) use self::segment::entry_digest;
-pub use self::segment::{Segment, SegmentHeader};
+pub(crate) use self::names::{INDEX_LIMIT, NoteName, is_scheduled};
+pub use self::names::{NameForm, RunName, SegmentName, TimeSpan};
+pub(crate) use self::note::{Choice, Closed, LineageNote, NOTE_TIMELINES_MAX, Note};
+pub(crate) use self::segment::{Segment, SegmentHeader, SegmentReader, entry_digest};
 
 /// Maximum length of a line of the header.
 const LINE_MAX_BYTES: u64 = 1 << 20;
@@ -51,6 +55,17 @@ pub enum BackupError {
     /// The header and the content are valid, but do not belong together.
     #[error("the backup is corrupt: the {0} in its header does not match its content")]
     Mismatch(&'static str),
+    /// It is valid, but has the name of another file.
+    #[error("its content does not match its name")]
+    Misnamed,
+    /// The given keys do not accept it.
+    #[error("{0}")]
+    Key(String),
+    /// It is forged, or is from nodes with more memory.
+    #[error(
+        "it needs more memory than the limit allows. If you trust it, raise BITACORA_MEMORY_MAX_BYTES"
+    )]
+    TooLarge,
 }
 
 impl BackupError {
@@ -58,15 +73,21 @@ impl BackupError {
         Self::Corrupt(reason.to_string())
     }
 
+    /// Tells a failed authentication, which a reader can only report as an [`io::Error`], from a
+    /// failure of the disk or the network.
+    pub(crate) fn of_reader(error: io::Error) -> Self {
+        error.downcast().unwrap_or_else(Self::Read)
+    }
+
     /// Whether the content is corrupt, as opposed to unreadable or in an unsupported format.
     pub fn is_corruption(&self) -> bool {
         match self {
-            Self::Read(_) | Self::Format(_) => false,
+            Self::Read(_) | Self::Format(_) | Self::Key(_) | Self::TooLarge => false,
             Self::Snapshot(error) => !matches!(
                 error,
                 SnapshotError::Read(_) | SnapshotError::Store(_) | SnapshotError::Format(_)
             ),
-            Self::NotABackup | Self::Corrupt(_) | Self::Mismatch(_) => true,
+            Self::NotABackup | Self::Corrupt(_) | Self::Mismatch(_) | Self::Misnamed => true,
         }
     }
 }
@@ -87,6 +108,9 @@ fn encode_header(format: &str, version: Format, fields: &impl Serialize) -> io::
         fields,
     };
     let line = serde_json::to_string(&header)?;
+    if line.len() as u64 >= LINE_MAX_BYTES {
+        return Err(io::Error::other("its header would be too long to be read"));
+    }
     Ok(format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes())).into())
 }
 
@@ -102,8 +126,13 @@ pub(crate) fn read_header_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>
     Ok(lines)
 }
 
+/// How each file of a format begins.
+fn signature(format: &str) -> String {
+    format!("{{\"format\":\"{format}\"")
+}
+
 fn decode_header<T: DeserializeOwned>(format: &str, lines: &[u8]) -> Result<T, BackupError> {
-    if !lines.starts_with(format!("{{\"format\":\"{format}\"").as_bytes()) {
+    if !lines.starts_with(signature(format).as_bytes()) {
         return Err(BackupError::NotABackup);
     }
     let line_len = lines

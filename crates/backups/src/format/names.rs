@@ -4,8 +4,9 @@
 use std::fmt;
 
 use bitacora_os::clock::{parse_rfc3339, rfc3339};
-use bitacora_types::Index;
+use bitacora_types::{ClusterId, Index, TimelineId};
 use itertools::Itertools;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// All indexes are below this, so that they are exact in JavaScript, and their lease ids fit into
 /// 63 bits.
@@ -13,23 +14,35 @@ pub(crate) const INDEX_LIMIT: u64 = 1 << 51;
 
 const FULL_SUFFIX: &str = ".bitacora";
 const FOLDER_SUFFIX: &str = ".segments";
+const CLOSED_SUFFIX: &str = ".closed";
 const SEGMENT_SUFFIX: &str = ".segment";
-const CLUSTER_ID_LEN: usize = 32;
 
-/// `NUMBER-TIME-CLUSTER-TIMELINE-INDEX`. Names are ordered by their numbers.
+/// Names a run: the segments that one leader has written after an index, and perhaps a full backup
+/// at that index. The runs of a timeline are ordered by their names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GenerationName {
+pub struct RunName {
+    pub timeline: TimelineId,
+    /// Its position in its timeline.
     pub number: u32,
-    /// The leader's clock when it began, rounded up to a second.
-    pub created_unix_ms: u64,
-    pub cluster_id: String,
-    /// The number of the first generation of its timeline.
-    pub timeline: u32,
-    /// The last entry in its full backup.
+    /// The entry before its first segment.
     pub index: Index,
+    /// The leader's clock when it began, rounded up to a second. 0 for [`NameForm::Hourly`].
+    pub created_unix_ms: u64,
+    pub form: NameForm,
 }
 
-impl GenerationName {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NameForm {
+    /// `INDEX-TIME-TIMELINE-NUMBER`.
+    Current,
+    /// `NUMBER-TIME-CLUSTER-TIMELINE-INDEX`, a generation of 0.3.0. Its number counts in the whole
+    /// folder, and its timeline is a number too.
+    Numbered { cluster: ClusterId, timeline: u32 },
+    /// `CLUSTER-INDEX`, a full backup of 0.2.0.
+    Hourly { cluster: ClusterId },
+}
+
+impl RunName {
     /// The name of its full backup.
     pub fn full(&self) -> String {
         format!("{self}{FULL_SUFFIX}")
@@ -40,53 +53,105 @@ impl GenerationName {
         format!("{self}{FOLDER_SUFFIX}")
     }
 
+    /// The name of the file that records its end.
+    pub fn closed(&self) -> String {
+        format!("{self}{CLOSED_SUFFIX}")
+    }
+
+    /// The path of the file with the size at which its full backup was read back, and was intact.
+    pub(crate) fn verified(&self) -> String {
+        format!("{}/verified", self.folder())
+    }
+
+    pub(crate) fn segment(&self, segment: SegmentName) -> String {
+        format!("{}/{segment}", self.folder())
+    }
+
     /// The inverse of [`Self::full`].
     pub fn of_full(name: &str) -> Option<Self> {
         Self::parse(name.strip_suffix(FULL_SUFFIX)?)
     }
 
-    pub(crate) fn of_folder(name: &str) -> Option<Self> {
+    /// The inverse of [`Self::folder`].
+    pub fn of_folder(name: &str) -> Option<Self> {
         Self::parse(name.strip_suffix(FOLDER_SUFFIX)?)
     }
 
-    pub(crate) fn shares_timeline(&self, other: &Self) -> bool {
-        self.cluster_id == other.cluster_id && self.timeline == other.timeline
+    /// Its cluster, if a release without lineage has written it.
+    pub(crate) const fn legacy_cluster(&self) -> Option<ClusterId> {
+        match self.form {
+            NameForm::Current => None,
+            NameForm::Numbered { cluster, .. } | NameForm::Hourly { cluster } => Some(cluster),
+        }
+    }
+
+    /// Whether a file with these fields in its header belongs to this run's writer.
+    pub(crate) fn is_written_by(&self, cluster_id: &str, timeline: Option<TimelineId>) -> bool {
+        match self.legacy_cluster() {
+            Some(cluster) => cluster.to_string() == cluster_id,
+            None => timeline == Some(self.timeline),
+        }
+    }
+
+    pub(crate) const fn is_hourly(&self) -> bool {
+        matches!(self.form, NameForm::Hourly { .. })
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (number, time, cluster_id, timeline, index) = text.split('-').collect_tuple()?;
-        let name = Self {
-            number: number.parse().ok()?,
-            created_unix_ms: parse_time(time)?,
-            cluster_id: cluster_id.to_owned(),
-            timeline: timeline.parse().ok()?,
-            index: parse_index(index)?,
+        let name = match *text.split('-').collect_vec() {
+            [index, time, timeline, number] => Self {
+                timeline: TimelineId::parse(timeline)?,
+                number: number.parse().ok()?,
+                index: parse_index(index)?,
+                created_unix_ms: parse_time(time)?,
+                form: NameForm::Current,
+            },
+            [number, time, cluster, timeline, index] => Self {
+                timeline: legacy_id(&format!("{cluster}-{timeline}")),
+                number: number.parse().ok()?,
+                index: parse_index(index)?,
+                created_unix_ms: parse_time(time)?,
+                form: NameForm::Numbered {
+                    cluster: cluster.parse().ok()?,
+                    timeline: timeline.parse().ok()?,
+                },
+            },
+            [cluster, index] => Self {
+                timeline: legacy_id(cluster),
+                number: 0,
+                index: parse_index(index)?,
+                created_unix_ms: 0,
+                form: NameForm::Hourly {
+                    cluster: cluster.parse().ok()?,
+                },
+            },
+            _ => return None,
         };
-        let has_successor = name.number < u32::MAX;
-        let is_canonical = name.to_string() == text;
-        (has_successor && is_canonical && is_cluster_id(cluster_id)).then_some(name)
+        (name.to_string() == text).then_some(name)
     }
 }
 
-impl fmt::Display for GenerationName {
+impl fmt::Display for RunName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            number,
-            created_unix_ms,
-            cluster_id,
-            timeline,
-            index,
-        } = self;
+        let number = self.number;
+        let index = self.index.get();
         // Some file systems allow no colon.
-        let time = rfc3339(*created_unix_ms)
+        let time = rfc3339(self.created_unix_ms)
             .replace(['-', ':'], "")
             .replace(".000", "");
-        write!(
-            f,
-            "{number:06}-{time}-{cluster_id}-{timeline:06}-{:020}",
-            index.get()
-        )
+        match self.form {
+            NameForm::Current => write!(f, "{index:020}-{time}-{}-{number}", self.timeline),
+            NameForm::Numbered { cluster, timeline } => {
+                write!(f, "{number:06}-{time}-{cluster}-{timeline:06}-{index:020}")
+            }
+            NameForm::Hourly { cluster } => write!(f, "{cluster}-{index:020}"),
+        }
     }
+}
+
+/// The id of a timeline of 0.2.0 or 0.3.0, from what the names of its files have in common.
+fn legacy_id(common: &str) -> TimelineId {
+    TimelineId::from_bytes(xxh3_128(common.as_bytes()).to_be_bytes())
 }
 
 /// Parses `20270131T235959Z`.
@@ -106,49 +171,134 @@ fn parse_index(text: &str) -> Option<Index> {
     (index < INDEX_LIMIT).then(|| Index::new(index))
 }
 
-fn is_cluster_id(text: &str) -> bool {
-    text.len() == CLUSTER_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+/// Names a file with a [`Note`](super::Note).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum NoteName {
+    /// `WRITER-RANDOM.lineage`.
+    Lineage {
+        writer: TimelineId,
+        random: u64,
+    },
+    /// `WRITER-RANDOM.contest`.
+    Contest {
+        writer: TimelineId,
+        random: u64,
+    },
+    /// `RANDOM.choice`.
+    Choice {
+        random: u64,
+    },
+    Closed(RunName),
 }
 
-/// Parses `CLUSTER-INDEX.bitacora`, the name that release 0.2.0 gave to its hourly backups, and
-/// returns the index. `None` for a backup of another cluster.
-pub(crate) fn parse_hourly_name(name: &str, cluster_id: &str) -> Option<Index> {
-    let index = name
-        .strip_prefix(cluster_id)?
-        .strip_prefix('-')?
-        .strip_suffix(FULL_SUFFIX)?;
-    parse_index(index).filter(|parsed| format!("{:020}", parsed.get()) == index)
+impl NoteName {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (stem, extension) = text.rsplit_once('.')?;
+        let (writer, random) = stem.split_once('-').unwrap_or(("", stem));
+        let writer = TimelineId::parse(writer);
+        let random = u64::from_str_radix(random, 16).ok();
+        let name = match extension {
+            "lineage" => Self::Lineage {
+                writer: writer?,
+                random: random?,
+            },
+            "contest" => Self::Contest {
+                writer: writer?,
+                random: random?,
+            },
+            "choice" => Self::Choice { random: random? },
+            _ => Self::Closed(RunName::parse(stem)?),
+        };
+        (name.to_string() == text).then_some(name)
+    }
+
+    /// The timeline whose leader has written it.
+    pub(crate) const fn writer(&self) -> Option<TimelineId> {
+        match self {
+            Self::Lineage { writer, .. } | Self::Contest { writer, .. } => Some(*writer),
+            Self::Closed(run) => Some(run.timeline),
+            Self::Choice { .. } => None,
+        }
+    }
 }
 
-/// `FIRST-LAST.segment`: the indexes of its entries.
+impl fmt::Display for NoteName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lineage { writer, random } => write!(f, "{writer}-{random:016x}.lineage"),
+            Self::Contest { writer, random } => write!(f, "{writer}-{random:016x}.contest"),
+            Self::Choice { random } => write!(f, "{random:016x}.choice"),
+            Self::Closed(run) => f.write_str(&run.closed()),
+        }
+    }
+}
+
+/// Whether this name, at the top level of a folder, is not foreign.
+pub(crate) fn is_scheduled(name: &str) -> bool {
+    RunName::of_full(name).is_some()
+        || RunName::of_folder(name).is_some()
+        || NoteName::parse(name).is_some()
+}
+
+/// `FIRST-LAST-EARLIEST-LATEST.segment`: the indexes and the times of its entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
+    /// One above `last` if it has no entry.
     pub first: Index,
     pub last: Index,
+    /// `None` if it has no entry, or is from 0.3.0.
+    pub times: Option<TimeSpan>,
+}
+
+/// The lowest and the highest time of some entries, by the clocks of their leaders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TimeSpan {
+    pub earliest_unix_ms: u64,
+    pub latest_unix_ms: u64,
+}
+
+impl TimeSpan {
+    /// `None` if there are no times.
+    pub(crate) fn of(times_unix_ms: &[u64]) -> Option<Self> {
+        Some(Self {
+            earliest_unix_ms: *times_unix_ms.iter().min()?,
+            latest_unix_ms: *times_unix_ms.iter().max()?,
+        })
+    }
 }
 
 impl SegmentName {
     pub fn parse(text: &str) -> Option<Self> {
-        let (first, last) = text.strip_suffix(SEGMENT_SUFFIX)?.split_once('-')?;
+        let mut parts = text.strip_suffix(SEGMENT_SUFFIX)?.split('-');
+        let first = parse_index(parts.next()?)?;
+        let last = parse_index(parts.next()?)?;
+        let times: Vec<u64> = parts.map(str::parse).try_collect().ok()?;
         let name = Self {
-            first: parse_index(first)?,
-            last: parse_index(last)?,
+            first,
+            last,
+            times: TimeSpan::of(&times),
         };
-        // In the name of an empty segment, `first` is one above `last`.
-        let is_range = name.first <= name.last.next();
         let is_canonical = name.to_string() == text;
-        (is_range && is_canonical).then_some(name)
+        (first <= last.next() && is_canonical).then_some(name)
+    }
+
+    pub(crate) fn has_entries(self) -> bool {
+        self.first <= self.last
+    }
+
+    /// Whether it has the entry after `index`.
+    pub(crate) fn continues(self, index: Index) -> bool {
+        (self.first..=self.last).contains(&index.next())
     }
 }
 
 impl fmt::Display for SegmentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{:020}-{:020}{SEGMENT_SUFFIX}",
-            self.first.get(),
-            self.last.get()
-        )
+        write!(f, "{:020}-{:020}", self.first.get(), self.last.get())?;
+        if let Some(times) = self.times {
+            write!(f, "-{}-{}", times.earliest_unix_ms, times.latest_unix_ms)?;
+        }
+        f.write_str(SEGMENT_SUFFIX)
     }
 }
 
@@ -157,34 +307,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_exact_form_is_a_name() {
-        let cluster = "ab".repeat(16);
-        let text =
-            format!("000008-20270131T235959Z-{cluster}-000003-00000000000000000042.bitacora");
-        let name = GenerationName::of_full(&text).unwrap();
-        assert_eq!((name.number, name.timeline, name.index.get()), (8, 3, 42));
-        assert_eq!(rfc3339(name.created_unix_ms), "2027-01-31T23:59:59.000Z");
-        assert_eq!(name.full(), text);
-        for (from, to) in [
-            ("000008", "8"),
-            ("T", "é"),
-            ("ab", "x"),
-            ("-000000000", "-999999999"),
+    fn only_the_exact_forms_name_a_run() {
+        let id = "ab".repeat(16);
+        for text in [
+            format!("00000000000000000042-20270131T235959Z-{id}-8.bitacora"),
+            format!("000008-20270131T235959Z-{id}-000003-00000000000000000042.bitacora"),
         ] {
-            assert_eq!(
-                GenerationName::of_full(&text.replacen(from, to, 1)),
-                None,
-                "{to}"
-            );
+            let name = RunName::of_full(&text).unwrap();
+            assert_eq!((name.number, name.index.get()), (8, 42));
+            assert_eq!(rfc3339(name.created_unix_ms), "2027-01-31T23:59:59.000Z");
+            assert_eq!(name.full(), text);
+            for (from, to) in [
+                ("8", "08"),
+                ("T", "é"),
+                ("ab", "AB"),
+                ("000000000", "999999999"),
+            ] {
+                assert_eq!(RunName::of_full(&text.replacen(from, to, 1)), None, "{to}");
+            }
         }
-        let segment = |first, last| SegmentName {
-            first: Index::new(first),
-            last: Index::new(last),
+    }
+
+    #[test]
+    fn only_the_exact_forms_name_a_segment() {
+        let parse = |first: u64, times| {
+            SegmentName::parse(&format!("{first:020}-{:020}{times}.segment", 4))
         };
-        assert_eq!(
-            SegmentName::parse(&segment(5, 4).to_string()),
-            Some(segment(5, 4))
-        );
-        assert_eq!(SegmentName::parse(&segment(6, 4).to_string()), None);
+        assert!(!parse(5, "").unwrap().has_entries());
+        assert_eq!(parse(4, "-7-9").unwrap().times, TimeSpan::of(&[9, 7]));
+        for (first, times) in [(6, ""), (4, "-7"), (4, "-9-7"), (4, "-7-8-9")] {
+            assert_eq!(parse(first, times), None, "{times}");
+        }
     }
 }

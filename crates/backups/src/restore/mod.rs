@@ -11,6 +11,7 @@ mod clock;
 mod plan;
 mod replay;
 mod source;
+mod time;
 
 use std::io;
 use std::path::Path;
@@ -22,16 +23,16 @@ use bitacora_etcd_snapshot::Import;
 use bitacora_os::Os;
 use bitacora_state::{DiscardValues, State};
 use bitacora_storage::Storage;
-use bitacora_types::{Index, Position, Term};
+use bitacora_types::{Index, Position, RestoreRecord, Term, Timeline, TimelineId, TimelineOrigin};
 
 pub(crate) use self::clock::CLOCK_SKEW_MAX_MS;
 pub use self::clock::WrongClock;
-pub use self::plan::Target;
+pub use self::plan::{Selection, Target};
 pub use self::replay::Replayed;
 pub use self::source::{HashCheck, Source};
 
 use self::clock::Sample;
-use self::replay::Replica;
+use self::plan::Succession;
 use self::source::Opened;
 use crate::Error;
 use crate::format::{self, BackupHeader, BackupSummary};
@@ -51,38 +52,39 @@ pub enum Progress<'a> {
     Replayed(&'a Replayed),
 }
 
-/// The result of [`Source::verify`].
-pub struct Verified {
-    pub archive: Archive,
-    /// The segments that follow the file, if the source is a generation.
-    pub segments: Option<Replayed>,
-}
-
 impl Source {
-    /// Checks the checksums of the file, and of the segments that follow it. Does not apply them.
-    /// A snapshot of etcd that is not a regular file is copied to `temp_dir`.
+    /// Whether segments follow the file. Only [`Loader::load`] checks them.
+    pub const fn has_segments(&self) -> bool {
+        self.plan.is_some()
+    }
+
+    /// Checks the file, without the memory for its state. A snapshot of etcd that is not a regular
+    /// file is copied to `temp_dir`.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read or copied, [`Error::Corrupt`] if the backup is
-    /// damaged, [`Error::Unsupported`] if this release cannot use it, and [`Error::Incomplete`] if
-    /// the intact segments do not reach the target.
-    pub fn verify(mut self, temp_dir: &Path) -> Result<Verified, Error> {
+    /// damaged, [`Error::Unsupported`] if this release cannot use it, and [`Error::Clock`] if a
+    /// restore would refuse the clock.
+    pub fn verify(self, temp_dir: &Path) -> Result<Archive, Error> {
         let name = self.name.clone();
-        let plan = self.plan.take();
+        let clock = self.access.os.clock.clone();
         let sink = &mut DiscardValues::default();
-        let archive = match self.identify(HashCheck::Required, sink, temp_dir)? {
-            Opened::Etcd(import) => Archive::Etcd(import),
+        match self.identify(HashCheck::Required, sink, temp_dir)? {
+            Opened::Etcd(import) => Ok(Archive::Etcd(import)),
             Opened::Backup(reader) => {
                 let summary =
                     format::verify(reader).map_err(|error| Error::decoding(name, error))?;
-                Archive::Backup(Box::new(summary))
+                clock::restored_index(sample_of(&summary.header), &[], clock.wall_unix_ms())?;
+                Ok(Archive::Backup(Box::new(summary)))
             }
-        };
-        let segments = match plan {
-            Some(plan) => Some(plan.replay(None, &mut |_| {})?),
-            None => None,
-        };
-        Ok(Verified { archive, segments })
+        }
+    }
+}
+
+const fn sample_of(backup: &BackupHeader) -> Sample {
+    Sample {
+        index: Index::new(backup.index),
+        unix_ms: backup.created_unix_ms,
     }
 }
 
@@ -98,7 +100,6 @@ pub fn create_storage(os: &Os, data_dir: &Path, table_bytes: u64) -> io::Result<
 
 /// Loads a [`Source`] into an empty data directory.
 pub struct Loader<'a> {
-    pub os: &'a Os,
     pub data_dir: &'a Path,
     /// The approximate size of a table. Records and values take a few times this much memory.
     pub table_bytes: u64,
@@ -110,16 +111,19 @@ impl Loader<'_> {
     /// Loads the file of `source`, and applies the segments that follow it.
     ///
     /// # Errors
-    /// Those of [`Source::verify`]. Also [`Error::Io`] if the data directory cannot be written, and
-    /// [`Error::Incomplete`] if the segments lead to another state than the leader had.
+    /// Those of [`Source::verify`]. Also [`Error::Io`] if the data directory cannot be written,
+    /// [`Error::Incomplete`] if the segments end early or lead to another state than the leader had,
+    /// and [`Error::Undecided`] if the history shows that the time of the target is ambiguous.
     ///
     /// Tables are written before the source is known to be good. After an error, the caller must
     /// remove them.
     pub fn load(self, mut source: Source) -> Result<Loaded, Error> {
-        let storage =
-            create_storage(self.os, self.data_dir, self.table_bytes).map_err(Error::data_dir)?;
+        let storage = create_storage(&source.access.os, self.data_dir, self.table_bytes)
+            .map_err(Error::data_dir)?;
         let name = source.name.clone();
         let plan = source.plan.take();
+        let succession = std::mem::take(&mut source.succession);
+        let held_max_bytes = source.access.expanded_max_bytes();
 
         let mut tables = storage.import();
         let opened = source.identify(self.hash_check, &mut tables, self.data_dir)?;
@@ -130,8 +134,9 @@ impl Loader<'_> {
             }
             Opened::Backup(reader) => {
                 let on_header = |header: &BackupHeader| (self.progress)(Progress::Loading(header));
-                let (summary, state) = format::import(reader, &mut tables, on_header)
-                    .map_err(|error| Error::decoding(name, error))?;
+                let (summary, state) =
+                    format::import(reader, &mut tables, held_max_bytes, on_header)
+                        .map_err(|error| Error::decoding(name, error))?;
                 (Archive::Backup(Box::new(summary)), state)
             }
         };
@@ -139,13 +144,9 @@ impl Loader<'_> {
 
         let mut replayed = None;
         let mut samples = Vec::new();
-        if let Some(plan) = plan {
-            let replica = Replica {
-                state: &mut state,
-                storage: &storage,
-            };
-            replayed = Some(plan.replay(Some(replica), self.progress)?);
-            samples = plan.samples;
+        if let Some(plan) = &plan {
+            replayed = Some(plan.replay(&mut state, &storage, self.progress)?);
+            samples = plan.samples()?;
         }
         Ok(Loaded {
             archive,
@@ -153,6 +154,8 @@ impl Loader<'_> {
             state,
             storage,
             samples,
+            succession,
+            drops_tokens: plan.is_some_and(|plan| plan.drops_tokens()),
         })
     }
 }
@@ -163,18 +166,17 @@ pub struct Loaded {
     /// The segments that were applied, if the source is a generation.
     pub replayed: Option<Replayed>,
     pub state: State,
-    storage: Storage,
+    /// Whether the new cluster starts without the tokens of `state`.
+    pub drops_tokens: bool,
+    pub(crate) storage: Storage,
+    succession: Succession,
     samples: Vec<Sample>,
 }
 
 impl Loaded {
     /// The last entry of the old cluster that the state has.
     pub fn last(&self) -> Position {
-        let first = Position {
-            term: Term::new(1),
-            index: Index::default(),
-        };
-        self.state.current().applied().unwrap_or(first)
+        last_position(&self.state)
     }
 
     /// The index at which the new cluster continues, if the restore happens now.
@@ -187,10 +189,7 @@ impl Loaded {
             unix_ms: now_unix_ms,
         };
         let backup = match &self.archive {
-            Archive::Backup(backup) => Sample {
-                index: Index::new(backup.header.index),
-                unix_ms: backup.header.created_unix_ms,
-            },
+            Archive::Backup(backup) => sample_of(&backup.header),
             // A snapshot of etcd has no date.
             Archive::Etcd(_) => last,
         };
@@ -211,12 +210,52 @@ impl Loaded {
         target: &RestoreTarget<'_>,
     ) -> Result<Identity, StartError> {
         let mut state = self.state.clone();
-        // The new cluster keeps the term of the old one, because terms never decrease.
-        let at = Position {
-            term: self.last().term,
-            index,
-        };
-        state.start_new_cluster(at, os.clock.wall_unix_ms());
+        apply_restore(&mut state, self.timeline(os, index));
         archive::write_new_cluster(os, &self.storage, state.current(), target)
     }
+
+    /// The timeline of this restore, whose entry has this index.
+    pub(crate) fn timeline(&self, os: &Os, index: Index) -> Timeline {
+        let last_timeline = self.state.current().ancestry().last();
+        Timeline {
+            id: TimelineId::from_bytes(os.random.next_bytes16()),
+            first: index,
+            parent: self
+                .succession
+                .parent
+                .or(last_timeline.map(|timeline| timeline.id)),
+            origin: TimelineOrigin::Restore(RestoreRecord {
+                last: self.last().index,
+                unix_ms: os.clock.wall_unix_ms(),
+                drops_tokens: self.drops_tokens,
+                check: self.succession.check,
+            }),
+            superseded: self.succession.superseded.clone(),
+        }
+    }
+}
+
+fn last_position(state: &State) -> Position {
+    let first = Position {
+        term: Term::new(1),
+        index: Index::default(),
+    };
+    state.current().applied().unwrap_or(first)
+}
+
+/// Makes `state` the first one of a restored cluster. A replay repeats this with the same result.
+pub(crate) fn apply_restore(state: &mut State, timeline: Timeline) {
+    let Some(restore) = timeline.restore() else {
+        return;
+    };
+    if restore.drops_tokens {
+        state.drop_tokens();
+    }
+    // The new cluster keeps the term of the old one, because terms never decrease.
+    let at = Position {
+        term: last_position(state).term,
+        index: timeline.first,
+    };
+    state.start_new_cluster(at, restore.unix_ms);
+    state.begin_timeline(timeline);
 }

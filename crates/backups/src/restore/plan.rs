@@ -1,312 +1,432 @@
-//! Chooses the generation from which a restore begins.
+//! Decides what a restore takes of a folder: the head, the last index, and the full backup.
 
-use bitacora_os::clock::rfc3339;
-use bitacora_types::Index;
+use bitacora_config::RestorePoint;
+use bitacora_types::{Index, TimelineEnd, TimelineId, TimelineOrigin};
+use itertools::Itertools;
 
 use super::clock::Sample;
-use crate::catalog::{Hidden, Reach};
-use crate::format::{GenerationName, parse_hourly_name};
-use crate::{Catalog, Error, Folder, Generation, Object};
+use crate::catalog::{PathRun, Step};
+use crate::format::NOTE_TIMELINES_MAX;
+use crate::{Catalog, Error, Object};
 
 /// Where a restore stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// After the last entry that was saved.
+    /// After the last entry that the folder shows.
     Latest,
     /// After this entry.
     Index(Index),
-    /// Before the first entry that is later than this time.
+    /// Where the history was at this time, as for `at=`.
     Time { unix_ms: u64 },
 }
 
-impl Target {
-    /// Whether the full backup of `generation` is already past this target.
-    fn is_before(self, generation: &GenerationName) -> bool {
-        match self {
-            Self::Latest => false,
-            Self::Index(index) => index < generation.index,
-            Self::Time { unix_ms } => unix_ms < generation.created_unix_ms,
+/// What a restore is asked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Selection {
+    /// The only head.
+    Only(Target),
+    /// The branch of the timeline whose id begins with `prefix`.
+    Head { prefix: String, target: Target },
+    /// The value of `restore_to`.
+    Point(RestorePoint),
+}
+
+impl Selection {
+    pub const LATEST: Self = Self::Only(Target::Latest);
+}
+
+/// What the timeline of a restore records about its folder.
+#[derive(Default)]
+pub(super) struct Succession {
+    /// The branch that was taken.
+    pub(super) parent: Option<TimelineId>,
+    pub(super) superseded: Vec<TimelineEnd>,
+    /// Of the `restore_to` that has applied.
+    pub(super) check: Option<u64>,
+}
+
+impl Succession {
+    /// A restore of a folder supersedes all its heads. There are several only if somebody has chosen.
+    pub(super) fn of_heads(catalog: &Catalog) -> Self {
+        Self::superseding(catalog, Vec::new())
+    }
+
+    pub(super) fn of_plan(plan: &Plan) -> Self {
+        // The restored state lacks the timelines after its last entry. Naming them keeps them from
+        // becoming heads if their notes are lost.
+        let ancestors = plan.catalog.lineage.ancestors(plan.head);
+        let dropped = ancestors.take_while_inclusive(|ancestor| {
+            ancestor
+                .timeline
+                .is_some_and(|timeline| timeline.first > plan.last)
+        });
+        let ends = dropped.map(|ancestor| TimelineEnd {
+            id: ancestor.id,
+            end: plan.catalog.lineage.end(ancestor.id).min(ancestor.limit),
+        });
+        Self {
+            parent: Some(plan.head),
+            check: plan.check,
+            ..Self::superseding(&plan.catalog, ends.collect())
+        }
+    }
+
+    fn superseding(catalog: &Catalog, taken: Vec<TimelineEnd>) -> Self {
+        let lineage = &catalog.lineage;
+        let heads = lineage.heads().into_iter().map(|id| lineage.with_end(id));
+        Self {
+            superseded: heads
+                .chain(taken)
+                .dedup()
+                .take(NOTE_TIMELINES_MAX)
+                .collect(),
+            ..Self::default()
         }
     }
 }
 
-impl std::fmt::Display for Target {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Latest => f.write_str("the last entry"),
-            Self::Index(index) => write!(f, "index {index}"),
-            Self::Time { unix_ms } => f.write_str(&rfc3339(*unix_ms)),
-        }
-    }
-}
-
-/// A full backup, and the generations whose segments follow it.
+/// A branch, and where to stop on it.
 pub(super) struct Plan {
-    pub(super) folder: Folder,
-    pub(super) base: GenerationName,
-    pub(super) full: Object,
-    pub(super) chain: Vec<GenerationName>,
+    pub(super) catalog: Catalog,
+    pub(super) head: TimelineId,
     pub(super) target: Target,
-    /// Whether a later generation is on another timeline, so that entries may be missing after the
-    /// last segment.
-    pub(super) is_superseded: bool,
-    /// The index and the time of each generation in the folder.
-    pub(super) samples: Vec<Sample>,
+    pub(super) check: Option<u64>,
+    /// The restore arrives exactly here, or fails.
+    pub(super) last: Index,
 }
 
 impl Plan {
-    /// Chooses the newest generation that has a good full backup and may reach `target`. Returns
-    /// `None` if no generation in the folder was ever complete.
-    pub(super) fn choose(
-        folder: &Folder,
-        catalog: &Catalog,
-        target: Target,
+    pub(super) fn new(
+        catalog: Catalog,
+        selection: &Selection,
         report: &dyn Fn(&str),
-    ) -> Result<Option<Self>, Error> {
-        // The newest generation without a good full backup that was verified or has forked. If it
-        // is on another timeline, an older generation is not the latest state: see
-        // `check_timeline`.
-        let mut unusable: Option<&GenerationName> = None;
-        // The newest generation without a good full backup that has forked. If it is on another
-        // timeline, the entries of an older generation were abandoned: see `check_fork`.
-        let mut fork: Option<&GenerationName> = None;
-        for generation in catalog.generations.iter().rev() {
-            let name = &generation.name;
-            if !may_have(folder, catalog, name, target)? {
+    ) -> Result<Self, Error> {
+        let mut check = None;
+        let (head, target) = match selection {
+            Selection::Only(target) => (only_head(&catalog)?, *target),
+            Selection::Head { prefix, target } => (catalog.find_branch(prefix)?, *target),
+            Selection::Point(point) => match branch_of_point(&catalog, *point) {
+                Some(branch) => {
+                    check = Some(point.check);
+                    (branch, Target::Index(Index::new(point.index)))
+                }
+                None => (head_after_point(&catalog, *point, report)?, Target::Latest),
+            },
+        };
+        let mut plan = Self {
+            last: catalog.lineage.end(head),
+            catalog,
+            head,
+            target,
+            check,
+        };
+        match target {
+            Target::Latest => {}
+            Target::Index(index) => plan.last = plan.check_index(index)?,
+            Target::Time { unix_ms } => plan.last = plan.index_at(unix_ms, report)?,
+        }
+        plan.report_ignored(report);
+        Ok(plan)
+    }
+
+    /// Refuses an index that the head has never had, and offers the branches that have it.
+    fn check_index(&self, index: Index) -> Result<Index, Error> {
+        if has_index(&self.catalog, self.head, index) {
+            return Ok(index);
+        }
+        let end = self.catalog.lineage.end(self.head);
+        let reason = format!(
+            "head {}, which ends at {end}, has no backup of index {index}. `bitacora backup list` \
+             shows what the folder has",
+            self.head
+        );
+        Err(self.offer_branches_with(index, reason, Some(index)))
+    }
+
+    pub(super) fn offer_branches_with(
+        &self,
+        index: Index,
+        reason: String,
+        target: Option<Index>,
+    ) -> Error {
+        let mut branches = self.catalog.lineage.branches();
+        branches.retain(|branch| has_index(&self.catalog, *branch, index));
+        self.catalog.undecided_with(reason, &branches, &[target])
+    }
+
+    /// The last good full backup on the path, up to the last index.
+    pub(super) fn find_full(&self, report: &dyn Fn(&str)) -> Result<&Object, Error> {
+        let folder = &self.catalog.folder;
+        let mut key_error = None;
+        for PathRun { run, .. } in self.catalog.runs_to(self.head).into_iter().rev() {
+            let Some(full) = &run.full else { continue };
+            if run.name.index > self.last {
                 continue;
             }
-            if let Some(full) = good_full(folder, generation, report)? {
-                let plan = Self::new(folder, catalog, name, full, target);
-                plan.check_fork(catalog, fork)?;
-                plan.check_timeline(catalog, unusable)?;
-                plan.report_other_cluster(catalog, report)?;
-                plan.check_other_files(catalog, report)?;
-                return Ok(Some(plan));
-            }
-
-            let contents = folder.contents(name)?;
-            if contents.is_forked {
-                fork.get_or_insert(name);
-            }
-            if target == Target::Latest && (contents.is_verified || contents.is_forked) {
-                unusable.get_or_insert(name);
-            }
-        }
-
-        let name = folder.location.to_string();
-        let has_full = catalog
-            .generations
-            .iter()
-            .any(|generation| generation.full.is_some());
-        if has_full && target != Target::Latest {
-            let reason =
-                format!("no generation has {target}. `bitacora backup list` shows what they have");
-            return Err(Error::Unsupported { name, reason });
-        }
-        if unusable.is_some() {
-            let reason = "the folder has generations, but no good backup among them".to_owned();
-            return Err(Error::Corrupt { name, reason });
-        }
-        Ok(None)
-    }
-
-    /// The plan for a generation whose full backup the user has named.
-    pub(super) fn of_generation(
-        folder: &Folder,
-        name: &GenerationName,
-        target: Target,
-    ) -> Result<Self, Error> {
-        let described = folder.describe(&name.full());
-        if target.is_before(name) {
-            let reason = format!("this backup is from after {target}");
-            return Err(Error::Unsupported {
-                name: described,
-                reason,
-            });
-        }
-        let full = folder
-            .find(&name.full())?
-            .ok_or(Error::Empty { name: described })?;
-        Ok(Self::new(folder, &folder.catalog()?, name, &full, target))
-    }
-
-    fn new(
-        folder: &Folder,
-        catalog: &Catalog,
-        base: &GenerationName,
-        full: &Object,
-        target: Target,
-    ) -> Self {
-        let supersedes = |Generation { name, .. }: &Generation| {
-            name.number > base.number && !name.shares_timeline(base)
-        };
-        let sample = |Generation { name, .. }: &Generation| Sample {
-            index: name.index,
-            unix_ms: name.created_unix_ms,
-        };
-        Self {
-            folder: folder.clone(),
-            base: base.clone(),
-            full: full.clone(),
-            chain: catalog.chain(base).cloned().collect(),
-            target,
-            is_superseded: catalog.generations.iter().any(supersedes),
-            samples: catalog.generations.iter().map(sample).collect(),
-        }
-    }
-
-    /// How far the segments continue the full backup.
-    fn reach(&self, catalog: &Catalog) -> Result<Reach, Error> {
-        reach(&self.folder, catalog, &self.base, None)
-    }
-
-    /// Refuses to fall back to a timeline that was abandoned. This holds for every target, because
-    /// the same indexes have other entries there.
-    fn check_fork(&self, catalog: &Catalog, fork: Option<&GenerationName>) -> Result<(), Error> {
-        let Some(fork) = fork.filter(|fork| !fork.shares_timeline(&self.base)) else {
-            return Ok(());
-        };
-        let reason = format!(
-            "generation {} was abandoned at a rollback of the volumes (to get all of it, run \
-             `bitacora restore {} --to {} --data-dir DIR`), and generation {} has no good full backup",
-            self.base.number,
-            self.folder.describe(&self.full.path),
-            self.reach(catalog)?.last,
-            fork.number
-        );
-        Err(Error::Corrupt {
-            name: self.folder.location.to_string(),
-            reason,
-        })
-    }
-
-    /// Refuses to fall back to a timeline that ends earlier.
-    fn check_timeline(
-        &self,
-        catalog: &Catalog,
-        unusable: Option<&GenerationName>,
-    ) -> Result<(), Error> {
-        let Some(newer) = unusable.filter(|newer| !newer.shares_timeline(&self.base)) else {
-            return Ok(());
-        };
-        Err(Error::Incomplete {
-            name: self.folder.location.to_string(),
-            reason: format!(
-                "generation {} has no good full backup, and does not continue generation {}. If \
-                 the volumes were rolled back in between, that one has writes which were abandoned",
-                newer.number, self.base.number
-            ),
-            last: self.reach(catalog)?.last,
-        })
-    }
-
-    /// Warns if the cluster of this plan was not restored from an earlier cluster in the folder.
-    fn report_other_cluster(&self, catalog: &Catalog, report: &dyn Fn(&str)) -> Result<(), Error> {
-        if let Some(Hidden { name, file, end }) = self.folder.hidden_by(catalog, &self.base)? {
-            report(&format!(
-                "warning: the cluster of generation {} was not restored from that of generation {}, \
-                 which ends at index {end}. If it has started empty by mistake, restore {file} to that index",
-                self.base.number, name.number,
-            ));
-        }
-        Ok(())
-    }
-
-    /// Reports the newer files that the restore ignores. Fails if the latest state is wanted, and
-    /// release 0.2.0 has written an hourly backup that is newer than all segments.
-    fn check_other_files(&self, catalog: &Catalog, report: &dyn Fn(&str)) -> Result<(), Error> {
-        if self.is_superseded {
-            report(&format!(
-                "generation {} is from before a restore, a gap or a rollback of the volumes, so later \
-                 generations may not have its last entries",
-                self.base.number
-            ));
-        }
-        let is_newer = |object: &&Object| {
-            object.modified_unix_ms > self.full.modified_unix_ms && !object.is_incomplete()
-        };
-        for object in catalog.others.objects.iter().filter(is_newer) {
-            let name = self.folder.describe(&object.path);
-            if self.target == Target::Latest
-                && let Some(index) = parse_hourly_name(object.name(), &self.base.cluster_id)
-                && index > self.base.index
-            {
-                let Reach { last, end } = self.reach(catalog)?;
-                if index > end {
-                    let reason = "this backup of 0.2.0 is newer than all segments: name it to \
-                                  restore it"
-                        .to_owned();
-                    return Err(Error::Incomplete { name, reason, last });
+            report(&format!("verifying {}", folder.describe(&full.path)));
+            match run.verify(folder, full) {
+                Ok(()) => return Ok(full),
+                Err(error) if error.is_unusable_file() => {
+                    report(&format!("skipping {error}"));
+                    if matches!(error, Error::Key { .. }) {
+                        key_error.get_or_insert(error);
+                    }
                 }
+                Err(error) => return Err(error),
             }
+        }
+        Err(key_error.unwrap_or_else(|| Error::Corrupt {
+            name: folder.location.to_string(),
+            reason: format!("head {} has no good backup", self.head),
+        }))
+    }
+
+    /// Refuses to take the end of the head for the latest state if later files may have been lost.
+    pub(super) fn check_not_continued(&self) -> Result<(), Error> {
+        let is_at_end = self.last == self.catalog.lineage.end(self.head);
+        if !is_at_end || matches!(self.target, Target::Index(_)) {
+            return Ok(());
+        }
+        let last_run = self.catalog.runs_to(self.head).pop();
+        let Some(PathRun { run, .. }) = last_run.filter(|step| step.run.end < step.limit) else {
+            return Ok(());
+        };
+        let note = run.name.closed();
+        let reason = if run.has_unreadable_end {
+            format!("{note}, which says where the segments end, is unreadable")
+        } else if run.closed.is_some_and(|closed| closed.is_continued) {
+            format!("the generation that follows {note} is missing")
+        } else {
+            return Ok(());
+        };
+        Err(self.incomplete(reason, self.last))
+    }
+
+    /// Whether the head was restored without tokens, and has saved nothing since.
+    pub(super) fn drops_tokens(&self) -> bool {
+        let ancestors = self.catalog.lineage.ancestors(self.head);
+        let mut unsaved = ancestors
+            .map_while(|ancestor| ancestor.timeline)
+            .take_while(|timeline| timeline.first > self.last);
+        self.target == Target::Latest
+            && unsaved.any(|timeline| {
+                timeline
+                    .restore()
+                    .is_some_and(|restore| restore.drops_tokens)
+            })
+    }
+
+    /// The last entry before the head, not counting that of a restore.
+    fn inherited(&self) -> Option<Index> {
+        let lineage = &self.catalog.lineage;
+        let head = lineage.timeline(self.head)?;
+        let parent = head.parent.and_then(|parent| lineage.timeline(parent));
+        Some(
+            parent
+                .filter(|parent| parent.restore().is_some())
+                .unwrap_or(head)
+                .inherited(),
+        )
+    }
+
+    pub(super) fn incomplete(&self, reason: String, last: Index) -> Error {
+        let lineage = &self.catalog.lineage;
+        Error::Incomplete {
+            name: self.catalog.folder.location.to_string(),
+            reason,
+            last,
+            check: lineage.check(self.head, &lineage.tips()),
+        }
+    }
+
+    /// The index and the time of each verified full backup, and of the last restore of each branch.
+    /// A name alone does not count, because anybody may have written it.
+    pub(super) fn samples(&self) -> Result<Vec<Sample>, Error> {
+        let Catalog {
+            folder, lineage, ..
+        } = &self.catalog;
+        let mut samples = Vec::new();
+        for run in self.catalog.runs().filter(|run| !run.name.is_hourly()) {
+            if run.is_verified(folder)? {
+                samples.push(Sample {
+                    index: run.name.index,
+                    unix_ms: run.name.created_unix_ms,
+                });
+            }
+        }
+        for branch in lineage.branches() {
+            let mut timelines = lineage
+                .ancestors(branch)
+                .filter_map(|ancestor| ancestor.timeline);
+            samples.extend(timelines.find_map(|timeline| {
+                Some(Sample {
+                    index: timeline.first,
+                    unix_ms: timeline.restore()?.unix_ms,
+                })
+            }));
+        }
+        Ok(samples)
+    }
+
+    /// Names what the folder has, and the user may expect the restore to take.
+    fn report_ignored(&self, report: &dyn Fn(&str)) {
+        let Catalog {
+            folder,
+            others,
+            lineage,
+            ..
+        } = &self.catalog;
+        for object in others
+            .objects
+            .iter()
+            .filter(|object| !object.is_incomplete())
+        {
+            let name = folder.describe(&object.path);
             report(&format!(
                 "skipping {name}, which belongs to no generation; name it to use it"
             ));
         }
-        Ok(())
-    }
-}
-
-/// Whether the names of the files leave it possible that a restore from `base` reaches `target`.
-fn may_have(
-    folder: &Folder,
-    catalog: &Catalog,
-    base: &GenerationName,
-    target: Target,
-) -> Result<bool, Error> {
-    if target.is_before(base) {
-        return Ok(false);
-    }
-    let Target::Index(index) = target else {
-        return Ok(true);
-    };
-    Ok(reach(folder, catalog, base, Some(index))?.end >= index)
-}
-
-/// Finds how far the segments continue `base`, by listing the generations of its chain. Stops early
-/// once it has seen the index `enough`.
-fn reach(
-    folder: &Folder,
-    catalog: &Catalog,
-    base: &GenerationName,
-    enough: Option<Index>,
-) -> Result<Reach, Error> {
-    let mut reach = Reach::new(base);
-    for generation in catalog.chain(base) {
-        if enough.is_some_and(|enough| reach.end >= enough) {
-            break;
+        if self.target == Target::Latest
+            && let Some(inherited) = self.inherited()
+            && inherited > self.last
+        {
+            report(&format!(
+                "warning: the last leader began after index {inherited}, but the folder has no \
+                 segment after index {}",
+                self.last
+            ));
         }
-        reach.extend(&folder.contents(generation)?);
+        if let Some(root) = lineage
+            .ancestors(self.head)
+            .last()
+            .and_then(|root| root.timeline)
+            && root.origin == TimelineOrigin::Legacy
+            && root.parent.is_none()
+            && !root.superseded.is_empty()
+        {
+            report(
+                "warning: this head does not continue the earlier backups of 0.2.0 or 0.3.0. If its \
+                 cluster has started empty by mistake, `bitacora backup list` shows the other heads",
+            );
+        }
     }
-    Ok(reach)
 }
 
-/// The full backup of a generation, unless it is missing or damaged.
-fn good_full<'a>(
-    folder: &Folder,
-    generation: &'a Generation,
+fn only_head(catalog: &Catalog) -> Result<TimelineId, Error> {
+    let heads = catalog.lineage.heads();
+    check_keys(catalog, &heads)?;
+    match *heads {
+        [head] => Ok(head),
+        [] => Err(catalog.undecided(
+            "the folder has no head".to_owned(),
+            &catalog.lineage.branches(),
+        )),
+        _ => {
+            let reason = format!(
+                "the folder has {} heads. Restore one, or settle which one counts with `bitacora backup choose`",
+                heads.len()
+            );
+            Err(catalog.undecided(reason, &heads))
+        }
+    }
+}
+
+/// Names the missing key if the lineage of a head, or of the whole folder, needs one.
+fn check_keys(catalog: &Catalog, heads: &[TimelineId]) -> Result<(), Error> {
+    let lineage = &catalog.lineage;
+    let (known, unknown): (Vec<_>, Vec<_>) = heads
+        .iter()
+        .partition(|head| lineage.timeline(**head).is_some());
+    let has_writers = lineage.writers().next().is_some();
+    let refused = catalog.unreadable.iter().filter(|file| {
+        let matters = !has_writers || file.writer.is_some_and(|id| unknown.contains(&id));
+        matters && matches!(file.error, Error::Key { .. })
+    });
+    let newest = refused.max_by_key(|file| file.writer.map(|id| lineage.end(id)));
+    let Some(error @ Error::Key { name, reason }) = newest.map(|file| &file.error) else {
+        return Ok(());
+    };
+    if known.is_empty() {
+        return Err(Error::Key {
+            name: name.clone(),
+            reason: reason.clone(),
+        });
+    }
+    let reason = format!(
+        "the newest data may be unreadable: {error}. Only if that file is not from your cluster, \
+         choose a readable head"
+    );
+    Err(catalog.undecided(reason, &known))
+}
+
+/// The branch for which `point` was printed, if the folder has not changed since.
+fn branch_of_point(catalog: &Catalog, point: RestorePoint) -> Option<TimelineId> {
+    let lineage = &catalog.lineage;
+    let tips = lineage.tips();
+    // For 0.3.0, the check was the end of the newest generation.
+    if let [tip] = *tips
+        && catalog.inferred.contains(&tip)
+        && lineage.end(tip).get() == point.check
+    {
+        return Some(tip);
+    }
+    lineage
+        .branches()
+        .into_iter()
+        .find(|branch| lineage.check(*branch, &tips) == point.check)
+}
+
+/// The only head, if it descends from a restore to `point`.
+fn head_after_point(
+    catalog: &Catalog,
+    point: RestorePoint,
     report: &dyn Fn(&str),
-) -> Result<Option<&'a Object>, Error> {
-    let Generation { name, full } = generation;
-    let Some(full) = full else {
-        report(&format!("generation {} has no full backup", name.number));
-        return Ok(None);
-    };
-    let described = folder.describe(&full.path);
-    report(&format!("verifying {described}"));
-    let header = match folder.verify(full) {
-        Ok(backup) => backup.header,
-        Err(error @ Error::Corrupt { .. }) => {
-            report(&format!("skipping {error}"));
-            return Ok(None);
+) -> Result<TimelineId, Error> {
+    let lineage = &catalog.lineage;
+    let heads = lineage.heads();
+    check_keys(catalog, &heads)?;
+    if let [head] = *heads {
+        // A restore does not count if a later one has gone back further.
+        let mut restores = lineage.ancestors(head).filter_map(|ancestor| {
+            ancestor
+                .timeline?
+                .restore()
+                .filter(|restore| restore.last <= ancestor.limit)
+        });
+        if restores
+            .any(|restore| restore.check == Some(point.check) && restore.last.get() == point.index)
+        {
+            report(&format!(
+                "restore_to = {point} was for an earlier restore, and is ignored"
+            ));
+            return Ok(head);
         }
-        Err(error) => return Err(error),
-    };
-    if header.cluster_id != name.cluster_id || header.index != name.index.get() {
-        report(&format!(
-            "skipping {described}: its content does not match its name"
-        ));
-        return Ok(None);
     }
-    Ok(Some(full))
+    let reason = format!("restore_to = {point} does not fit the folder as it is now");
+    let index = Index::new(point.index);
+    let mut error = catalog.undecided(reason, &lineage.branches());
+    if let Error::Undecided { alternatives, .. } = &mut error {
+        for alternative in alternatives {
+            alternative.target = has_index(catalog, alternative.branch.id, index).then_some(index);
+        }
+    }
+    Err(error)
+}
+
+/// Whether `index` is between the first full backup and the end of `head`, and no restore on its
+/// path has dropped or skipped it.
+fn has_index(catalog: &Catalog, head: TimelineId, index: Index) -> bool {
+    let mut has_full = false;
+    for step in catalog.path(head) {
+        match step {
+            Step::Run(PathRun { run, .. }) => {
+                has_full |= run.full.is_some() && run.name.index <= index;
+            }
+            Step::Restore(restore) if restore.inherited() < index && index < restore.first => {
+                return false;
+            }
+            Step::Restore(_) => {}
+        }
+    }
+    has_full && index <= catalog.lineage.end(head)
 }

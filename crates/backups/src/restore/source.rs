@@ -8,13 +8,11 @@ use std::path::Path;
 
 use bitacora_config::Location;
 use bitacora_etcd_snapshot as etcd;
-use bitacora_os::Os;
 use bitacora_state::ValueSink;
-use bitacora_tasks::StopToken;
 
-use super::plan::{Plan, Target};
-use crate::format::{BackupHeader, GenerationName};
-use crate::{Catalog, Error, Folder, Listing, Object};
+use super::plan::{Plan, Selection, Succession, Target};
+use crate::format::{BackupHeader, ExpectedName, RunName, is_scheduled};
+use crate::{Access, Catalog, Error, Folder, Object};
 
 /// Whether a snapshot of etcd must end with its hash. A backup is always verified.
 #[derive(Debug, Clone, Copy)]
@@ -30,10 +28,14 @@ pub struct Source {
     /// Its size in bytes; `None` for a pipe.
     pub length: Option<u64>,
     pub reader: Box<dyn Read>,
+    /// The id of the key that has encrypted it.
+    pub key_id: Option<String>,
     /// The same bytes, if they are a regular file, which can seek.
     file: Option<File>,
     /// The segments that follow it.
     pub(super) plan: Option<Plan>,
+    pub(super) succession: Succession,
+    pub(super) access: Access,
 }
 
 /// The result of [`Source::identify`].
@@ -45,148 +47,159 @@ pub(super) enum Opened {
 }
 
 impl Source {
-    /// Opens a file, stdin, or what a folder has for `target`. `report` gets a sentence for each
+    /// Opens a file, stdin, or what a folder has for `selection`. `report` gets a sentence for each
     /// file of the folder that is tried or skipped.
     ///
     /// # Errors
     /// For a folder, those of [`Self::open_folder`]. For a file, [`Error::Io`] if it cannot be
-    /// opened, [`Error::Empty`] if an object or a generation is missing, and [`Error::Unsupported`]
-    /// if the file cannot be restored to `target`.
+    /// opened, [`Error::Empty`] if an object is missing, [`Error::Key`] if the keys do not accept
+    /// it, and [`Error::Unsupported`] if `selection` needs a folder.
     pub fn open(
         location: &Location,
-        target: Target,
-        os: &Os,
-        stop: &StopToken,
+        selection: &Selection,
+        access: &Access,
         report: &dyn Fn(&str),
     ) -> Result<Self, Error> {
         let is_local_file = matches!(location, Location::Local(path) if !path.is_dir());
         if is_local_file {
-            return Self::open_named(location, target, os, stop, report);
+            return Self::open_named(location, selection, access, report);
         }
 
         // A URL may name a folder or an object. The listing is tried first, because credentials for
         // a folder may not be allowed to read an object of the same name.
-        let folder = Folder::open(location, os, stop)?;
+        let folder = Folder::open(location, access)?;
         let listing = folder.list();
         let has_entries = listing.as_ref().is_ok_and(|listing| !listing.is_empty());
-        if has_entries || matches!(location, Location::Local(_)) {
-            return Self::open_folder(&folder, listing?, target, report);
+        if !has_entries && matches!(location, Location::Remote { .. }) {
+            match is_object(location, access) {
+                Ok(true) => return Self::open_named(location, selection, access, report),
+                Ok(false) => {}
+                // The error of the listing is preferred: its response has a body that says what is
+                // wrong.
+                Err(error) => return Err(listing.err().unwrap_or(error)),
+            }
         }
-        match is_object(location, os, stop) {
-            Ok(true) => Self::open_named(location, target, os, stop, report),
-            Ok(false) => Self::open_folder(&folder, listing?, target, report),
-            // The error of the listing is preferred: its response has a body that says what is
-            // wrong.
-            Err(error) => Err(listing.err().unwrap_or(error)),
-        }
+        listing?;
+        Self::open_folder(&folder, selection, report)
     }
 
-    /// Opens the file that `location` names. Its segments are used only if `target` is an index or
-    /// a time.
+    /// Opens the file that `location` names. With a target, the full backup of a generation stands
+    /// for its timeline.
     fn open_named(
         location: &Location,
-        target: Target,
-        os: &Os,
-        stop: &StopToken,
+        selection: &Selection,
+        access: &Access,
         report: &dyn Fn(&str),
     ) -> Result<Self, Error> {
         if let Some((parent, file_name)) = location.split()
-            && let Some(generation) = GenerationName::of_full(file_name)
+            && let Some(run) = RunName::of_full(file_name).filter(|run| !run.is_hourly())
+            && let Selection::Only(target) = *selection
         {
             if target != Target::Latest {
-                let folder = Folder::open(&parent, os, stop)?;
-                return Self::open_plan(Plan::of_generation(&folder, &generation, target)?);
+                let prefix = run.timeline.to_string();
+                let selection = Selection::Head { prefix, target };
+                return Self::open_folder(&Folder::open(&parent, access)?, &selection, report);
             }
-            report(
-                "this file is used without its segments. Its folder stands for the newest \
-                 generation with all segments, and `bitacora restore FILE --to INDEX` replays \
-                 those of this file",
-            );
-        } else if target != Target::Latest {
+            report("this file is used without its segments. To replay them, name its folder");
+        } else if *selection != Selection::LATEST {
             return Err(no_segments(location));
         }
 
         if location.is_stdio() {
-            let stdin = Box::new(io::stdin().lock());
-            return Ok(Self::new("stdin".to_owned(), None, stdin));
+            return Self::new(
+                "stdin".to_owned(),
+                io::stdin().lock(),
+                ExpectedName::Any,
+                access,
+            );
         }
         match location {
-            Location::Local(path) => {
-                Self::open_file(path).map_err(|error| Error::io("read", location, error))
-            }
-            Location::Remote { .. } => Self::open_remote(location, os, stop),
+            Location::Local(path) => Self::open_file(path, access),
+            Location::Remote { .. } => Self::open_remote(location, access),
         }
     }
 
-    fn open_remote(location: &Location, os: &Os, stop: &StopToken) -> Result<Self, Error> {
+    fn open_remote(location: &Location, access: &Access) -> Result<Self, Error> {
         let missing = || Error::Empty {
             name: location.to_string(),
         };
         let (parent, name) = location.split().ok_or_else(missing)?;
-        let folder = Folder::open(&parent, os, stop)?;
+        let folder = Folder::open(&parent, access)?;
         let object = folder.find(name)?.ok_or_else(missing)?;
-        Self::open_object(&folder, &object)
+        Self::open_object(&folder, &object, ExpectedName::Given(name))
     }
 
-    fn new(name: String, length: Option<u64>, reader: Box<dyn Read>) -> Self {
-        Self {
+    fn new(
+        name: String,
+        file: impl Read + 'static,
+        expected: ExpectedName<'_>,
+        access: &Access,
+    ) -> Result<Self, Error> {
+        let content = access
+            .keys
+            .decrypt(file, expected)
+            .map_err(|error| Error::decoding(name.clone(), error))?;
+        Ok(Self {
             name,
-            length,
-            reader,
+            length: None,
+            reader: content.reader,
+            key_id: content.key_id,
             file: None,
             plan: None,
+            succession: Succession::default(),
+            access: access.clone(),
+        })
+    }
+
+    fn open_file(path: &Path, access: &Access) -> Result<Self, Error> {
+        let name = path.display().to_string();
+        let failed = |error| Error::io("read", path.display(), error);
+        let file = File::open(path).map_err(failed)?;
+        let metadata = file.metadata().map_err(failed)?;
+        if !metadata.is_file() {
+            return Self::new(name, file, ExpectedName::Any, access);
         }
+        let file_name = path.file_name().unwrap_or_default().to_string_lossy();
+        let reader = file.try_clone().map_err(failed)?;
+        let mut source = Self::new(name, reader, ExpectedName::Given(&file_name), access)?;
+        source.length = Some(metadata.len());
+        source.file = source.key_id.is_none().then_some(file);
+        Ok(source)
     }
 
-    fn open_file(path: &Path) -> io::Result<Self> {
-        let file = File::open(path)?;
-        let metadata = file.metadata()?;
-        let is_regular = metadata.is_file();
-        Ok(Self {
-            name: path.display().to_string(),
-            length: is_regular.then_some(metadata.len()),
-            reader: Box::new(file.try_clone()?),
-            file: is_regular.then_some(file),
-            plan: None,
-        })
-    }
-
-    fn open_object(folder: &Folder, object: &Object) -> Result<Self, Error> {
+    fn open_object(
+        folder: &Folder,
+        object: &Object,
+        expected: ExpectedName<'_>,
+    ) -> Result<Self, Error> {
         let name = folder.describe(&object.path);
-        let reader = folder.read(object)?;
-        Ok(Self::new(name, Some(object.size_bytes), reader))
+        let file = folder
+            .read_raw(object)
+            .map_err(|error| Error::io("read", &name, error))?;
+        let mut source = Self::new(name, file, expected, &folder.access)?;
+        source.length = Some(object.size_bytes);
+        Ok(source)
     }
 
-    fn open_plan(plan: Plan) -> Result<Self, Error> {
-        let source = Self::open_object(&plan.folder, &plan.full)?;
-        Ok(Self {
-            plan: Some(plan),
-            ..source
-        })
-    }
-
-    /// Like [`Self::open`], for a folder that was listed already.
+    /// Like [`Self::open`], for a folder. It writes nothing there.
     ///
     /// # Errors
-    /// - [`Error::Empty`] if the listing is empty.
-    /// - [`Error::Corrupt`] if the folder has files, but no good backup, or only one of a timeline
-    ///   that was abandoned.
-    /// - [`Error::Incomplete`] if the good backup would lose entries that were saved later.
-    /// - [`Error::Unsupported`] if no generation has `target`.
-    /// - [`Error::Io`] or [`Error::Unsupported`] if a backup that may be the newest is unreadable,
-    ///   or is from a newer release. Such a backup is never skipped.
+    /// - [`Error::Empty`] if the folder is empty.
+    /// - [`Error::Undecided`] if `selection` does not name one head, and one index on it.
+    /// - [`Error::Corrupt`] or [`Error::Key`] if that head has no good full backup.
+    /// - [`Error::Io`] or [`Error::Unsupported`] if a file that may matter is unreadable, or is from
+    ///   a newer release. Such a file is never skipped.
     pub fn open_folder(
         folder: &Folder,
-        listing: Listing,
-        target: Target,
+        selection: &Selection,
         report: &dyn Fn(&str),
     ) -> Result<Self, Error> {
-        if listing.is_empty() {
+        let catalog = folder.catalog()?;
+        if catalog.is_empty() {
             return Err(Error::Empty {
                 name: folder.location.to_string(),
             });
         }
-        let catalog = Catalog::from(listing);
         check_broken_links(folder, &catalog)?;
         for name in &catalog.others.folders {
             report(&format!(
@@ -194,15 +207,35 @@ impl Source {
                 folder.describe(name)
             ));
         }
-
-        if let Some(plan) = Plan::choose(folder, &catalog, target, report)? {
-            return Self::open_plan(plan);
+        if !catalog.is_continuous() {
+            return Self::open_single(&catalog, selection, report);
         }
-        if target != Target::Latest {
+
+        let plan = Plan::new(catalog, selection, report)?;
+        let full = plan.find_full(report)?;
+        let mut source = Self::open_object(folder, full, ExpectedName::Listed(&full.path))?;
+        source.succession = Succession::of_plan(&plan);
+        source.plan = Some(plan);
+        Ok(source)
+    }
+
+    /// Opens the newest backup of a folder that has only single ones, as from 0.2.0.
+    fn open_single(
+        catalog: &Catalog,
+        selection: &Selection,
+        report: &dyn Fn(&str),
+    ) -> Result<Self, Error> {
+        let folder = &catalog.folder;
+        if *selection != Selection::LATEST {
             return Err(no_segments(&folder.location));
         }
-        let newest = newest_single_backup(folder, &catalog.others.objects, report)?;
-        Self::open_object(folder, newest)
+        let mut objects = catalog.others.objects.clone();
+        objects.extend(catalog.runs().filter_map(|run| run.full.clone()));
+        let newest = newest_single_backup(folder, &objects, report)?;
+        let mut source = Self::open_object(folder, newest, ExpectedName::Listed(&newest.path))?;
+        source.succession = Succession::of_heads(catalog);
+        source.succession.parent = RunName::of_full(&newest.path).map(|run| run.timeline);
+        Ok(source)
     }
 
     /// Tells a backup from a snapshot of etcd by its first bytes. A snapshot is imported at once.
@@ -224,7 +257,7 @@ impl Source {
             .by_ref()
             .take(etcd::SIGNATURE_BYTES as u64)
             .read_to_end(&mut start)
-            .map_err(|error| Error::io("read", &name, error))?;
+            .map_err(|error| Error::decoding(name.clone(), error.into()))?;
         let is_etcd = etcd::has_signature(&start);
         let reader = Cursor::new(start).chain(reader);
         if !is_etcd {
@@ -262,10 +295,8 @@ fn etcd_error(name: String, error: etcd::Error) -> Error {
 /// Fails if a symbolic link without a target may stand for the newest backup.
 fn check_broken_links(folder: &Folder, catalog: &Catalog) -> Result<(), Error> {
     for link in &catalog.others.broken_links {
-        let names_generation =
-            GenerationName::of_full(link).is_some() || GenerationName::of_folder(link).is_some();
         // Other files count only in a folder without generations.
-        if names_generation || catalog.generations.is_empty() {
+        if is_scheduled(link) || !catalog.is_continuous() {
             let error = io::Error::other(
                 "this link has no target, and may name the newest backup. Mount its volume, \
                  remove the link, or name a backup",
@@ -277,19 +308,20 @@ fn check_broken_links(folder: &Folder, catalog: &Catalog) -> Result<(), Error> {
 }
 
 /// Whether `location` names a file that exists.
-fn is_object(location: &Location, os: &Os, stop: &StopToken) -> Result<bool, Error> {
+fn is_object(location: &Location, access: &Access) -> Result<bool, Error> {
     let Some((parent, name)) = location.split() else {
         return Ok(false);
     };
-    Ok(Folder::open(&parent, os, stop)?.find(name)?.is_some())
+    Ok(Folder::open(&parent, access)?.find(name)?.is_some())
 }
 
 fn no_segments(location: &Location) -> Error {
     Error::Unsupported {
         name: location.to_string(),
-        reason: "only a generation of scheduled backups can be restored to an index or a time. \
+        reason:
+            "only a folder of continuous backups can be restored to a head, an index or a time. \
                  Restore this backup as it is, and then use `bitacora rollback`"
-            .to_owned(),
+                .to_owned(),
     }
 }
 

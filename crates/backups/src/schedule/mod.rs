@@ -9,24 +9,24 @@ mod task;
 mod writer;
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bitacora_config::{Config, Location};
 use bitacora_consensus::raft::Raft;
 use bitacora_consensus::{Consensus, Role};
 use bitacora_os::{Os, lock};
-use bitacora_state::StateView;
 use bitacora_tasks::{OnError, StopToken, TaskFailure, Tasks};
 use bitacora_telemetry::Metrics;
-use bitacora_types::Index;
+use bitacora_types::{ClusterId, Index, TimelineId};
 use tokio::time::timeout;
 
-use self::survey::{Survey, Tip};
 use self::task::Task;
 use self::writer::{UploadEnd, Writer};
-use crate::{Error, Folder};
+use crate::{Access, Error, Folder};
 
+const DAY_MS: u64 = 86_400_000;
 /// What to do if a backup that was just taken is not valid.
 pub const CORRUPT_BACKUP_ADVICE: &str = "The memory or the disk of this node may be faulty: take a \
                                          backup from another node, and run bitacora doctor";
@@ -46,7 +46,13 @@ pub struct BackupStatus {
     pub error: Option<String>,
     /// What needs an operator, although the uploads work.
     pub warning: Option<String>,
-    /// On the leader: the index that a restore would at least reach.
+    /// On the leader: why a restore would refuse the folder, or take another cluster.
+    pub conflict: Option<String>,
+    /// The timeline to which this node saves as the leader.
+    pub timeline: Option<TimelineId>,
+    /// The id of the key that encrypts.
+    pub key_id: Option<String>,
+    /// On the leader: the index that a restore of its timeline would at least reach.
     pub saved: Option<Index>,
     /// On the leader: the age of the oldest entry that a restore would lack, or zero.
     pub lag: Option<Duration>,
@@ -55,15 +61,15 @@ pub struct BackupStatus {
 /// How far a restore would get, as far as the leader knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Saved {
-    /// The node has led since this time, and has not listed the folder yet.
+    /// The node has led since this time, and its first listing of the folder is under way.
     Unknown { since_unix_ms: u64 },
-    /// The folder has no verified full backup from which a restore of this cluster would begin.
+    /// No verified full backup is known from which a restore of this cluster would begin.
     Nothing,
     /// A restore would reach at least this index.
     Upto(Index),
 }
 
-/// The results of the background tasks, for [`Schedule::status`] and the last upload.
+/// The results of the background tasks, for [`Schedule::status`].
 #[derive(Default)]
 struct Shared {
     error: Option<String>,
@@ -71,9 +77,8 @@ struct Shared {
     /// `None` unless this node leads.
     saved: Option<Saved>,
     lag: Option<Duration>,
-    /// Where the segments ended when this node last led. It is remembered because a node that stops
-    /// has no time to download the last segment again.
-    tip: Option<Tip>,
+    conflict: Option<String>,
+    timeline: Option<TimelineId>,
 }
 
 /// The backups of one node. Clones share state.
@@ -87,7 +92,13 @@ struct Inner {
     interval: Duration,
     kept: usize,
     log_segment_bytes: u64,
-    cluster_id: String,
+    memory_max_bytes: u64,
+    key_file: Option<PathBuf>,
+    /// Set when the key file has been read, so that all files of a timeline have one key.
+    access: OnceLock<Access>,
+    /// Of the last timeline of this node. It is locked during uploads, so never by a task.
+    writer: Mutex<Option<Writer>>,
+    cluster: ClusterId,
     consensus: Consensus,
     os: Os,
     tasks: Tasks,
@@ -108,6 +119,9 @@ enum StepError {
     Suspect,
     #[error(transparent)]
     Thread(#[from] TaskFailure),
+    /// The directory has no space. The second part says what would help.
+    #[error("{0}. {1}")]
+    NoSpace(Error, String),
     /// The next leader continues.
     #[error("this node no longer leads a majority")]
     Deposed,
@@ -127,7 +141,11 @@ impl Schedule {
             interval: config.backups.interval,
             kept: usize::try_from(config.backups.kept).unwrap_or(usize::MAX),
             log_segment_bytes: config.log.segment_size_bytes,
-            cluster_id: consensus.cluster.identity().cluster.to_string(),
+            memory_max_bytes: config.limits.memory_max_bytes,
+            key_file: config.backups.key_file.clone(),
+            access: OnceLock::new(),
+            writer: Mutex::default(),
+            cluster: consensus.cluster.identity().cluster,
             consensus: consensus.clone(),
             os: os.clone(),
             tasks: tasks.clone(),
@@ -153,6 +171,9 @@ impl Schedule {
         BackupStatus {
             error: shared.error.clone(),
             warning: shared.warning.clone(),
+            conflict: shared.conflict.clone(),
+            timeline: shared.timeline,
+            key_id: self.key_id().map(str::to_owned),
             saved,
             lag: shared.lag,
         }
@@ -161,11 +182,14 @@ impl Schedule {
     /// Uploads the applied entries that the folder lacks. A node that has led calls this when it
     /// stops, because the other nodes may be stopping too. A failure is only logged.
     pub async fn save_last_entries(&self) {
+        let Some(timeline) = self.raft().own_timeline() else {
+            return;
+        };
         // The upload needs its own tasks, because those of the node have been told to stop already.
         let tasks = Tasks::new();
         let stop = tasks.stop_token();
         let schedule = self.clone();
-        let upload = tasks.spawn_blocking("backup-last", move || schedule.append_once(&stop));
+        let upload = tasks.spawn_blocking("backup-last", move || schedule.finish(timeline, &stop));
         match timeout(LAST_UPLOAD_TIMEOUT, upload).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => self.log_unsaved(&error),
@@ -175,20 +199,40 @@ impl Schedule {
         tasks.shutdown(Duration::ZERO).await;
     }
 
-    fn append_once(&self, stop: &StopToken) -> Result<(), Error> {
-        let folder = self.open_folder(stop)?;
-        let catalog = folder.catalog()?;
-        let cluster_id = self.inner.cluster_id.clone();
-        let survey = Survey::take(&folder, &catalog, &cluster_id, self.now_unix_ms())?;
+    /// Uploads the last entries of a timeline of this node, and records its end. Blocks.
+    fn finish(&self, timeline: TimelineId, stop: &StopToken) -> Result<(), Error> {
         let raft = self.raft();
-        let known = lock(&self.inner.shared).tip.clone();
-        // This node may not have applied all entries that the folder has. Then the writer cannot
-        // prove the continuity, and uploads nothing.
-        let mut writer = Writer::new(folder, raft.clone(), cluster_id, survey, known.as_ref());
-        match self.end_of(&raft.view()) {
-            Some(end) => writer.append(end),
-            None => Ok(()),
-        }
+        let Some(end) = UploadEnd::new(raft, &raft.view(), timeline) else {
+            return Ok(());
+        };
+        self.with_writer(timeline, stop, |writer| {
+            writer.folder = self.open_folder(stop)?;
+            if writer.progress.catalog.is_none() {
+                writer.survey()?;
+            }
+            let appended = writer.append(end);
+            appended.and(writer.close())
+        })
+    }
+
+    /// Calls `step` with the writer of a timeline of this node. Blocks.
+    fn with_writer<T>(
+        &self,
+        timeline: TimelineId,
+        stop: &StopToken,
+        step: impl FnOnce(&mut Writer) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut slot = lock(&self.inner.writer);
+        let writer = match slot.take() {
+            Some(writer) if writer.timeline == timeline => writer,
+            _ => Writer::new(
+                self.open_folder(stop)?,
+                self.raft().clone(),
+                self.inner.cluster,
+                timeline,
+            ),
+        };
+        step(slot.insert(writer))
     }
 
     fn log_unsaved(&self, error: &dyn Display) {
@@ -198,7 +242,6 @@ impl Schedule {
     fn open_folder(&self, stop: &StopToken) -> Result<Folder, Error> {
         let Inner {
             dir,
-            os,
             consensus,
             log_segment_bytes,
             ..
@@ -206,16 +249,30 @@ impl Schedule {
         let needed_bytes = consensus.disks.local_space().enough;
         let reserve_bytes = needed_bytes.saturating_mul(RESERVE_FACTOR);
         let log_bytes = log_segment_bytes.saturating_mul(RESERVED_LOG_SEGMENTS);
-        Folder::create(dir, os, stop, reserve_bytes.saturating_add(log_bytes))
+        let access = Access {
+            stop: stop.clone(),
+            ..self.access()?.clone()
+        };
+        Folder::create(dir, &access, reserve_bytes.saturating_add(log_bytes))
     }
 
-    /// The last entry that `view` has applied, if there is one.
-    fn end_of(&self, view: &StateView) -> Option<UploadEnd> {
-        let is_suspect = self.raft().divergence().is_suspect();
-        Some(UploadEnd {
-            position: view.applied()?,
-            hash: (!is_suspect).then(|| view.hash()),
-        })
+    fn access(&self) -> Result<&Access, Error> {
+        let inner = &*self.inner;
+        if let Some(access) = inner.access.get() {
+            return Ok(access);
+        }
+        let stop = inner.tasks.stop_token();
+        let access = Access::new(
+            &inner.os,
+            &stop,
+            inner.key_file.as_deref(),
+            inner.memory_max_bytes,
+        )?;
+        Ok(inner.access.get_or_init(|| access))
+    }
+
+    fn key_id(&self) -> Option<&str> {
+        self.inner.access.get()?.keys.current_id()
     }
 
     fn raft(&self) -> &Raft {

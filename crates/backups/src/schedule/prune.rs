@@ -1,12 +1,15 @@
-//! Deletes the generations of a cluster that exceed `backups_kept`.
+//! Deletes the generations on the path of a leader that exceed `backups_kept`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::survey::DAY_MS;
-use crate::catalog::Marker;
+use bitacora_types::{ClusterId, TimelineId};
+use itertools::Itertools;
+
+use super::DAY_MS;
+use crate::catalog::{PathRun, Run};
 use crate::folder::incomplete_target;
-use crate::format::{GenerationName, parse_hourly_name};
-use crate::{Catalog, Error, Folder, Generation, Object};
+use crate::format::RunName;
+use crate::{Catalog, Error, Folder};
 
 /// This many of the newest backups are deleted last, whatever their day.
 const NEWEST_KEPT: usize = 2;
@@ -37,140 +40,262 @@ fn surplus(created_unix_ms: &[u64], kept: usize) -> BTreeSet<usize> {
         .collect()
 }
 
-/// What becomes of a complete generation.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Decision {
-    Keep,
-    Delete,
+/// A run with a verified full backup, and the runs that depend on it.
+struct Generation<'a> {
+    base: &'a Run,
+    /// In order, with `base`. The oldest generation also has the runs before it.
+    runs: Vec<&'a Run>,
 }
 
-/// Deletes the backups of a cluster that exceed `kept`, but only those older than `verified`. If a
-/// delete fails, it continues with the others, and returns the first error.
-pub(crate) fn prune(folder: &Folder, verified: &GenerationName, kept: usize) -> Result<(), Error> {
-    let Catalog {
-        mut generations,
-        others,
-    } = folder.catalog()?;
-    generations.retain(|Generation { name, .. }| {
-        name.cluster_id == verified.cluster_id && name.number < verified.number
-    });
-    let mut hourly = others.objects;
-    hourly.retain(|object| parse_hourly_name(object.name(), &verified.cluster_id).is_some());
-    let complete = complete_generations(folder, &generations)?;
-
-    // From the oldest to the newest: the hourly backups of 0.2.0, and then the generations.
-    let mut times: Vec<_> = hourly
-        .iter()
-        .map(|object| object.modified_unix_ms)
-        .collect();
-    times.extend(complete.iter().map(|name| name.created_unix_ms));
-    times.push(verified.created_unix_ms);
-    let surplus = surplus(&times, kept);
-
-    let mut decisions = BTreeMap::new();
-    for (position, name) in (hourly.len()..).zip(complete) {
-        let decision = if surplus.contains(&position) {
-            Decision::Delete
-        } else {
-            Decision::Keep
-        };
-        decisions.insert(name, decision);
-    }
-
-    let surplus_hourly = surplus.iter().filter_map(|position| hourly.get(*position));
-    let hourly_result = delete_each(folder, surplus_hourly);
-    let generations_result = apply_decisions(folder, &generations, &decisions);
-    hourly_result.and(generations_result)
+/// The generations that the leader of a timeline may delete.
+pub(crate) struct Prunable<'a> {
+    catalog: &'a Catalog,
+    timeline: TimelineId,
+    /// The oldest first.
+    generations: Vec<Generation<'a>>,
+    /// The runs on its path that no other branch needs.
+    exclusive: BTreeSet<&'a RunName>,
 }
 
-/// The generations that have a full backup which was verified.
-fn complete_generations<'a>(
-    folder: &Folder,
-    generations: &'a [Generation],
-) -> Result<Vec<&'a GenerationName>, Error> {
-    let mut complete = Vec::new();
-    for Generation { name, full } in generations {
-        if full.is_some() && folder.find(&Marker::Verified.path(name))?.is_some() {
-            complete.push(name);
+impl<'a> Prunable<'a> {
+    pub(crate) fn find(
+        catalog: &'a Catalog,
+        timeline: TimelineId,
+        cluster: ClusterId,
+    ) -> Result<Self, Error> {
+        let path = catalog.runs_to(timeline);
+        let mut verified = BTreeSet::new();
+        let mut whole = BTreeSet::new();
+        for PathRun { run, limit } in &path {
+            if run.is_verified(&catalog.folder)? {
+                verified.insert(&run.name);
+            }
+            if run.end <= *limit {
+                whole.insert(&run.name);
+            }
         }
-    }
-    Ok(complete)
-}
 
-/// Tries to delete each file, and returns the first error.
-fn delete_each<'a>(
-    folder: &Folder,
-    objects: impl Iterator<Item = &'a Object>,
-) -> Result<(), Error> {
-    let mut result = Ok(());
-    for object in objects {
-        result = result.and(folder.delete(&[&object.path]));
-    }
-    result
-}
-
-/// Deletes generations according to `decisions`, and returns the first error.
-///
-/// An incomplete generation has no decision of its own. Its segments stay as long as the complete
-/// generation that they continue, but its unverified full backup is always deleted.
-fn apply_decisions(
-    folder: &Folder,
-    generations: &[Generation],
-    decisions: &BTreeMap<&GenerationName, Decision>,
-) -> Result<(), Error> {
-    let mut result = Ok(());
-    // For each timeline, the decision about its last complete generation so far.
-    let mut timeline_decisions = BTreeMap::new();
-    for Generation { name, full } in generations {
-        let own_decision = decisions.get(name).copied();
-        if let Some(decision) = own_decision {
-            timeline_decisions.insert(name.timeline, decision);
-        }
-        let is_kept = timeline_decisions.get(&name.timeline) == Some(&Decision::Keep);
-        if !is_kept {
-            result = result.and(delete_generation(folder, name));
-        } else if own_decision.is_none()
-            && let Some(unverified) = full
+        let mut exclusive = whole.clone();
+        // That an older release has continued another cluster is only inferred.
+        exclusive.retain(|name| name.legacy_cluster().is_none_or(|other| other == cluster));
+        let heads = catalog.lineage.heads();
+        let tips = catalog.lineage.tips();
+        let mut ancestors = catalog
+            .lineage
+            .ancestors(timeline)
+            .filter_map(|ancestor| ancestor.timeline);
+        let restored_from = ancestors
+            .find(|ancestor| ancestor.restore().is_some())
+            .and_then(|restore| restore.parent);
+        for branch in catalog
+            .lineage
+            .branches()
+            .into_iter()
+            .filter(|branch| *branch != timeline)
         {
-            result = result.and(folder.delete(&[&unverified.path]));
+            let runs = catalog.runs_to(branch);
+            let is_own_past =
+                !tips.contains(&branch) && runs.iter().all(|step| whole.contains(&step.run.name));
+            // The cluster of the last restore may only be down, while this one is a drill.
+            if is_own_past && Some(branch) != restored_from {
+                continue;
+            }
+            let first_needed = if heads.contains(&branch) {
+                0
+            } else {
+                last_shared_generation(&runs, &whole, &verified)
+            };
+            for step in runs.iter().skip(first_needed) {
+                exclusive.remove(&step.run.name);
+            }
+        }
+
+        let mut generations = group(&path, &verified);
+        generations.retain(|generation| {
+            let mut dependent = generation
+                .runs
+                .iter()
+                .skip_while(|run| run.name != generation.base.name);
+            dependent.all(|run| exclusive.contains(&run.name))
+        });
+        for generation in &mut generations {
+            generation.runs.retain(|run| exclusive.contains(&run.name));
+        }
+        Ok(Self {
+            catalog,
+            timeline,
+            generations,
+            exclusive,
+        })
+    }
+
+    /// Deletes generations until `kept` are left, and what failed uploads have left. If a delete
+    /// fails, it continues with the others, and returns the first error.
+    pub(crate) fn prune(&self, kept: usize) -> Result<(), Error> {
+        let folder = &self.catalog.folder;
+        let mut result = self.remove_incomplete();
+        let Some((newest, older)) = self.generations.split_last() else {
+            return result;
+        };
+        let times = self
+            .generations
+            .iter()
+            .map(|generation| generation.base.created_unix_ms());
+        let surplus = surplus(&times.collect_vec(), kept);
+        // After `backups_kept` was lowered, its verification may be long ago.
+        if !surplus.is_empty()
+            && newest.base.name.timeline != self.timeline
+            && let Some(full) = &newest.base.full
+        {
+            let verified = newest.base.verify(folder, full);
+            if let Err(Error::Corrupt { .. }) = verified {
+                // The next survey then relies on the generation before it.
+                folder.delete(&[&newest.base.name.verified()])?;
+            }
+            verified?;
+        }
+        for (position, generation) in older.iter().enumerate() {
+            let deleted = if surplus.contains(&position) {
+                generation.delete(folder)
+            } else {
+                generation.delete_unverified(folder)
+            };
+            result = result.and(deleted);
+        }
+        result
+    }
+
+    /// Removes the temporary files that earlier leaders have left in a directory. In a bucket, only
+    /// a lifecycle rule can remove incomplete uploads.
+    fn remove_incomplete(&self) -> Result<(), Error> {
+        let is_leftover = |path: &&str| {
+            let name = incomplete_target(path).and_then(RunName::of_full);
+            name.is_some_and(|name| {
+                name.timeline != self.timeline && self.exclusive.contains(&name)
+            })
+        };
+        let paths = self
+            .catalog
+            .others
+            .objects
+            .iter()
+            .map(|object| object.path.as_str());
+        self.catalog
+            .folder
+            .delete(&paths.filter(is_leftover).collect_vec())
+    }
+
+    /// The highest `backups_kept` that deletes a generation, and leaves room for one more of the
+    /// largest size so far, or of `next_bytes`. 0 if not even 1 leaves room for `next_bytes`.
+    pub(crate) fn fitting_count(&self, next_bytes: u64) -> Result<u64, Error> {
+        let folder = &self.catalog.folder;
+        let mut sizes = Vec::new();
+        for generation in &self.generations {
+            let mut bytes = 0_u64;
+            for run in &generation.runs {
+                bytes = bytes.saturating_add(run.bytes(&run.segments(folder)?));
+            }
+            sizes.push(bytes);
+        }
+        let used_bytes = sizes.iter().copied().fold(0, u64::saturating_add);
+        let largest_bytes = sizes.iter().copied().fold(next_bytes.max(1), u64::max);
+        let room = folder.space_bytes(used_bytes).unwrap_or_default() / largest_bytes;
+        let count = room.min(sizes.len() as u64).saturating_sub(1);
+
+        // The largest generation may be an exception.
+        let older_bytes = used_bytes - sizes.last().copied().unwrap_or_default();
+        let does_one_fit = older_bytes > 0 && folder.space_bytes(older_bytes) > Some(next_bytes);
+        Ok(count.max(does_one_fit.into()))
+    }
+}
+
+/// The position in `runs` of the last verified full backup up to the first run that is not among
+/// `shared`. From there, a branch can restore its end, and all that only it has.
+fn last_shared_generation(
+    runs: &[PathRun<'_>],
+    shared: &BTreeSet<&RunName>,
+    verified: &BTreeSet<&RunName>,
+) -> usize {
+    let names = runs.iter().map(|step| &step.run.name);
+    let candidates = names.take_while_inclusive(|name| shared.contains(name));
+    candidates
+        .positions(|name| verified.contains(name))
+        .last()
+        .unwrap_or_default()
+}
+
+fn group<'a>(path: &[PathRun<'a>], verified: &BTreeSet<&RunName>) -> Vec<Generation<'a>> {
+    let mut generations = Vec::new();
+    let mut leading = Vec::new();
+    for &PathRun { run, .. } in path {
+        if verified.contains(&run.name) {
+            generations.push(Generation {
+                base: run,
+                runs: std::mem::take(&mut leading),
+            });
+        }
+        match generations.last_mut() {
+            Some(generation) => generation.runs.push(run),
+            None => leading.push(run),
         }
     }
-    result
+    generations
 }
 
-/// Deletes the segments, then the markers, and then the full backup. In this order, the next
-/// attempt finishes one that was interrupted.
-fn delete_generation(folder: &Folder, name: &GenerationName) -> Result<(), Error> {
-    let segments = folder.contents(name)?.segments;
-    let paths: Vec<_> = segments
-        .iter()
-        .map(|file| file.object.path.as_str())
-        .collect();
-    folder.delete(&paths)?;
-    folder.delete_folder(&name.folder())?;
-    folder.delete(&[&name.full()])?;
-    tracing::info!(
-        event = "backup_deleted",
-        generation = name.number,
-        "deleted old backups"
-    );
-    Ok(())
+impl Generation<'_> {
+    /// Deletes the verified full backup last, so that the next attempt finishes one that was
+    /// interrupted.
+    fn delete(&self, folder: &Folder) -> Result<(), Error> {
+        for run in self.dependents().chain([self.base]) {
+            if !is_opened(folder, run)? {
+                continue;
+            }
+            let segments = run.segments(folder)?;
+            folder.delete(
+                &segments
+                    .iter()
+                    .map(|file| file.object.path.as_str())
+                    .collect_vec(),
+            )?;
+            folder.delete(&[&run.name.closed()])?;
+            folder.delete_folder(&run.name.folder())?;
+            folder.delete(&[&run.name.full()])?;
+        }
+        let file = folder.describe(&self.base.name.full());
+        tracing::info!(event = "backup_deleted", file, "deleted old backups");
+        Ok(())
+    }
+
+    fn delete_unverified(&self, folder: &Folder) -> Result<(), Error> {
+        for run in self.dependents() {
+            if let Some(full) = &run.full
+                && is_opened(folder, run)?
+            {
+                folder.delete(&[&full.path])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn dependents(&self) -> impl Iterator<Item = &Run> {
+        self.runs
+            .iter()
+            .copied()
+            .filter(|run| run.name != self.base.name)
+    }
 }
 
-/// Removes the temporary files that interrupted uploads of full backups before `newer` have left in
-/// a directory. In a bucket, only a lifecycle rule can remove incomplete uploads.
-pub(super) fn remove_incomplete(folder: &Folder, newer: &GenerationName) -> Result<(), Error> {
-    let is_leftover = |path: &&str| {
-        let name = incomplete_target(path).and_then(GenerationName::of_full);
-        name.is_some_and(|name| name.cluster_id == newer.cluster_id && name.number < newer.number)
+/// Whether the keys accept the files of a run. A leader has one key, so one file tells.
+fn is_opened(folder: &Folder, run: &Run) -> Result<bool, Error> {
+    let object = match &run.full {
+        Some(full) => Some(full.clone()),
+        None => run.segments(folder)?.pop().map(|file| file.object),
     };
-    let objects = folder.list()?.objects;
-    let leftovers: Vec<_> = objects
-        .iter()
-        .map(|object| object.path.as_str())
-        .filter(is_leftover)
-        .collect();
-    folder.delete(&leftovers)
+    match object.map(|object| folder.read(&object)) {
+        None | Some(Ok(_) | Err(Error::Corrupt { .. })) => Ok(true),
+        Some(Err(Error::Key { .. })) => Ok(false),
+        Some(Err(error)) => Err(error),
+    }
 }
 
 #[cfg(test)]

@@ -1,22 +1,23 @@
 //! The loop of the schedule: when a leader lists the folder, uploads, and begins a generation.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_consensus::archive::{StateCopy, has_entries_after};
-use bitacora_os::lock;
+use bitacora_os::{disk, lock};
+use bitacora_state::StateView;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
-use bitacora_types::Term;
+use bitacora_types::{Term, TimelineId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::prune::{prune, remove_incomplete};
-use super::survey::{Survey, find_hidden};
-use super::writer::{Reason, UploadEnd, Writer};
+use super::prune::Prunable;
+use super::writer::{Progress, Reason, UploadEnd, Writer};
 use super::{Saved, Schedule, StepError};
-use crate::catalog::{Hidden, Marker};
-use crate::format::{Basis, GenerationName};
-use crate::{Backup, Content, Error, Folder};
+use crate::catalog::PathRun;
+use crate::format::{Basis, RunName};
+use crate::{Backup, Catalog, Content, Error, Folder};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +26,11 @@ const CONFIRM_PAUSE: Duration = Duration::from_secs(1);
 /// If this many bytes of entries are unsaved, they are uploaded before the interval ends, because
 /// the log is purged without regard to the backups.
 const BACKLOG_BYTES: u64 = 8 << 20;
-/// The folder is listed again after this many intervals, or after [`SURVEY_PAUSE_MAX`].
+/// How often the top level of the folder is listed, unless the interval is shorter.
+const LISTING_INTERVAL: Duration = Duration::from_secs(10);
+/// The time that an earlier leader gets to contest this one, if it still runs.
+const CONTEST_GRACE: Duration = Duration::from_secs(30);
+/// The segments are listed again after this many intervals, or after [`SURVEY_PAUSE_MAX`].
 const INTERVALS_PER_SURVEY: u32 = 30;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_hours(1);
 /// The pause after a failed upload, and the first pause between full backups, unless the interval
@@ -76,22 +81,60 @@ impl Backoff {
 /// The state of the schedule while this node leads in one term.
 struct Tenure {
     term: Term,
-    /// `None` before the first survey.
-    writer: Option<Writer>,
+    timeline: TimelineId,
+    progress: Progress,
+    next_step: Instant,
     next_upload: Instant,
     next_survey: Instant,
-    /// The id of another cluster that the last survey has found in the folder.
-    other_writer: Option<String>,
-    /// The generation of an earlier cluster that the last survey has found hidden by this one.
-    hidden: Option<Hidden>,
+    /// When the catalog in `progress` was read.
+    surveyed: Instant,
+    /// A survey from this time on has the contest of each earlier leader that still runs.
+    grace_ends: Instant,
+    /// Whether the catalog has not been used for pruning yet.
+    is_prune_due: bool,
+    /// The heads of the folder, without this timeline.
+    other_heads: Vec<TimelineId>,
+    conflict: Option<String>,
+}
+
+impl Tenure {
+    fn new(term: Term, timeline: TimelineId) -> Self {
+        let now = Instant::now();
+        Self {
+            term,
+            timeline,
+            progress: Progress::default(),
+            next_step: now,
+            next_upload: now,
+            next_survey: now,
+            surveyed: now,
+            grace_ends: now + CONTEST_GRACE,
+            is_prune_due: false,
+            other_heads: Vec::new(),
+            conflict: None,
+        }
+    }
+
+    /// Whether this cluster may be a copy of one that runs, and has not said so yet.
+    fn awaits_contest(&self, catalog: &Catalog) -> bool {
+        let may_run = |PathRun { run, .. }: &PathRun<'_>| {
+            run.closed.is_none()
+                && run.name.timeline != self.timeline
+                && run.name.legacy_cluster().is_none()
+        };
+        self.surveyed < self.grace_ends && catalog.runs_to(self.timeline).iter().any(may_run)
+    }
+
+    fn upload_now(&mut self) {
+        self.next_step = Instant::now();
+        self.next_upload = Instant::now();
+    }
 }
 
 /// A full backup that was verified.
 struct FullResult {
-    name: GenerationName,
+    file: String,
     has_damaged_history: bool,
-    /// The result of deleting old backups afterwards.
-    pruned: Result<(), Error>,
 }
 
 /// What has failed last, for each kind of work.
@@ -101,8 +144,8 @@ struct Problems {
     upload: Option<String>,
     full: Option<String>,
     prune: Option<String>,
-    /// The number of the last generation, if its full backup lacks older records.
-    damaged_history: Option<u32>,
+    /// The last full backup, if it lacks older records.
+    damaged_history: Option<String>,
 }
 
 pub(super) struct Task {
@@ -110,6 +153,8 @@ pub(super) struct Task {
     tenure: Option<Tenure>,
     /// The full backup that is being written. It continues if this node loses the leadership.
     full: Option<BoxFuture<'static, Result<FullResult, StepError>>>,
+    /// The deletes that are running.
+    pruning: Option<BoxFuture<'static, Result<(), StepError>>>,
     /// Why the last generation has begun.
     reason: Reason,
     /// Repairs have their own backoff, so that routine full backups do not delay them.
@@ -130,6 +175,7 @@ impl Task {
             schedule,
             tenure: None,
             full: None,
+            pruning: None,
             problems: Problems::default(),
             last_report: None,
         }
@@ -140,10 +186,12 @@ impl Task {
         // A node that does not lead checks the folder at its start, and for as long as it fails.
         let mut next_check = Some(Instant::now());
         loop {
-            self.follow_leadership();
-            self.collect_full();
+            self.follow_leadership().await;
+            self.collect_full().await;
+            self.collect_pruning();
             if let Some(mut tenure) = self.tenure.take() {
                 self.lead(&mut tenure).await;
+                self.start_pruning(&mut tenure);
                 self.tenure = Some(tenure);
                 next_check = self.problems.upload.is_some().then(Instant::now);
             } else if next_check.is_some_and(|next| Instant::now() >= next) {
@@ -158,32 +206,33 @@ impl Task {
     }
 
     /// Begins or ends the tenure, if the leadership has changed.
-    fn follow_leadership(&mut self) {
-        let leads = self.schedule.leads();
-        let term = leads.then(|| self.schedule.raft().term());
-        if term == self.tenure.as_ref().map(|tenure| tenure.term) {
-            return;
+    async fn follow_leadership(&mut self) {
+        let term = self.schedule.raft().term();
+        if let Some(Tenure { timeline, .. }) = self.tenure.take_if(|tenure| tenure.term != term) {
+            // Problems with full backups are left to the next leader. A folder that fails remains a
+            // problem of this node.
+            self.problems = Problems {
+                upload: self.problems.upload.take(),
+                ..Problems::default()
+            };
+            lock(&self.schedule.inner.shared).saved = None;
+            self.publish();
+            let finished = self.schedule.blocking("backup-close", move |schedule| {
+                schedule.finish(timeline, &schedule.inner.tasks.stop_token())
+            });
+            if let Err(error) = finished.await {
+                tracing::debug!(%error, "the next leader saves the last entries of this one");
+            }
         }
-
-        let now = Instant::now();
-        self.tenure = term.map(|term| Tenure {
-            term,
-            writer: None,
-            next_upload: now,
-            next_survey: now,
-            other_writer: None,
-            hidden: None,
-        });
-        let unknown = Saved::Unknown {
-            since_unix_ms: self.schedule.now_unix_ms(),
-        };
-        lock(&self.schedule.inner.shared).saved = leads.then_some(unknown);
-        // Problems with full backups are left to the next leader. A folder that fails remains a
-        // problem of this node.
-        self.problems = Problems {
-            upload: self.problems.upload.take(),
-            ..Problems::default()
-        };
+        if self.tenure.is_none()
+            && let Some(timeline) = self.schedule.led_timeline(term)
+        {
+            self.tenure = Some(Tenure::new(term, timeline));
+            let since_unix_ms = self.schedule.now_unix_ms();
+            let mut shared = lock(&self.schedule.inner.shared);
+            shared.saved = Some(Saved::Unknown { since_unix_ms });
+            shared.timeline = Some(timeline);
+        }
     }
 
     async fn check_folder(&mut self) {
@@ -199,48 +248,122 @@ impl Task {
         };
     }
 
-    /// Uploads if that is due, and schedules the next upload.
+    /// Takes a step if one is due, and schedules the next.
     async fn lead(&mut self, tenure: &mut Tenure) {
         let raft = self.schedule.raft();
-        let tip = tenure.writer.as_ref().and_then(Writer::tip);
-        let has_backlog = self.problems.upload.is_none()
-            && tip.is_some_and(|tip| has_entries_after(raft, tip.last, BACKLOG_BYTES));
+        if self.problems.upload.is_none()
+            && let Some(uploaded) = tenure.progress.uploaded
+            && has_entries_after(raft, uploaded, BACKLOG_BYTES)
+        {
+            tenure.upload_now();
+        }
         let started = Instant::now();
-        if started < tenure.next_upload && !has_backlog {
+        if started < tenure.next_step || !self.schedule.leads() {
             return;
         }
-        let interval = self.schedule.inner.interval;
-        tenure.next_upload = started + interval;
-        match self.upload(tenure).await {
-            Ok(()) => self.problems.upload = None,
-            Err(StepError::Deposed) => tenure.next_upload = Instant::now() + CONFIRM_PAUSE,
+        match self.step(tenure).await {
+            Ok(()) => {
+                self.problems.upload = None;
+                tenure.next_step = tenure.next_upload.min(started + LISTING_INTERVAL);
+            }
+            Err(StepError::Deposed) => tenure.next_step = Instant::now() + CONFIRM_PAUSE,
             Err(error) => {
+                let error = self.schedule.advise_on_space(error, tenure).await;
                 self.problems.upload = Some(self.report(&error));
-                tenure.next_upload = Instant::now() + interval.min(RETRY_PAUSE);
+                tenure.next_step = Instant::now() + self.schedule.inner.interval.min(RETRY_PAUSE);
                 // The failed request may have had an effect, so the folder is listed again.
                 tenure.next_survey = started;
+                self.schedule.publish_saved(&tenure.progress);
             }
         }
     }
 
+    async fn step(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
+        let started = Instant::now();
+        if self.is_survey_due(tenure).await? {
+            tenure.next_survey = started;
+            self.survey(tenure).await?;
+            let pause = self
+                .schedule
+                .inner
+                .interval
+                .saturating_mul(INTERVALS_PER_SURVEY);
+            tenure.next_survey = Instant::now() + pause.min(SURVEY_PAUSE_MAX);
+        }
+        if started >= tenure.next_upload {
+            let had_continuity = tenure.progress.uploaded.is_some();
+            self.upload(tenure).await?;
+            // After a gap, the next step begins a generation without delay.
+            if !had_continuity || tenure.progress.uploaded.is_some() {
+                tenure.next_upload = started + self.schedule.inner.interval;
+            }
+            if self.problems.full.is_some() {
+                tenure.next_upload = tenure.next_upload.min(started + RETRY_PAUSE);
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_survey_due(&mut self, tenure: &Tenure) -> Result<bool, StepError> {
+        let Some(catalog) = tenure.progress.catalog.clone() else {
+            return Ok(true);
+        };
+        let now = Instant::now();
+        let has_grace_ended = now >= tenure.grace_ends && tenure.awaits_contest(&catalog);
+        if now >= tenure.next_survey || has_grace_ended || catalog.failure().is_some() {
+            return Ok(true);
+        }
+        let is_current = self
+            .schedule
+            .blocking("backup-list", move |_| catalog.is_current());
+        Ok(!is_current.await?)
+    }
+
+    /// Reads the folder, completes its lineage, and finds its heads.
+    async fn survey(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
+        let mut catalog = self.schedule.read_catalog(tenure).await?;
+        if !tenure.progress.is_announced {
+            self.schedule
+                .write(tenure, |_, writer| writer.announce())
+                .await?;
+            tenure.grace_ends = Instant::now() + CONTEST_GRACE;
+        }
+        // This node still leads, so no timeline that it has seen is its successor.
+        let claimants = catalog.lineage.uncontested(tenure.timeline);
+        if !claimants.is_empty() {
+            self.schedule
+                .write(tenure, |_, writer| writer.contest(claimants))
+                .await?;
+            catalog = self.schedule.read_catalog(tenure).await?;
+        }
+
+        let mut heads = catalog.lineage.heads();
+        let conflict = describe_conflict(&catalog, &heads, tenure.timeline);
+        heads.retain(|head| *head != tenure.timeline);
+        if let Some(conflict) = &conflict
+            && heads != tenure.other_heads
+        {
+            tracing::warn!(event = "backup_conflict", "{conflict}");
+        }
+        tenure.other_heads = heads;
+        tenure.conflict = conflict;
+        Ok(())
+    }
+
     /// Uploads the applied entries that the folder lacks, and begins a generation if one is due.
     async fn upload(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
-        if Instant::now() >= tenure.next_survey {
-            self.survey(tenure).await?;
-        }
-        self.schedule.confirm(tenure.term).await?;
-        let Some(writer) = &mut tenure.writer else {
-            return Ok(());
-        };
-
-        let copy = StateCopy::of_running(self.schedule.raft()).ok_or(StepError::Deposed)?;
-        // An entry of a later term may be on a timeline that this node does not know.
+        let raft = self.schedule.raft();
+        let copy = StateCopy::of_running(raft).ok_or(StepError::Deposed)?;
         if copy.applied.term != tenure.term {
             return Err(StepError::Deposed);
         }
-        let end = self.schedule.end_of(&copy.view).ok_or(StepError::Deposed)?;
+        let end = UploadEnd::new(raft, &copy.view, tenure.timeline).ok_or(StepError::Deposed)?;
         let now_unix_ms = self.schedule.now_unix_ms();
-        let reason = writer.reason_for_generation(&Basis::of(&copy.view), now_unix_ms);
+        let basis = Basis::of(&copy.view);
+        let reason =
+            tenure
+                .progress
+                .reason_for_generation(&basis, self.schedule.key_id(), now_unix_ms);
         let due = if let Some(reason) = reason
             && self.may_begin_generation(reason, end)
         {
@@ -250,19 +373,14 @@ impl Task {
             drop(copy);
             None
         };
-
-        let had_tip = writer.tip().is_some();
-        let appended = self
-            .schedule
-            .with_writer("backup-segment", writer, move |writer| writer.append(end))
-            .await;
-        self.publish_saved(writer);
-        appended?;
-        if had_tip && writer.tip().is_none() {
-            // The continuity has just ended, so a new generation is needed without delay.
-            tenure.next_upload = Instant::now();
+        if reason.is_none() {
+            // The full backup of an earlier leader may have arrived since.
+            self.problems.full = None;
         }
 
+        self.schedule
+            .write(tenure, move |_, writer| writer.append(end))
+            .await?;
         if let Some((reason, copy)) = due {
             let backup = Backup::new(copy, Content::KeysAndHistory, now_unix_ms)
                 .map_err(|error| Error::io("encode", "a backup", error))?;
@@ -271,8 +389,7 @@ impl Task {
                 "a new generation begins, because {reason}"
             );
             self.reason = reason;
-            self.begin_generation(tenure.term, writer, backup, end)
-                .await?;
+            self.begin_generation(tenure, backup, end).await?;
         }
         // A suspect node still uploads its committed entries, but begins no generation, because a
         // full backup would copy its state.
@@ -286,70 +403,28 @@ impl Task {
         self.full.is_none() && !end.is_suspect() && self.backoff(reason).has_ended()
     }
 
-    /// Lists the folder, and replaces the writer by one that knows the result.
-    async fn survey(&mut self, tenure: &mut Tenure) -> Result<(), StepError> {
-        let listed = self.schedule.blocking("backup-survey", |schedule| {
-            let folder = schedule.open_folder(&schedule.inner.tasks.stop_token())?;
-            let catalog = folder.catalog()?;
-            let cluster_id = &schedule.inner.cluster_id;
-            let survey = Survey::take(&folder, &catalog, cluster_id, schedule.now_unix_ms())?;
-            let hidden = find_hidden(&folder, &catalog, cluster_id);
-            Ok((folder, survey, hidden))
-        });
-        let (folder, survey, hidden) = listed.await?;
-        self.schedule.confirm(tenure.term).await?;
-        tenure.other_writer.clone_from(&survey.other_writer);
-        if let Some(hidden) = &hidden
-            && tenure.hidden.is_none()
-        {
-            tracing::warn!(event = "backups_hidden", "{}", describe_hidden(hidden));
-        }
-        tenure.hidden = hidden;
-
-        let known = tenure.writer.as_ref().and_then(Writer::tip).cloned();
-        let proved = self.schedule.blocking("backup-survey", move |schedule| {
-            let raft = schedule.raft().clone();
-            let cluster_id = schedule.inner.cluster_id.clone();
-            let writer = Writer::new(folder, raft, cluster_id, survey, known.as_ref());
-            Ok(writer)
-        });
-        let writer = tenure.writer.insert(proved.await?);
-        self.publish_saved(writer);
-
-        let interval = self.schedule.inner.interval;
-        let pause = interval.saturating_mul(INTERVALS_PER_SURVEY);
-        tenure.next_survey = Instant::now() + pause.min(SURVEY_PAUSE_MAX);
-        Ok(())
-    }
-
-    /// Claims a generation, and starts to write its full backup in the background.
+    /// Begins a run, and starts to write its full backup in the background.
     async fn begin_generation(
         &mut self,
-        term: Term,
-        writer: &mut Writer,
+        tenure: &mut Tenure,
         backup: Backup,
         end: UploadEnd,
     ) -> Result<(), StepError> {
-        let header = backup.header.clone();
         self.backoff(self.reason).choose_pause();
-        let claim = move |writer: &mut Writer| writer.claim(&header, end);
-        let claimed = self
+        let begun = self
             .schedule
-            .with_writer("backup-claim", writer, claim)
+            .write(tenure, move |_, writer| {
+                Ok((writer.begin_generation(end)?, writer.folder.clone()))
+            })
             .await;
-        // This delays the next attempt if the claim or the confirmation fails. Otherwise
-        // `collect_full` starts the pause again when the full backup has ended.
+        // This delays the next attempt after a failure. Otherwise `collect_full` starts the pause
+        // again when the full backup has ended.
         self.backoff(self.reason).start_pause();
-        let name = claimed?;
-        // If this node still leads now, each later leader lists the folder after the claim, and so
-        // sees it.
-        self.schedule.confirm(term).await?;
+        let (name, folder) = begun?;
 
-        let folder = writer.folder.clone();
-        let kept = self.schedule.inner.kept;
-        let written = self.schedule.blocking("backup-full", move |_| {
-            write_full(&folder, name, backup, kept)
-        });
+        let written = self
+            .schedule
+            .blocking("backup-full", move |_| write_full(&folder, &name, backup));
         // `Error::Input` means that the backup which this node has encoded is invalid, and not that
         // the folder has failed.
         let written = written.map(|result| match result {
@@ -369,7 +444,7 @@ impl Task {
     }
 
     /// Records the result of the full backup, if it has ended.
-    fn collect_full(&mut self) {
+    async fn collect_full(&mut self) {
         let Some(result) = self.full.as_mut().and_then(FutureExt::now_or_never) else {
             return;
         };
@@ -381,60 +456,108 @@ impl Task {
             return;
         };
         tenure.next_survey = Instant::now();
-        tenure.next_upload = Instant::now();
+        tenure.upload_now();
         match result {
             Ok(FullResult {
-                name,
+                file,
                 has_damaged_history,
-                pruned,
             }) => {
                 self.count_attempt(OkOrError::Ok);
+                if self.reason == Reason::Outgrown {
+                    // A pause would let the segments grow without a bound. None is needed, because
+                    // such full backups are in proportion to the writes.
+                    self.routine_backoff = Backoff::new(self.routine_backoff.first);
+                }
                 self.problems.full = None;
-                self.problems.prune = pruned.err().map(|error| error.to_string());
-                self.problems.damaged_history = has_damaged_history.then_some(name.number);
+                self.problems.damaged_history = has_damaged_history.then_some(file);
             }
-            Err(error) => self.problems.full = Some(self.report(&error)),
+            Err(error) => {
+                let error = self.schedule.advise_on_space(error, tenure).await;
+                self.problems.full = Some(self.report(&error));
+            }
         }
     }
 
-    fn publish_saved(&self, writer: &Writer) {
-        let saved = writer.saved().map_or(Saved::Nothing, Saved::Upto);
-        let mut shared = lock(&self.schedule.inner.shared);
-        shared.saved = Some(saved);
-        shared.tip = writer.tip().cloned();
+    /// Deletes old generations in the background, once after each survey.
+    fn start_pruning(&mut self, tenure: &mut Tenure) {
+        let Some(catalog) = tenure.progress.catalog.clone() else {
+            return;
+        };
+        if self.pruning.is_some() {
+            return;
+        }
+        let is_due = std::mem::take(&mut tenure.is_prune_due);
+        if !is_due || catalog.failure().is_some() || tenure.awaits_contest(&catalog) {
+            return;
+        }
+        let timeline = tenure.timeline;
+        let pruning = self.schedule.blocking("backup-prune", move |schedule| {
+            // A change of the folder causes another survey.
+            if !catalog.is_current()? {
+                return Ok(());
+            }
+            Prunable::find(&catalog, timeline, schedule.inner.cluster)?.prune(schedule.inner.kept)
+        });
+        self.pruning = Some(pruning.boxed());
+    }
+
+    fn collect_pruning(&mut self) {
+        let Some(result) = self.pruning.as_mut().and_then(FutureExt::now_or_never) else {
+            return;
+        };
+        self.pruning = None;
+        if self.tenure.is_none() {
+            return;
+        }
+        if let Err(error) = &result
+            && self.problems.prune.is_none()
+        {
+            tracing::warn!(event = "backup_not_deleted", %error, "old backups cannot be deleted");
+        }
+        self.problems.prune = result.err().map(|error| error.to_string());
     }
 
     /// Publishes the current error and warnings for [`Schedule::status`].
     fn publish(&self) {
         let warnings = self.warnings();
         let Problems { upload, full, .. } = &self.problems;
+        let tenure = self.tenure.as_ref();
+        let heads = tenure.map_or(0, |tenure| tenure.other_heads.len() as u64 + 1);
+        self.schedule.inner.metrics.state.backup_heads.set(heads);
         let mut shared = lock(&self.schedule.inner.shared);
         shared.error = upload.as_ref().or(full.as_ref()).cloned();
         shared.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
+        shared.conflict = tenure.and_then(|tenure| tenure.conflict.clone());
+        shared.timeline = tenure.map(|tenure| tenure.timeline);
     }
 
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(tenure) = &self.tenure
-            && let Some(cluster) = &tenure.other_writer
+            && let Some(catalog) = &tenure.progress.catalog
         {
-            warnings.push(format!(
-                "cluster {cluster} also writes to {}, so a restore may get its data. Give each \
-                 cluster its own folder",
-                self.schedule.inner.dir
-            ));
-        }
-        if let Some(tenure) = &self.tenure
-            && let Some(hidden) = &tenure.hidden
-        {
-            warnings.push(describe_hidden(hidden));
+            if let Some(error) = catalog.failure() {
+                warnings.push(format!(
+                    "a restore would fail, and old backups are not deleted: {error}"
+                ));
+            }
+            let end = catalog.lineage.end(tenure.timeline);
+            let is_ahead = end >= self.schedule.raft().with_state(StateView::next_index);
+            let last_run = catalog.runs_of(tenure.timeline).last();
+            if is_ahead || last_run.is_some_and(|run| run.has_unreadable_end) {
+                warnings.push(format!(
+                    "somebody else has written files with the id of its timeline, {}, so a restore \
+                     may fail. Restart this node, and run doctor again",
+                    tenure.timeline
+                ));
+            }
         }
         if let Some(error) = &self.problems.prune {
             warnings.push(format!("old backups are not deleted: {error}"));
         }
-        if let Some(number) = self.problems.damaged_history {
+        if let Some(file) = &self.problems.damaged_history {
             warnings.push(format!(
-                "generation {number} lacks older records, which were damaged on this node"
+                "{file} lacks older records, which were damaged on this node"
             ));
         }
         warnings
@@ -461,6 +584,28 @@ impl Task {
 }
 
 impl Schedule {
+    /// The timeline that this node leads in `term`, once it has applied its first entry.
+    fn led_timeline(&self, term: Term) -> Option<TimelineId> {
+        let own = self.raft().own_timeline()?;
+        let view = self.raft().view();
+        let is_current = view.applied()?.term == term && view.ancestry().last()?.id == own;
+        is_current.then_some(own)
+    }
+
+    /// Surveys the folder, and then confirms the leadership.
+    async fn read_catalog(&self, tenure: &mut Tenure) -> Result<Arc<Catalog>, StepError> {
+        let started = Instant::now();
+        self.write(tenure, |schedule, writer| {
+            writer.folder = schedule.open_folder(&schedule.inner.tasks.stop_token())?;
+            writer.survey()
+        })
+        .await?;
+        tenure.surveyed = started;
+        self.confirm(tenure.term).await?;
+        tenure.is_prune_due = true;
+        tenure.progress.catalog.clone().ok_or(StepError::Deposed)
+    }
+
     /// Succeeds if this node leads in `term`, and has applied all that was committed before the
     /// call.
     async fn confirm(&self, term: Term) -> Result<(), StepError> {
@@ -489,48 +634,86 @@ impl Schedule {
         async move { Ok(done.await??) }
     }
 
-    /// Runs `step` on a blocking thread with a copy of `writer`. The copy replaces `writer` even if
-    /// the step fails, because it may have made progress.
-    async fn with_writer<T: Send + 'static>(
+    /// Runs `step` on a blocking thread, and publishes its progress even if it fails.
+    async fn write<T: Send + 'static>(
         &self,
-        name: &'static str,
-        writer: &mut Writer,
-        step: impl FnOnce(&mut Writer) -> Result<T, Error> + Send + 'static,
+        tenure: &mut Tenure,
+        step: impl FnOnce(&Self, &mut Writer) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, StepError> {
-        let mut copy = writer.clone();
-        let (result, changed) = self
-            .blocking(name, move |_| Ok((step(&mut copy), copy)))
-            .await?;
-        *writer = changed;
+        let timeline = tenure.timeline;
+        let done = self.blocking("backup-write", move |schedule| {
+            let stop = schedule.inner.tasks.stop_token();
+            schedule.with_writer(timeline, &stop, |writer| {
+                Ok((step(schedule, writer), writer.progress.clone()))
+            })
+        });
+        let (result, progress) = done.await?;
+        // Until the lineage is written, no restore can take this timeline.
+        if progress.is_announced {
+            self.publish_saved(&progress);
+        }
+        tenure.progress = progress;
         Ok(result?)
+    }
+
+    fn publish_saved(&self, progress: &Progress) {
+        let saved = match &progress.base {
+            Some(base) if progress.is_announced => Saved::Upto(base.reach),
+            _ => Saved::Nothing,
+        };
+        lock(&self.inner.shared).saved = Some(saved);
+    }
+
+    /// If a directory is full, adds the `backups_kept` that would fit to the error.
+    async fn advise_on_space(&self, error: StepError, tenure: &Tenure) -> StepError {
+        let StepError::Folder(error) = error else {
+            return error;
+        };
+        let is_full = matches!(&error, Error::Io { source, .. } if disk::is_full(source));
+        let (true, Some(catalog)) = (is_full, tenure.progress.catalog.clone()) else {
+            return error.into();
+        };
+        let timeline = tenure.timeline;
+        let count = self.blocking("backup-space", move |schedule| {
+            let next_bytes = StateCopy::of_running(schedule.raft())
+                .and_then(|copy| Backup::new(copy, Content::KeysAndHistory, 0).ok())
+                .map_or(0, |backup| backup.header.estimated_bytes());
+            Prunable::find(&catalog, timeline, schedule.inner.cluster)?.fitting_count(next_bytes)
+        });
+        let advice = match count.await {
+            Ok(0) => "No value of backups_kept fits: enlarge the volume, or remove other files"
+                .to_owned(),
+            Ok(count) => format!("backups_kept = {count} would fit"),
+            Err(_) => return error.into(),
+        };
+        StepError::NoSpace(error, advice)
     }
 }
 
-fn describe_hidden(Hidden { name, file, end }: &Hidden) -> String {
-    format!(
-        "this cluster was not restored from cluster {}, and hides its backups: a restore of \
-         backup_dir now gets this cluster. If it has started empty by mistake, follow \
-         docs/guides/backup.md#restore with `bitacora restore {file} --to {end}`. Otherwise move \
-         the generations of the old cluster out of the folder",
-        name.cluster_id
-    )
+/// Why a restore would not take `own`, unless that is the only one of `heads`.
+fn describe_conflict(catalog: &Catalog, heads: &[TimelineId], own: TimelineId) -> Option<String> {
+    let dir = &catalog.folder.location;
+    let problem = match heads {
+        [head] if *head == own => return None,
+        [head] => format!("a restore of {dir} takes the head {head}, and not this cluster"),
+        _ => format!("{dir} has {} heads, so a restore refuses it", heads.len()),
+    };
+    Some(format!(
+        "{problem}. If this cluster has the right data, run `bitacora backup choose {dir} --head {own}`"
+    ))
 }
 
-/// Uploads and verifies the full backup of a generation that was claimed, and deletes old ones.
-fn write_full(
-    folder: &Folder,
-    name: GenerationName,
-    backup: Backup,
-    kept: usize,
-) -> Result<FullResult, Error> {
-    remove_incomplete(folder, &name)?;
+/// Uploads and verifies the full backup of a run.
+fn write_full(folder: &Folder, name: &RunName, backup: Backup) -> Result<FullResult, Error> {
     let file = name.full();
     let uploaded = folder.upload(&file, backup.chunks())?;
     drop(backup);
     let summary = uploaded.read_back()?;
     // A restore finds the file only if the listing shows it.
-    folder.list_with(Some(&file))?;
-    folder.put_marker(&name, Marker::Verified)?;
+    let listed = folder.list_with(Some(&file))?.objects;
+    if let Some(full) = listed.iter().find(|object| object.path == file) {
+        folder.put(&name.verified(), full.size_bytes.to_string().as_bytes())?;
+    }
 
     let file = folder.describe(&file);
     tracing::info!(
@@ -547,14 +730,9 @@ fn write_full(
             "the backup lacks older records"
         );
     }
-
-    let pruned = prune(folder, &name, kept).inspect_err(|error| {
-        tracing::warn!(event = "backup_not_deleted", %error, "old backups cannot be deleted");
-    });
     Ok(FullResult {
-        name,
+        file,
         has_damaged_history,
-        pruned,
     })
 }
 

@@ -1,19 +1,29 @@
 //! The steps of a leader that use the folder. All of them block.
+//!
+//! # Invariants
+//! - Only the leader of a timeline writes its runs, and its lineage comes first.
+//! - These files have only committed entries, and none of a later timeline. So a late upload is
+//!   harmless.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::io;
+use std::sync::Arc;
 
 use bitacora_consensus::archive::{decode_entry, read_entries, trusted_hash};
 use bitacora_consensus::raft::Raft;
-use bitacora_state::StateHash;
-use bitacora_types::{Index, Position};
+use bitacora_state::{StateHash, StateView};
+use bitacora_types::{ClusterId, Index, Position, Timeline, TimelineId};
 use bytes::Bytes;
 
-use super::survey::{Base, DAY_MS, Survey, Tip, verify_segment};
-use crate::catalog::Marker;
-use crate::format::{Basis, GenerationName, Segment, SegmentHeader, SegmentName, entry_digest};
+use super::DAY_MS;
+use super::survey::{Base, Survey};
+use crate::catalog::NoteCache;
+use crate::format::{
+    Basis, Closed, NOTE_TIMELINES_MAX, NameForm, Note, NoteName, RunName, Segment, SegmentHeader,
+};
 use crate::restore::CLOCK_SKEW_MAX_MS;
-use crate::{BackupHeader, Error, Folder, Object};
+use crate::{Catalog, Error, Folder, Object};
 
 /// A segment has about this many bytes of entries, or one larger entry.
 const SEGMENT_BYTES: u64 = 4 << 20;
@@ -21,33 +31,36 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 /// they also exceed this size.
 const OUTGROWN_MIN_BYTES: u64 = 64 << 20;
 
-/// An applied entry, up to which a leader uploads.
+/// How far a leader uploads.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct UploadEnd {
-    pub(super) position: Position,
-    /// The hash of the state after that entry. `None` if the state is suspect.
-    pub(super) hash: Option<StateHash>,
+    /// The last applied entry of its timeline.
+    last: Index,
+    applied: Position,
+    /// The hash of the state after `applied`. `None` if the state is suspect.
+    hash: Option<StateHash>,
 }
 
 impl UploadEnd {
+    /// `None` unless `view` has an entry of `timeline`.
+    pub(super) fn new(raft: &Raft, view: &StateView, timeline: TimelineId) -> Option<Self> {
+        let applied = view.applied()?;
+        let position = view
+            .ancestry()
+            .iter()
+            .rposition(|other| other.id == timeline)?;
+        let next = view.ancestry().get(position + 1);
+        Some(Self {
+            last: next.map_or(applied.index, Timeline::inherited),
+            applied,
+            hash: (!raft.divergence().is_suspect()).then(|| view.hash()),
+        })
+    }
+
     /// Whether the state of this node may be corrupt, or differ from that of the others.
     pub(super) const fn is_suspect(&self) -> bool {
         self.hash.is_none()
     }
-}
-
-/// How the log of this node relates to the segments in the folder.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Continuity {
-    /// The log has the last entry of the segments, so new segments can continue them.
-    Proved(Tip),
-    /// There are no segments, or the log or the folder lacks what a proof needs.
-    Unknown,
-    /// The last segment is unreadable, damaged or has a wrong state hash, so a restore would fail.
-    Damaged,
-    /// The segments have entries that the cluster does not have, as after a rollback of all
-    /// volumes.
-    Forked,
 }
 
 /// Why a new generation is due.
@@ -60,6 +73,7 @@ pub(super) enum Reason {
     Daily,
     Discard,
     Upgrade,
+    Key,
     Outgrown,
 }
 
@@ -76,106 +90,63 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::First => "the folder has none",
+            Self::First => "the folder has no full backup of this cluster",
             Self::NoContinuity => "the log does not continue the last segment",
-            Self::Incomplete => "the newest one is incomplete, or is from another cluster",
+            Self::Incomplete => "a segment is missing",
             Self::FromFuture => {
                 "a restore would refuse the newest one, whose time is in the future"
             }
             Self::Daily => "a day has passed",
             Self::Discard => "history was discarded",
             Self::Upgrade => "the release or the format has changed",
+            Self::Key => "the key has changed",
             Self::Outgrown => "the segments are larger than the full backup",
         })
     }
 }
 
-/// What a leader knows about the folder.
-#[derive(Clone)]
-pub(super) struct Writer {
-    pub(super) folder: Folder,
-    raft: Raft,
-    cluster_id: String,
-    /// The highest generation of any cluster. `None` if the folder has none.
-    highest: Option<GenerationName>,
-    continuity: Continuity,
+/// How far the backups of a timeline have got.
+#[derive(Clone, Default)]
+pub(super) struct Progress {
+    /// The result of the last survey, with the lineage of this leader.
+    pub(super) catalog: Option<Arc<Catalog>>,
+    /// Whether the folder has the lineage, so that the leaders of other clusters can see it.
+    pub(super) is_announced: bool,
+    /// The next segment follows this entry. `None` if only a new generation can continue.
+    pub(super) uploaded: Option<Index>,
     /// `None` if a restore would get nothing of this cluster.
     pub(super) base: Option<Base>,
 }
 
-impl Writer {
-    /// Creates a writer, and finds out whether the log continues the segments in the folder.
-    ///
-    /// The node must have applied all that was committed when `survey` ended. `known` is the
-    /// [`Self::tip`] of its previous writer, which needs no further proof.
-    pub(super) fn new(
-        folder: Folder,
-        raft: Raft,
-        cluster_id: String,
-        survey: Survey,
-        known: Option<&Tip>,
-    ) -> Self {
-        let continuity = match survey.tip {
-            None => Continuity::Unknown,
-            Some((tip, _)) if Some(&tip) == known => Continuity::Proved(tip),
-            Some((tip, segment)) => prove(&folder, &raft, tip, &segment),
-        };
-        let base = match continuity {
-            Continuity::Proved(_) | Continuity::Unknown => survey.base,
-            Continuity::Damaged | Continuity::Forked => None,
-        };
-        Self {
-            folder,
-            raft,
-            cluster_id,
-            highest: survey.highest,
-            continuity,
-            base,
-        }
-    }
-
-    /// Where the next segment belongs. `None` unless the log is proved to continue the segments.
-    pub(super) const fn tip(&self) -> Option<&Tip> {
-        match &self.continuity {
-            Continuity::Proved(tip) => Some(tip),
-            Continuity::Unknown | Continuity::Damaged | Continuity::Forked => None,
-        }
-    }
-
-    /// The index that a restore would at least reach.
-    pub(super) fn saved(&self) -> Option<Index> {
-        let base = self.base.as_ref()?;
-        match self.tip() {
-            // A late full backup of the tip's generation would hide older generations.
-            Some(tip) if tip.generation.shares_timeline(&base.name) => {
-                Some(base.reach.last.min(tip.last))
-            }
-            Some(_) | None => Some(base.reach.last),
-        }
-    }
-
+impl Progress {
     /// Why a new generation is due, if it is. `basis` is that of the current state.
-    pub(super) fn reason_for_generation(&self, basis: &Basis, now_unix_ms: u64) -> Option<Reason> {
-        let Some(highest) = &self.highest else {
+    pub(super) fn reason_for_generation(
+        &self,
+        basis: &Basis,
+        key_id: Option<&str>,
+        now_unix_ms: u64,
+    ) -> Option<Reason> {
+        let Some(base) = &self.base else {
             return Some(Reason::First);
         };
-        let Some(tip) = self.tip() else {
+        let Some(uploaded) = self.uploaded else {
             return Some(Reason::NoContinuity);
         };
-        let Some(base) = &self.base else {
-            return Some(Reason::Incomplete);
+        let Some(former) = &base.basis else {
+            return Some(Reason::Upgrade);
         };
-        if base.name != *highest || base.reach.last < tip.last {
-            return Some(Reason::Incomplete);
-        }
 
-        if base.name.created_unix_ms > now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
+        if base.reach < uploaded {
+            Some(Reason::Incomplete)
+        } else if base.created_unix_ms > now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
             Some(Reason::FromFuture)
-        } else if basis.discarded_before != base.basis.discarded_before {
+        } else if basis.discarded_before != former.discarded_before {
             Some(Reason::Discard)
-        } else if *basis != base.basis {
+        } else if basis != former {
             Some(Reason::Upgrade)
-        } else if now_unix_ms.saturating_sub(base.name.created_unix_ms) >= DAY_MS {
+        } else if base.key_id.as_deref() != key_id {
+            Some(Reason::Key)
+        } else if now_unix_ms.saturating_sub(base.created_unix_ms) >= DAY_MS {
             Some(Reason::Daily)
         } else if base.segment_bytes > base.full_bytes.max(OUTGROWN_MIN_BYTES) {
             Some(Reason::Outgrown)
@@ -183,179 +154,268 @@ impl Writer {
             None
         }
     }
+}
 
-    /// Uploads the entries up to `end`. If the log lacks one, the continuity ends.
+/// The run to which new segments go.
+struct OpenRun {
+    name: RunName,
+    end: Index,
+}
+
+/// Writes the files of one timeline.
+pub(super) struct Writer {
+    pub(super) folder: Folder,
+    pub(super) timeline: TimelineId,
+    pub(super) progress: Progress,
+    raft: Raft,
+    cluster: ClusterId,
+    /// The number of the last run.
+    number: u32,
+    run: Option<OpenRun>,
+    /// The runs whose end is not in the folder yet.
+    unclosed: Vec<(RunName, Closed)>,
+    /// What the last survey has missed in the folder.
+    unwritten: VecDeque<(NoteName, Note)>,
+    notes: NoteCache,
+    checked_segments: BTreeSet<Object>,
+}
+
+impl Writer {
+    /// This node must have begun `timeline`, and have applied its first entry.
+    pub(super) fn new(
+        folder: Folder,
+        raft: Raft,
+        cluster: ClusterId,
+        timeline: TimelineId,
+    ) -> Self {
+        Self {
+            folder,
+            timeline,
+            progress: Progress::default(),
+            raft,
+            cluster,
+            number: 0,
+            run: None,
+            unclosed: Vec::new(),
+            unwritten: VecDeque::new(),
+            notes: NoteCache::new(),
+            checked_segments: BTreeSet::new(),
+        }
+    }
+
+    /// Reads the folder, and writes nothing.
+    pub(super) fn survey(&mut self) -> Result<(), Error> {
+        let mut catalog = Catalog::read(&self.folder, &mut self.notes)?;
+        // The files of another cluster may be unreadable for good, which must not stop the backups
+        // of this one.
+        let own_failure = catalog
+            .unreadable
+            .extract_if(.., |file| {
+                file.writer == Some(self.timeline) && matches!(file.error, Error::Io { .. })
+            })
+            .next();
+        if let Some(file) = own_failure {
+            return Err(file.error);
+        }
+
+        let mut ancestry = self.raft.with_state(|view| view.ancestry().to_vec());
+        while ancestry.pop_if(|last| last.id != self.timeline).is_some() {}
+        let mut unwritten = VecDeque::new();
+        for note in self.survey_of(&catalog).missing_lineage(&ancestry)? {
+            catalog.add_lineage(self.timeline, &note);
+            let name = NoteName::Lineage {
+                writer: self.timeline,
+                random: self.folder.access.os.random.next_u64(),
+            };
+            unwritten.push_back((name, Note::Lineage(note)));
+        }
+
+        let mut checked = std::mem::take(&mut self.checked_segments);
+        let survey = self.survey_of(&catalog);
+        unwritten.extend(survey.rekeyed_notes(&self.notes));
+        let mut base = survey.base(&mut checked)?;
+        if self.progress.catalog.is_none() {
+            self.progress.uploaded = base.as_ref().map(|base| base.reach).or(survey.shown_end());
+        }
+        // Anybody may have written the name of a later segment.
+        if let (Some(base), Some(run)) = (&mut base, &self.run) {
+            base.reach = base.reach.min(run.end);
+        }
+        self.checked_segments = checked;
+        self.progress.is_announced = unwritten.is_empty();
+        self.unwritten = unwritten;
+        self.progress.base = base;
+        self.progress.catalog = Some(Arc::new(catalog));
+        Ok(())
+    }
+
+    fn survey_of<'a>(&'a self, catalog: &'a Catalog) -> Survey<'a> {
+        Survey {
+            catalog,
+            raft: &self.raft,
+            cluster: self.cluster,
+            timeline: self.timeline,
+        }
+    }
+
+    /// Writes the lineage that the last survey has missed.
+    pub(super) fn announce(&mut self) -> Result<(), Error> {
+        while let Some((name, note)) = self.unwritten.front() {
+            self.folder.put_note(name, note)?;
+            self.unwritten.pop_front();
+        }
+        self.progress.is_announced = true;
+        Ok(())
+    }
+
+    /// Records that these timelines are not the successors of this one. A majority must have
+    /// confirmed the leadership after they were seen.
+    pub(super) fn contest(&self, mut contested: Vec<TimelineId>) -> Result<(), Error> {
+        // The next survey finds the others.
+        contested.truncate(NOTE_TIMELINES_MAX);
+        let name = NoteName::Contest {
+            writer: self.timeline,
+            random: self.folder.access.os.random.next_u64(),
+        };
+        self.folder.put_note(&name, &Note::Contest(contested))
+    }
+
+    /// Uploads the entries up to `end`, as far as the log has them.
     pub(super) fn append(&mut self, end: UploadEnd) -> Result<(), Error> {
-        while let Some(tip) = self.tip()
-            && tip.last < end.position.index
+        self.announce()?;
+        while let Some(uploaded) = self.progress.uploaded
+            && uploaded < end.last
         {
-            let tip = tip.clone();
-            match self.read_segment(tip.last.next(), end) {
-                Ok(segment) => self.put_segment(tip, &segment)?,
+            match self.read_segment(uploaded, end) {
+                Ok(segment) => self.continue_run(uploaded, &segment)?,
                 Err(error) => {
                     tracing::warn!(
                         event = "backup_gap",
                         %error,
-                        saved_index = tip.last.get(),
+                        saved_index = uploaded.get(),
                         "the log no longer has the next entries, so a new full backup is needed"
                     );
-                    self.continuity = Continuity::Unknown;
+                    self.progress.uploaded = None;
                 }
             }
         }
-        Ok(())
+        self.put_ends()
     }
 
-    /// Reads the segment that begins at `first` from the log. It stops at `end`, or when it is
-    /// full.
-    fn read_segment(&self, first: Index, end: UploadEnd) -> io::Result<Segment> {
+    /// Reads the entries after `uploaded` from the log, until the segment is full.
+    fn read_segment(&self, uploaded: Index, end: UploadEnd) -> io::Result<Segment> {
         // After a snapshot, the log may still have entries of a deposed leader. It has the committed
         // ones if it has the entry that the state has applied last.
-        self.read_applied(end.position)?;
-        let entries = read_entries(&self.raft, first..end.position.index.next(), SEGMENT_BYTES)?;
-        let last = Index::new(first.get() + entries.len() as u64 - 1);
-        let hash = if last == end.position.index {
+        let index = end.applied.index;
+        let entry = read_entries(&self.raft, index..index.next(), 1)?.swap_remove(0);
+        let (found, _) = decode_entry(entry)?;
+        if found != end.applied {
+            return Err(io::Error::other(format!(
+                "the log has another entry {index}"
+            )));
+        }
+        let entries = read_entries(&self.raft, uploaded.next()..end.last.next(), SEGMENT_BYTES)?;
+        Ok(self.segment(uploaded, entries, end))
+    }
+
+    fn segment(&self, after: Index, entries: Vec<Bytes>, end: UploadEnd) -> Segment {
+        let last = Index::new(after.get() + entries.len() as u64);
+        let hash = if last == end.applied.index {
             end.hash
         } else {
             trusted_hash(&self.raft, last)
         };
         let header = SegmentHeader {
-            cluster_id: self.cluster_id.clone(),
-            first_index: first.get(),
-            last_index: last.get(),
-            last_entry_digest: entries.last().map(|entry| entry_digest(entry)),
+            cluster_id: self.cluster.to_string(),
+            timeline: Some(self.timeline),
+            first_index: after.next(),
+            last_index: last,
+            last_entry_digest: None,
             state_hash: hash.map(|hash| hash.to_string()),
         };
-        Ok(Segment { header, entries })
+        Segment { header, entries }
     }
 
-    /// Reads the entry at `position`. Fails if the log has one of another term at that index.
-    fn read_applied(&self, position: Position) -> io::Result<Bytes> {
-        let entry = read_entry(&self.raft, position.index)?;
-        let (found, _) = decode_entry(entry.clone())?;
-        if found != position {
-            return Err(io::Error::other(format!(
-                "the log has another entry {}",
-                position.index
-            )));
-        }
-        Ok(entry)
-    }
-
-    /// Adds a segment that continues `tip`.
-    fn put_segment(&mut self, tip: Tip, segment: &Segment) -> Result<(), Error> {
-        let name = SegmentName {
-            first: tip.last.next(),
-            last: Index::new(segment.header.last_index),
-        };
-        let path = format!("{}/{name}", tip.generation.folder());
-        let bytes = segment
-            .encode()
-            .map_err(|error| Error::io("encode", &path, error))?;
-        let length = bytes.len() as u64;
-        self.folder.put(&path, bytes)?;
+    fn continue_run(&mut self, uploaded: Index, segment: &Segment) -> Result<(), Error> {
+        let run = self.run.take().unwrap_or_else(|| self.new_run(uploaded));
+        let run = self.run.insert(run);
+        let bytes = put_segment(&self.folder, &run.name, segment)?;
+        run.end = segment.header.last_index;
+        self.progress.uploaded = Some(run.end);
 
         // The segment extends what a restore reaches only if there is no gap before it.
-        if let Some(base) = &mut self.base
-            && tip.generation.shares_timeline(&base.name)
-            && base.reach.last >= tip.last
+        if let Some(base) = &mut self.progress.base
+            && base.reach >= uploaded
         {
-            base.reach.last = base.reach.last.max(name.last);
-            base.segment_bytes += length;
+            base.reach = base.reach.max(run.end);
+            base.segment_bytes = base.segment_bytes.saturating_add(bytes);
         }
-        self.continuity = Continuity::Proved(Tip {
-            last: name.last,
-            ..tip
-        });
         Ok(())
     }
 
-    /// Claims a generation for the full backup at `end`, by writing an empty first segment. Further
-    /// segments go to that generation. Call [`Self::append`] first.
-    pub(super) fn claim(
-        &mut self,
-        backup: &BackupHeader,
-        end: UploadEnd,
-    ) -> Result<GenerationName, Error> {
-        let highest = self.folder.catalog()?.generations.pop();
-        let number = highest.map_or(0, |generation| generation.name.number) + 1;
-        let index = end.position.index;
-        // The timeline continues only if its segments reach the full backup.
-        let continued = self.tip().filter(|tip| tip.last >= index);
-        let name = GenerationName {
-            number,
-            created_unix_ms: backup.created_unix_ms.next_multiple_of(1000),
-            cluster_id: self.cluster_id.clone(),
-            timeline: continued.map_or(number, |tip| tip.generation.timeline),
+    fn new_run(&mut self, index: Index) -> OpenRun {
+        self.number += 1;
+        let name = RunName {
+            timeline: self.timeline,
+            number: self.number,
             index,
+            created_unix_ms: self
+                .folder
+                .access
+                .os
+                .clock
+                .wall_unix_ms()
+                .next_multiple_of(1000),
+            form: NameForm::Current,
         };
-        let is_forked =
-            self.continuity == Continuity::Forked || continued.is_some_and(|tip| tip.is_forked);
+        OpenRun { name, end: index }
+    }
 
-        self.folder.create_folder(&name.folder())?;
-        if is_forked {
-            self.folder.put_marker(&name, Marker::Forked)?;
-        }
-        if self.continuity == Continuity::Damaged {
-            self.folder.put_marker(&name, Marker::AfterDamage)?;
-        }
-
-        let tip = Tip {
-            generation: name.clone(),
-            last: index,
-            is_forked,
-        };
-        let segment = self.empty_segment(end);
-        self.put_segment(tip, &segment)?;
-        self.highest = Some(name.clone());
+    /// Begins a run for the full backup at `end`. Call [`Self::append`] first.
+    pub(super) fn begin_generation(&mut self, end: UploadEnd) -> Result<RunName, Error> {
+        let run = self.new_run(end.last);
+        // A bucket shows the run only when it has a file.
+        put_segment(
+            &self.folder,
+            &run.name,
+            &self.segment(end.last, Vec::new(), end),
+        )?;
+        self.progress.uploaded = Some(end.last);
+        let name = run.name.clone();
+        self.replace_run(Some(run));
+        self.put_ends()?;
         Ok(name)
     }
 
-    /// A segment without entries that ends at `end`.
-    fn empty_segment(&self, end: UploadEnd) -> Segment {
-        let index = end.position.index;
-        // The log may not have the entry. Without its digest, the next leader merely begins another
-        // timeline.
-        let last_entry = self.read_applied(end.position).ok();
-        let header = SegmentHeader {
-            cluster_id: self.cluster_id.clone(),
-            first_index: index.next().get(),
-            last_index: index.get(),
-            last_entry_digest: last_entry.map(|entry| entry_digest(&entry)),
-            state_hash: end.hash.map(|hash| hash.to_string()),
-        };
-        Segment {
-            header,
-            entries: Vec::new(),
+    /// Records where the open run ends.
+    pub(super) fn close(&mut self) -> Result<(), Error> {
+        self.replace_run(None);
+        self.put_ends()
+    }
+
+    fn replace_run(&mut self, next: Option<OpenRun>) {
+        let is_continued = next.is_some();
+        if let Some(OpenRun { name, end }) = std::mem::replace(&mut self.run, next) {
+            self.unclosed.push((name, Closed { end, is_continued }));
         }
     }
+
+    fn put_ends(&mut self) -> Result<(), Error> {
+        while let Some((name, closed)) = self.unclosed.last() {
+            self.folder
+                .put_note(&NoteName::Closed(name.clone()), &Note::Closed(*closed))?;
+            self.unclosed.pop();
+        }
+        Ok(())
+    }
 }
 
-fn read_entry(raft: &Raft, index: Index) -> io::Result<Bytes> {
-    Ok(read_entries(raft, index..index.next(), 1)?.swap_remove(0))
-}
-
-/// Compares the last segment with the log and the state of this node.
-fn prove(folder: &Folder, raft: &Raft, tip: Tip, segment: &Object) -> Continuity {
-    if tip.last >= raft.view().next_index() {
-        return Continuity::Forked;
-    }
-    let Some(header) = verify_segment(folder, segment) else {
-        return Continuity::Damaged;
-    };
-    // The log may be purged beyond that entry. Then there is nothing to compare.
-    let Ok(entry) = read_entry(raft, tip.last) else {
-        return Continuity::Unknown;
-    };
-    let Some(digest) = header.last_entry_digest else {
-        return Continuity::Unknown;
-    };
-    if digest != entry_digest(&entry) {
-        return Continuity::Forked;
-    }
-    // A different hash is from a leader with faulty memory. No restore would arrive at it.
-    match (header.state_hash, trusted_hash(raft, tip.last)) {
-        (Some(saved), Some(own)) if saved != own.to_string() => Continuity::Damaged,
-        _ => Continuity::Proved(tip),
-    }
+/// Returns the size of the segment in bytes.
+fn put_segment(folder: &Folder, run: &RunName, segment: &Segment) -> Result<u64, Error> {
+    let failed = |error| Error::io("encode", "a segment", error);
+    let path = run.segment(segment.name().map_err(failed)?);
+    let bytes = segment.encode().map_err(failed)?;
+    folder.create_folder(&run.folder())?;
+    folder.put(&path, &bytes)?;
+    Ok(bytes.len() as u64)
 }

@@ -6,14 +6,16 @@ use bitacora_consensus::archive::RestoreTarget;
 use bitacora_consensus::identity;
 use bitacora_os::disk::Disk;
 use bitacora_state::{Action, ReadError};
+use bitacora_types::{RestoreRecord, Timeline, TimelineEnd, TimelineOrigin};
 
 use super::*;
-use crate::format::{self, decompress_all};
-use crate::{Archive, BackupError, Segment, SegmentHeader};
+use crate::format::{self, Choice, Closed, LineageNote, Note, SegmentReader, decompress_all};
+use crate::{Archive, BackupError};
 
 const OF_0_2_0: &[u8] = include_bytes!("../../../../tests/data/formats/backup.bin");
+const SEGMENT_OF_0_3_0: &[u8] = include_bytes!("../../../../tests/data/formats/backup-segment.bin");
 
-fn golden(name: &str, create: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
+pub(super) fn golden(name: &str, create: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../tests/data/formats")
         .join(name);
@@ -29,17 +31,63 @@ fn golden_with_history() -> Vec<u8> {
     })
 }
 
-fn sample_segment() -> Segment {
-    let header = SegmentHeader {
+fn segment_times(bytes: &[u8]) -> Result<Vec<u64>, BackupError> {
+    SegmentReader::new(bytes, u64::MAX)?.read_times()
+}
+
+fn sample_restore() -> Timeline {
+    Timeline {
+        id: id(2),
+        first: Index::new(100),
+        parent: Some(id(1)),
+        origin: TimelineOrigin::Restore(RestoreRecord {
+            last: Index::new(2),
+            unix_ms: unix_ms(100),
+            drops_tokens: true,
+            check: Some(7),
+        }),
+        superseded: vec![TimelineEnd {
+            id: id(1),
+            end: Index::new(9),
+        }],
+    }
+}
+
+#[test]
+fn the_ancestry_and_the_notes_match_their_golden_files() {
+    let mut cluster = Cluster::with_leader(3);
+    apply_restore(&mut cluster.state, sample_restore());
+    let backup = cluster.backup(Content::Keys);
+    assert_eq!(golden("backup-ancestry.bin", || backup.clone()), backup);
+    let restored = Store::with_file(&backup).restore(Target::Latest).unwrap();
+    let timelines = cluster.state.current().ancestry().to_vec();
+    assert_eq!(restored.state.current().ancestry(), timelines);
+
+    let lineage = LineageNote {
         cluster_id: cluster_id().to_string(),
-        first_index: 0,
-        last_index: 2,
-        last_entry_digest: Some("12".repeat(16)),
-        state_hash: None,
+        timelines,
+        ends: sample_restore().superseded,
     };
-    Segment {
-        header,
-        entries: Cluster::with_writes(3).entries,
+    let choice = Choice {
+        head: id(1),
+        rejected: vec![id(2)],
+        replaces: vec!["0123456789abcdef.choice".to_owned()],
+    };
+    let closed = Closed {
+        end: Index::new(9),
+        is_continued: true,
+    };
+    for (name, note) in [
+        ("lineage", Note::Lineage(lineage)),
+        ("contest", Note::Contest(vec![id(3)])),
+        ("choice", Note::Choice(choice)),
+        ("closed", Note::Closed(closed)),
+    ] {
+        let bytes = golden(&format!("backup-{name}.txt"), || {
+            note.encode().unwrap().into()
+        });
+        assert_eq!(Note::decode(&*bytes).unwrap(), note);
+        assert_each_change_is_corruption(&bytes, |bytes| Note::decode(bytes).err());
     }
 }
 
@@ -67,10 +115,10 @@ fn the_golden_files_are_read() {
         .restore(Target::Latest)
         .unwrap();
     assert_same(&restored, Cluster::with_writes(12).view(11));
-    let segment = golden("backup-segment.bin", || {
-        sample_segment().encode().unwrap().into()
-    });
-    assert_eq!(Segment::decode(&segment).unwrap(), sample_segment());
+    assert_eq!(
+        segment_times(SEGMENT_OF_0_3_0).unwrap(),
+        [0, 1, 2].map(unix_ms)
+    );
 }
 
 #[test]
@@ -111,11 +159,16 @@ fn bit_flips_truncation_and_trailing_bytes_are_corruption() {
     for good in [OF_0_2_0, &golden_with_history()] {
         assert_each_change_is_corruption(good, |bytes| format::verify(bytes).err());
         assert_each_change_is_corruption(good, |bytes| {
-            format::import(bytes, &mut bitacora_state::DiscardValues::default(), |_| {}).err()
+            format::import(
+                bytes,
+                &mut bitacora_state::DiscardValues::default(),
+                u64::MAX,
+                |_| {},
+            )
+            .err()
         });
     }
-    let segment = sample_segment().encode().unwrap();
-    assert_each_change_is_corruption(&segment, |bytes| Segment::decode(bytes).err());
+    assert_each_change_is_corruption(SEGMENT_OF_0_3_0, |bytes| segment_times(bytes).err());
 }
 
 #[test]
@@ -190,7 +243,7 @@ fn damaged_history_is_reported_and_the_keys_and_later_records_are_saved() {
 
 fn write_new_cluster(store: &Store, disk: &MemDisk, index: u64) -> Result<StateView, String> {
     let loaded = store
-        .restore_on(disk, Target::Latest)
+        .restore_on(disk, &Selection::LATEST)
         .map_err(|error| error.to_string())?;
     let target = RestoreTarget {
         log_dir: Path::new("/data/log"),
@@ -321,11 +374,8 @@ fn a_damaged_copy_is_deleted_only_if_it_has_replaced_nothing() {
 
 #[test]
 fn a_directory_keeps_its_reserve_free() {
-    let disk = MemDisk::new();
+    let Store { disk, folder, .. } = &Store::with_reserve(8000);
     disk.set_capacity(10_000);
-    let tasks = Tasks::new();
-    let location = Location::Local("/backups".into());
-    let folder = Folder::create(&location, &os_with(&disk), &tasks.stop_token(), 8000).unwrap();
     // Its estimate fits.
     let backup = Cluster::with_writes(1000).backup(Content::KeysAndHistory);
     let error = folder
@@ -333,8 +383,8 @@ fn a_directory_keeps_its_reserve_free() {
         .err()
         .unwrap();
     assert!(error.to_string().contains("8000 stay free"), "{error}");
-    folder.put("b", vec![0; 2000].into()).unwrap();
-    assert!(folder.put("c", vec![0; 1].into()).is_err());
+    folder.put("b", &[0; 2000]).unwrap();
+    assert!(folder.put("c", &[0]).is_err());
     assert_eq!(disk.used_bytes(), 2000);
 }
 

@@ -1,14 +1,19 @@
 //! Tests without a running node. The simulator tests the schedule, and
 //! `tests/e2e/test_object_storage.py` uses an S3 server.
 
+mod encryption;
 mod files;
 mod generations;
+mod heads;
+mod legacy;
+mod memory;
+mod pruning;
+mod store;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use bitacora_config::Location;
-use bitacora_consensus::archive::StateCopy;
+use bitacora_consensus::archive::{StateCopy, decode_entry};
 use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 use bitacora_state::command::{
@@ -16,13 +21,12 @@ use bitacora_state::command::{
 };
 use bitacora_state::{Detail, HistoryItem, Load, RecordScan, Salvage, Salvaged, State, StateView};
 use bitacora_storage::Storage;
-use bitacora_tasks::Tasks;
-use bitacora_types::{ClusterId, Index, Key, Position, Term, Value};
+use bitacora_types::{ClusterId, Index, Key, Position, Term, TimelineId, Value};
 use bytes::{BufMut, Bytes};
 
-use crate::{
-    Backup, Content, Error, Folder, HashCheck, Loaded, Loader, Source, Target, create_storage,
-};
+use self::store::Store;
+use crate::restore::apply_restore;
+use crate::{Backup, Content, Error, Loaded, Selection, Target, create_storage};
 
 const TABLE_BYTES: u64 = 4000;
 const TERM: u64 = 3;
@@ -38,6 +42,16 @@ fn os_with(disk: &MemDisk) -> Os {
 
 fn unix_ms(index: u64) -> u64 {
     START_UNIX_MS + index * 1000
+}
+
+fn proposal(wall_unix_ms: u64, command: Command) -> Proposal {
+    Proposal {
+        wall_unix_ms,
+        origin: "node1".parse().unwrap(),
+        principal: None,
+        annotation: Annotation::default(),
+        command,
+    }
 }
 
 fn put(key: &str, value: &str) -> Command {
@@ -85,18 +99,56 @@ impl Cluster {
         }
     }
 
-    /// Large and small values are created, replaced and deleted.
+    /// Its restore has this index.
+    fn restored(loaded: Loaded, index: usize) -> Self {
+        let restore = loaded.timeline(&Os::system(), Index::new(index as u64));
+        let mut cluster = Self {
+            state: loaded.state,
+            storage: loaded.storage,
+            ..Self::new()
+        };
+        apply_restore(&mut cluster.state, restore);
+        cluster.entries.resize(index + 1, Bytes::new());
+        cluster
+            .views
+            .resize(index + 1, cluster.state.view().blocking());
+        cluster
+    }
+
     fn with_writes(count: u64) -> Self {
-        let mut cluster = Self::new();
-        for number in 0..count {
+        Self::new().until(count)
+    }
+
+    /// Has the timeline 1, and so many entries.
+    fn with_leader(count: u64) -> Self {
+        Self::new().elect(1).until(count)
+    }
+
+    /// Creates, replaces and deletes large and small values, until there are so many entries.
+    fn until(mut self, count: u64) -> Self {
+        for number in self.entries.len() as u64..count {
             let key = format!("key{}", number % 7);
-            cluster.apply(match number % 5 {
+            self.apply(match number % 5 {
                 0 => delete(&key),
                 1 => put(&key, &number.to_string()),
                 _ => put(&key, &large(&number.to_string())),
             });
         }
-        cluster
+        self
+    }
+
+    /// Applies the first entry of a leader, as `docs/internals/formats.md` specifies it.
+    fn elect(mut self, timeline: u8) -> Self {
+        let mut stamp = Vec::new();
+        stamp.put_u64_le(unix_ms(self.entries.len() as u64));
+        stamp.put_slice(b"\x05\0node1\x0f");
+        stamp.put_slice(&id(timeline).to_bytes());
+        self.append(0, &stamp);
+        self
+    }
+
+    fn timeline(&self) -> TimelineId {
+        self.state.current().ancestry().last().unwrap().id
     }
 
     fn apply(&mut self, command: Command) {
@@ -104,24 +156,18 @@ impl Cluster {
     }
 
     fn apply_at(&mut self, wall_unix_ms: u64, command: Command) {
-        let index = self.entries.len() as u64;
-        let proposal = Proposal {
-            wall_unix_ms,
-            origin: "node1".parse().unwrap(),
-            principal: None,
-            annotation: Annotation::default(),
-            command,
-        };
-        let mut entry = vec![1, 1];
+        self.append(1, &encode_proposal(&proposal(wall_unix_ms, command)));
+    }
+
+    fn append(&mut self, kind: u8, payload: &[u8]) {
+        let mut entry = vec![1, kind];
         entry.put_u64_le(TERM);
-        entry.put_u64_le(index);
-        entry.put_slice(&encode_proposal(&proposal));
-        self.entries.push(entry.into());
-        let at = Position {
-            term: Term::new(TERM),
-            index: Index::new(index),
-        };
-        self.state.apply_blocking(at, Some(proposal)).unwrap();
+        entry.put_u64_le(self.entries.len() as u64);
+        entry.put_slice(payload);
+        let entry = Bytes::from(entry);
+        self.entries.push(entry.clone());
+        let (at, content) = decode_entry(entry).unwrap();
+        self.state.apply_blocking(at, content).unwrap();
         if self.storage.is_flush_due(self.state.current()) {
             self.storage.flush(self.state.current()).unwrap();
             self.storage.attach(&mut self.state);
@@ -193,51 +239,12 @@ fn snapshot_meta(last: Position) -> Bytes {
     meta.into()
 }
 
-/// A folder on a disk of its own.
-struct Store {
-    disk: MemDisk,
-    folder: Folder,
-    _tasks: Tasks,
+fn index(index: u64) -> Target {
+    Target::Index(Index::new(index))
 }
 
-impl Store {
-    fn new() -> Self {
-        let disk = MemDisk::new();
-        let tasks = Tasks::new();
-        let location = Location::Local("/backups".into());
-        let folder = Folder::create(&location, &os_with(&disk), &tasks.stop_token(), 0).unwrap();
-        Self {
-            disk,
-            folder,
-            _tasks: tasks,
-        }
-    }
-
-    fn with_file(bytes: &[u8]) -> Self {
-        let store = Self::new();
-        store.put("file", bytes);
-        store
-    }
-
-    fn put(&self, path: &str, bytes: &[u8]) {
-        self.folder.put(path, bytes.to_vec().into()).unwrap();
-    }
-
-    fn restore_on(&self, disk: &MemDisk, target: Target) -> Result<Loaded, Error> {
-        let source = Source::open_folder(&self.folder, self.folder.list()?, target, &|_| {})?;
-        let loader = Loader {
-            os: &os_with(disk),
-            data_dir: Path::new("/data"),
-            table_bytes: TABLE_BYTES,
-            hash_check: HashCheck::Required,
-            progress: &mut |_| {},
-        };
-        loader.load(source)
-    }
-
-    fn restore(&self, target: Target) -> Result<Loaded, Error> {
-        self.restore_on(&MemDisk::new(), target)
-    }
+fn id(number: u8) -> TimelineId {
+    TimelineId::from_bytes([number; 16])
 }
 
 /// The records from `start` on, with their values.

@@ -236,8 +236,8 @@ pub(crate) async fn send_control_request<R: Request>(
 
     let response = transport.call(url, message, R::TIMEOUT).await?;
     let response: Response<R::Response> = serde_json::from_slice(&response).map_err(broken)?;
-    if response.responder.format() < Format::OLDEST {
-        let reason = "it runs a build with an older data format; run the same release on all nodes";
+    if response.responder.format() < Format::TIMELINES {
+        let reason = "it runs an older release; stop all nodes, and start them with the same one";
         return Err(PeerError::Broken(reason.to_owned()));
     }
     Ok(response)

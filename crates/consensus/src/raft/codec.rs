@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitacora_state::command::{Format, UnsupportedFormat};
-use bitacora_types::{NodeUrl, Position};
+use bitacora_types::{NodeUrl, Position, TimelineId};
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use openraft::EntryPayload;
 
@@ -309,6 +309,9 @@ pub(super) fn put_entry(out: &mut BytesMut, entry: &Entry) {
         if let Some(format) = stamp.format {
             out.put_u8(format.get());
         }
+        if let Some(timeline) = stamp.timeline {
+            out.put_slice(&timeline.to_bytes());
+        }
     }
 }
 
@@ -353,10 +356,16 @@ fn get_stamp(bytes: &mut Bytes) -> Result<Box<Stamp>> {
     } else {
         Some(Format::supported(bytes.try_get_u8()?)?)
     };
+    let timeline = if bytes.is_empty() {
+        None
+    } else {
+        Some(TimelineId::from_bytes(bytes.try_get_u128()?.to_be_bytes()))
+    };
     Ok(Box::new(Stamp {
         node,
         wall_unix_ms,
         format,
+        timeline,
     }))
 }
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bitacora_state::command::{DecodeError, Format, decode_proposal};
 use bitacora_state::{Action, EntryContent};
-use bitacora_types::NodeName;
+use bitacora_types::{NodeName, TimelineId};
 use openraft::EntryPayload;
 use openraft::entry::{RaftEntry, RaftPayload};
 
@@ -26,9 +26,11 @@ pub(crate) struct Stamp {
     pub(crate) node: NodeName,
     /// Milliseconds since 1970.
     pub(crate) wall_unix_ms: u64,
-    /// The format with which the cluster starts. Only its first entry has one, and not if release
-    /// 0.2.0 wrote that entry.
+    /// The cluster has at least this format from now on. Since 0.3.0, the first entry of a cluster
+    /// has one, and so has each entry with a timeline.
     pub(crate) format: Option<Format>,
+    /// The timeline that the first entry of a leader begins.
+    pub(crate) timeline: Option<TimelineId>,
 }
 
 impl Entry {
@@ -55,6 +57,7 @@ impl Entry {
             wall_unix_ms: stamp.map_or(0, |stamp| stamp.wall_unix_ms),
             action,
             format: stamp.and_then(|stamp| stamp.format).unwrap_or_default(),
+            timeline: stamp.and_then(|stamp| stamp.timeline),
         })
     }
 }

@@ -18,7 +18,7 @@ use bitacora_state::{StateHash, StateView};
 use bitacora_storage::Storage;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::RestartReason;
-use bitacora_types::{Index, Position, RaftId, Term};
+use bitacora_types::{Index, Position, RaftId, Term, TimelineId};
 use bitacora_wal::LogEnd;
 use bytes::Bytes;
 use openraft::RaftMetrics;
@@ -506,6 +506,11 @@ impl Raft {
     /// The log.
     pub(crate) fn wal(&self) -> &bitacora_wal::Handle {
         &self.inner.log.wal
+    }
+
+    /// The last timeline that this node has begun since its start. It may not be committed.
+    pub fn own_timeline(&self) -> Option<TimelineId> {
+        *lock(&self.inner.log.own_timeline)
     }
 
     /// What this leader knows about the members.

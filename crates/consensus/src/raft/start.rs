@@ -53,6 +53,7 @@ impl Raft {
         let mut log = LogStorage {
             wal,
             hides_commit_hint: false,
+            own_timeline: Arc::default(),
             backoff: Arc::default(),
             followers: followers.clone(),
             context: context.clone(),
@@ -190,6 +191,7 @@ fn openraft_config(context: &Context, can_campaign: bool) -> Result<openraft::Co
         broadcast_submitted_on_append: Some(true),
         enable_pre_vote: Some(true),
         // It would campaign without a pre-vote, and before this node knows that its disk is intact.
+        // And a copy of the disk would continue the timeline of the original.
         enable_leader_restore: Some(false),
         // How long a leader without a majority sends no heartbeats, so that its followers can elect
         // another leader. For that, they must hear nothing for up to two election timeouts. The

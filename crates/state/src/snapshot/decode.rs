@@ -9,6 +9,7 @@ use bitacora_types::{
 };
 
 use super::{ENTRY_FIXED, Form, SnapshotError};
+use crate::ancestry::Ancestry;
 use crate::changes::ChangeHistory;
 use crate::command::{Format, Retention, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{WriteRecord, record_digest};
@@ -204,6 +205,11 @@ impl<'a, R: Read> Decoder<'a, R> {
         }
         if view.format() >= Format::RESTORES {
             view.lost = self.lost(view.next_index())?.into();
+        }
+        if view.format() >= Format::TIMELINES {
+            let length = self.u64("ancestry")?;
+            view.ancestry = Ancestry::from_bytes(self.bytes(length, "ancestry")?)
+                .ok_or(SnapshotError::Corrupt("its ancestry is not valid"))?;
         }
         self.counters(view)
     }

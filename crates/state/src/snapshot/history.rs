@@ -240,6 +240,8 @@ pub struct HistoryDecoder<'a> {
     values: BTreeMap<u64, ValueRef>,
     /// Where the next item is. `None` before the start.
     next: Option<HistoryStart>,
+    /// The memory of the items of the last record.
+    record_bytes: u64,
     summary: HistorySummary,
 }
 
@@ -253,6 +255,7 @@ impl<'a> HistoryDecoder<'a> {
             end,
             values: BTreeMap::new(),
             next: None,
+            record_bytes: 0,
             summary,
         }
     }
@@ -281,6 +284,13 @@ impl<'a> HistoryDecoder<'a> {
             }
             _ => Err(INVALID),
         }
+    }
+
+    /// About the memory that this decoder and its sink cannot release. A sink holds whole records.
+    pub fn held_bytes(&self) -> u64 {
+        // The nodes of a B-tree may be half empty.
+        let value_bytes = 2 * size_of::<(u64, ValueRef)>() * self.values.len();
+        self.record_bytes + value_bytes as u64
     }
 
     /// Ends the history after its last part.
@@ -322,7 +332,9 @@ impl<'a> HistoryDecoder<'a> {
         let begins_record = index >= next.index;
         if begins_record {
             self.summary.records += 1;
+            self.record_bytes = 0;
         }
+        self.record_bytes += item.memory_len() as u64;
         next.skip(&item);
         self.next = Some(next);
         if let HistoryItem::Change(change) = &mut item {

@@ -1,6 +1,7 @@
 //! `GET /v1/node` and `GET /v1/cluster/doctor`: queries all members for reports and returns the
 //! findings.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -95,6 +96,11 @@ pub(super) fn local_report(app: &App) -> Report {
             .and_then(|status| status.saved)
             .map(Index::get),
         backup_lag_ms: backups.as_ref().and_then(|status| status.lag).map(whole_ms),
+        backup_conflict: backups.as_ref().and_then(|status| status.conflict.clone()),
+        backup_head: backups
+            .as_ref()
+            .and_then(|status| status.timeline)
+            .map(String::from),
         backup_warning: backups.as_ref().and_then(|status| status.warning.clone()),
         backup_error: backups.and_then(|status| status.error),
         memory_used_bytes: app.admission.process_memory().used_bytes(),
@@ -119,7 +125,7 @@ pub(super) fn local_report(app: &App) -> Report {
             body_max_bytes: app.config.limits.body_max_bytes,
             heartbeat_interval_ms: whole_ms(timing.heartbeat_interval),
             election_timeout_min_ms: whole_ms(timing.election_timeout_min),
-            leader_options: app.config.leader_decided_options(),
+            leader_options: leader_options(app),
         }),
         faults: app
             .fault_injector
@@ -127,6 +133,17 @@ pub(super) fn local_report(app: &App) -> Report {
             .map(FaultInjector::describe_active),
         security: Some(security(app)),
     }
+}
+
+fn leader_options(app: &App) -> BTreeMap<String, String> {
+    let mut options = app.config.leader_decided_options();
+    if let Some(backups) = app.store.backup_status() {
+        let key = backups
+            .key_id
+            .map_or_else(|| "without a key".to_owned(), |id| format!("the key {id}"));
+        options.insert("backup_key_file".to_owned(), key);
+    }
+    options
 }
 
 /// The last shortage of a resource in words, unless it was long ago.

@@ -10,11 +10,12 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use bitacora_os::lock;
 use bitacora_state::command::Format;
 use bitacora_tasks::Tasks;
-use bitacora_types::Index;
+use bitacora_types::{Index, TimelineId};
 use bitacora_wal::{Slot, WalError};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -45,6 +46,8 @@ pub(crate) struct LogStorage {
     pub(crate) followers: Arc<ProgressTracker>,
     pub(crate) backoff: Arc<ElectionBackoff>,
     pub(crate) context: Arc<Context>,
+    /// The last timeline that this node has begun since its start.
+    pub(crate) own_timeline: Arc<Mutex<Option<TimelineId>>>,
 }
 
 impl LogStorage {
@@ -92,12 +95,20 @@ impl LogStorage {
     }
 
     /// The stamp for an entry without a proposal that this node has created.
-    fn new_stamp(&self, log_id: LogId) -> Stamp {
-        Stamp {
+    fn new_stamp(&self, entry: &Entry) -> Stamp {
+        let os = &self.context.os;
+        let mut stamp = Stamp {
             node: self.context.name.clone(),
-            wall_unix_ms: self.context.os.clock.wall_unix_ms(),
-            format: (log_id.index == 0).then_some(Format::NEWEST),
+            wall_unix_ms: os.clock.wall_unix_ms(),
+            format: (entry.log_id.index == 0).then_some(Format::NEWEST),
+            timeline: None,
+        };
+        if entry.payload == EntryPayload::Blank {
+            stamp.format = Some(Format::TIMELINES);
+            stamp.timeline = Some(TimelineId::from_bytes(os.random.next_bytes16()));
+            *lock(&self.own_timeline) = stamp.timeline;
         }
+        stamp
     }
 }
 
@@ -283,7 +294,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         for mut entry in entries {
             if !is_write(&entry) && entry.stamp.is_none() {
                 // This node has created it. Replication and applying read it from the log.
-                entry.stamp = Some(Box::new(self.new_stamp(entry.log_id)));
+                entry.stamp = Some(Box::new(self.new_stamp(&entry)));
             }
             first.get_or_insert(entry.log_id);
             last = Some(entry.log_id);

@@ -56,6 +56,7 @@ fn store_with(
     let followers = Arc::new(ProgressTracker::default());
     let log = LogStorage {
         hides_commit_hint: false,
+        own_timeline: Arc::default(),
         backoff: Arc::default(),
         wal,
         followers,
