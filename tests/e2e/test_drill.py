@@ -447,3 +447,10 @@ def test_lose_all_disks(drill):
     drill.write_through_each_node()
     assert records(drill.cluster.leader())[-1]["index"] > 10**12, "the index has not jumped"
     drill.check("10-restored")
+
+
+def test_start_a_second_cluster_in_the_backup_folder(drill):
+    alert = 'ALERTS{alertname="BitacoraBackupConflict",alertstate="firing"}'
+    assert not drill.prometheus.value(f"max_over_time({alert}[1h])"), "an earlier step has fired it"
+    with Node(drill.directory, "--backup-dir", drill.directory / "backups", name="staging"):
+        eventually("the alert fires", lambda: drill.prometheus.value(alert), 60, interval_s=0.5)

@@ -710,3 +710,19 @@ spec:
             summary: "Cluster {{ $labels.cluster }}: a restore would lack the writes of the last {{ $value | humanizeDuration }}."
             description: "If a majority of the disks is lost, so are these writes. First run bitacora doctor, which shows why the uploads fail."
             runbook: docs/runbooks/BitacoraBackupOld.md
+
+    # A conflict must fire within a minute: the leader needs 20 s, then come a scrape and this interval.
+    - name: bitacora-backup-heads
+      interval: 5s
+      rules:
+        # Only the leader counts the heads. The window bridges an election.
+        - alert: BitacoraBackupConflict
+          expr: |
+            max by (cluster, job) (max_over_time(bitacora_backup_heads{job="bitacora"}[1m])) > 1
+          for: 0m
+          labels:
+            severity: warning
+          annotations:
+            summary: "The backup folder of cluster {{ $labels.cluster }} has {{ $value }} heads."
+            description: "A restore would refuse, or would take the data of another cluster. First run bitacora backup list with the folder, which shows the heads."
+            runbook: docs/runbooks/BitacoraBackupConflict.md
