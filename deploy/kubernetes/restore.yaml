@@ -48,6 +48,8 @@ spec:
         - --data-dir=/var/lib/bitacora
         - --node-id=bitacora-0
         - --advertise=http://bitacora-0.bitacora-peers.$(POD_NAMESPACE).svc:5000
+        # For an encrypted backup, with the Secret backup-key:
+        # - --backup-key-file=/etc/bitacora-backup/backup.key
       env:
         - name: POD_NAMESPACE
           valueFrom:
@@ -64,9 +66,17 @@ spec:
         - name: backup
           mountPath: /backup
           readOnly: true
+        - name: backup-key
+          mountPath: /etc/bitacora-backup
+          readOnly: true
   volumes:
     - name: data
       persistentVolumeClaim:
         claimName: data-bitacora-0
     - name: backup
       emptyDir: {}
+    - name: backup-key
+      secret:
+        secretName: backup-key
+        optional: true
+        defaultMode: 0440

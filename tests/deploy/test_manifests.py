@@ -398,7 +398,11 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
         "tokens": {"web.1": {"existingSecret": "web", "read": [""]}},
         "certificates": {"db.example.com": {"write": ['a"b']}, "blocked": {}},
         "extraEnv": [{"name": "BITACORA_HISTORY_MAX_AGE", "value": "7d"}],
-        "backup": {"url": "s3://backups/orders", "existingSecret": "s3"},
+        "backup": {
+            "url": "s3://backups/orders",
+            "existingSecret": "s3",
+            "existingKeySecret": "key",
+        },
         "restore": {"to": "500:812"},
     }
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
@@ -451,6 +455,24 @@ def test_subchart_with_one_replica_takes_any_release_name(render_subchart, relea
     assert list(kustomized.initial_members(kustomized.environment(documents, pod))) == [pod]
 
 
+@pytest.mark.parametrize("cluster_secret", ["bitacora", ""])
+def test_chart_mounts_the_backup_key_and_generates_none(render_subchart, cluster_secret):
+    values = {"existingSecret": cluster_secret, "restore": {"url": "s3://backups/app"}}
+    plain = render_subchart("app", **values)
+    assert plain.returncode == 0 and "BACKUP_KEY" not in plain.stdout
+    rendered = render_subchart("app", backup={"existingKeySecret": "123"}, **values)
+    documents = [one for one in yaml.safe_load_all(rendered.stdout) if one]
+    assert "Secret" not in {one["kind"] for one in documents}
+    pod = kustomized.find(documents, "StatefulSet")["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    env = {one["name"]: one.get("value") for one in container["env"]}
+    directory, _, file = env["BITACORA_BACKUP_KEY_FILE"].rpartition("/")
+    (mount,) = (one for one in container["volumeMounts"] if one["mountPath"] == directory)
+    (secret,) = (one["secret"] for one in pod["volumes"] if one["name"] == mount["name"])
+    items = [{"key": "backup.key", "path": file}]
+    assert secret == {"secretName": "123", "items": items, "defaultMode": 0o440}
+
+
 def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart):
     # These would have to differ between the pods.
     names = ["NODE_ID", "LISTEN", "ADVERTISE", "PEERS", "JOIN", "DATA_DIR", "PREFERRED_LEADER"]
@@ -462,6 +484,7 @@ def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart)
         "replicaCount": {"replicaCount": 2},
         "raed": {"certificates": {"app": {"raed": ["app/"]}}},
         "need existingSecret": {"existingSecret": "", "certificates": {"app": {}}},
+        "restore/to": {"restore": {"to": "500"}},
         "backup/url": {"backup": {"url": "s3:/backups/app"}},
     }.items():
         assert word in render_subchart("app", **values).stderr

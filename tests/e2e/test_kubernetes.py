@@ -343,6 +343,14 @@ def test_rolling_restart(installed):
         installed.wait_for_voters(3)
 
 
+def test_a_stop_of_all_nodes_keeps_the_data(installed):
+    upgrade = (ROOT / "docs/guides/upgrade.md").read_text()
+    (commands,) = re.findall(r"```sh\n(k delete statefulset.*?)```", upgrade, re.S)
+    with installed.under_writes(fault_tolerance=True):
+        installed.sh(commands)
+        installed.wait_for_voters(3)
+
+
 def test_drain(installed):
     with installed.under_writes():
         installed.sh(f"MACHINE={installed.machine('bitacora-1')}\n{guide('kubectl drain')}")
@@ -454,6 +462,19 @@ def test_backup_and_restore(installed):
     installed.cluster.sh("kubectl delete namespace bitacora-restored --wait=false")
 
 
+def restore_to(app, index):
+    """Takes a running cluster back to an entry, as the reference says."""
+    app.values["restore"] = {"to": "0:0"}
+    app.sh(guide("k delete pvc -l"))
+    app.wait("k logs bitacora-0 | grep -c restore_failed")
+    heads = app.sh("b backup list s3://backups/prod 2>&1 >/dev/null")
+    check = re.search(r"--restore-to INDEX:(\d+)", heads)
+    assert check, heads
+    app.values["restore"] = {"to": f"{index}:{check[1]}"}
+    app.sh(guide("k delete pods -l"))
+    app.wait_for_voters(3)
+
+
 def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
     use_bitacora(local)
     url = "http://10.77.0.1:9000"
@@ -464,9 +485,11 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
     (local.directory / "s3.env").write_text("\n".join(variables))
     app = Installation(local, "from-s3")
     app.values["backup"] = {"url": "s3://backups/prod", "existingSecret": "s3"}
+    app.values["backup"]["existingKeySecret"] = "backup-key"
     app.values["tokens"] = {"app": {"existingSecret": "app-token", "read": ["app/"]}}
     generate, store_token = guide("app-token").split("\n", 1)
-    install = f'kubectl create namespace "$NS"\nstore_secret\n{guide("s3.env")}{store_token}apply'
+    secrets = guide("s3.env") + guide("openssl rand") + store_token
+    install = f'kubectl create namespace "$NS"\nstore_secret\n{secrets}apply'
 
     def cluster_id():
         return json.loads(app.sh("b status -o json"))["cluster_id"]
@@ -481,6 +504,10 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
     )
     assert app.sh(unchanged) == app.sh(f"apply >/dev/null; {unchanged}")
     app.wait("b backup list s3://backups/prod -o json | grep -c '\"verified\":true'")
+    generation = json.loads(app.sh("b backup list s3://backups/prod -o json").splitlines()[0])
+    local.sh(f"on control {s3.CURL} -o full.backup {url}/backups/prod/{generation['file']}")
+    saved = (local.directory / "full.backup").read_bytes()
+    assert saved.startswith(b'{"format":"bitacora-encrypted"')
     app.sh("b put app/colour blue")
     # Only the leader's last upload is likely to have this write.
     mistake = json.loads(app.sh("b put app/colour wrong -o json"))["index"]
@@ -511,6 +538,9 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
         block_peers("-D")
     app.wait_for_voters(3)
     assert cluster_id() == before
+
+    restore_to(app, mistake)
+    assert app.sh("b get app/colour").strip() == "wrong"
     app.sh('kubectl delete namespace "$NS" --wait=false')
     local.kill("s3")
 

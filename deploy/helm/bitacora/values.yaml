@@ -51,15 +51,19 @@ backup:
   # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. With a workload identity, use
   # serviceAccount.annotations instead.
   existingSecret: ""
+  # A Secret with the key file in backup.key. It encrypts backups, and a restore needs it, so keep a
+  # copy outside Kubernetes. The chart never generates it. Empty: no encryption.
+  existingKeySecret: ""
 
 # If all pods start with empty volumes, and one of the two URLs is set, the cluster starts from a backup.
 restore:
-  # Without it, a lost cluster returns empty, and its backups become the newest in backup.url.
+  # Without it, a lost cluster returns empty, and its backups become a second head in backup.url.
   enabled: true
-  # A backup, a snapshot of etcd, or a folder. Empty: the newest generation in backup.url, and an
+  # A backup, a snapshot of etcd, or a folder. Empty: the only head in backup.url, and an
   # empty cluster if that has no files. Clear it after the restore, or the next restore uses it again.
   url: ""
-  # INDEX:END, in quotes. Accepts the loss of the entries after INDEX, if the backups end at END.
+  # INDEX:CHECK, in quotes. Restores the head that CHECK identifies, up to the entry INDEX. The log of
+  # a waiting node and `bitacora backup list` name the values (docs/reference/kubernetes.md).
   to: ""
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory

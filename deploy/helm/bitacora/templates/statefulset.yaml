@@ -139,6 +139,10 @@ spec:
             - name: BITACORA_BACKUPS_KEPT
               value: {{ int .Values.backup.kept | quote }}
             {{- end }}
+            {{- if .Values.backup.existingKeySecret }}
+            - name: BITACORA_BACKUP_KEY_FILE
+              value: /etc/bitacora-backup/backup.key
+            {{- end }}
             {{- with and .Values.restore.enabled (.Values.restore.url | default .Values.backup.url) }}
             - name: BITACORA_RESTORE_FROM
               value: {{ quote . }}
@@ -206,10 +210,15 @@ spec:
               mountPath: /etc/bitacora-credentials
               readOnly: true
             {{- end }}
+            {{- if .Values.backup.existingKeySecret }}
+            - name: backup-key
+              mountPath: /etc/bitacora-backup
+              readOnly: true
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-      {{- if or .Values.existingSecret .Values.extraVolumes }}
+      {{- if or .Values.existingSecret .Values.backup.existingKeySecret .Values.extraVolumes }}
       volumes:
       {{- end }}
         {{- if .Values.existingSecret }}
@@ -235,6 +244,14 @@ spec:
                   optional: true
                   items: [{key: token, path: tokens/{{ $token }}}]
               {{- end }}
+        {{- end }}
+        {{- with .Values.backup.existingKeySecret }}
+        # If it changes, the nodes need a restart.
+        - name: backup-key
+          secret:
+            secretName: {{ quote . }}
+            items: [{key: backup.key, path: backup.key}]
+            defaultMode: 0440
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
