@@ -48,7 +48,9 @@ x-node-environment: &node-environment
   BITACORA_BACKUP_DIR: /var/backups/bitacora
   # If all nodes have lost their volumes, the cluster returns from its backups.
   BITACORA_RESTORE_FROM: /var/backups/bitacora
-  BITACORA_BACKUPS_KEPT: "3"
+  # Three histories and all backups share one disk. docs/reference/docker.md has their sum.
+  BITACORA_HISTORY_MAX_BYTES: "${BITACORA_HISTORY_MAX_BYTES:-256MiB}"
+  BITACORA_BACKUPS_KEPT: "${BITACORA_BACKUPS_KEPT:-2}"
   # Prints each write and its acks; under load, one summary per second.
   BITACORA_LOG_LEVEL: info,bitacora_consensus::transcript=debug
   BITACORA_LOG_FORMAT: text
@@ -264,6 +266,8 @@ services:
       BITACORA_CLUSTER_SECRET_FILE: /etc/bitacora/cluster.secret
       # Without a value: that of your shell, if it has one.
       BITACORA_TOKEN:
+      # `backup verify` needs room for a restore. This is an anonymous volume, which `--rm` deletes.
+      TMPDIR: /var/lib/bitacora
     volumes: [ "backups:/var/backups/bitacora:ro", "secret:/etc/bitacora:ro" ]
     networks: [ peers ]
     healthcheck: { disable: true }

@@ -469,6 +469,7 @@ def test_the_stack_returns_from_its_backups(stack):
     assert "\nwhite\n" in printed and "restore of a backup" in printed, printed
     assert "ERROR" not in stack.compose("logs", *NODES)
     assert "price = 300 (was 3)" in stack.compose("run", "--rm", "cli", "log", "price")
+    stack.compose("run", "--rm", "cli", "backup", "verify", "/var/backups/bitacora")
     retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
 
 
