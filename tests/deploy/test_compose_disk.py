@@ -24,7 +24,9 @@ def test_the_reference_states_the_sum_of_the_histories_and_the_backups():
     assert history_gib > 0, "0 gives each node a fifth of the disk"
     generations = int(kept) + 1
     nodes_gib = len(NODES) * (2 * history_gib + 1)
-    backups_gib = generations * (history_gib + max(history_gib, SEGMENTS_MIN_GIB))
+    # Under load, a history exceeds its limit until the next retention.
+    full_gib = 2 * history_gib
+    backups_gib = generations * (full_gib + max(full_gib, SEGMENTS_MIN_GIB))
     copies = 2 * (len(NODES) + generations)
     reference = (ROOT / "docs/reference/docker.md").read_text()
     assert f"| `{history}` | {nodes_gib:g} GiB |" in reference
