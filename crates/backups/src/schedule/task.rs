@@ -670,7 +670,10 @@ impl Schedule {
             return error;
         };
         let is_full = matches!(&error, Error::Io { source, .. } if disk::is_full(source));
-        let (true, Some(catalog)) = (is_full, tenure.progress.catalog.clone()) else {
+        if !is_full {
+            return error.into();
+        }
+        let Some(catalog) = tenure.progress.catalog.clone() else {
             return error.into();
         };
         let timeline = tenure.timeline;
