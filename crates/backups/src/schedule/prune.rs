@@ -78,36 +78,8 @@ impl<'a> Prunable<'a> {
         let mut exclusive = whole.clone();
         // That an older release has continued another cluster is only inferred.
         exclusive.retain(|name| name.legacy_cluster().is_none_or(|other| other == cluster));
-        let heads = catalog.lineage.heads();
-        let tips = catalog.lineage.tips();
-        let mut ancestors = catalog
-            .lineage
-            .ancestors(timeline)
-            .filter_map(|ancestor| ancestor.timeline);
-        let restored_from = ancestors
-            .find(|ancestor| ancestor.restore().is_some())
-            .and_then(|restore| restore.parent);
-        for branch in catalog
-            .lineage
-            .branches()
-            .into_iter()
-            .filter(|branch| *branch != timeline)
-        {
-            let runs = catalog.runs_to(branch);
-            let is_own_past =
-                !tips.contains(&branch) && runs.iter().all(|step| whole.contains(&step.run.name));
-            // The cluster of the last restore may only be down, while this one is a drill.
-            if is_own_past && Some(branch) != restored_from {
-                continue;
-            }
-            let first_needed = if heads.contains(&branch) {
-                0
-            } else {
-                last_shared_generation(&runs, &whole, &verified)
-            };
-            for step in runs.iter().skip(first_needed) {
-                exclusive.remove(&step.run.name);
-            }
+        for name in needed_by_other_branches(catalog, timeline, &whole, &verified) {
+            exclusive.remove(name);
         }
 
         let mut generations = group(&path, &verified);
@@ -207,6 +179,44 @@ impl<'a> Prunable<'a> {
         let does_one_fit = older_bytes > 0 && folder.space_bytes(older_bytes) > Some(next_bytes);
         Ok(count.max(does_one_fit.into()))
     }
+}
+
+/// The runs that the leader of `timeline` spares for other branches. `whole` has the runs that are
+/// on its own path up to their ends.
+fn needed_by_other_branches<'a>(
+    catalog: &'a Catalog,
+    timeline: TimelineId,
+    whole: &BTreeSet<&RunName>,
+    verified: &BTreeSet<&RunName>,
+) -> Vec<&'a RunName> {
+    let lineage = &catalog.lineage;
+    let heads = lineage.heads();
+    let tips = lineage.tips();
+    let restored_from = lineage
+        .ancestors(timeline)
+        .filter_map(|ancestor| ancestor.timeline)
+        .find(|ancestor| ancestor.restore().is_some())
+        .and_then(|restore| restore.parent);
+    let mut branches = lineage.branches();
+    branches.retain(|branch| *branch != timeline);
+
+    let mut needed = Vec::new();
+    for branch in branches {
+        let runs = catalog.runs_to(branch);
+        let is_own_past =
+            !tips.contains(&branch) && runs.iter().all(|step| whole.contains(&step.run.name));
+        // The cluster of the last restore may only be down, while this one is a drill.
+        if is_own_past && Some(branch) != restored_from {
+            continue;
+        }
+        let first_needed = if heads.contains(&branch) {
+            0
+        } else {
+            last_shared_generation(&runs, whole, verified)
+        };
+        needed.extend(runs.iter().skip(first_needed).map(|step| &step.run.name));
+    }
+    needed
 }
 
 /// The position in `runs` of the last verified full backup up to the first run that is not among
