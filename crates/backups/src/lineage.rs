@@ -88,6 +88,12 @@ impl Lineage {
         }
     }
 
+    pub(crate) fn has_damaged_contest(&self, id: TimelineId) -> bool {
+        self.nodes
+            .get(&id)
+            .is_some_and(|node| node.has_damaged_contest)
+    }
+
     pub(crate) fn add_choice(&mut self, name: String, choice: Option<Choice>) {
         self.choices.insert(name, choice);
     }

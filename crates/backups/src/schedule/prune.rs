@@ -55,6 +55,8 @@ pub(crate) struct Prunable<'a> {
     generations: Vec<Generation<'a>>,
     /// The runs on its path that no other branch needs.
     exclusive: BTreeSet<&'a RunName>,
+    /// The generations on its path from which other branches are restored.
+    shared_bases: Vec<&'a Run>,
 }
 
 impl<'a> Prunable<'a> {
@@ -78,8 +80,12 @@ impl<'a> Prunable<'a> {
         let mut exclusive = whole.clone();
         // That an older release has continued another cluster is only inferred.
         exclusive.retain(|name| name.legacy_cluster().is_none_or(|other| other == cluster));
-        for name in needed_by_other_branches(catalog, timeline, &whole, &verified) {
-            exclusive.remove(name);
+        let mut shared_bases = Vec::new();
+        for runs in needed_by_other_branches(catalog, timeline, &whole, &verified) {
+            shared_bases.extend(runs.first().filter(|run| verified.contains(&run.name)));
+            for run in runs {
+                exclusive.remove(&run.name);
+            }
         }
 
         let mut generations = group(&path, &verified);
@@ -98,6 +104,7 @@ impl<'a> Prunable<'a> {
             timeline,
             generations,
             exclusive,
+            shared_bases,
         })
     }
 
@@ -114,17 +121,16 @@ impl<'a> Prunable<'a> {
             .iter()
             .map(|generation| generation.base.created_unix_ms());
         let surplus = surplus(&times.collect_vec(), kept);
-        // After `backups_kept` was lowered, its verification may be long ago.
-        if !surplus.is_empty()
-            && newest.base.name.timeline != self.timeline
-            && let Some(full) = &newest.base.full
-        {
-            let verified = newest.base.verify(folder, full);
-            if let Err(Error::Corrupt { .. }) = verified {
-                // The next survey then relies on the generation before it.
-                folder.delete(&[&newest.base.name.verified()])?;
+        if let Some(oldest) = surplus.first().and_then(|position| older.get(*position)) {
+            // This leader has read its own backup back, which is enough if an older one stays too.
+            if newest.base.name.timeline != self.timeline || kept < NEWEST_KEPT {
+                verify_again(folder, newest.base)?;
             }
-            verified?;
+            for base in &self.shared_bases {
+                if base.name.index >= oldest.base.name.index {
+                    verify_again(folder, base)?;
+                }
+            }
         }
         for (position, generation) in older.iter().enumerate() {
             let deleted = if surplus.contains(&position) {
@@ -159,8 +165,13 @@ impl<'a> Prunable<'a> {
 
     /// The highest `backups_kept` that deletes a generation, and leaves room for one more of the
     /// largest size so far, or of `next_bytes`. 0 if not even 1 leaves room for `next_bytes`.
-    pub(crate) fn fitting_count(&self, next_bytes: u64) -> Result<u64, Error> {
+    /// The unsaved entries take `backlog_bytes` before that.
+    pub(crate) fn fitting_count(&self, backlog_bytes: u64, next_bytes: u64) -> Result<u64, Error> {
         let folder = &self.catalog.folder;
+        let space_bytes = |freed_bytes| {
+            let bytes = folder.space_bytes(freed_bytes).unwrap_or_default();
+            bytes.saturating_sub(backlog_bytes)
+        };
         let mut sizes = Vec::new();
         for generation in &self.generations {
             let mut bytes = 0_u64;
@@ -171,24 +182,37 @@ impl<'a> Prunable<'a> {
         }
         let used_bytes = sizes.iter().copied().fold(0, u64::saturating_add);
         let largest_bytes = sizes.iter().copied().fold(next_bytes.max(1), u64::max);
-        let room = folder.space_bytes(used_bytes).unwrap_or_default() / largest_bytes;
+        let room = space_bytes(used_bytes) / largest_bytes;
         let count = room.min(sizes.len() as u64).saturating_sub(1);
 
         // The largest generation may be an exception.
         let older_bytes = used_bytes - sizes.last().copied().unwrap_or_default();
-        let does_one_fit = older_bytes > 0 && folder.space_bytes(older_bytes) > Some(next_bytes);
+        let does_one_fit = older_bytes > 0 && space_bytes(older_bytes) > next_bytes;
         Ok(count.max(does_one_fit.into()))
     }
 }
 
-/// The runs that the leader of `timeline` spares for other branches. `whole` has the runs that are
-/// on its own path up to their ends.
+/// Reads a full backup in whose favour older ones are deleted. Its verification may be long ago.
+fn verify_again(folder: &Folder, run: &Run) -> Result<(), Error> {
+    let Some(full) = &run.full else {
+        return Ok(());
+    };
+    let verified = run.verify(folder, full);
+    if let Err(Error::Corrupt { .. }) = verified {
+        // The next survey then relies on the generation before it.
+        folder.delete(&[&run.name.verified()])?;
+    }
+    verified
+}
+
+/// The runs that the leader of `timeline` spares for each other branch. `whole` has the runs that
+/// are on its own path up to their ends.
 fn needed_by_other_branches<'a>(
     catalog: &'a Catalog,
     timeline: TimelineId,
     whole: &BTreeSet<&RunName>,
     verified: &BTreeSet<&RunName>,
-) -> Vec<&'a RunName> {
+) -> Vec<Vec<&'a Run>> {
     let lineage = &catalog.lineage;
     let heads = lineage.heads();
     let tips = lineage.tips();
@@ -214,7 +238,12 @@ fn needed_by_other_branches<'a>(
         } else {
             last_shared_generation(&runs, whole, verified)
         };
-        needed.extend(runs.iter().skip(first_needed).map(|step| &step.run.name));
+        needed.push(
+            runs.iter()
+                .skip(first_needed)
+                .map(|step| step.run)
+                .collect(),
+        );
     }
     needed
 }

@@ -7,7 +7,7 @@ use bitacora_consensus::archive::{StateCopy, has_entries_after};
 use bitacora_os::{disk, lock};
 use bitacora_state::StateView;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
-use bitacora_types::{Term, TimelineId};
+use bitacora_types::{Index, Term, TimelineId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
@@ -544,7 +544,9 @@ impl Task {
             let end = catalog.lineage.end(tenure.timeline);
             let is_ahead = end >= self.schedule.raft().with_state(StateView::next_index);
             let last_run = catalog.runs_of(tenure.timeline).last();
-            if is_ahead || last_run.is_some_and(|run| run.has_unreadable_end) {
+            let has_damaged_contest = catalog.lineage.has_damaged_contest(tenure.timeline);
+            if is_ahead || has_damaged_contest || last_run.is_some_and(|run| run.has_unreadable_end)
+            {
                 warnings.push(format!(
                     "somebody else has written files with the id of its timeline, {}, so a restore \
                      may fail. Restart this node, and run doctor again",
@@ -664,6 +666,16 @@ impl Schedule {
         lock(&self.inner.shared).saved = Some(saved);
     }
 
+    /// About what the entries after `index` take in the log.
+    fn log_bytes_after(&self, index: Index) -> u64 {
+        const STEP_BYTES: u64 = 64 << 10;
+        let mut bytes = 0;
+        while has_entries_after(self.raft(), index, bytes) {
+            bytes += STEP_BYTES;
+        }
+        bytes
+    }
+
     /// If a directory is full, adds the `backups_kept` that would fit to the error.
     async fn advise_on_space(&self, error: StepError, tenure: &Tenure) -> StepError {
         let StepError::Folder(error) = error else {
@@ -677,11 +689,14 @@ impl Schedule {
             return error.into();
         };
         let timeline = tenure.timeline;
+        let uploaded = tenure.progress.uploaded;
         let count = self.blocking("backup-space", move |schedule| {
+            let backlog_bytes = uploaded.map_or(0, |index| schedule.log_bytes_after(index));
             let next_bytes = StateCopy::of_running(schedule.raft())
                 .and_then(|copy| Backup::new(copy, Content::KeysAndHistory, 0).ok())
                 .map_or(0, |backup| backup.header.estimated_bytes());
-            Prunable::find(&catalog, timeline, schedule.inner.cluster)?.fitting_count(next_bytes)
+            Prunable::find(&catalog, timeline, schedule.inner.cluster)?
+                .fitting_count(backlog_bytes, next_bytes)
         });
         let advice = match count.await {
             Ok(0) => "No value of backups_kept fits: enlarge the volume, or remove other files"

@@ -76,6 +76,21 @@ fn the_count_that_fits_leaves_room_for_the_next_generation() {
     let prunable = Prunable::find(&catalog, cluster.timeline(), cluster_id()).unwrap();
     for (capacity, count) in [(100_000, 0), (150_000, 1), (350_000, 2), (900_000, 3)] {
         store.disk.set_capacity(capacity);
-        assert_eq!(prunable.fitting_count(100_000).unwrap(), count);
+        assert_eq!(prunable.fitting_count(0, 100_000).unwrap(), count);
+        store.disk.set_capacity(capacity + 500_000);
+        assert_eq!(prunable.fitting_count(500_000, 100_000).unwrap(), count);
     }
+}
+
+#[test]
+fn the_last_good_backup_of_each_branch_outlasts_a_damaged_one() {
+    let (store, cluster) = with_generations();
+    store.put(&store.generation(&cluster, 39..=39).full(), b"damaged");
+    store.prune(&cluster, 1).unwrap_err();
+
+    store.put(&store.generation(&cluster, 39..=39).full(), b"damaged");
+    let restored = store.start_restored(&Selection::LATEST, 100, 2);
+    store.generation(&restored, 101..=101);
+    store.prune(&restored, 1).unwrap_err();
+    assert_eq!(store.prune(&restored, 1).unwrap(), [30, 39, 101]);
 }
