@@ -86,7 +86,7 @@ impl Catalog {
                 id,
                 standing,
                 cluster_id: self.clusters.get(&id).cloned(),
-                end: self.lineage.end(id),
+                end: self.end(id),
                 last_unix_ms: self.last_unix_ms(id)?,
                 check: self.lineage.check(id, &tips),
                 remark: self.remark(id),
@@ -98,7 +98,7 @@ impl Catalog {
 
     /// The time of the last segment with entries, or else that of the run which shows the end.
     fn last_unix_ms(&self, id: TimelineId) -> Result<Option<u64>, Error> {
-        let end = self.lineage.end(id);
+        let end = self.end(id);
         let mut runs = self.runs_to(id);
         runs.retain(|run| run.end() == end);
         for PathRun { run, .. } in &runs {
@@ -114,7 +114,7 @@ impl Catalog {
     }
 
     fn remark(&self, id: TimelineId) -> String {
-        if self.lineage.timeline(id).is_none() {
+        if self.lineage.timeline(id).is_none() || self.lineage.has_damaged_contest(id) {
             return self
                 .read_error_of(id)
                 .map_or_else(|| "its lineage is missing".to_owned(), Error::to_string);
@@ -195,6 +195,18 @@ impl Catalog {
         }
     }
 
+    /// Refuses to take the end of a branch for the end of its cluster if only a damaged contest
+    /// separates it from its successors.
+    pub(crate) fn check_contests(&self, branch: TimelineId) -> Result<(), Error> {
+        if !self.lineage.has_damaged_contest(branch) {
+            return Ok(());
+        }
+        let reason = "a damaged contest leaves open whether later timelines continue this one. Take \
+                      another head, restore this one to an index, or delete that file";
+        let end = self.end(branch);
+        Err(self.undecided_with(reason.to_owned(), &[branch], &[Some(end)]))
+    }
+
     /// Records that the branch of the timeline whose id begins with `prefix` is the only head, and
     /// deletes nothing. Returns the name of the new file.
     ///
@@ -203,6 +215,7 @@ impl Catalog {
     /// superseded or whose lineage is unreadable. [`Error::Io`] if the folder fails.
     pub fn choose(&self, prefix: &str) -> Result<String, Error> {
         let head = self.find_branch(prefix)?;
+        self.check_contests(head)?;
         // Without the key of its cluster, the choice would be unreadable to that cluster.
         if self.lineage.timeline(head).is_none() {
             return Err(self.undecided(self.remark(head), &[]));

@@ -300,6 +300,12 @@ impl Catalog {
         Ok(())
     }
 
+    /// The highest index of a branch, also from the late segments of a superseded one.
+    pub(crate) fn end(&self, branch: TimelineId) -> Index {
+        let ends = self.runs_of(branch).iter().map(|run| run.end);
+        ends.fold(self.lineage.end(branch), Index::max)
+    }
+
     pub(crate) const fn is_empty(&self) -> bool {
         self.scheduled.is_empty() && self.others.is_empty()
     }

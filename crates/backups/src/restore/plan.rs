@@ -104,7 +104,13 @@ impl Plan {
         let mut check = None;
         let (head, target) = match selection {
             Selection::Only(target) => (only_head(&catalog)?, *target),
-            Selection::Head { prefix, target } => (catalog.find_branch(prefix)?, *target),
+            Selection::Head { prefix, target } => {
+                let branch = catalog.find_branch(prefix)?;
+                if !matches!(target, Target::Index(_)) {
+                    catalog.check_contests(branch)?;
+                }
+                (branch, *target)
+            }
             Selection::Point(point) => match branch_of_point(&catalog, *point) {
                 Some(branch) => {
                     check = Some(point.check);
@@ -114,7 +120,7 @@ impl Plan {
             },
         };
         let mut plan = Self {
-            last: catalog.lineage.end(head),
+            last: catalog.end(head),
             catalog,
             head,
             target,
@@ -134,7 +140,7 @@ impl Plan {
         if has_index(&self.catalog, self.head, index) {
             return Ok(index);
         }
-        let end = self.catalog.lineage.end(self.head);
+        let end = self.catalog.end(self.head);
         let reason = format!(
             "head {}, which ends at {end}, has no backup of index {index}. `bitacora backup list` \
              shows what the folder has",
@@ -183,7 +189,7 @@ impl Plan {
 
     /// Refuses to take the end of the head for the latest state if later files may have been lost.
     pub(super) fn check_not_continued(&self) -> Result<(), Error> {
-        let is_at_end = self.last == self.catalog.lineage.end(self.head);
+        let is_at_end = self.last == self.catalog.end(self.head);
         if !is_at_end || matches!(self.target, Target::Index(_)) {
             return Ok(());
         }
@@ -208,7 +214,7 @@ impl Plan {
         let mut unsaved = ancestors
             .map_while(|ancestor| ancestor.timeline)
             .take_while(|timeline| timeline.first > self.last);
-        self.target == Target::Latest
+        self.last == self.catalog.end(self.head)
             && unsaved.any(|timeline| {
                 timeline
                     .restore()
@@ -428,5 +434,5 @@ fn has_index(catalog: &Catalog, head: TimelineId, index: Index) -> bool {
             Step::Restore(_) => {}
         }
     }
-    has_full && index <= catalog.lineage.end(head)
+    has_full && index <= catalog.end(head)
 }

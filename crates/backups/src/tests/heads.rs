@@ -181,6 +181,11 @@ fn a_damaged_contest_still_counts() {
             .disk
             .put(&Path::new("/backups").join(store.contest(1, 2)), b"");
         assert_eq!(store.offers(Target::Latest), [19, 24]);
+
+        let by_old_id = store.select(&head(id(1), Target::Latest));
+        assert!(matches!(by_old_id, Err(Error::Undecided { .. })));
+        store.folder.catalog().unwrap().choose("01").unwrap_err();
+        store.select(&head(id(1), index(19))).unwrap();
     }
 }
 
@@ -203,6 +208,7 @@ fn a_restore_that_has_saved_only_its_lineage_still_drops_the_tokens_and_shows_wh
     loaded.drops_tokens = true;
     store.announce(&Cluster::restored(loaded, 100).elect(2).state);
     assert!(store.restore(Target::Latest).unwrap().drops_tokens);
+    assert!(store.restore(index(19)).unwrap().drops_tokens);
 
     let reports = std::cell::RefCell::new(String::new());
     let report = |line: &str| reports.borrow_mut().push_str(line);
@@ -210,5 +216,24 @@ fn a_restore_that_has_saved_only_its_lineage_still_drops_the_tokens_and_shows_wh
     assert!(
         reports.borrow().contains("began after index 29"),
         "{reports:?}"
+    );
+}
+
+#[test]
+fn a_late_segment_of_a_superseded_head_is_restored_with_that_head_only() {
+    let cluster = Cluster::with_leader(20);
+    let store = Store::new();
+    let run = store.generation(&cluster, 5..=15);
+    let closed = crate::format::Closed {
+        end: Index::new(15),
+        is_continued: false,
+    };
+    store.close(&run, closed);
+    store.start_restored(&Selection::LATEST, 100, 2);
+    store.segment(&cluster, &run, 16..=19);
+    assert_same(&store.restore(Target::Latest).unwrap(), cluster.view(15));
+    assert_same(
+        &store.select(&head(id(1), Target::Latest)).unwrap(),
+        cluster.view(19),
     );
 }
