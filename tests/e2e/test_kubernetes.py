@@ -22,6 +22,7 @@ PAGES = [ROOT / "docs/guides/kubernetes.md", ROOT / "docs/reference/kubernetes.m
 GUIDE = re.findall(r"```sh\n(.*?)```", "".join(page.read_text() for page in PAGES), re.S)
 OBJECTS, OBJECTS_PER_STEP = 2000, 250
 IMAGE = {"repository": "bitacora", "tag": "dev", "digest": ""}
+ENCRYPTED = b'{"format":"bitacora-encrypted"'
 # Small enough for three machines that share one host.
 RESOURCES = {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}}
 # Prints the number of each write, and whether it was acknowledged. Each has its own source port:
@@ -450,16 +451,31 @@ def test_correct_a_cluster_without_a_majority(installed):
         installed.wait_for_voters(3)
 
 
+@contextlib.contextmanager
+def restored_from_a_file(source):
+    """A new installation from a backup of `source`, which is encrypted if that has a key."""
+    manifest = (ROOT / "deploy/kubernetes/restore.yaml").read_text()
+    manifest = re.sub(r"images.example.com/\S+", "bitacora:dev", manifest)
+    save, restore = guide("b backup"), guide("restore.yaml")
+    if "existingKeySecret" in source.values.get("backup", {}):
+        manifest = manifest.replace("# - --backup-key-file", "- --backup-key-file")
+        save = save.replace("# with a key:", "")
+        restore = restore.replace("store_secret\n", f"store_secret\n{guide('openssl rand')}")
+    (source.cluster.directory / "deploy/kubernetes/restore.yaml").write_text(manifest)
+    source.sh(save)
+    restored = Installation(source.cluster, "bitacora-restored")
+    # An earlier test may have left this namespace in its deletion.
+    restored.wait('! kubectl get namespace "$NS"')
+    restored.sh(restore)
+    restored.wait_for_voters(3)
+    yield restored
+    restored.sh('kubectl delete namespace "$NS" --wait=false')
+
+
 def test_backup_and_restore(installed):
     writes = installed.writes()
-    installed.sh(guide("b backup"))
-    restore = installed.cluster.directory / "deploy/kubernetes/restore.yaml"
-    restore.write_text(re.sub(r"images.example.com/\S+", "bitacora:dev", restore.read_text()))
-    restored = Installation(installed.cluster, "bitacora-restored")
-    restored.sh(guide("restore.yaml"))
-    restored.wait_for_voters(3)
-    restored.assert_stored(writes)
-    installed.cluster.sh("kubectl delete namespace bitacora-restored --wait=false")
+    with restored_from_a_file(installed) as restored:
+        restored.assert_stored(writes)
 
 
 def restore_to(app, index):
@@ -507,7 +523,7 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
     generation = json.loads(app.sh("b backup list s3://backups/prod -o json").splitlines()[0])
     local.sh(f"on control {s3.CURL} -o full.backup {url}/backups/prod/{generation['file']}")
     saved = (local.directory / "full.backup").read_bytes()
-    assert saved.startswith(b'{"format":"bitacora-encrypted"')
+    assert saved.startswith(ENCRYPTED)
     app.sh("b put app/colour blue")
     # Only the leader's last upload is likely to have this write.
     mistake = json.loads(app.sh("b put app/colour wrong -o json"))["index"]
@@ -541,6 +557,9 @@ def test_a_deleted_namespace_returns_from_its_backup_in_s3(local):
 
     restore_to(app, mistake)
     assert app.sh("b get app/colour").strip() == "wrong"
+    with restored_from_a_file(app) as restored:
+        assert restored.sh("b get app/colour").strip() == "wrong"
+    assert (local.directory / "bitacora.backup").read_bytes().startswith(ENCRYPTED)
     app.sh('kubectl delete namespace "$NS" --wait=false')
     local.kill("s3")
 
