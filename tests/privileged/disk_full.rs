@@ -748,3 +748,49 @@ fn a_backup_whose_directory_cannot_be_synced_leaves_no_file() {
     );
     assert_eq!(cluster.nodes[0].shell("ls -A saved", 0).0, "");
 }
+
+#[test]
+fn the_advice_for_a_full_backup_volume_counts_unsaved_entries_as_compressed() {
+    let dir = disk::image_dir();
+    let volume = LoopDisk::create(dir.path(), "backups");
+    let folder = volume.data_dir();
+    let flags = [
+        ["--backup-dir", folder.to_str().unwrap()],
+        ["--backup-interval", "1s"],
+        // With these two, the backups leave 22 MiB free.
+        ["--segment-size-bytes", "1MiB"],
+        ["--disk-reserve-bytes", "8MiB"],
+        ["--memory-max-bytes", "128MiB"],
+    ];
+    let mut cluster = Cluster::start(1, flags.as_flattened());
+    let wait_for_generations = |node: &Node, count| {
+        eventually("a generation", LONG_TIMEOUT, || {
+            (node.log_text().matches("backup_written").count() >= count).then_some(())
+        });
+    };
+    let node = &mut cluster.nodes[0];
+    wait_for_generations(node, 1);
+    for number in 0..8 {
+        let value = Alphanumeric.sample_string(&mut rand::rng(), 512 << 10);
+        insist(node, &put(format!("/v1/kv/{number}"), value));
+    }
+    for count in 2..=4 {
+        delete_and_discard(node, &put("/v1/kv/small", "value"));
+        wait_for_generations(node, count);
+    }
+
+    volume.fill(21 * MIB);
+    let compressible = "a".repeat(512 << 10);
+    for _ in 0..40 {
+        insist(node, &put("/v1/kv/compressible", compressible.as_str()));
+    }
+    // After a restart, any advice is about all these entries.
+    node.kill();
+    node.start();
+    let advice = eventually("an advice", LONG_TIMEOUT, || {
+        let report = node.try_send(&get("/v1/node")).ok()?.json();
+        let error = report["backup_error"].as_str()?;
+        error.contains("backups_kept").then(|| error.to_owned())
+    });
+    assert!(advice.ends_with("would fit"), "{advice}");
+}

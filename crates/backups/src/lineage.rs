@@ -25,6 +25,24 @@ struct Node {
     contested: BTreeSet<TimelineId>,
     /// Then any claim may be contested.
     has_damaged_contest: bool,
+    /// Whether it has a contest that no given key opens.
+    has_contest_with_other_key: bool,
+}
+
+impl Node {
+    /// A readable contest beside one with another key is its copy from a change of the key.
+    fn has_unreadable_contest(&self) -> bool {
+        self.has_damaged_contest || (self.has_contest_with_other_key && self.contested.is_empty())
+    }
+}
+
+/// What a reader finds in the file of a contest.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Contest<'a> {
+    Readable(&'a [TimelineId]),
+    Damaged,
+    /// No given key opens it.
+    OtherKey,
 }
 
 /// A timeline on the path to a head.
@@ -79,19 +97,35 @@ impl Lineage {
         self.add_file(writer, Index::default());
     }
 
-    /// `contested` is `None` if the file is damaged.
-    pub(crate) fn add_contest(&mut self, writer: TimelineId, contested: Option<&[TimelineId]>) {
+    pub(crate) fn add_contest(&mut self, writer: TimelineId, contest: Contest<'_>) {
         let node = self.nodes.entry(writer).or_default();
-        match contested {
-            Some(ids) => node.contested.extend(ids),
-            None => node.has_damaged_contest = true,
+        match contest {
+            Contest::Readable(ids) => node.contested.extend(ids),
+            Contest::Damaged => node.has_damaged_contest = true,
+            Contest::OtherKey => node.has_contest_with_other_key = true,
         }
     }
 
-    pub(crate) fn has_damaged_contest(&self, id: TimelineId) -> bool {
+    pub(crate) fn has_unreadable_contest(&self, id: TimelineId) -> bool {
         self.nodes
             .get(&id)
-            .is_some_and(|node| node.has_damaged_contest)
+            .is_some_and(Node::has_unreadable_contest)
+    }
+
+    /// A timeline that may continue `id`, if only an unreadable note keeps it from being known as
+    /// its successor.
+    pub(crate) fn possible_successor(&self, id: TimelineId) -> Option<TimelineId> {
+        let node = self.nodes.get(&id)?;
+        let end = self.end(id);
+        if node.has_unreadable_contest()
+            && let Some((claimant, _)) = node.claims.iter().find(|(_, claimed)| **claimed >= end)
+        {
+            return Some(*claimant);
+        }
+        self.heads().into_iter().find(|head| {
+            let is_unknown = self.timeline(*head).is_none() && !node.contested.contains(head);
+            is_unknown && self.end(*head) > end
+        })
     }
 
     pub(crate) fn add_choice(&mut self, name: String, choice: Option<Choice>) {
@@ -146,7 +180,10 @@ impl Lineage {
     /// The timelines that claim to follow `id`, and which its leader has not contested. Each comes
     /// with the index up to which it does.
     fn claims(&self, id: TimelineId) -> impl Iterator<Item = (&TimelineId, &Index)> {
-        let node = self.nodes.get(&id).filter(|node| !node.has_damaged_contest);
+        let node = self
+            .nodes
+            .get(&id)
+            .filter(|node| !node.has_unreadable_contest());
         node.into_iter().flat_map(|node| {
             let parent =
                 |id| Vec::from_iter(self.timeline(id).and_then(|timeline| timeline.parent));
@@ -240,16 +277,26 @@ impl Lineage {
         heads
     }
 
-    /// The choice that has replaced all others, if there is one.
-    pub(crate) fn choice(&self) -> Option<&Choice> {
+    /// The choices that no readable one has replaced, with the names of their files.
+    fn remaining_choices(&self) -> impl Iterator<Item = (&String, &Option<Choice>)> {
         let readable = self.choices.values().flatten();
         let replaced: BTreeSet<_> = readable.flat_map(|choice| &choice.replaces).collect();
-        let remaining = self
-            .choices
+        self.choices
             .iter()
-            .filter(|(name, _)| !replaced.contains(name));
-        let (_, choice) = remaining.exactly_one().ok()?;
+            .filter(move |(name, _)| !replaced.contains(name))
+    }
+
+    /// The choice that has replaced all others, if there is one.
+    pub(crate) fn choice(&self) -> Option<&Choice> {
+        let (_, choice) = self.remaining_choices().exactly_one().ok()?;
         choice.as_ref()
+    }
+
+    /// The name of an unreadable file that may be the last choice, so that no choice counts.
+    pub(crate) fn unreadable_choice(&self) -> Option<&str> {
+        let mut choices = self.remaining_choices();
+        let (name, _) = choices.find(|(_, choice)| choice.is_none())?;
+        Some(name)
     }
 
     /// The tips that a choice names, and what their clusters have made of them since.

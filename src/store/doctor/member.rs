@@ -534,8 +534,8 @@ fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "backup_failed",
         format!("it cannot write scheduled backups: {error}"),
-        "check that backup_dir is reachable and writable with the credentials of this node, and \
-         has space; the node keeps trying",
+        "check that this node can read any backup_key_file, and that backup_dir is reachable, \
+         writable with its credentials, and has space; the node keeps trying",
     ))
 }
 

@@ -114,7 +114,7 @@ impl Catalog {
     }
 
     fn remark(&self, id: TimelineId) -> String {
-        if self.lineage.timeline(id).is_none() || self.lineage.has_damaged_contest(id) {
+        if self.lineage.timeline(id).is_none() || self.lineage.has_unreadable_contest(id) {
             return self
                 .read_error_of(id)
                 .map_or_else(|| "its lineage is missing".to_owned(), Error::to_string);
@@ -159,10 +159,18 @@ impl Catalog {
     /// The error that offers each of these branches with each of these targets.
     pub(crate) fn undecided_with(
         &self,
-        reason: String,
+        mut reason: String,
         ids: &[TimelineId],
         targets: &[Option<Index>],
     ) -> Error {
+        if self.lineage.heads().len() > 1
+            && let Some(name) = self.lineage.unreadable_choice()
+        {
+            reason = format!(
+                "{reason}. No earlier choice counts, because {name} is damaged or was not written \
+                 with a given key"
+            );
+        }
         match self.describe(ids) {
             Ok(branches) => Error::Undecided {
                 name: self.folder.location.to_string(),
@@ -195,18 +203,6 @@ impl Catalog {
         }
     }
 
-    /// Refuses to take the end of a branch for the end of its cluster if only a damaged contest
-    /// separates it from its successors.
-    pub(crate) fn check_contests(&self, branch: TimelineId) -> Result<(), Error> {
-        if !self.lineage.has_damaged_contest(branch) {
-            return Ok(());
-        }
-        let reason = "a damaged contest leaves open whether later timelines continue this one. Take \
-                      another head, restore this one to an index, or delete that file";
-        let end = self.end(branch);
-        Err(self.undecided_with(reason.to_owned(), &[branch], &[Some(end)]))
-    }
-
     /// Records that the branch of the timeline whose id begins with `prefix` is the only head, and
     /// deletes nothing. Returns the name of the new file.
     ///
@@ -215,7 +211,15 @@ impl Catalog {
     /// superseded or whose lineage is unreadable. [`Error::Io`] if the folder fails.
     pub fn choose(&self, prefix: &str) -> Result<String, Error> {
         let head = self.find_branch(prefix)?;
-        self.check_contests(head)?;
+        // The id may be that of an earlier leader of the cluster that is meant.
+        if self.lineage.has_unreadable_contest(head) {
+            let reason = format!(
+                "it is unknown which timelines continue this one: {}. Choose a later one. If this \
+                 timeline still has a leader, restart that node first, which begins a new one",
+                self.remark(head)
+            );
+            return Err(self.undecided(reason, &[]));
+        }
         // Without the key of its cluster, the choice would be unreadable to that cluster.
         if self.lineage.timeline(head).is_none() {
             return Err(self.undecided(self.remark(head), &[]));

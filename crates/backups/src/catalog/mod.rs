@@ -16,7 +16,7 @@ pub(crate) use self::run::{Run, SegmentFile};
 pub use self::summary::GenerationSummary;
 
 use crate::format::{LineageNote, Note, NoteName, RunName, is_scheduled};
-use crate::lineage::{Ancestor, Lineage};
+use crate::lineage::{Ancestor, Contest, Lineage};
 use crate::{BackupError, Error, Folder, Listing, Object};
 
 /// How often a folder is read before it counts as changing too fast.
@@ -222,7 +222,7 @@ impl Catalog {
                 self.add_lineage(writer, note);
             }
             (NoteName::Contest { writer, .. }, Note::Contest(ids)) => {
-                self.lineage.add_contest(writer, Some(ids));
+                self.lineage.add_contest(writer, Contest::Readable(ids));
             }
             (NoteName::Choice { .. }, Note::Choice(choice)) => {
                 self.lineage
@@ -256,7 +256,10 @@ impl Catalog {
                 self.update_run(run.clone(), |run| run.has_unreadable_end = true);
             }
             NoteName::Contest { writer, .. } if matches!(error, Error::Corrupt { .. }) => {
-                self.lineage.add_contest(*writer, None);
+                self.lineage.add_contest(*writer, Contest::Damaged);
+            }
+            NoteName::Contest { writer, .. } if matches!(error, Error::Key { .. }) => {
+                self.lineage.add_contest(*writer, Contest::OtherKey);
             }
             NoteName::Lineage { .. } | NoteName::Contest { .. } => {}
         }
@@ -289,7 +292,8 @@ impl Catalog {
     /// has reported them as saved, so they do not make a superseded branch a head again.
     fn add_late_segments(&mut self) -> Result<(), Error> {
         for branch in self.lineage.branches() {
-            if let Some(run) = self.runs.get_mut(&branch).and_then(|runs| runs.last_mut())
+            let runs = self.runs.get_mut(&branch).into_iter().flatten();
+            if let Some(run) = runs.max_by_key(|run| run.end)
                 && run.closed.is_some()
             {
                 run.end = run.end.max(run.listed_end(&self.folder)?);
@@ -318,6 +322,14 @@ impl Catalog {
 
     pub(crate) fn runs(&self) -> impl Iterator<Item = &Run> {
         self.runs.values().flatten()
+    }
+
+    /// Whether the leader of another timeline has not recorded its end, so that it may still run.
+    /// Its run need not be on the path to `own`, which may come from a restore to an earlier point.
+    pub(crate) fn has_open_run_besides(&self, own: TimelineId) -> bool {
+        self.runs().any(|run| {
+            run.closed.is_none() && run.name.timeline != own && run.name.legacy_cluster().is_none()
+        })
     }
 
     pub(crate) fn runs_of(&self, timeline: TimelineId) -> &[Run] {

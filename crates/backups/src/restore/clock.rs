@@ -16,13 +16,20 @@ const LATEST_UNIX_MS: u64 = 4_007_836_800_000;
 /// How far the clock may be behind that of the node that made the backup.
 pub(crate) const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
-/// This machine's clock is wrong, so indexes of the lost cluster could be used again.
+/// This machine's clock seems wrong, so indexes of the lost cluster could be used again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the clock of this machine is {0}. New indexes derive from it, and must be above all that the \
-     lost cluster has used: correct the clock, and restore again"
-)]
-pub struct WrongClock(&'static str);
+pub enum WrongClock {
+    #[error(
+        "the clock of this machine is behind the time of the backup. {ADVICE}. If this clock is \
+         right, move that full backup out of its folder: a restore then begins with the one before"
+    )]
+    Behind,
+    #[error("the clock of this machine is decades ahead. {ADVICE}")]
+    Ahead,
+}
+
+const ADVICE: &str = "New indexes derive from it, and must be above all that the lost cluster has \
+                      used: correct the clock, and restore again";
 
 /// A cluster had reached this index at this time.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +54,7 @@ pub(super) fn restored_index(
     now_unix_ms: u64,
 ) -> Result<Index, WrongClock> {
     if now_unix_ms.saturating_add(CLOCK_SKEW_MAX_MS) < backup.unix_ms.max(EPOCH_UNIX_MS) {
-        return Err(WrongClock("behind the time of the backup"));
+        return Err(WrongClock::Behind);
     }
     let clock = index_clock(now_unix_ms);
     // A cluster is ahead of the clock if it descends from a restore with a fast clock. So each
@@ -58,7 +65,7 @@ pub(super) fn restored_index(
     });
     let index = continued.fold(clock, u64::max).saturating_add(1);
     if now_unix_ms >= LATEST_UNIX_MS || index >= INDEX_LIMIT {
-        return Err(WrongClock("decades ahead"));
+        return Err(WrongClock::Ahead);
     }
     Ok(Index::new(index))
 }

@@ -104,13 +104,7 @@ impl Plan {
         let mut check = None;
         let (head, target) = match selection {
             Selection::Only(target) => (only_head(&catalog)?, *target),
-            Selection::Head { prefix, target } => {
-                let branch = catalog.find_branch(prefix)?;
-                if !matches!(target, Target::Index(_)) {
-                    catalog.check_contests(branch)?;
-                }
-                (branch, *target)
-            }
+            Selection::Head { prefix, target } => (catalog.find_branch(prefix)?, *target),
             Selection::Point(point) => match branch_of_point(&catalog, *point) {
                 Some(branch) => {
                     check = Some(point.check);
@@ -193,7 +187,16 @@ impl Plan {
         if !is_at_end || matches!(self.target, Target::Index(_)) {
             return Ok(());
         }
-        let last_run = self.catalog.runs_to(self.head).pop();
+        if let Some(other) = self.catalog.lineage.possible_successor(self.head) {
+            let reason = format!(
+                "timeline {other} may continue this head, but a note about them is unreadable. \
+                 `bitacora backup list` shows both"
+            );
+            return Err(self.incomplete(reason, self.last));
+        }
+        // A generation that has failed to begin leaves an empty run after the one that continues.
+        let runs = self.catalog.runs_to(self.head).into_iter();
+        let last_run = runs.max_by_key(|step| step.end());
         let Some(PathRun { run, .. }) = last_run.filter(|step| step.run.end < step.limit) else {
             return Ok(());
         };
@@ -410,13 +413,12 @@ fn head_after_point(
     }
     let reason = format!("restore_to = {point} does not fit the folder as it is now");
     let index = Index::new(point.index);
-    let mut error = catalog.undecided(reason, &lineage.branches());
-    if let Error::Undecided { alternatives, .. } = &mut error {
-        for alternative in alternatives {
-            alternative.target = has_index(catalog, alternative.branch.id, index).then_some(index);
-        }
+    let mut branches = lineage.branches();
+    branches.retain(|branch| has_index(catalog, *branch, index));
+    if branches.is_empty() {
+        return Err(catalog.undecided(reason, &lineage.branches()));
     }
-    Err(error)
+    Err(catalog.undecided_with(reason, &branches, &[Some(index)]))
 }
 
 /// Whether `index` is between the first full backup and the end of `head`, and no restore on its

@@ -4,7 +4,7 @@ use std::ops::{Range, RangeInclusive};
 
 use bitacora_os::clock::rfc3339;
 use bitacora_state::{ReadError, RecordTimes, StateView};
-use bitacora_types::Index;
+use bitacora_types::{Index, Timeline};
 use itertools::Itertools;
 
 use super::plan::{Plan, Target};
@@ -56,10 +56,7 @@ impl Plan {
             _ => None,
         });
         if let Some(restore) = restore {
-            if restore
-                .parent
-                .is_some_and(|parent| self.catalog.lineage.end(parent) > last)
-            {
+            if self.has_dropped_entries(restore) {
                 let reason = format!(
                     "at {time}, the cluster may have had entries after index {last}, which a later \
                      restore has dropped. Restore to that index, or take the head that has them"
@@ -76,12 +73,29 @@ impl Plan {
         Ok(last)
     }
 
+    /// Whether a timeline has entries after the last one that `restore` has taken. It need not be
+    /// the parent, which may itself come from a restore, and have saved nothing.
+    fn has_dropped_entries(&self, restore: &Timeline) -> bool {
+        let lineage = &self.catalog.lineage;
+        let last = restore.inherited();
+        let ancestors = lineage.ancestors(restore.id);
+        ancestors
+            .take_while_inclusive(|ancestor| {
+                ancestor
+                    .timeline
+                    .is_some_and(|timeline| timeline.first > last)
+            })
+            .skip(1)
+            .any(|ancestor| lineage.end(ancestor.id) > last)
+    }
+
     /// Repeats a search by time in the restored history, which also has the records from before the
     /// oldest segment.
     pub(super) fn confirm_time(&self, restored: StateView) -> Result<(), Error> {
         let Target::Time { unix_ms } = self.target else {
             return Ok(());
         };
+        let has_records = restored.history_start_unix_ms().is_some();
         match restored.blocking().index_at(unix_ms, self.now_unix_ms()) {
             Ok(index) if index < self.last => {
                 Err(self.ambiguous(index.next(), self.last, Some(index)))
@@ -89,7 +103,15 @@ impl Plan {
             Err(ReadError::AmbiguousTime { first, last }) => {
                 Err(self.ambiguous(first, last, first.previous()))
             }
-            // A history that does not reach so far contradicts nothing.
+            Err(ReadError::Compacted { .. }) if has_records => {
+                let reason = format!(
+                    "index {} seems to be before {}, but its history begins later, so a clock was \
+                     wrong",
+                    self.last,
+                    rfc3339(unix_ms)
+                );
+                Err(self.offer_indexes(reason, [Some(self.last), None]))
+            }
             Ok(_) | Err(_) => Ok(()),
         }
     }

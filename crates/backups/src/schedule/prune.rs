@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bitacora_types::{ClusterId, TimelineId};
+use bitacora_types::{ClusterId, Index, TimelineId};
 use itertools::Itertools;
 
 use super::DAY_MS;
@@ -80,6 +80,9 @@ impl<'a> Prunable<'a> {
         let mut exclusive = whole.clone();
         // That an older release has continued another cluster is only inferred.
         exclusive.retain(|name| name.legacy_cluster().is_none_or(|other| other == cluster));
+        if let Some(limit) = unknown_fork_limit(catalog) {
+            exclusive.retain(|name| name.index > limit);
+        }
         let mut shared_bases = Vec::new();
         for runs in needed_by_other_branches(catalog, timeline, &whole, &verified) {
             shared_bases.extend(runs.first().filter(|run| verified.contains(&run.name)));
@@ -120,16 +123,19 @@ impl<'a> Prunable<'a> {
             .generations
             .iter()
             .map(|generation| generation.base.created_unix_ms());
-        let surplus = surplus(&times.collect_vec(), kept);
-        if let Some(oldest) = surplus.first().and_then(|position| older.get(*position)) {
-            // This leader has read its own backup back, which is enough if an older one stays too.
-            if newest.base.name.timeline != self.timeline || kept < NEWEST_KEPT {
-                verify_again(folder, newest.base)?;
-            }
-            for base in &self.shared_bases {
-                if base.name.index >= oldest.base.name.index {
-                    verify_again(folder, base)?;
-                }
+        let mut surplus = surplus(&times.collect_vec(), kept);
+        // This leader has read its own backup back, which is enough if an older one stays too.
+        let is_trusted = newest.base.name.timeline == self.timeline && kept >= NEWEST_KEPT;
+        if !surplus.is_empty() && !is_trusted {
+            verify_again(folder, newest.base)?;
+        }
+        for base in &self.shared_bases {
+            let preceding = older.partition_point(|other| other.base.name.index <= base.name.index);
+            if surplus.first().is_some_and(|first| *first < preceding)
+                && let Err(error) = verify_again(folder, base)
+            {
+                surplus.retain(|position| *position >= preceding);
+                result = result.and(Err(error));
             }
         }
         for (position, generation) in older.iter().enumerate() {
@@ -203,6 +209,16 @@ fn verify_again(folder: &Folder, run: &Run) -> Result<(), Error> {
         folder.delete(&[&run.name.verified()])?;
     }
     verified
+}
+
+/// The highest index at which a head with an unreadable lineage may have left another path.
+fn unknown_fork_limit(catalog: &Catalog) -> Option<Index> {
+    let mut heads = catalog.lineage.heads();
+    heads.retain(|head| catalog.lineage.timeline(*head).is_none());
+    let first_runs = heads
+        .into_iter()
+        .filter_map(|head| catalog.runs_of(head).first());
+    first_runs.map(|run| run.name.index).max()
 }
 
 /// The runs that the leader of `timeline` spares for each other branch. `whole` has the runs that

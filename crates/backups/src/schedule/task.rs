@@ -7,7 +7,7 @@ use bitacora_consensus::archive::{StateCopy, has_entries_after};
 use bitacora_os::{disk, lock};
 use bitacora_state::StateView;
 use bitacora_telemetry::metrics::{OkOrError, SnapshotOp};
-use bitacora_types::{Index, Term, TimelineId};
+use bitacora_types::{Term, TimelineId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::prune::Prunable;
 use super::writer::{Progress, Reason, UploadEnd, Writer};
 use super::{Saved, Schedule, StepError};
-use crate::catalog::PathRun;
 use crate::format::{Basis, RunName};
 use crate::{Backup, Catalog, Content, Error, Folder};
 
@@ -117,12 +116,7 @@ impl Tenure {
 
     /// Whether this cluster may be a copy of one that runs, and has not said so yet.
     fn awaits_contest(&self, catalog: &Catalog) -> bool {
-        let may_run = |PathRun { run, .. }: &PathRun<'_>| {
-            run.closed.is_none()
-                && run.name.timeline != self.timeline
-                && run.name.legacy_cluster().is_none()
-        };
-        self.surveyed < self.grace_ends && catalog.runs_to(self.timeline).iter().any(may_run)
+        self.surveyed < self.grace_ends && catalog.has_open_run_besides(self.timeline)
     }
 
     fn upload_now(&mut self) {
@@ -544,8 +538,8 @@ impl Task {
             let end = catalog.lineage.end(tenure.timeline);
             let is_ahead = end >= self.schedule.raft().with_state(StateView::next_index);
             let last_run = catalog.runs_of(tenure.timeline).last();
-            let has_damaged_contest = catalog.lineage.has_damaged_contest(tenure.timeline);
-            if is_ahead || has_damaged_contest || last_run.is_some_and(|run| run.has_unreadable_end)
+            let has_forged_contest = catalog.lineage.has_unreadable_contest(tenure.timeline);
+            if is_ahead || has_forged_contest || last_run.is_some_and(|run| run.has_unreadable_end)
             {
                 warnings.push(format!(
                     "somebody else has written files with the id of its timeline, {}, so a restore \
@@ -666,16 +660,6 @@ impl Schedule {
         lock(&self.inner.shared).saved = Some(saved);
     }
 
-    /// About what the entries after `index` take in the log.
-    fn log_bytes_after(&self, index: Index) -> u64 {
-        const STEP_BYTES: u64 = 64 << 10;
-        let mut bytes = 0;
-        while has_entries_after(self.raft(), index, bytes) {
-            bytes += STEP_BYTES;
-        }
-        bytes
-    }
-
     /// If a directory is full, adds the `backups_kept` that would fit to the error.
     async fn advise_on_space(&self, error: StepError, tenure: &Tenure) -> StepError {
         let StepError::Folder(error) = error else {
@@ -689,9 +673,10 @@ impl Schedule {
             return error.into();
         };
         let timeline = tenure.timeline;
-        let uploaded = tenure.progress.uploaded;
         let count = self.blocking("backup-space", move |schedule| {
-            let backlog_bytes = uploaded.map_or(0, |index| schedule.log_bytes_after(index));
+            let stop = schedule.inner.tasks.stop_token();
+            let backlog_bytes =
+                schedule.with_writer(timeline, &stop, |writer| Ok(writer.backlog_bytes()))?;
             let next_bytes = StateCopy::of_running(schedule.raft())
                 .and_then(|copy| Backup::new(copy, Content::KeysAndHistory, 0).ok())
                 .map_or(0, |backup| backup.header.estimated_bytes());
@@ -716,8 +701,15 @@ fn describe_conflict(catalog: &Catalog, heads: &[TimelineId], own: TimelineId) -
         [head] => format!("a restore of {dir} takes the head {head}, and not this cluster"),
         _ => format!("{dir} has {} heads, so a restore refuses it", heads.len()),
     };
+    let mut unknown_heads = heads
+        .iter()
+        .filter(|head| catalog.lineage.timeline(**head).is_none());
+    let cause = match unknown_heads.find_map(|head| catalog.read_error_of(*head)) {
+        Some(error) => format!(". Some are unreadable: {error}"),
+        None => String::new(),
+    };
     Some(format!(
-        "{problem}. If this cluster has the right data, run `bitacora backup choose {dir} --head {own}`"
+        "{problem}{cause}. If this cluster has the right data, run `bitacora backup choose {dir} --head {own}`"
     ))
 }
 

@@ -302,6 +302,24 @@ impl Writer {
         self.put_ends()
     }
 
+    /// The size of the segments that [`Self::append`] would write now. They are compressed, so only
+    /// encoding them tells.
+    pub(super) fn backlog_bytes(&self) -> u64 {
+        let end = UploadEnd::new(&self.raft, &self.raft.view(), self.timeline);
+        let (Some(end), Some(mut after)) = (end, self.progress.uploaded) else {
+            return 0;
+        };
+        let mut bytes = 0;
+        while after < end.last
+            && let Ok(segment) = self.read_segment(after, end)
+            && let Ok(encoded) = segment.encode()
+        {
+            bytes += encoded.len() as u64;
+            after = segment.header.last_index;
+        }
+        bytes
+    }
+
     /// Reads the entries after `uploaded` from the log, until the segment is full.
     fn read_segment(&self, uploaded: Index, end: UploadEnd) -> io::Result<Segment> {
         // After a snapshot, the log may still have entries of a deposed leader. It has the committed

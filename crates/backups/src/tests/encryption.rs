@@ -161,3 +161,27 @@ fn a_first_key_does_not_revive_the_timelines_that_a_restore_has_dropped() {
     store.generation(&restored, 101..=101);
     assert_same(&store.restore(Target::Latest).unwrap(), restored.view(101));
 }
+
+#[test]
+fn a_contest_counts_for_a_reader_without_its_key() {
+    let mut store = Store::new();
+    store.set_keys(&[KEY]);
+    store.generation(&Cluster::with_leader(20), 5..=19);
+    store.contest(1, 2);
+    store.set_keys(&[]);
+    store.generation(&Cluster::with_leader(20).elect(2), 20..=20);
+    assert_eq!(store.offers(Target::Latest), [19, 20]);
+}
+
+#[test]
+fn pruning_spares_what_a_head_under_another_key_may_share() {
+    let cluster = Cluster::with_leader(30);
+    let mut store = Store::new();
+    for indexes in [1..=10, 10..=20, 21..=25, 25..=29] {
+        store.generation(&cluster, indexes);
+    }
+    store.set_keys(&[KEY, "unencrypted"]);
+    store.generation(&Cluster::with_leader(15).elect(2), 15..=15);
+    store.set_keys(&[]);
+    assert_eq!(store.prune(&cluster, 1).unwrap(), [1, 10, 15, 25]);
+}

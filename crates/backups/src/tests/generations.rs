@@ -214,6 +214,14 @@ fn a_time_in_a_gap_or_before_a_full_backup_with_a_slow_clock_is_refused() {
     name.created_unix_ms = unix_ms(0);
     store.full(&cluster, &name);
     assert_eq!(store.offers(time(25)), [25, 30]);
+
+    let mut cluster = Cluster::with_leader(30);
+    cluster.discard_all();
+    let store = Store::new();
+    let mut name = store.run(&cluster, 30);
+    name.created_unix_ms = unix_ms(0);
+    store.full(&cluster, &name);
+    assert_eq!(store.offers(time(25)), [30], "without the history");
 }
 
 #[test]

@@ -88,6 +88,8 @@ fn a_choice_outlasts_the_elections_of_both_clusters_and_can_be_changed() {
         [24, 29],
         "the earlier choice does not return"
     );
+    let error = store.restore(Target::Latest).err().unwrap();
+    assert!(error.to_string().contains(&last_choice), "{error}");
 }
 
 #[test]
@@ -115,6 +117,21 @@ fn segments_whose_lineage_is_lost_are_not_ignored() {
         }
     }
     assert_eq!(store.offers(Target::Latest), [19, 24]);
+    assert_end_needs_an_index(&store);
+    store.choose(1);
+    store.select(&head(id(1), Target::Latest)).unwrap();
+}
+
+/// Timeline 2 may continue timeline 1, which ends at 19.
+#[track_caller]
+fn assert_end_needs_an_index(store: &Store) {
+    for target in [Target::Latest, time(22)] {
+        let by_old_id = store.select(&head(id(1), target));
+        assert!(matches!(by_old_id, Err(Error::Incomplete { .. })));
+    }
+    for target in [index(19), time(15)] {
+        store.select(&head(id(1), target)).unwrap();
+    }
 }
 
 #[test]
@@ -141,7 +158,11 @@ fn a_restore_point_can_be_corrected_and_applies_to_no_later_loss() {
     let stale = point(&store, 1, 15);
     store.start_restored(&point(&store, 1, 10), 100, 2);
     assert_same(&store.restore(Target::Latest).unwrap(), cluster.view(10));
-    assert!(matches!(store.select(&stale), Err(Error::Undecided { .. })));
+    let Err(Error::Undecided { alternatives, .. }) = store.select(&stale) else {
+        panic!("the stale point was accepted");
+    };
+    let offered: Vec<_> = alternatives.iter().map(|offer| offer.branch.id).collect();
+    assert_eq!(offered, [id(1)], "only it has the index");
     assert_eq!(store.offers(index(15)), [15]);
     assert_eq!(store.offers(time(15)), [19]);
 
@@ -181,11 +202,8 @@ fn a_damaged_contest_still_counts() {
             .disk
             .put(&Path::new("/backups").join(store.contest(1, 2)), b"");
         assert_eq!(store.offers(Target::Latest), [19, 24]);
-
-        let by_old_id = store.select(&head(id(1), Target::Latest));
-        assert!(matches!(by_old_id, Err(Error::Undecided { .. })));
+        assert_end_needs_an_index(&store);
         store.folder.catalog().unwrap().choose("01").unwrap_err();
-        store.select(&head(id(1), index(19))).unwrap();
     }
 }
 
@@ -236,4 +254,12 @@ fn a_late_segment_of_a_superseded_head_is_restored_with_that_head_only() {
         &store.select(&head(id(1), Target::Latest)).unwrap(),
         cluster.view(19),
     );
+}
+
+#[test]
+fn a_time_among_dropped_entries_is_refused_also_after_a_second_restore() {
+    let (store, _) = original();
+    store.start_restored(&Selection::Only(index(10)), 100, 2);
+    store.start_restored(&Selection::LATEST, 200, 3);
+    assert_eq!(store.offers(time(15)), [19]);
 }

@@ -2,6 +2,7 @@
 
 use super::store::head;
 use super::*;
+use crate::format::Closed;
 use crate::schedule::prune::Prunable;
 
 fn with_generations() -> (Store, Cluster) {
@@ -93,4 +94,35 @@ fn the_last_good_backup_of_each_branch_outlasts_a_damaged_one() {
     store.generation(&restored, 101..=101);
     store.prune(&restored, 1).unwrap_err();
     assert_eq!(store.prune(&restored, 1).unwrap(), [30, 39, 101]);
+}
+
+#[test]
+fn an_unreadable_backup_of_the_parent_keeps_only_the_generations_before_it() {
+    let (store, cluster) = with_generations();
+    let restored = store.start_restored(&Selection::LATEST, 100, 2).until(110);
+    for indexes in [101..=105, 105..=109] {
+        store.generation(&restored, indexes);
+    }
+    store.put(&store.generation(&cluster, 39..=39).full(), b"damaged");
+    store.prune(&restored, 1).unwrap_err();
+    assert_eq!(store.run_indexes(), [1, 10, 20, 30, 39, 105]);
+}
+
+#[test]
+fn the_parent_of_a_restore_to_an_earlier_point_may_still_run() {
+    let cluster = Cluster::with_leader(20);
+    let store = Store::new();
+    let close = |run, end| {
+        let end = Index::new(end);
+        let is_continued = false;
+        store.close(run, Closed { end, is_continued });
+    };
+    let first = store.generation(&cluster, 1..=10);
+    close(&first, 10);
+    let last = store.generation(&cluster, 10..=19);
+    store.start_restored(&Selection::Only(index(5)), 100, 2);
+    let may_run = || store.folder.catalog().unwrap().has_open_run_besides(id(2));
+    assert!(may_run());
+    close(&last, 19);
+    assert!(!may_run());
 }

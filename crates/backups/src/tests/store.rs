@@ -207,11 +207,16 @@ impl Store {
             .unwrap()
     }
 
-    /// Returns the indexes of all runs that are left, in order.
+    /// Returns the indexes of the runs that are left.
     pub(super) fn prune(&self, leader: &Cluster, kept: usize) -> Result<Vec<u64>, Error> {
         Prunable::find(&self.folder.catalog()?, leader.timeline(), cluster_id())?.prune(kept)?;
-        let catalog = self.folder.catalog()?;
-        Ok(itertools::sorted(catalog.runs().map(|run| run.name.index.get())).collect())
+        Ok(self.run_indexes())
+    }
+
+    /// The indexes of all runs, in order.
+    pub(super) fn run_indexes(&self) -> Vec<u64> {
+        let catalog = self.folder.catalog().unwrap();
+        itertools::sorted(catalog.runs().map(|run| run.name.index.get())).collect()
     }
 }
 
