@@ -23,7 +23,7 @@ struct Node {
     /// it does.
     claims: BTreeMap<TimelineId, Index>,
     contested: BTreeSet<TimelineId>,
-    /// Then any claim may be contested.
+    /// Then any child may be contested.
     has_damaged_contest: bool,
     /// Whether it has a contest that no given key opens.
     has_contest_with_other_key: bool,
@@ -117,10 +117,14 @@ impl Lineage {
     pub(crate) fn possible_successor(&self, id: TimelineId) -> Option<TimelineId> {
         let node = self.nodes.get(&id)?;
         let end = self.end(id);
+        let mut children = node
+            .claims
+            .iter()
+            .filter(|(claimant, claimed)| self.parent(**claimant) == Some(id) && **claimed >= end);
         if node.has_unreadable_contest()
-            && let Some((claimant, _)) = node.claims.iter().find(|(_, claimed)| **claimed >= end)
+            && let Some((child, _)) = children.next()
         {
-            return Some(*claimant);
+            return Some(*child);
         }
         self.heads().into_iter().find(|head| {
             let is_unknown = self.timeline(*head).is_none() && !node.contested.contains(head);
@@ -180,18 +184,20 @@ impl Lineage {
     /// The timelines that claim to follow `id`, and which its leader has not contested. Each comes
     /// with the index up to which it does.
     fn claims(&self, id: TimelineId) -> impl Iterator<Item = (&TimelineId, &Index)> {
-        let node = self
-            .nodes
-            .get(&id)
-            .filter(|node| !node.has_unreadable_contest());
-        node.into_iter().flat_map(|node| {
-            let parent =
-                |id| Vec::from_iter(self.timeline(id).and_then(|timeline| timeline.parent));
+        self.nodes.get(&id).into_iter().flat_map(move |node| {
+            let parent = |id| Vec::from_iter(self.parent(id));
             let contested = closure(node.contested.iter().copied().collect(), parent);
-            node.claims
-                .iter()
-                .filter(move |(claimant, _)| !contested.contains(claimant))
+            node.claims.iter().filter(move |(claimant, _)| {
+                // Any other claim is from a restore for which somebody has chosen another head.
+                let may_be_contested =
+                    node.has_unreadable_contest() && self.parent(**claimant) == Some(id);
+                !contested.contains(claimant) && !may_be_contested
+            })
         })
+    }
+
+    fn parent(&self, id: TimelineId) -> Option<TimelineId> {
+        self.timeline(id)?.parent
     }
 
     /// The highest end with which `id` still has a successor. `None` if it has none now.

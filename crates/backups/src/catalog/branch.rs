@@ -114,10 +114,12 @@ impl Catalog {
     }
 
     fn remark(&self, id: TimelineId) -> String {
-        if self.lineage.timeline(id).is_none() || self.lineage.has_unreadable_contest(id) {
-            return self
-                .read_error_of(id)
-                .map_or_else(|| "its lineage is missing".to_owned(), Error::to_string);
+        let error = self.read_error_of(id);
+        if self.lineage.timeline(id).is_none() {
+            return error.map_or_else(|| "its lineage is missing".to_owned(), Error::to_string);
+        }
+        if let Some(error) = error.filter(|_| self.lineage.has_unreadable_contest(id)) {
+            return format!("it has an unreadable contest. Among its files is {error}");
         }
         for timeline in self
             .lineage

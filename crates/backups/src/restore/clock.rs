@@ -21,7 +21,7 @@ pub(crate) const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 pub enum WrongClock {
     #[error(
         "the clock of this machine is behind the time of the backup. {ADVICE}. If this clock is \
-         right, move that full backup out of its folder: a restore then begins with the one before"
+         right, wait until that time. Or, if the folder has an earlier full backup, move this one out"
     )]
     Behind,
     #[error("the clock of this machine is decades ahead. {ADVICE}")]

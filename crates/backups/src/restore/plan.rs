@@ -385,7 +385,7 @@ fn branch_of_point(catalog: &Catalog, point: RestorePoint) -> Option<TimelineId>
         .find(|branch| lineage.check(*branch, &tips) == point.check)
 }
 
-/// The only head, if it descends from a restore to `point`.
+/// The only head, if a head descends from a restore to `point`.
 fn head_after_point(
     catalog: &Catalog,
     point: RestorePoint,
@@ -394,22 +394,21 @@ fn head_after_point(
     let lineage = &catalog.lineage;
     let heads = lineage.heads();
     check_keys(catalog, &heads)?;
-    if let [head] = *heads {
-        // A restore does not count if a later one has gone back further.
-        let mut restores = lineage.ancestors(head).filter_map(|ancestor| {
-            ancestor
-                .timeline?
-                .restore()
-                .filter(|restore| restore.last <= ancestor.limit)
-        });
-        if restores
-            .any(|restore| restore.check == Some(point.check) && restore.last.get() == point.index)
-        {
-            report(&format!(
-                "restore_to = {point} was for an earlier restore, and is ignored"
-            ));
-            return Ok(head);
-        }
+    // A restore does not count if a later one has gone back further.
+    let ancestors = heads.iter().flat_map(|head| lineage.ancestors(*head));
+    let mut restores = ancestors.filter_map(|ancestor| {
+        ancestor
+            .timeline?
+            .restore()
+            .filter(|restore| restore.last <= ancestor.limit)
+    });
+    if restores
+        .any(|restore| restore.check == Some(point.check) && restore.last.get() == point.index)
+    {
+        report(&format!(
+            "restore_to = {point} was for an earlier restore, and is ignored"
+        ));
+        return only_head(catalog);
     }
     let reason = format!("restore_to = {point} does not fit the folder as it is now");
     let index = Index::new(point.index);

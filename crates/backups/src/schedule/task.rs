@@ -705,7 +705,9 @@ fn describe_conflict(catalog: &Catalog, heads: &[TimelineId], own: TimelineId) -
         .iter()
         .filter(|head| catalog.lineage.timeline(**head).is_none());
     let cause = match unknown_heads.find_map(|head| catalog.read_error_of(*head)) {
-        Some(error) => format!(". Some are unreadable: {error}"),
+        Some(error) => {
+            format!(". Some are unreadable, and what they may share is not pruned: {error}")
+        }
         None => String::new(),
     };
     Some(format!(

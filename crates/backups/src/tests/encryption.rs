@@ -169,8 +169,12 @@ fn a_contest_counts_for_a_reader_without_its_key() {
     store.generation(&Cluster::with_leader(20), 5..=19);
     store.contest(1, 2);
     store.set_keys(&[]);
-    store.generation(&Cluster::with_leader(20).elect(2), 20..=20);
+    let copy = Cluster::with_leader(20).elect(2);
+    store.generation(&copy, 20..=20);
     assert_eq!(store.offers(Target::Latest), [19, 20]);
+
+    store.start_restored(&store::head(id(2), Target::Latest), 100, 3);
+    assert_same(&store.restore(Target::Latest).unwrap(), copy.view(20));
 }
 
 #[test]

@@ -263,3 +263,16 @@ fn a_time_among_dropped_entries_is_refused_also_after_a_second_restore() {
     store.start_restored(&Selection::LATEST, 200, 3);
     assert_eq!(store.offers(time(15)), [19]);
 }
+
+#[test]
+fn a_used_restore_point_is_not_offered_again_beside_a_second_head() {
+    let (store, _) = original();
+    let used = point(&store, 1, 15);
+    store.generation(&store.start_restored(&used, 100, 2).until(110), 101..=109);
+    store.generation(&Cluster::new().elect(3).until(3), 1..=2);
+    let Err(Error::Undecided { alternatives, .. }) = store.select(&used) else {
+        panic!("one of two heads was taken");
+    };
+    assert_eq!(alternatives.len(), 2);
+    assert!(alternatives.iter().all(|offer| offer.target.is_none()));
+}
