@@ -350,6 +350,8 @@ def test_a_stop_of_all_nodes_keeps_the_data(installed):
     with installed.under_writes(fault_tolerance=True):
         installed.sh(commands)
         installed.wait_for_voters(3)
+        # DNS may give a leader the old address of a pod for 30 s, also of one that was ready.
+        installed.wait("b cluster ok-to-stop")
 
 
 def test_drain(installed):
