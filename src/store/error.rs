@@ -252,13 +252,16 @@ pub enum StoreError {
          doctor. consistency=stale (--stale) takes a backup anyway"
     )]
     Disputed,
-    /// This node's data is too old for a client that follows the log.
+    #[error("this node has not received the data of its cluster yet; try another node")]
+    NoData,
+    /// This node's data is too old for a client that follows the log. `age` is `None` if the node
+    /// has not been up to date since its start.
     #[error(
-        "the data of this node is {} ms old: the node is cut off or behind, or there is no \
-         leader. Follow the log on another node",
-        .age.as_millis()
+        "the data of this node is {}: the node is cut off or behind, or there is no leader. Follow \
+         the log on another node",
+        .age.map_or_else(|| "of unknown age".to_owned(), |age| format!("{} ms old", age.as_millis()))
     )]
-    Stale { age: Duration },
+    Stale { age: Option<Duration> },
     #[error(
         "the precondition does not hold: {}. Nothing was written; read the key before you \
          try again",
@@ -467,10 +470,11 @@ impl StoreError {
             Self::WriteIdConflict => not_applied(ErrorCode::IdempotencyKeyReused),
             Self::WriteCancelled => not_applied(ErrorCode::WriteCancelled),
             Self::Damaged(_) => retry_after_ms(ErrorCode::DataDamaged, 1000),
-            Self::Stale { .. } => not_applied(ErrorCode::NotReady),
-            Self::Lagging { .. } | Self::Diverged | Self::Disputed => {
-                retry_after_ms(ErrorCode::NotReady, 1000)
-            }
+            Self::Lagging { .. }
+            | Self::Stale { .. }
+            | Self::NoData
+            | Self::Diverged
+            | Self::Disputed => retry_after_ms(ErrorCode::NotReady, 1000),
             Self::BadAcks { .. } => not_applied(ErrorCode::BadAcks),
             Self::PreconditionFailed { .. } => not_applied(ErrorCode::PreconditionFailed),
             Self::LockHeld { .. } => not_applied(ErrorCode::LockHeld),

@@ -87,6 +87,8 @@ pub struct Store {
 struct Inner {
     consensus: Consensus,
     tasks: Tasks,
+    /// Whether the disk had a state from the time since this node is a member.
+    has_started_with_data: bool,
     refuses_writes: AtomicBool,
     backups: Option<Schedule>,
     credentials: Mutex<Arc<Credentials>>,
@@ -138,8 +140,11 @@ impl Store {
         tasks: Tasks,
     ) -> Self {
         let me = consensus.cluster.identity().name.clone();
+        let joined = consensus.cluster.identity().joined;
+        let first_own = joined.map(|joined| joined.at).unwrap_or_default();
         let limits = &config.limits;
         let inner = Inner {
+            has_started_with_data: consensus.raft.with_state(StateView::next_index) > first_own,
             backups: Schedule::start(config, &consensus, &os, &tasks, metrics),
             consensus,
             tasks,
@@ -288,16 +293,13 @@ impl Store {
     /// This node's state, as a backup. Needs no leader.
     ///
     /// # Errors
-    /// [`StoreError::NoLeader`] if this node has not received the data of its cluster yet,
+    /// [`StoreError::NoData`] if this node has not received the data of its cluster yet,
     /// [`StoreError::Diverged`] if it must not use its state, and [`StoreError::Internal`] if the
     /// header of the backup cannot be encoded.
     pub fn backup(&self, content: Content) -> Result<Backup, StoreError> {
         self.check_not_fenced()?;
-        let joined_at = self.identity().joined.map(|joined| joined.at);
-        let copy = StateCopy::of_running(&self.inner.consensus.raft).ok_or(StoreError::NoLeader)?;
-        if joined_at.is_some_and(|joined_at| copy.applied.index < joined_at) {
-            return Err(StoreError::NoLeader);
-        }
+        self.check_has_data()?;
+        let copy = StateCopy::of_running(&self.inner.consensus.raft).ok_or(StoreError::NoData)?;
         Backup::new(copy, content, self.wall_unix_ms()).map_err(|error| StoreError::Internal {
             reason: error.to_string(),
         })
@@ -400,6 +402,18 @@ impl Store {
     /// What is wrong with the state of this node.
     pub fn divergence(&self) -> &Divergence {
         self.inner.consensus.raft.divergence()
+    }
+
+    /// Checks that this node has caught up since its start, or has found the data of a member on its
+    /// disk. Otherwise its state is empty, or arbitrarily old.
+    ///
+    /// # Errors
+    /// [`StoreError::NoData`] if it has not.
+    pub fn check_has_data(&self) -> Result<(), StoreError> {
+        if self.inner.has_started_with_data || self.staleness().is_some() {
+            return Ok(());
+        }
+        Err(StoreError::NoData)
     }
 
     /// Checks that this node may use its state.

@@ -193,14 +193,15 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::NoLeader`], [`StoreError::NoQuorum`] or [`StoreError::ReadTimeout`] at the
-    /// deadline. [`StoreError::Lagging`] if this node is too far behind the leader.
+    /// deadline. [`StoreError::Lagging`] if this node is too far behind the leader. For a stale
+    /// read, only [`StoreError::NoData`].
     pub async fn read_barrier(
         &self,
         wanted: Consistency,
         deadline: Instant,
     ) -> Result<(), StoreError> {
         if wanted == Consistency::Stale {
-            return Ok(());
+            return self.check_has_data();
         }
         let mut pause = RETRY_DELAY_MIN;
         loop {
@@ -264,6 +265,15 @@ impl Store {
     /// Maximum age of this node's state; `None` if it was never up to date.
     pub fn staleness(&self) -> Option<Duration> {
         self.inner.consensus.raft.staleness()
+    }
+
+    /// Waits for at most one leader lease until [`Self::staleness`] is known. A healthy node learns
+    /// it a moment after its start.
+    pub async fn wait_for_known_staleness(&self) {
+        let deadline = Instant::now() + self.leader_lease();
+        let raft = &self.inner.consensus.raft;
+        raft.wait_for_status(deadline, |_| raft.staleness().is_some())
+            .await;
     }
 
     /// Whether this node's state is at most this old. Without a limit, always true.

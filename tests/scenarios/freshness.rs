@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support;
-use support::cluster::Cluster;
+use support::cluster::{Cluster, Node};
 use support::http::{Connection, get, post, put};
 use support::{WAIT_TIMEOUT, consistently, eventually};
 
@@ -102,4 +102,80 @@ fn a_log_tail_with_max_staleness_survives_the_leader_stepping_down() {
         text.push_str(std::str::from_utf8(&chunk).unwrap());
     }
     assert!(!text.contains("error"), "{text}");
+}
+
+const WATCH_WITH_STATE: &str = "/v1/watch?state=true&max_staleness=1m";
+
+#[test]
+fn a_node_with_a_new_disk_shows_no_data_until_it_has_it() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.nodes[0]
+        .send(&put("/v1/kv/k", "v"))
+        .expect_status(200);
+    // The joiner has no space for this entry.
+    cluster.nodes[0]
+        .send(&put("/v1/kv/large", vec![0; 200_000]))
+        .expect_status(200);
+    let flags = ["--join-as", "learner", "--segment-size-bytes", "65536"];
+    let joiner = cluster.add_joiner(&[0], &flags);
+    let node = &mut cluster.nodes[joiner];
+    node.set_flag("--disk-reserve-bytes", "1000000GiB");
+    node.start();
+    eventually("the node refuses entries", WAIT_TIMEOUT, || {
+        node.log_text().contains("entries_refused").then_some(())
+    });
+    let stale_get = get("/v1/kv/k?consistency=stale");
+    for request in [
+        stale_get.clone(),
+        get("/v1/kv?consistency=stale"),
+        get("/v1/history/k?consistency=stale"),
+        get("/v1/backup?consistency=stale"),
+        get("/v1/log"),
+        get("/v1/watch"),
+        get(WATCH_WITH_STATE),
+        post("/v3/kv/range", r#"{"key":"aw==","serializable":true}"#),
+        post("/v3/watch", r#"{"create_request":{"key":"aw=="}}"#),
+    ] {
+        let response = node.send(&request).expect_status(503);
+        assert!(
+            response.text().contains("not received the data"),
+            "{response}"
+        );
+    }
+
+    node.kill();
+    node.set_flag("--disk-reserve-bytes", "64MiB");
+    node.start();
+    eventually("the node has the key", WAIT_TIMEOUT, || {
+        let response = node.try_send(&stale_get).ok()?;
+        assert!(matches!(response.status, 200 | 503), "{response}");
+        (response.status == 200).then_some(())
+    });
+}
+
+#[test]
+fn a_node_that_restarts_without_a_majority_serves_stale_reads_but_states_no_age() {
+    let mut cluster = Cluster::start_three();
+    // The log records a commit with later entries.
+    for key in ["k", "later", "last"] {
+        cluster.nodes[0]
+            .send(&put(format!("/v1/kv/{key}?acks=all"), "v"))
+            .expect_status(200);
+    }
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let node = &mut cluster.nodes[0];
+    node.start();
+    let read = eventually("a stale read", WAIT_TIMEOUT, || {
+        let response = node.try_send(&get("/v1/kv/k?consistency=stale")).ok()?;
+        (response.status == 200).then_some(response)
+    });
+    assert_eq!(read.header("bitacora-staleness-ms"), None);
+
+    node.send(&get(WATCH_WITH_STATE)).expect_status(503);
+    for target in ["/v1/watch?from=0", "/v1/log?follow=true"] {
+        let lines = node.send(&get(format!("{target}&max_staleness=1m"))).text();
+        assert!(lines.contains(r#""key":"k""#), "{lines}");
+        assert!(lines.contains("of unknown age"), "{lines}");
+        assert!(!lines.contains(r#""staleness_ms":0"#), "{lines}");
+    }
 }

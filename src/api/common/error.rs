@@ -272,6 +272,7 @@ impl From<StoreError> for ApiError {
             | StoreError::ReadTimeout { .. }
             | StoreError::Behind { .. }
             | StoreError::Lagging { .. }
+            | StoreError::NoData
             | StoreError::Diverged
             | StoreError::Disputed
             | StoreError::Damaged(_)

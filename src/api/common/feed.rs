@@ -304,25 +304,21 @@ impl<F: Feed> FeedStream<F> {
         if now < self.next_check.deadline() {
             return Ok(None);
         }
-        // A node that was never up to date gets the same time to catch up. The age is read first:
-        // entries that are applied afterwards only make the state newer.
-        let age = self.app.store.staleness().unwrap_or(now - self.started);
+        // The age is read first: entries that are applied afterwards only make the state newer.
+        let age = self.app.store.staleness();
         // What is already here is sent even if the node's data is too old.
         if self.has_pending() {
             return Ok(self.take_due_bookmark(None));
         }
-        let effective_age = if self.feed.has_grace_period() {
-            age.min(now - self.started)
-        } else {
-            age
-        };
-        if effective_age > self.max_staleness {
+        let is_fresh = age.is_some_and(|age| age <= self.max_staleness);
+        let is_in_grace = self.feed.has_grace_period() && now - self.started <= self.max_staleness;
+        if !is_fresh && !is_in_grace {
             return Err(StoreError::Stale { age });
         }
         self.next_check
             .as_mut()
             .reset(now + STALENESS_CHECK_INTERVAL);
-        Ok(self.take_due_bookmark(Some(age)))
+        Ok(age.and_then(|age| self.take_due_bookmark(Some(age))))
     }
 
     fn error_frames(&self, error: StoreError) -> Frames {

@@ -153,8 +153,9 @@ async fn with_fresh_state<T: Send + 'static>(
     find: impl Fn(&StateView, ResponseBudget) -> Result<T, Status> + Send + 'static,
 ) -> Result<ReadOutput<T>, Status> {
     check_rights(call, ranges)?;
-    if consistency != Consistency::Stale {
-        call.read_barrier().await?;
+    match consistency {
+        Consistency::Linearizable => call.read_barrier().await?,
+        Consistency::Stale => call.app.store.check_has_data()?,
     }
     let read = move |store: &Store, budget| {
         let ReadOutput {

@@ -45,6 +45,7 @@ const NO_WATCH: i64 = -1;
 const AUTO_WATCH_ID: i64 = 0;
 
 pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
+    app.store.check_has_data()?;
     let encoding = Encoding::from_headers(request.headers());
     let needs_leader = call::requires_leader(request.headers());
     let budget = request_budget(request.extensions());

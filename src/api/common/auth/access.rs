@@ -145,7 +145,7 @@ impl Access {
                 if let Some(age) = app.store.staleness()
                     && age >= DATA_MAX_AGE
                 {
-                    return Err(StoreError::Stale { age });
+                    return Err(StoreError::Stale { age: Some(age) });
                 }
                 // A certificate with declared rights is a `Token` too.
                 let found = if *id == TokenId::CERTIFICATE {

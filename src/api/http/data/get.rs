@@ -541,6 +541,7 @@ async fn ensure_fresh(context: &Context, options: ReadOptions) -> Result<Consist
             wait_for_index(app, options, deadline).await?;
             // The state may have become too old during the wait.
             if is_fresh() {
+                app.store.check_has_data()?;
                 return Ok(consistency);
             }
         }

@@ -135,6 +135,10 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
         ));
     }
 
+    if follow {
+        feed.app.store.wait_for_known_staleness().await;
+    }
+    feed.app.store.check_has_data()?;
     // Read before the page, so that the headers never claim newer data than it has.
     let staleness = feed.app.store.staleness();
     let applied = feed.app.store.next_index().previous();

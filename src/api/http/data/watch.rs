@@ -73,6 +73,8 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
             "gives the current keys, so it needs no from=",
         ));
     }
+    context.app.store.wait_for_known_staleness().await;
+    context.app.store.check_has_data()?;
     // A browser reconnects with the same URL, and sends its last event id.
     let resumed = framing::resume_index(&context.head.headers)?.map(Moment::Index);
     let from = match resumed.or(from) {
@@ -96,6 +98,9 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
     let next = from.unwrap_or_else(|| app.store.next_index());
     // With `state=true`, `from` is set only if the client resumes, and it then has the state.
     let unsent_state = (with_state && from.is_none()).then(|| keys.clone());
+    if unsent_state.is_some() && staleness.is_none_or(|age| age > max_staleness) {
+        return Err(StoreError::Stale { age: staleness }.into());
+    }
     let feed = WatchFeed {
         app: app.clone(),
         budget: budget.clone(),
