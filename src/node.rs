@@ -1,5 +1,6 @@
 //! Builds one node from its parts, and starts and stops them in order.
 
+mod address;
 mod data_dir;
 pub mod environment;
 mod error;
@@ -362,7 +363,10 @@ impl Node {
         let dir = self.config.node.data_dir.display().to_string();
         match reason {
             RemovalReason::Removed { cluster } => Err(NodeError::Removed { cluster, dir }),
-            RemovalReason::DuplicateIdentity { at } => {
+            RemovalReason::DuplicateIdentity { at, original_url } => {
+                if let Some(url) = original_url {
+                    self.record_address_of_original(&url);
+                }
                 Err(NodeError::DuplicateIdentity { at, dir })
             }
             RemovalReason::Rejoin(plan) => {
@@ -417,6 +421,12 @@ impl Node {
             Some(_) => DataDirState::Initialized,
             None => DataDirState::Empty,
         };
+        let recorded_address = self.load_address()?;
+        let is_member = stored_identity.is_some() || bootstrap_plan.previous_cluster.is_some();
+        if is_member && let Some(recorded) = &recorded_address {
+            self.check_address(recorded)?;
+        }
+        self.record_address(recorded_address.as_ref())?;
 
         // Until consensus runs, serve only the routes for bootstrapping and for the progress.
         let bootstrapper = self.bootstrapper(bootstrap_plan, transport.clone());
@@ -443,6 +453,7 @@ impl Node {
         self.environment.observe_consensus(&consensus);
         consensus.leadership.spawn_crash_detector(peer_disconnects);
         self.spawn_replica_checker(&consensus);
+        self.spawn_address_recorder(&consensus.raft);
         let store = store_cell.get_or_init(|| self.start_store(&consensus, credentials));
 
         // From here on, serve clients and other members.

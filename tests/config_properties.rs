@@ -10,6 +10,7 @@ use bitacora_config::docgen::example_toml;
 use bitacora_config::load::{ServeArgs, from_text, load};
 use bitacora_config::options::{OPTIONS, OptionKind};
 use bitacora_config::{Bootstrap, Config, JoinAs, LogFormat};
+use bitacora_types::NodeUrl;
 use clap::{Args as _, FromArgMatches as _};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -33,12 +34,9 @@ fn config_toml(config: &Config) -> String {
     if node.is_advertised {
         text("advertise", node.advertise.as_str());
     }
-    text(
-        "advertise_client",
-        node.advertise_client
-            .as_ref()
-            .map_or("", |url| url.as_str()),
-    );
+    let url = |url: Option<&NodeUrl>| url.map_or(String::new(), ToString::to_string);
+    text("advertise_client", &url(node.advertise_client.as_ref()));
+    text("moved_from", &url(config.moved_from.as_ref()));
     text("data_dir", node.data_dir.to_str().unwrap());
     text(
         "join_as",
@@ -48,7 +46,7 @@ fn config_toml(config: &Config) -> String {
             "learner"
         },
     );
-    let listed = |urls: &[bitacora_types::NodeUrl]| {
+    let listed = |urls: &[NodeUrl]| {
         urls.iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>()
@@ -176,7 +174,7 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
             "node_id" => "node[1-3]|[a-zA-Z0-9._-]{1,10}".boxed(),
             "listen" => "(127\\.0\\.0\\.1|0\\.0\\.0\\.0|\\[::\\]):[1-9][0-9]{3}".boxed(),
             "etcd_listen" => "|(127\\.0\\.0\\.1|0\\.0\\.0\\.0):2379".boxed(),
-            "advertise" | "advertise_client" => url.boxed(),
+            "advertise" | "advertise_client" | "moved_from" => url.boxed(),
             "peers" => vec(url, 1..4)
                 .prop_map(|urls| {
                     let peer = |(at, url): (usize, &String)| format!("node{}={url}", at + 1);

@@ -201,6 +201,8 @@ fn report_node_error(error: &NodeError) -> Exit {
         Exit::Corrupt
     } else if matches!(error, NodeError::Removed { .. }) {
         Exit::Removed
+    } else if matches!(error, NodeError::AddressChanged { .. }) {
+        Exit::Usage
     } else if error.is_disk_failure() {
         Exit::Disk
     } else {

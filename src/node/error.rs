@@ -8,6 +8,7 @@ use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
 use bitacora_os::disk;
 use bitacora_security::keyring::KeyringError;
 use bitacora_tasks::TaskFailure;
+use bitacora_types::{NodeName, NodeUrl};
 use bitacora_wal::WalError;
 
 /// Why a node could not start or had to stop.
@@ -37,6 +38,21 @@ pub enum NodeError {
         dir: String,
         owner: String,
         name: String,
+    },
+    #[error(
+        "the data in {dir} belongs to the node at {recorded}, but this node has the address \
+         {configured}. It has contacted nobody. If that address is a mistake, correct advertise, \
+         peers or listen. If {name} has moved, and will never run at its old address again, start \
+         it with --moved-from {recorded}. If this is a copy, make it an independent cluster with \
+         its own secret and backup_dir, and without peers and join: run `bitacora backup copy.bitacora --data-dir {dir}`, and \
+         then `bitacora restore copy.bitacora --node-id {name} --advertise {configured} --data-dir \
+         NEW_DIRECTORY`"
+    )]
+    AddressChanged {
+        dir: String,
+        name: NodeName,
+        recorded: NodeUrl,
+        configured: NodeUrl,
     },
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
@@ -115,6 +131,7 @@ impl NodeError {
             | Self::Locked(_)
             | Self::EtcdDataDir(_)
             | Self::WrongOwner { .. }
+            | Self::AddressChanged { .. }
             | Self::Bootstrap(_)
             | Self::Start(_)
             | Self::Keyring(_)

@@ -23,6 +23,7 @@ mod catch_up;
 mod cli;
 mod client_certificates;
 mod connections;
+mod copies;
 mod covered_log;
 mod credentials;
 #[cfg(target_os = "linux")]

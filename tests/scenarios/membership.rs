@@ -512,7 +512,9 @@ fn members_restart_at_new_addresses_one_or_all_at_once() {
         cluster.nodes[at].kill();
         let url = format!("http://127.0.0.1:{port}");
         let flags = ["--advertise", &url];
+        let old = cluster.nodes[at].url();
         cluster.nodes[at].move_to(port, if advertises { &flags } else { &[] });
+        cluster.nodes[at].set_flag("--moved-from", &old);
         cluster.nodes[at].start();
         wait_for_updated_addresses(&cluster);
     }
@@ -529,6 +531,7 @@ fn members_restart_at_new_addresses_one_or_all_at_once() {
         .join(",");
     let ports: Vec<_> = (0..3).map(port).collect();
     for (node, port) in cluster.nodes.iter_mut().zip(ports) {
+        node.set_flag("--moved-from", &node.url());
         node.move_to(port, &["--peers", &peers]);
         node.start();
     }
@@ -587,49 +590,6 @@ fn members_that_advertise_old_addresses_still_elect_a_leader_by_their_peers() {
             .any(|response| response.status == 200)
             .then_some(())
     });
-}
-
-#[test]
-fn a_clone_of_a_running_member_is_refused() {
-    let mut cluster = Cluster::start_three();
-    let at = cluster.followers()[0];
-    assert_eq!(cluster.nodes[at].stop(), 0);
-    let copy = cluster.path().join("copy");
-    let original = cluster.nodes[at].data_dir.clone();
-    assert!(
-        command("cp")
-            .arg("-r")
-            .args([&original, &copy])
-            .status()
-            .unwrap()
-            .success()
-    );
-    cluster.nodes[at].start();
-    cluster.wait_until_ready();
-    let url = format!("http://127.0.0.1:{}", cluster.ports.at(7));
-    let mut serve = command(BITACORA);
-    serve.args([
-        "serve",
-        "--node-id",
-        &cluster.nodes[at].name,
-        "--advertise",
-        &url,
-        "--listen",
-    ]);
-    serve
-        .arg(&url["http://".len()..])
-        .arg("--data-dir")
-        .arg(&copy);
-    let log = cluster.path().join("copy.log");
-    let mut copied = Process::start(serve, &log);
-    assert_eq!(copied.wait(WAIT_TIMEOUT).code(), Some(1));
-    let text = std::fs::read_to_string(log).unwrap();
-    assert!(
-        text.contains("another process with the identity of this node"),
-        "{text}"
-    );
-    assert!(text.contains(&cluster.nodes[at].url()), "{text}");
-    cluster.wait_until_ready();
 }
 
 #[test]

@@ -113,6 +113,8 @@ pub struct Host {
     pub disk: MemDisk,
     pub disk_latency: Arc<DiskLatency>,
     pub process: Option<Process>,
+    /// The host whose node's name it uses, if its disk is a copy.
+    pub copy_of: Option<usize>,
     /// Number of starts.
     pub incarnation: u64,
     /// The file with the cluster secret, also if the disk was lost.
@@ -139,6 +141,7 @@ impl Host {
             drift: random.random_range(-200..=200),
             disk_latency: Arc::new(DiskLatency(Mutex::new((random, plan.disk_latency_us)))),
             process: None,
+            copy_of: None,
             incarnation: 0,
             secret: None,
             net: net.clone(),
@@ -225,7 +228,8 @@ impl Host {
         });
         let (stop, stopped) = oneshot::channel();
         let exit = Arc::new(Mutex::new(None));
-        let config = self.plan.config(self.index, joins);
+        let mut config = self.plan.config(self.index, joins);
+        config.node.name = Plan::name(self.copy_of.unwrap_or(self.index));
         let exited = exit.clone();
         let telemetry = Telemetry {
             metrics: self.metrics.clone(),

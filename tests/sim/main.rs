@@ -25,6 +25,7 @@ mod backups;
 mod bank;
 mod client;
 mod clocks;
+mod copies;
 mod counter;
 mod credentials;
 mod disk_faults;
@@ -74,7 +75,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 71] = [
+const REQUIRED_COUNTERS: [&str; 72] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
@@ -130,6 +131,7 @@ const REQUIRED_COUNTERS: [&str; 71] = [
     "lineage_refusals",
     "lineage_choices",
     "lineage_restore_points",
+    "copies",
     "declared tokens",
     "secrets_changed",
     "tokens_revoked",

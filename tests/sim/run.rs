@@ -196,6 +196,7 @@ pub async fn run(plan: Plan) -> Report {
     Box::pin(run.check_overlapping_reads()).await;
     Box::pin(run.check_large_messages()).await;
     Box::pin(run.check_ages()).await;
+    Box::pin(run.check_copies()).await;
     if plan.has_secret {
         Box::pin(run.check_declared_tokens()).await;
     }

@@ -49,6 +49,8 @@ pub struct Config {
     pub journal: Option<PathBuf>,
     /// Authentication and TLS.
     pub security: SecurityConfig,
+    /// `moved_from`: the former address of this node, which confirms a move.
+    pub moved_from: Option<NodeUrl>,
     /// `etcd_listen`: a second address of the HTTP server.
     pub etcd_listen: Option<SocketAddr>,
     /// `http_threads`: threads for client connections; 0: as many as cores and memory allow.
@@ -71,6 +73,7 @@ impl Config {
             is_preferred_leader: false,
             journal: None,
             security: SecurityConfig::default(),
+            moved_from: None,
             etcd_listen: None,
             http_threads: 0,
             enable_faults: false,

@@ -118,6 +118,7 @@ pub struct ConfigDraft {
     pub etcd_listen: Option<SocketAddr>,
     pub advertise: Option<NodeUrl>,
     pub advertise_client: Option<NodeUrl>,
+    pub moved_from: Option<NodeUrl>,
     pub peers: Vec<Peer>,
     pub join: Option<Vec<NodeUrl>>,
     pub join_as: JoinAs,
@@ -170,8 +171,11 @@ pub const OPTIONS: &[OptionSpec] = &[
     row("advertise", "\"http://127.0.0.1:5000\"", "URL",
         Text(|draft, text| { draft.advertise = Some(text.parse()?); Ok(()) }),
         "URL at which other nodes reach this node, and clients too unless advertise_client is set. \
-         Default: the URL of this node in peers, or else http:// and the value of listen. If a \
-         member starts with a new address, it informs the other members."),
+         Default: the URL of this node in peers, or else http:// and the value of listen. To \
+         change it for a member of a cluster, also set moved_from."),
+    row("moved_from", "\"\"", "URL", Text(set_moved_from),
+        "The former advertise of a node that has moved. Without it, a member does not start at a \
+         new address, because it may be a copy. It has no effect after that start."),
     row("advertise_client", "\"\"", "URL", Text(set_advertise_client),
         "URL at which clients reach this node, if it differs from advertise: for example behind a \
          proxy, or with published container ports. It appears in redirects and in the list of \
@@ -345,6 +349,11 @@ fn set_etcd_listen(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
 
 fn set_advertise_client(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.advertise_client = non_empty(text).map(str::parse).transpose()?;
+    Ok(())
+}
+
+fn set_moved_from(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
+    draft.moved_from = non_empty(text).map(str::parse).transpose()?;
     Ok(())
 }
 

@@ -118,6 +118,7 @@ pub(super) fn build_config(raw: RawSettings) -> Result<Config, ConfigError> {
             ..draft.telemetry
         },
         legacy_min_acks: raw.legacy_min_acks,
+        moved_from: draft.moved_from,
         etcd_listen: draft.etcd_listen,
         http_threads: draft.http_threads,
         enable_faults: draft.enable_faults,

@@ -451,6 +451,15 @@ impl NodeUrl {
         })
     }
 
+    /// Whether both have the same host and port. People use `localhost` and `127.0.0.1` alike.
+    pub fn is_same_address(&self, other: &Self) -> bool {
+        let numeric = |url: &Self| match url.authority().strip_prefix("localhost:") {
+            Some(port) => format!("127.0.0.1:{port}"),
+            None => url.authority().to_owned(),
+        };
+        numeric(self) == numeric(other)
+    }
+
     /// The same URL for TLS: it begins with `https://`.
     pub fn with_tls(&self) -> String {
         self.0.replacen("http://", "https://", 1)

@@ -35,11 +35,9 @@ pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<Co
         return None;
     }
     let url: NodeUrl = text.parse().ok()?;
-    // People type both names of this machine.
-    let normalize = |url: &NodeUrl| url.authority().replacen("localhost:", "127.0.0.1:", 1);
     let is_member = web_ui::member_origins(app)
         .iter()
-        .any(|member| normalize(member) == normalize(&url));
+        .any(|member| member.is_same_address(&url));
     if !is_member {
         return None;
     }

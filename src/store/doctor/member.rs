@@ -116,7 +116,7 @@ fn no_report(
          this diagnosis: a firewall may block only that direction. If its process runs but \
          hangs, first stop it with kill -9: its data is safe on the disk. If the node exits again, \
          the last lines of its log say why. If the node listens at another address now, correct \
-         its own entry in --peers, or its --advertise. {otherwise}"
+         its own entry in --peers, or its --advertise, and add --moved-from. {otherwise}"
     );
     let what = format!(
         "the node gives no report at {}: {reason}",
@@ -656,7 +656,7 @@ fn clock_skew(member_report: &MemberReport, _: &Report) -> CheckResult {
         .round_trip
         .as_millis()
         .saturating_add(CLOCK_SKEW_MAX_MS);
-    let side = if ahead > 0 { "ahead of" } else { "lagging" };
+    let side = if ahead > 0 { "ahead of" } else { "behind" };
     (u128::from(skew_ms) > tolerance_ms).then(|| {
         Warning.finding(
             "clock_skew",

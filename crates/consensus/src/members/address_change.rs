@@ -1,4 +1,5 @@
-//! How members find each other after their addresses have changed.
+//! How members find each other after their addresses have changed. A node starts with a new address
+//! only if its operator has confirmed the move.
 //!
 //! A member asks all other members that it can find whether it is still a member, and tells them
 //! its address. It does so when it starts, when it has no contact with a leader, and when its
@@ -418,12 +419,17 @@ impl Cluster {
                 let cluster = format!("{} (as {url} says)", self.inner.identity.cluster);
                 Some(RemovalReason::Removed { cluster })
             }
-            MembershipStatus::Duplicate => Some(RemovalReason::DuplicateIdentity {
-                at: format!(
-                    "{} (as {url} says)",
-                    report.objection.as_deref().unwrap_or_default()
-                ),
-            }),
+            MembershipStatus::Duplicate => {
+                let other = report.objection.as_deref().unwrap_or_default();
+                // An original is refused too, if its copy has been accepted first.
+                let first_url = self.inner.identity.own_member().map(|member| &member.url);
+                let is_first =
+                    |url: &NodeUrl| first_url.is_some_and(|first| first.is_same_address(url));
+                Some(RemovalReason::DuplicateIdentity {
+                    at: format!("{other} (as {url} says)"),
+                    original_url: other.parse().ok().filter(is_first),
+                })
+            }
             MembershipStatus::Member | MembershipStatus::Unknown => None,
         }
     }

@@ -84,6 +84,9 @@ pub enum RemovalReason {
     DuplicateIdentity {
         /// The address of that process, and the node that said so.
         at: String,
+        /// That address, if it is the one with which this node became a member. Then this process
+        /// is the copy.
+        original_url: Option<NodeUrl>,
     },
     /// Its data must be quarantined, and it joins again.
     Rejoin(RejoinPlan),
