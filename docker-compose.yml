@@ -41,6 +41,8 @@ x-node-environment: &node-environment
   # token and no TLS, because the ports are local.
   BITACORA_CLUSTER_SECRET_FILE: /etc/bitacora/cluster.secret
   BITACORA_INSECURE: "${BITACORA_INSECURE:-clients}"
+  # The names by which Prometheus and other containers reach the nodes.
+  BITACORA_ALLOWED_HOSTS: node1,node2,node3,host.docker.internal
   # Allows fault injection: run `bitacora fault disconnect leader` and watch the dashboards. This is
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
   # important data: docs/guides/verify.md.

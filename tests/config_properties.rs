@@ -81,6 +81,7 @@ fn config_toml(config: &Config) -> String {
         "credentials_file",
         &path(security.credentials_file.as_ref()),
     );
+    text("allowed_hosts", &security.allowed_hosts.join(","));
     text("insecure", security.insecure.as_str());
     let location = |location: Option<&bitacora_config::Location>| {
         location.map_or(String::new(), ToString::to_string)
@@ -197,6 +198,7 @@ fn any_value(name: &'static str) -> BoxedStrategy<String> {
             | "client_ca"
             | "credentials_file"
             | "backup_key_file" => "[a-z/]{0,4}".boxed(),
+            "allowed_hosts" => "[a-z.,:]{0,8}".boxed(),
             "insecure" => "|clients|all".boxed(),
             "backup_dir" | "restore_from" => "s3://bucket/[a-z]{0,3}|[a-z \"\\\\/é]{0,12}".boxed(),
             "restore_to" => "[0-9]{1,2}:[0-9]{1,3}|[a:]{0,3}".boxed(),

@@ -77,9 +77,8 @@ def environment(documents, pod):
             env.update(find(documents, "ConfigMap", source["configMapRef"]["name"])["data"])
     for one in container(stateful_set)["env"]:
         if "value" in one:
-            # The kubelet replaces $(NAME) only by variables above it in `env`, not by those in
-            # `envFrom`.
-            known[one["name"]] = expand(one["value"], known)
+            # The kubelet replaces $(NAME) only by variables from `envFrom`, or above it in `env`.
+            known[one["name"]] = expand(one["value"], env | known)
             continue
         (kind,) = one["valueFrom"]
         assert kind == "fieldRef", f"{one['name']}: {kind} is not known here"

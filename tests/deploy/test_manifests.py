@@ -476,7 +476,7 @@ def test_chart_mounts_the_backup_key_and_generates_none(render_subchart, cluster
 def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart):
     # These would have to differ between the pods.
     names = ["NODE_ID", "LISTEN", "ADVERTISE", "PEERS", "JOIN", "DATA_DIR", "PREFERRED_LEADER"]
-    fixed = {f"BITACORA_{name}" for name in names}
+    fixed = {f"BITACORA_{name}" for name in [*names, "MOVED_FROM"]}
     rendered = render_subchart("app", options=dict.fromkeys(options() - fixed, "x"))
     assert rendered.returncode == 0, f"add new options to values.schema.json: {rendered.stderr}"
     for word, values in {

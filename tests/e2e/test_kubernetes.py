@@ -300,6 +300,10 @@ def test_three_commands_of_the_guide_write_a_key(cluster):
         {"on control " if isinstance(cluster, kube.Local) else ""}{guide("curl http")}
     """
     assert '"voters":3' in cluster.sh(script)
+    # Without tokens, a node checks the name by which it is called.
+    dev = Installation(cluster, "bitacora-dev")
+    for host in ("bitacora", "bitacora.bitacora-dev.svc.cluster.local"):
+        dev.wait(f"b list --url {host}:5000")
     cluster.sh("kubectl delete namespace bitacora-dev --wait=false")
 
 

@@ -460,20 +460,26 @@ fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
 
 #[test]
 fn an_unknown_host_is_refused_to_prevent_dns_rebinding() {
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &["--allowed-hosts", "store,store.lan"]);
     let node = &cluster.nodes[0];
     let requests = |host: &str| {
         let host = format!("{host}:{}", node.port);
         let write = put("/v1/kv/a", "1").header("Origin", format!("http://{host}"));
         [get("/v1/kv"), write].map(|request| request.header("Host", &host))
     };
-    for request in requests("evil.example") {
+    for request in ["evil.example", "evil.local", "evil"]
+        .into_iter()
+        .flat_map(requests)
+    {
         assert_eq!(
             node.send(&request).expect_status(421).code(),
             "unknown_host"
         );
     }
-    for request in ["localhost", "127.0.0.1"].into_iter().flat_map(requests) {
+    for request in ["localhost", "127.0.0.1", "store.lan"]
+        .into_iter()
+        .flat_map(requests)
+    {
         node.send(&request).expect_status(200);
     }
 }

@@ -283,6 +283,8 @@ pub struct SecurityConfig {
     pub secret_file: Option<PathBuf>,
     /// `insecure`: whether clients need no token, and nodes no secret.
     pub insecure: InsecureMode,
+    /// `allowed_hosts`: more host names of this node, for the check against DNS rebinding.
+    pub allowed_hosts: Vec<String>,
     /// `tls_cert` and `tls_key`: the certificate that clients see. `None`: the node issues its own.
     pub custom_certificate: Option<CertificateFiles>,
     /// `client_ca`: the authorities whose certificates authenticate clients.

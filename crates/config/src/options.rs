@@ -130,6 +130,7 @@ pub struct ConfigDraft {
     pub backups: BackupConfig,
     pub telemetry: TelemetryConfig,
     pub http_threads: u64,
+    pub allowed_hosts: Vec<String>,
     pub secret_file: Option<PathBuf>,
     pub insecure: InsecureMode,
     pub tls_cert: Option<PathBuf>,
@@ -209,6 +210,9 @@ pub const OPTIONS: &[OptionSpec] = &[
          all data, and nodes still need the secret. all: nodes need no secret either, so every \
          client can also act as a node. For tests, and for rolling out a secret to a running \
          cluster."),
+    row("allowed_hosts", "\"\"", "NAME,…", Text(set_allowed_hosts),
+        "More host names by which clients reach this node. If clients need no token, a node serves \
+         only these, IP addresses, localhost and the names of the members, to prevent DNS rebinding."),
     row("tls_cert", "\"\"", "FILE",
         Text(|draft, text| { draft.tls_cert = optional_path(text); Ok(()) }),
         "Client-facing TLS certificate chain, as PEM. Empty: a certificate issued by the cluster \
@@ -354,6 +358,20 @@ fn set_advertise_client(draft: &mut ConfigDraft, text: &str) -> Result<(), Strin
 
 fn set_moved_from(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
     draft.moved_from = non_empty(text).map(str::parse).transpose()?;
+    Ok(())
+}
+
+fn set_allowed_hosts(draft: &mut ConfigDraft, text: &str) -> Result<(), String> {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    draft.allowed_hosts.clear();
+    for name in text.split(',').filter_map(|name| non_empty(name.trim())) {
+        if !name.bytes().all(is_valid) {
+            return Err(format!(
+                "expected host names without a scheme, a port or a wildcard, found {name:?}"
+            ));
+        }
+        draft.allowed_hosts.push(name.to_owned());
+    }
     Ok(())
 }
 

@@ -205,6 +205,7 @@ impl Validator {
         SecurityConfig {
             secret_file: self.draft.secret_file.take(),
             insecure: self.draft.insecure,
+            allowed_hosts: std::mem::take(&mut self.draft.allowed_hosts),
             custom_certificate,
             client_ca: self.draft.client_ca.take(),
             credentials_file: self.draft.credentials_file.take(),

@@ -66,7 +66,7 @@ pub(super) fn check_origin(
     {
         let detail = format!(
             "this node does not know the name {host}. A web page could use it to reach this node; \
-             if clients use this name, start the node with --advertise-client http://{host}:PORT"
+             if clients use this name, add it to the option allowed_hosts"
         );
         let error = ApiError::new(ErrorCode::UnknownHost, detail);
         return Err(error.with_outcome(WriteOutcome::NotApplied));
@@ -184,8 +184,8 @@ mod tests {
 
     #[test]
     fn missing_or_ambiguous_host_or_origin_is_refused() {
-        let host = ("host", "a:1");
-        let ours = ("origin", "http://a:1");
+        let host = ("host", "localhost:1");
+        let ours = ("origin", "http://localhost:1");
         assert!(!is_refused("POST", &[host, ours]));
         assert!(is_refused("POST", &[ours]));
         assert!(is_refused("POST", &[host, host, ours]));

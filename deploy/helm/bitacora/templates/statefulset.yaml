@@ -104,6 +104,16 @@ spec:
             {{- end }}
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:5000
+            # For nodes that require no token: the names of the services and of this pod, and those
+            # in the ConfigMap.
+            {{- $hosts := list }}
+            {{- range $host := list $name (printf "%s-peers" $name) (printf "$(POD_NAME).%s-peers" $name) }}
+            {{- range $domain := list "" ".$(POD_NAMESPACE)" ".$(POD_NAMESPACE).svc" ".$(POD_NAMESPACE).svc.cluster.local" }}
+            {{- $hosts = append $hosts (print $host $domain) }}
+            {{- end }}
+            {{- end }}
+            - name: BITACORA_ALLOWED_HOSTS
+              value: {{ join "," $hosts }},$(BITACORA_ALLOWED_HOSTS)
             # The initial members of the cluster, used only while their volumes are empty. The list
             # need not grow with the cluster: pods that are not in it join the cluster.
             - name: BITACORA_PEERS

@@ -112,6 +112,10 @@ spec:
               value: /etc/bitacora-credentials/credentials.toml
             - name: BITACORA_ADVERTISE
               value: http://$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc:5000
+            # For nodes that require no token: the names of the services and of this pod, and those
+            # in the ConfigMap.
+            - name: BITACORA_ALLOWED_HOSTS
+              value: bitacora,bitacora.$(POD_NAMESPACE),bitacora.$(POD_NAMESPACE).svc,bitacora.$(POD_NAMESPACE).svc.cluster.local,bitacora-peers,bitacora-peers.$(POD_NAMESPACE),bitacora-peers.$(POD_NAMESPACE).svc,bitacora-peers.$(POD_NAMESPACE).svc.cluster.local,$(POD_NAME).bitacora-peers,$(POD_NAME).bitacora-peers.$(POD_NAMESPACE),$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc,$(POD_NAME).bitacora-peers.$(POD_NAMESPACE).svc.cluster.local,$(BITACORA_ALLOWED_HOSTS)
             # The initial members of the cluster, used only while their volumes are empty. The list
             # need not grow with the cluster: pods that are not in it join the cluster.
             - name: BITACORA_PEERS

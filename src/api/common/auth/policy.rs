@@ -57,7 +57,8 @@ pub struct AuthPolicy {
 impl AuthPolicy {
     /// Without a keyring, no authentication is required.
     pub fn new(config: &Config, keyring: Option<Keyring>) -> Self {
-        let hosts = config.node.hosts().collect();
+        let allowed_hosts = config.security.allowed_hosts.iter().cloned();
+        let hosts = config.node.hosts().chain(allowed_hosts).collect();
         let has_client_ca = config.security.client_ca.is_some();
         Self {
             keyring,
@@ -119,19 +120,13 @@ impl AuthPolicy {
             .is_some_and(|trust: &ConnectionTrust| *trust != ConnectionTrust::Plaintext)
     }
 
-    /// Whether this is a name of this node, or one that nobody can register in the DNS of the
-    /// internet: an address, a name without a dot, or one that ends like a name of a local network.
+    /// Whether this is an address, `localhost`, or a name in the options. Any other name may be
+    /// under the control of a stranger, also one that only the local network resolves.
     pub(crate) fn is_allowed_host(&self, host: &str) -> bool {
-        const LOCAL_SUFFIXES: [&str; 5] = ["localhost", "local", "internal", "svc", "lan"];
         let host = host.trim_end_matches('.');
         let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
-        let is_local = match host.rsplit_once('.') {
-            Some((_, last_label)) => LOCAL_SUFFIXES
-                .iter()
-                .any(|suffix| last_label.eq_ignore_ascii_case(suffix)),
-            None => true,
-        };
-        is_address || is_local || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
+        let mut names = self.hosts.iter().map(String::as_str).chain(["localhost"]);
+        is_address || names.any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
     }
 }
 
@@ -142,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn public_host_names_are_allowed_only_if_advertised() {
+    fn only_addresses_localhost_and_configured_names_are_allowed() {
         let policy = |advertise: &str| {
             let node = NodeConfig {
                 name: "n1".parse().unwrap(),
@@ -154,19 +149,18 @@ mod tests {
                 bootstrap: Bootstrap::SingleNode,
                 join_as: JoinAs::Voter,
             };
-            AuthPolicy::new(&Config::new(node), None)
+            let mut config = Config::new(node);
+            config.security.allowed_hosts = vec!["node1".to_owned()];
+            AuthPolicy::new(&config, None)
         };
         let ours = policy("http://db.example.com:5000");
         for host in [
             "localhost",
-            "a.localhost",
             "127.0.0.1",
             "10.1.2.3",
             "[::1]",
             "node1",
             "LOCALHOST.",
-            "bitacora.default.svc",
-            "bitacora.default.svc.cluster.local",
             "db.example.com",
         ] {
             assert!(ours.is_allowed_host(host), "{host}");
@@ -176,7 +170,10 @@ mod tests {
             "evil.example.",
             "127.0.0.1.nip.io",
             "example.com",
-            "notlocal.x",
+            "evil",
+            "evil.local",
+            "evil.localhost",
+            "node1.lan",
         ] {
             assert!(!ours.is_allowed_host(host), "{host}");
         }
