@@ -30,7 +30,8 @@ def prepare(
     token = token or login.get("token")
     ca_file = ca_file or os.environ.get("BITACORA_CA_FILE")
     ca = Path(ca_file).read_text() if ca_file else login.get("ca")
-    nodes = nodes or login.get("urls") or LOCAL
+    # Any user of this machine may listen on the ports after the default one.
+    nodes = nodes or login.get("urls") or (LOCAL[:1] if token else LOCAL)
     nodes = [_normalize_url(node, is_secure=bool(token or ca)) for node in nodes]
     options: Options = {
         # A watch and a client that waits for a lock each have a connection of their own.

@@ -158,15 +158,18 @@ impl Response {
 
 impl Client {
     /// A client for the nodes in the variable `BITACORA_URL`, separated by commas; without it, for
-    /// those that `bitacora up` starts. [`Credentials::from_env`] supplies the credentials.
+    /// those that `bitacora up` starts, or with a token for the first of them.
+    /// [`Credentials::from_env`] supplies the credentials.
     /// Each request takes at most 10 seconds.
     ///
     /// # Errors
     /// Fails like [`Credentials::from_env`] and [`Client::with_credentials`].
     pub fn connect() -> Result<Self, Error> {
-        let urls = env_var("BITACORA_URL");
-        let urls = urls.as_deref().unwrap_or(LOCAL_NODES).split(',');
-        Self::with_credentials(urls, TIMEOUT, Credentials::from_env()?)
+        let credentials = Credentials::from_env()?;
+        match env_var("BITACORA_URL") {
+            Some(urls) => Self::with_credentials(urls.split(','), TIMEOUT, credentials),
+            None => Self::with_credentials(default_urls(&credentials), TIMEOUT, credentials),
+        }
     }
 
     /// A client for the nodes at `urls`, like `host1:5000`. Name them all. Each request takes at
@@ -774,6 +777,16 @@ fn take_line(buffer: &mut BytesMut, searched: usize) -> Option<Bytes> {
 pub fn is_explicit_node_list(urls: &[impl AsRef<str>]) -> bool {
     let authorities = urls.iter().map(|url| authority(url.as_ref()));
     urls.len() > 1 && !authorities.eq(LOCAL_NODES.split(','))
+}
+
+/// The nodes for a client that names none. A token goes only to the default port of a node, because
+/// any user of this machine may listen on the others.
+pub fn default_urls(credentials: &Credentials) -> Vec<String> {
+    let mut urls: Vec<_> = LOCAL_NODES.split(',').map(str::to_owned).collect();
+    if credentials.token.is_some() {
+        urls.truncate(1);
+    }
+    urls
 }
 
 /// What follows the scheme of a URL, like `host1:5000`.

@@ -156,6 +156,12 @@ impl Error {
             .any(|(_, cause)| cause.tls_failure == Some(TlsFailure::UntrustedCertificate))
     }
 
+    /// Whether a node was reached, but TLS has failed. A retry does not help then.
+    pub fn is_tls_failure(&self) -> bool {
+        matches!(self, Self::Unreachable { attempts, .. }
+            if attempts.iter().any(|(_, cause)| cause.tls_failure.is_some()))
+    }
+
     /// The error in one line, for a list that already names the node: no URL and no advice.
     pub fn summary(&self) -> String {
         match self {

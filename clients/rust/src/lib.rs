@@ -24,7 +24,9 @@ pub use request::Request;
 
 /// Low-level items for the `bitacora` binary: raw streams and API helpers.
 pub mod tools {
-    pub use crate::client::{Download, LOCAL_NODES, RawResponse, authority, is_explicit_node_list};
+    pub use crate::client::{
+        Download, LOCAL_NODES, RawResponse, authority, default_urls, is_explicit_node_list,
+    };
     pub use crate::error::group_by_cause;
     pub use crate::feed::{ResumableStream, StreamEvent};
     pub use crate::request::key_path;

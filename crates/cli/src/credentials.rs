@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use bitacora_client::tools::{LOCAL_NODES, authority};
+use bitacora_client::tools::{authority, default_urls};
 use bitacora_client::{Credentials, Error};
 use bitacora_os::disk::{SystemDisk, read_file, replace_file};
 use bitacora_security::secret::Secret;
@@ -29,10 +29,10 @@ pub(super) struct SavedLogin {
     pub(super) ca: Option<String>,
 }
 
-pub(super) fn urls_or_default(mut urls: Vec<String>) -> Vec<String> {
+pub(super) fn urls_or_default(mut urls: Vec<String>, credentials: &Credentials) -> Vec<String> {
     urls.retain(|url| !url.is_empty());
     if urls.is_empty() {
-        urls.extend(LOCAL_NODES.split(',').map(str::to_owned));
+        return default_urls(credentials);
     }
     urls
 }
@@ -154,13 +154,13 @@ fn merge_sources(
     let from_login = login.and_then(|login| Some((login.urls_for(&named)?, login)));
     let (urls, fallback) = match from_login {
         Some((urls, SavedLogin { token, ca, .. })) => (urls, Credentials { token, ca }),
-        None => (urls_or_default(named), from_node_secret()?),
+        None => (named, from_node_secret()?),
     };
     let credentials = Credentials {
         token: from_env.token.or(fallback.token),
         ca: from_env.ca.or(fallback.ca),
     };
-    Ok((urls, credentials))
+    Ok((urls_or_default(urls, &credentials), credentials))
 }
 
 /// The admin token and the CA of the secret in a file.
@@ -239,8 +239,19 @@ mod tests {
             Ok(credentials("node"))
         })
         .unwrap();
-        assert_eq!(found, (urls_or_default(Vec::new()), credentials("node")));
-        assert_eq!(found.0.join(","), LOCAL_NODES);
+        assert_eq!(found.1, credentials("node"));
+    }
+
+    #[test]
+    fn a_token_goes_to_no_port_that_is_only_guessed() {
+        let urls = |from_env, from_node| {
+            let (urls, _) = merge_sources(Vec::new(), from_env, None, || Ok(from_node)).unwrap();
+            urls
+        };
+        let none = Credentials::default;
+        assert_eq!(urls(none(), none()).len(), 3);
+        assert_eq!(urls(credentials("variable"), none()), ["127.0.0.1:5000"]);
+        assert_eq!(urls(none(), credentials("node")), ["127.0.0.1:5000"]);
     }
 
     #[test]

@@ -9,8 +9,9 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bitacora_client::{Client, Credentials};
+use bitacora_client::{Client, Credentials, Error, Response};
 use bitacora_security::token::TokenText;
+use tokio::time::Instant;
 
 use super::credentials::{LOGIN_FILE, SavedLogin, admin_credentials, config_dir, urls_or_default};
 use super::error::CliError;
@@ -21,11 +22,14 @@ use super::token::{describe, whoami_request};
 
 /// Timeout for validating the token.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a login waits for nodes that are starting.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// `bitacora login`.
 #[derive(Debug, clap::Args)]
 pub struct LoginArgs {
-    /// Node URLs of the cluster [default: the nodes of `bitacora up`]
+    /// Node URLs of the cluster [default: 127.0.0.1:5000]
     #[arg(env = "BITACORA_URL", value_name = "URL", value_delimiter = ',')]
     urls: Vec<String>,
     /// Derive the admin token and CA from this cluster secret instead of reading a token from stdin
@@ -52,8 +56,9 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
             ca: args.ca.as_deref().map(read_text).transpose()?,
         },
     };
-    let client = Client::with_credentials(urls_or_default(args.urls), TIMEOUT, credentials)?;
-    let response = client.send(&whoami_request()).await?;
+    let urls = urls_or_default(args.urls, &credentials);
+    let client = Client::with_credentials(urls, TIMEOUT, credentials)?;
+    let response = request_own_token(&client).await?;
     let token: bitacora_api::Token = response.json()?;
     let details: serde_json::Value = response.json()?;
 
@@ -81,6 +86,27 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Asks the nodes about the token of `client`, and waits if they are still starting.
+async fn request_own_token(client: &Client) -> Result<Response, Error> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    let is_temporary = |error: &Error| error.is_transient() && !error.is_tls_failure();
+    let mut result = client.send(&whoami_request()).await;
+    if let Err(error) = &result
+        && is_temporary(error)
+    {
+        let seconds = START_TIMEOUT.as_secs();
+        output::print_stderr(&format!(
+            "waiting up to {seconds} s for a node: {}",
+            error.summary()
+        ));
+    }
+    while result.as_ref().is_err_and(is_temporary) && Instant::now() < deadline {
+        tokio::time::sleep(RETRY_DELAY).await;
+        result = client.send(&whoami_request()).await;
+    }
+    result
 }
 
 /// Deletes the saved login.

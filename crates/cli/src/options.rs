@@ -68,7 +68,7 @@ impl MessageArgs {
 #[command(next_help_heading = "Connection and output")]
 pub struct ClientArgs {
     /// Comma-separated node URLs, tried in order [default: from `bitacora login`, else the nodes of
-    /// `bitacora up`]
+    /// `bitacora up`; with a token, only 127.0.0.1:5000]
     #[arg(
         long = "url",
         env = "BITACORA_URL",
