@@ -402,6 +402,34 @@ fn denied_access_and_downloads_are_in_the_log_of_the_node() {
 }
 
 #[test]
+fn each_way_to_read_several_values_leaves_a_line_with_the_name_of_the_token() {
+    let cluster = Cluster::start_secured(1, &[], &secret::new());
+    let node = &cluster.nodes[0];
+    let two_gets = r#"{"then":[{"op":"get","key":"a"},{"op":"get","key":"b"}]}"#;
+    for (number, request) in [
+        get("/v1/kv?start=a"),
+        get("/v1/kv?folders=true"),
+        get("/v1/log"),
+        post("/v1/txn", r#"{"then":[{"op":"list","prefix":"a"}]}"#),
+        post("/v1/txn", two_gets),
+        post("/v3/kv/range", r#"{"key":"YQ==","range_end":"Yg=="}"#),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let name = format!("reader{number}");
+        node.send(&request.token(&create_token(node, &name, r#""read":[""]"#)))
+            .expect_status(200);
+        let is_logged = |line: &str| line.contains("range_read") && line.contains(&name);
+        eventually(
+            &format!("the read of {name} is logged"),
+            WAIT_TIMEOUT,
+            || node.log_text().lines().any(is_logged).then_some(()),
+        );
+    }
+}
+
+#[test]
 fn a_token_for_some_prefixes_lists_and_gets_its_keys() {
     let cluster = Cluster::start_secured(1, &[], &secret::new());
     let node = &cluster.nodes[0];

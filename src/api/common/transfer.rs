@@ -94,7 +94,7 @@ impl Transfer {
         } = self;
         app.caches
             .audit
-            .log_if_download("backup", &access, &KeyRange::all());
+            .log_read("backup", &access, &KeyRange::all());
         let (sender, mut receiver) = mpsc::channel(BUFFERED_CHUNKS);
         let retained = RetainedValues::new(&app.store, at);
         let deadline = Instant::now() + send_timeout(length);

@@ -63,12 +63,15 @@ pub(super) fn can_read_inline(view: &StateView, ranges: &[RangeRequest]) -> bool
 
 /// Checks that the client may read these ranges, and passes those with values to the audit log.
 pub(super) fn check_rights(call: &Call, ranges: &[RangeRequest]) -> Result<(), Status> {
+    let audit = &call.app.caches.audit;
     for range in ranges {
         let keys = RequestedKeys(range.key_range()?).authorize_read(&call.access)?;
         if !range.keys_only && !range.count_only {
-            let audit = &call.app.caches.audit;
-            audit.log_if_download("range", &call.access, &keys);
+            audit.log_read("range", &call.access, &keys);
         }
+    }
+    if ranges.len() > 1 {
+        audit.log_range_read("range", &call.access);
     }
     Ok(())
 }

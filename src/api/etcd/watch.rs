@@ -247,9 +247,12 @@ impl WatchStream {
             .validated()
             .map_err(ApiError::from)?;
         let authorized = RequestedKeys(keys).authorize_read(&self.access);
-        if let Err(error) = &authorized {
-            let audit = &self.app.caches.audit;
-            audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
+        let audit = &self.app.caches.audit;
+        match &authorized {
+            Ok(keys) => audit.log_changes_read("watch", &self.access, keys),
+            Err(error) => {
+                audit.log_if_denied(&axum::http::Method::POST, "/v3/watch", &self.access, error);
+            }
         }
         Ok(authorized?)
     }

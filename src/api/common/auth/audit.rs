@@ -1,6 +1,7 @@
-//! Audit logging of refused requests, downloads of all keys, and admin requests. Events contain the
+//! Audit logging of refused requests, reads of many keys, and admin requests. Events contain the
 //! token's name, never the token itself.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -16,17 +17,30 @@ use super::access::Access;
 use crate::api::common::error::ApiError;
 use crate::store::ErrorCode;
 
-/// Rate limit for each kind of event. Otherwise a client could fill the disk.
+/// The rate limit of refusals and of downloads. Otherwise a client could fill the disk.
 const LINES_PER_SECOND_MAX: u32 = 10;
+/// Applications read ranges all the time, so one line stands for all reads of this period.
+const RANGE_READ_PERIOD: Duration = Duration::from_mins(1);
 /// A client may invent a method of any length.
 const METHOD_MAX_CHARS: usize = 16;
 
-/// Logs audit events, with a rate limit for each kind, so that a flood of refusals hides no
-/// download.
-#[derive(Default)]
+/// Logs audit events. Each kind has a rate limit for each principal, so that no flood hides another
+/// kind or another client.
 pub(crate) struct AuditLog {
     refusals: RateLimit,
     downloads: RateLimit,
+    range_reads: RateLimit,
+}
+
+impl Default for AuditLog {
+    fn default() -> Self {
+        let second = Duration::from_secs(1);
+        Self {
+            refusals: RateLimit::new(LINES_PER_SECOND_MAX, second),
+            downloads: RateLimit::new(LINES_PER_SECOND_MAX, second),
+            range_reads: RateLimit::new(1, RANGE_READ_PERIOD),
+        }
+    }
 }
 
 /// The error of a response that is not a problem document.
@@ -37,7 +51,7 @@ impl AuditLog {
     /// Logs a request that was refused because of its token or certificate. `token` is the name of
     /// its principal, if it has one.
     pub(crate) fn log_refusal(&self, method: &Method, route: &str, token: Option<&str>, why: &str) {
-        if self.refusals.admit_line() {
+        if self.refusals.admit_line(token) {
             let method = format!("{:.METHOD_MAX_CHARS$}", method.as_str());
             tracing::warn!(
                 event = "refused",
@@ -71,23 +85,47 @@ impl AuditLog {
 
     /// Logs a connection that was refused or closed because of its client certificate.
     pub(crate) fn log_certificate_refusal(&self, address: IpAddr, token: Option<&str>, why: &str) {
-        if self.refusals.admit_line() {
+        if self.refusals.admit_line(token) {
             tracing::warn!(event = "refused", %address, token, why, "a connection was refused");
         }
     }
 
-    /// Logs a read of the values of `keys`, if these are all keys. `request` is its kind.
-    pub(crate) fn log_if_download(&self, request: &'static str, access: &Access, keys: &KeyRange) {
+    /// Logs a read of the current values of `keys`, unless that is one key. `request` is its kind.
+    pub(crate) fn log_read(&self, request: &'static str, access: &Access, keys: &KeyRange) {
         // etcd's clients ask for all keys with a start of one zero byte, which is the least key.
         let is_all = keys.start.as_slice() <= [0].as_slice() && keys.end.is_none();
-        if is_all && self.downloads.admit_line() {
-            let name = access.principal_name();
-            let token = name.as_ref().map(PrincipalName::as_str);
+        if !is_all {
+            return self.log_changes_read(request, access, keys);
+        }
+        let name = access.principal_name();
+        let token = name.as_ref().map(PrincipalName::as_str);
+        if self.downloads.admit_line(token) {
             tracing::info!(
                 event = "download",
                 request,
                 token,
                 "a client reads all keys"
+            );
+        }
+    }
+
+    /// Logs a read of the changes of `keys`, unless that is one key.
+    pub(crate) fn log_changes_read(&self, request: &'static str, access: &Access, keys: &KeyRange) {
+        if keys.single_key().is_none() {
+            self.log_range_read(request, access);
+        }
+    }
+
+    /// Logs that a principal reads several keys. Without a name, the line would say nothing.
+    pub(crate) fn log_range_read(&self, request: &'static str, access: &Access) {
+        if let Some(name) = access.principal_name()
+            && self.range_reads.admit_line(Some(name.as_str()))
+        {
+            tracing::info!(
+                event = "range_read",
+                request,
+                token = name.as_str(),
+                "a client reads several keys"
             );
         }
     }
@@ -101,9 +139,13 @@ pub(crate) fn response_error(response: &Response) -> Option<&ApiError> {
         .or_else(|| extensions.get().map(|EncodedError(error)| error))
 }
 
-/// Admits [`LINES_PER_SECOND_MAX`] lines in each window of one second.
-#[derive(Default)]
-struct RateLimit(Mutex<Option<Window>>);
+/// Admits some lines of each principal in each period.
+struct RateLimit {
+    lines_max: u32,
+    period: Duration,
+    /// By the name of the principal. Clients without one share the empty name.
+    windows: Mutex<BTreeMap<String, Window>>,
+}
 
 struct Window {
     started: Instant,
@@ -112,20 +154,52 @@ struct Window {
 }
 
 impl RateLimit {
-    fn admit_line(&self) -> bool {
+    const fn new(lines_max: u32, period: Duration) -> Self {
+        Self {
+            lines_max,
+            period,
+            windows: Mutex::new(BTreeMap::new()),
+        }
+    }
+
+    fn admit_line(&self, principal: Option<&str>) -> bool {
+        let name = principal.unwrap_or_default();
         let now = Instant::now();
-        let mut current = lock(&self.0);
-        current.take_if(|window| now - window.started >= Duration::from_secs(1));
-        let window = current.get_or_insert(Window {
+        let is_open = |window: &Window| now - window.started < self.period;
+        let mut windows = lock(&self.windows);
+        if let Some(window) = windows.get_mut(name).filter(|window| is_open(window)) {
+            window.lines = window.lines.saturating_add(1);
+            return window.lines <= self.lines_max;
+        }
+        windows.retain(|_, window| is_open(window));
+        let window = Window {
             started: now,
-            lines: 0,
-        });
-        window.lines = window.lines.saturating_add(1);
-        window.lines <= LINES_PER_SECOND_MAX
+            lines: 1,
+        };
+        windows.insert(name.to_owned(), window);
+        true
     }
 }
 
 /// Logs a change requested by an administrator.
 pub(crate) fn log_admin_request(method: &Method, route: &str, token: &str) {
     tracing::info!(event = "administration", %method, route, token, "an administrator's request");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_uses_up_only_the_lines_of_its_own_principal() {
+        let limit = RateLimit::new(2, Duration::from_secs(1));
+        let admitted = |name| (0..5).filter(|_| limit.admit_line(name)).count();
+        assert_eq!(
+            [None, Some("a"), Some("b"), None].map(admitted),
+            [2, 2, 2, 0]
+        );
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(admitted(None), 2);
+        assert_eq!(lock(&limit.windows).len(), 1);
+    }
 }

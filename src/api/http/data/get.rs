@@ -326,10 +326,12 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
     let keys_only = params.flag("keys_only", false)?;
     let has_folders = params.flag("folders", false)?;
     let Context { app, head, .. } = &context;
-    if !keys_only && !has_folders {
-        app.caches
-            .audit
-            .log_if_download("list", &context.access, &keys);
+    let audit = &app.caches.audit;
+    match (keys_only, has_folders) {
+        (true, _) => {}
+        // A folder has the values of only one level.
+        (false, true) => audit.log_range_read("list", &context.access),
+        (false, false) => audit.log_read("list", &context.access, &keys),
     }
     let is_ndjson = !has_folders && params::accepts(&head.headers, "application/x-ndjson");
 

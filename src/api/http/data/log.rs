@@ -139,6 +139,9 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
         feed.app.store.wait_for_known_staleness().await;
     }
     feed.app.store.check_has_data()?;
+    let keys = feed.filter.selection.keys.clone();
+    let audit = &feed.app.caches.audit;
+    audit.log_changes_read("log", &context.access, &keys.unwrap_or_else(KeyRange::all));
     // Read before the page, so that the headers never claim newer data than it has.
     let staleness = feed.app.store.staleness();
     let applied = feed.app.store.next_index().previous();

@@ -4,7 +4,7 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn, TxnOp,
 };
 use bitacora_state::command::{Command, Expiry};
-use bitacora_types::{Index, Key, LeaseId, Value, parse_duration};
+use bitacora_types::{Index, Key, LeaseId, Right, Value, parse_duration};
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::parse;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
-use crate::api::http::extract::WriteRequest;
+use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::http::response::Written;
 use crate::store::ErrorCode;
@@ -45,10 +45,33 @@ const EXAMPLE: &str =
 /// `POST /v1/txn`.
 pub(crate) async fn txn(mut write: WriteRequest) -> Result<Written, ApiError> {
     let txn = parse(&write.body)?;
+    log_reads(&write.context, &txn);
     if txn.is_read_only() {
         return write.read(txn).await;
     }
     write.submit(Command::Txn(txn)).await
+}
+
+/// Passes the reads of a transaction to the audit log, whichever of its branches runs.
+fn log_reads(context: &Context, txn: &Txn) {
+    let Context { app, access, .. } = context;
+    let audit = &app.caches.audit;
+    let may_read = |keys: &KeyRange| access.check_keys(Right::Read, keys).is_ok();
+    let mut gets = 0_usize;
+    let mut pending = vec![txn];
+    while let Some(txn) = pending.pop() {
+        for op in txn.then.iter().chain(&txn.otherwise) {
+            match op {
+                TxnOp::Get { .. } => gets += 1,
+                TxnOp::List { keys, .. } if may_read(keys) => audit.log_read("txn", access, keys),
+                TxnOp::Txn(nested) => pending.push(nested),
+                _ => {}
+            }
+        }
+    }
+    if gets > 1 {
+        audit.log_range_read("txn", access);
+    }
 }
 
 /// `POST /v1/kv/{key}?op=add`: adds the number in the body, or 1 if the body is empty.

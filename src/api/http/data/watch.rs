@@ -90,7 +90,9 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
         ..
     } = context;
     if with_state {
-        app.caches.audit.log_if_download("watch", &access, &keys);
+        app.caches.audit.log_read("watch", &access, &keys);
+    } else {
+        app.caches.audit.log_changes_read("watch", &access, &keys);
     }
     let framing = Framing::from_accept(&head.headers);
     let staleness = app.store.staleness();
