@@ -145,8 +145,10 @@ impl From<ClientWriteError<TypeConfig>> for ProposeError {
     fn from(error: ClientWriteError<TypeConfig>) -> Self {
         match error {
             ClientWriteError::ForwardToLeader(error) => Self::NotProposed(error.to_string()),
-            error @ (ClientWriteError::LogEntryDiscarded(_)
-            | ClientWriteError::ChangeMembershipError(_)
+            ClientWriteError::LogEntryDiscarded(_) => {
+                Self::Unknown("the leader has changed before it was committed".to_owned())
+            }
+            error @ (ClientWriteError::ChangeMembershipError(_)
             | ClientWriteError::PreconditionFailed(_)) => Self::Unknown(error.to_string()),
         }
     }
