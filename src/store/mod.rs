@@ -105,6 +105,13 @@ struct Inner {
     large_preload: Mutex<()>,
 }
 
+/// Whether the state is from the time since this node is a member.
+fn has_applied_own_membership(consensus: &Consensus) -> bool {
+    let joined = consensus.cluster.identity().joined;
+    let first_own = joined.map(|joined| joined.at).unwrap_or_default();
+    consensus.raft.with_state(StateView::next_index) > first_own
+}
+
 /// Which node serves a request that needs the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
@@ -140,11 +147,9 @@ impl Store {
         tasks: Tasks,
     ) -> Self {
         let me = consensus.cluster.identity().name.clone();
-        let joined = consensus.cluster.identity().joined;
-        let first_own = joined.map(|joined| joined.at).unwrap_or_default();
         let limits = &config.limits;
         let inner = Inner {
-            has_started_with_data: consensus.raft.with_state(StateView::next_index) > first_own,
+            has_started_with_data: has_applied_own_membership(&consensus),
             backups: Schedule::start(config, &consensus, &os, &tasks, metrics),
             consensus,
             tasks,
@@ -410,7 +415,10 @@ impl Store {
     /// # Errors
     /// [`StoreError::NoData`] if it has not.
     pub fn check_has_data(&self) -> Result<(), StoreError> {
-        if self.inner.has_started_with_data || self.staleness().is_some() {
+        if self.inner.has_started_with_data {
+            return Ok(());
+        }
+        if has_applied_own_membership(&self.inner.consensus) && self.staleness().is_some() {
             return Ok(());
         }
         Err(StoreError::NoData)

@@ -142,6 +142,11 @@ impl Raft {
         }
 
         let membership = metrics.membership_config.membership();
+        // Before the first entry, no other voters would mean that this node is a majority by itself,
+        // and its empty state would count as up to date.
+        if membership.voter_ids().next().is_none() {
+            return;
+        }
         let me = self.inner.context.me.node;
         let other_voters = membership
             .voter_ids()
