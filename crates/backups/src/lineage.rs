@@ -160,6 +160,19 @@ impl Lineage {
         ancestors.take_while(move |ancestor| seen.insert(ancestor.id))
     }
 
+    /// The ancestors of `head` that begin after `index`, and the one before them.
+    pub(crate) fn ancestors_back_to(
+        &self,
+        head: TimelineId,
+        index: Index,
+    ) -> impl Iterator<Item = Ancestor<'_>> {
+        self.ancestors(head).take_while_inclusive(move |ancestor| {
+            ancestor
+                .timeline
+                .is_some_and(|timeline| timeline.first > index)
+        })
+    }
+
     /// The highest index that the folder shows on the path to `id`, or 0.
     pub(crate) fn end(&self, id: TimelineId) -> Index {
         let mut end = Index::default();

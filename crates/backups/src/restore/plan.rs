@@ -54,12 +54,7 @@ impl Succession {
     pub(super) fn of_plan(plan: &Plan) -> Self {
         // The restored state lacks the timelines after its last entry. Naming them keeps them from
         // becoming heads if their notes are lost.
-        let ancestors = plan.catalog.lineage.ancestors(plan.head);
-        let dropped = ancestors.take_while_inclusive(|ancestor| {
-            ancestor
-                .timeline
-                .is_some_and(|timeline| timeline.first > plan.last)
-        });
+        let dropped = plan.catalog.lineage.ancestors_back_to(plan.head, plan.last);
         let ends = dropped.map(|ancestor| TimelineEnd {
             id: ancestor.id,
             end: plan.catalog.lineage.end(ancestor.id).min(ancestor.limit),

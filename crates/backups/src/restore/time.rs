@@ -78,13 +78,8 @@ impl Plan {
     fn has_dropped_entries(&self, restore: &Timeline) -> bool {
         let lineage = &self.catalog.lineage;
         let last = restore.inherited();
-        let ancestors = lineage.ancestors(restore.id);
-        ancestors
-            .take_while_inclusive(|ancestor| {
-                ancestor
-                    .timeline
-                    .is_some_and(|timeline| timeline.first > last)
-            })
+        lineage
+            .ancestors_back_to(restore.id, last)
             .skip(1)
             .any(|ancestor| lineage.end(ancestor.id) > last)
     }
