@@ -118,7 +118,9 @@ impl Catalog {
         if self.lineage.timeline(id).is_none() {
             return error.map_or_else(|| "its lineage is missing".to_owned(), Error::to_string);
         }
-        if let Some(error) = error.filter(|_| self.lineage.has_unreadable_contest(id)) {
+        if self.lineage.has_unreadable_contest(id)
+            && let Some(error) = error
+        {
             return format!("it has an unreadable contest. Among its files is {error}");
         }
         for timeline in self

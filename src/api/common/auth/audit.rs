@@ -193,7 +193,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_flood_uses_up_only_the_lines_of_its_own_principal() {
         let limit = RateLimit::new(2, Duration::from_secs(1));
-        let admitted = |name| (0..5).filter(|_| limit.admit_line(name)).count();
+        let admitted = |name| {
+            let mut count = 0;
+            for _ in 0..5 {
+                if limit.admit_line(name) {
+                    count += 1;
+                }
+            }
+            count
+        };
         assert_eq!(
             [None, Some("a"), Some("b"), None].map(admitted),
             [2, 2, 2, 0]

@@ -121,7 +121,7 @@ impl AuthPolicy {
     }
 
     /// Whether this is an address, `localhost`, or a name in the options. Any other name may be
-    /// under the control of a stranger, also one that only the local network resolves.
+    /// under the control of an attacker, also one that only the local network resolves.
     pub(crate) fn is_allowed_host(&self, host: &str) -> bool {
         let host = host.trim_end_matches('.');
         let is_address = host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
