@@ -5,6 +5,7 @@ mod folder;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use bitacora_api::ErrorCode;
 use bitacora_backups::{
     Access, Archive, Backup, BackupSummary, Content, Folder, HashCheck, Keys, Source, Uploaded,
     read_header,
@@ -298,7 +299,10 @@ async fn start_download(args: &BackupArgs, request: &Request) -> Result<Download
         .await;
     if !args.stale
         && let Err(Error::Refused { problem, .. }) = &opened
-        && matches!(problem.code.as_str(), "no_leader" | "no_quorum" | "timeout")
+        && matches!(
+            problem.code,
+            ErrorCode::NoLeader | ErrorCode::NoQuorum | ErrorCode::Timeout
+        )
     {
         output::print_stderr(
             "bitacora: with --stale you get the data of this node, which may lack newer writes",

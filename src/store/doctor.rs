@@ -18,7 +18,7 @@ mod security;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_api::{Finding, HealthProblem, Report, Severity};
+use bitacora_api::{Finding, HealthProblem, NodeRole, Report, Severity};
 use bitacora_types::NodeName;
 
 use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress};
@@ -246,7 +246,7 @@ fn availability(
         let next = "follow the finding for that node; a fitter voter takes over automatically";
         return Severity::Critical.finding("not_writable", what, next);
     }
-    let is_full_leader = |report: &Report| report.state_full && report.role == "leader";
+    let is_full_leader = |report: &Report| report.state_full && report.role == NodeRole::Leader;
     if verified_reports(cluster, members).any(is_full_leader) {
         return Severity::Critical.finding(
             "state_full",

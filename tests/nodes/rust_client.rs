@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::LogEvent;
+use bitacora_api::{ErrorCode, LogEvent};
 use bitacora_client::{Client, Error};
 use serde_json::json;
 
@@ -20,7 +20,7 @@ fn a_lock_has_one_owner_until_its_work_is_done() {
         let first = lock().run(async |token| {
             let other = lock().run(async |_| ()).await;
             assert!(
-                matches!(&other, Err(Error::Refused { problem, .. }) if problem.code == "lock_held"),
+                matches!(&other, Err(Error::Refused { problem, .. }) if problem.code == ErrorCode::LockHeld),
                 "{other:?}"
             );
             token
@@ -54,7 +54,7 @@ fn the_log_yields_whole_records_and_a_write_is_undone_once() {
         assert_eq!(kv.get("app/a").await.unwrap(), None);
         let again = kv.undo(wrong).await.unwrap_err();
         assert!(
-            matches!(&again, Error::Refused { problem, .. } if problem.code == "undo_refused"),
+            matches!(&again, Error::Refused { problem, .. } if problem.code == ErrorCode::UndoRefused),
             "{again}"
         );
     });

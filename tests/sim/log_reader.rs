@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::Request;
-use bitacora_api::Record;
+use bitacora_api::{Record, RecordKind, RecordOutcome};
 use bitacora_verify::{Entry, NodeLog};
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -197,10 +197,12 @@ impl LogReader {
                 "another node has shown another record: {text:.300}"
             ));
         }
-        if record.outcome != "applied" && !record.changes.is_empty() || record.time_ms == 0 {
+        if record.outcome != RecordOutcome::Applied && !record.changes.is_empty()
+            || record.time_ms == 0
+        {
             self.report_violation(&format!("a record is not valid: {text:.300}"));
         }
-        let is_addition = record.kind == "write"
+        let is_addition = record.kind == RecordKind::Write
             && record
                 .changes
                 .iter()
@@ -209,13 +211,13 @@ impl LogReader {
         {
             self.report_violation(&format!("a record lacks its message: {text:.300}"));
         }
-        if record.outcome == "applied" && self.is_repeated(record) {
+        if record.outcome == RecordOutcome::Applied && self.is_repeated(record) {
             self.report_violation(&format!("a write has two applied records: {text:.300}"));
         }
     }
 
     fn is_repeated(&mut self, record: &Record) -> bool {
-        if record.kind == "cancel" {
+        if record.kind == RecordKind::Cancel {
             return false;
         }
         let Some(id) = record.idempotency_key.clone() else {
@@ -296,7 +298,8 @@ fn parse_entry(mut record: Record) -> Entry {
         .changes
         .iter()
         .any(|change| change.item.lease.is_some());
-    if record.kind != "write" || record.idempotency_key.is_some() || is_lock || has_lease {
+    if record.kind != RecordKind::Write || record.idempotency_key.is_some() || is_lock || has_lease
+    {
         record.changes.clear();
     }
     record.into()

@@ -23,7 +23,7 @@ use crate::error::{
 use crate::hedge;
 use crate::node_url::{HTTPS, normalize_url, normalize_urls};
 use crate::request::Request;
-use bitacora_api::{Cluster, ClusterMember, Heartbeat, Outcome, Problem};
+use bitacora_api::{Cluster, ClusterMember, ClusterView, Heartbeat, Outcome, Problem};
 
 /// The nodes that `bitacora up` starts by default.
 pub const LOCAL_NODES: &str = "127.0.0.1:5000,127.0.0.1:5001,127.0.0.1:5002";
@@ -303,7 +303,7 @@ impl Client {
         let is_stale = |reply: &RawResponse| {
             is_about_cluster
                 && serde_json::from_slice::<Cluster>(&reply.body)
-                    .is_ok_and(|cluster| cluster.view == "own")
+                    .is_ok_and(|cluster| cluster.view == ClusterView::Own)
         };
         self.send_with_failover(request, |reply| reply.status < 500 && !is_stale(reply))
             .await
@@ -827,7 +827,6 @@ fn error_from_response(url: String, reply: &RawResponse, kind: RequestKind) -> E
                 title: "The response is an error that does not come from bitacora".to_owned(),
                 // Quoted, because the body may have control characters.
                 detail: format!("{excerpt:?}"),
-                code: "no_problem_document".to_owned(),
                 ..Problem::default()
             }
         }

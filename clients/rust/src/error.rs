@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use bitacora_api::{Outcome, Problem};
+use bitacora_api::{ErrorCode, Outcome, Problem};
 
 /// What kind of request it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -239,14 +239,14 @@ fn format_refused(url: &str, problem: &Problem, kind: RequestKind) -> String {
     // The detail of an unknown write says that the same request can be sent again. But the same
     // call or command would be another write.
     let is_for_same_request =
-        matches!(kind, RequestKind::WriteWithId(_)) && problem.code == "timeout";
+        matches!(kind, RequestKind::WriteWithId(_)) && problem.code == ErrorCode::Timeout;
     if !problem.detail.is_empty() && !is_title && !is_for_same_request {
         lines.push(problem.detail.clone());
     }
     if let Some(ms) = problem.retry_after_ms {
         lines.push(format!("try again after {ms} ms"));
     }
-    if kind != RequestKind::Read && problem.code != "key_not_found" {
+    if kind != RequestKind::Read && problem.code != ErrorCode::KeyNotFound {
         lines.push(match infer_outcome(problem) {
             Outcome::Unknown => format_unknown_outcome(url, kind),
             known => describe_outcome(known, kind),
@@ -324,7 +324,7 @@ mod tests {
             title: "No leader".into(),
             status,
             detail: "Start more nodes.".into(),
-            code: code.into(),
+            code: ErrorCode::from_name(code).unwrap_or_default(),
             outcome: outcome.map(|word| serde_json::from_value(word.into()).unwrap()),
             ..Problem::default()
         };
@@ -383,7 +383,7 @@ mod tests {
             title: "There is no such key".into(),
             status: 404,
             detail: "there is no such key".into(),
-            code: "key_not_found".into(),
+            code: ErrorCode::KeyNotFound,
             ..Problem::default()
         };
         let text = format_refused(URL, &problem, RequestKind::Read);
@@ -481,12 +481,7 @@ mod tests {
             !unknown.to_string().contains("Start more nodes."),
             "{unknown}"
         );
-        let page = refused(
-            502,
-            "no_problem_document",
-            None,
-            RequestKind::WriteWithId(0xab),
-        );
+        let page = refused(502, "unknown", None, RequestKind::WriteWithId(0xab));
         assert!(page.to_string().contains("Start more nodes."), "{page}");
     }
 

@@ -13,14 +13,12 @@ use tokio::time::Instant;
 use crate::client::{Client, Download, is_explicit_node_list};
 use crate::error::{Error, RequestKind};
 use crate::request::Request;
-use bitacora_api::{InlineError, Problem};
+use bitacora_api::{ErrorCode, InlineError, Problem};
 
 /// The delay between attempts while no node responds.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// A node sends something at least every 5 s. After this time without data, the connection is lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
-/// The error after which the stream ends. Another node would hardly have older records.
-const FATAL_ERROR_CODE: &str = "compacted";
 /// The prefix of a data line in a server-sent event.
 const SSE_DATA_PREFIX: &[u8] = b"data: ";
 
@@ -254,7 +252,8 @@ impl ResumableStream {
 fn convert_stream_error(url: String, stream_error: InlineError) -> Error {
     let InlineError { error, detail, .. } = stream_error;
     let kind = RequestKind::Read;
-    if error != FATAL_ERROR_CODE {
+    // Only this error ends the stream: another node would hardly have older records.
+    if error != ErrorCode::Compacted {
         return Error::ConnectionLost {
             url,
             reason: detail,
@@ -321,16 +320,16 @@ mod tests {
 
     #[test]
     fn stream_errors_are_transient_unless_history_is_pruned() {
-        let convert_stream_error = |code: &str| {
+        let convert_stream_error = |code| {
             let stream_error = InlineError {
-                error: code.to_owned(),
+                error: code,
                 detail: "Ask another node.".into(),
                 ..InlineError::default()
             };
             convert_stream_error("http://a:5000".to_owned(), stream_error)
         };
-        assert!(convert_stream_error("not_ready").is_transient());
-        let gone = convert_stream_error("compacted");
+        assert!(convert_stream_error(ErrorCode::NotReady).is_transient());
+        let gone = convert_stream_error(ErrorCode::Compacted);
         assert!(
             !gone.is_transient() && gone.to_string().contains("compacted"),
             "{gone}"

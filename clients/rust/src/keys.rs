@@ -8,7 +8,9 @@ use crate::error::Error;
 use crate::feed::{Feed, ResumableStream};
 use crate::lock::Lock;
 use crate::request::{Request, key_path};
-use bitacora_api::{Item, KeyChange, LogEvent, PAGE_MAX, Page, Receipt, WatchEvent};
+use bitacora_api::{
+    ChangeOp, ErrorCode, Item, KeyChange, LogEvent, PAGE_MAX, Page, Receipt, WatchEvent,
+};
 
 impl Client {
     /// The value of a key; `None` if there is no such key. Sees every write acknowledged before.
@@ -19,7 +21,9 @@ impl Client {
         let request = Request::new(Method::GET, path(key)?).timeout(self.timeout);
         match self.send(&request).await {
             Ok(response) => Ok(Some(response.body)),
-            Err(Error::Refused { problem, .. }) if problem.code == "key_not_found" => Ok(None),
+            Err(Error::Refused { problem, .. }) if problem.code == ErrorCode::KeyNotFound => {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
@@ -170,7 +174,7 @@ fn parse_changes(line: &[u8]) -> serde_json::Result<Vec<KeyChange>> {
         let index = item.modify_index;
         KeyChange {
             index,
-            op: "put".to_owned(),
+            op: ChangeOp::Put,
             item,
             ..KeyChange::default()
         }

@@ -11,7 +11,7 @@ use crate::client::{Client, Method, is_explicit_node_list, lock};
 use crate::error::{Error, RequestKind, is_denied};
 use crate::lease::{self, Lease};
 use crate::request::{Request, format_millis};
-use bitacora_api::Item;
+use bitacora_api::{ErrorCode, Item};
 
 /// How long a lock stays held without keep-alives, unless [`Lock::ttl`] is called.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
@@ -188,10 +188,10 @@ impl Lock {
                 }
                 // Others still hold the lock. The next request continues the wait.
                 Err(Error::Refused { problem, .. })
-                    if problem.code == "lock_held"
+                    if problem.code == ErrorCode::LockHeld
                         && deadline.is_none_or(|deadline| Instant::now() < deadline) => {}
                 // The lease has expired, for example because this machine was suspended.
-                Err(Error::Refused { problem, .. }) if problem.code == "lease_not_found" => {
+                Err(Error::Refused { problem, .. }) if problem.code == ErrorCode::LeaseNotFound => {
                     return Ok(None);
                 }
                 Err(error) => {
@@ -254,7 +254,7 @@ impl Lock {
             // The lease has expired too early, for example because this machine was suspended.
             // After `valid_until`, it may have expired while this request was in flight.
             Err(Error::Refused { problem, .. })
-                if problem.code == "lease_not_found" && Instant::now() < valid_until =>
+                if problem.code == ErrorCode::LeaseNotFound && Instant::now() < valid_until =>
             {
                 Err(Error::LockLost(problem.detail))
             }

@@ -65,8 +65,7 @@ pub struct MemberActivity {
     pub name: String,
     pub raft_id: u64,
     pub url: String,
-    #[schemars(extend("enum" = ["voter", "learner"]))]
-    pub role: String,
+    pub role: crate::MemberRole,
     pub activity: Option<Activity>,
     pub error: Option<String>,
 }

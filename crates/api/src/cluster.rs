@@ -6,6 +6,33 @@ use serde_with::skip_serializing_none;
 
 use crate::faults::Fault;
 use crate::patterns;
+use crate::string_enum::string_enum;
+
+string_enum! {
+    /// The role of a node in Raft.
+    NodeRole {
+        Leader = "leader",
+        Follower = "follower",
+        Candidate = "candidate",
+        Learner = "learner",
+    }
+}
+
+string_enum! {
+    /// Whether a member votes.
+    MemberRole {
+        Voter = "voter",
+        Learner = "learner",
+    }
+}
+
+string_enum! {
+    /// Whose data a response has: that of a leader with a majority, or only that of the node.
+    ClusterView {
+        Leader = "leader",
+        Own = "own",
+    }
+}
 
 /// The status of one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -15,8 +42,7 @@ pub struct Heartbeat {
     pub node: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_id: Option<u64>,
-    #[schemars(extend("enum" = ["leader", "follower", "candidate", "learner"]))]
-    pub role: String,
+    pub role: NodeRole,
     pub term: u64,
     pub leader: Option<String>,
     pub commit_index: Option<u64>,
@@ -67,8 +93,7 @@ pub struct Cluster {
     pub leader: Option<String>,
     pub term: u64,
     pub served_by: String,
-    #[schemars(extend("enum" = ["leader", "own"]))]
-    pub view: String,
+    pub view: ClusterView,
     pub writable: Option<bool>,
     /// How many more voters can fail before writes stop.
     pub fault_tolerance: Option<usize>,
@@ -82,8 +107,7 @@ pub struct ClusterMember {
     pub raft_id: u64,
     pub url: String,
     pub peer_url: String,
-    #[schemars(extend("enum" = ["voter", "learner"]))]
-    pub role: String,
+    pub role: MemberRole,
     pub reachable: Option<bool>,
     pub healthy: Option<bool>,
     /// The problems that it has last reported to the leader.

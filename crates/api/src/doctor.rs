@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{CatchUp, SnapshotProgress};
+use crate::cluster::{CatchUp, MemberRole, NodeRole, SnapshotProgress};
 
 /// The findings about the cluster, and the report of each member.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -27,8 +27,7 @@ pub struct Diagnosis {
 pub struct DiagnosedMember {
     pub name: String,
     pub url: String,
-    #[schemars(extend("enum" = ["voter", "learner"]))]
-    pub role: String,
+    pub role: MemberRole,
     pub reachable: bool,
     pub replicating: Option<bool>,
     pub lag_entries: Option<u64>,
@@ -133,8 +132,7 @@ pub struct Report {
     pub raft_id: Option<u64>,
     /// The version of bitacora that it runs.
     pub version: String,
-    /// `leader`, `follower`, `candidate` or `learner`.
-    pub role: String,
+    pub role: NodeRole,
     pub term: u64,
     /// The last index that it knows to be committed.
     pub commit_index: Option<u64>,

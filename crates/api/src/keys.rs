@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use crate::string_enum::string_enum;
+
 /// The largest page of a list or of the log that a node returns.
 pub const PAGE_MAX: u64 = 1000;
 
@@ -77,6 +79,14 @@ pub struct History {
     pub complete_from: u64,
 }
 
+string_enum! {
+    /// The kind of a change.
+    ChangeOp {
+        Put = "put",
+        Delete = "delete",
+    }
+}
+
 /// What an entry of the log did to a key.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -85,8 +95,7 @@ pub struct KeyChange {
     /// The key, with its new value.
     #[serde(flatten)]
     pub item: Item,
-    #[schemars(extend("enum" = ["put", "delete"]))]
-    pub op: String,
+    pub op: ChangeOp,
     /// The key before the change. A watch has it only with `prev=true`.
     pub prev: Option<Item>,
     /// Only in the plan of an undo: the key gets a new lease with this TTL.

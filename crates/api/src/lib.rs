@@ -2,12 +2,13 @@
 //! `GET /openapi.json` are derived from them, and `docs/reference/api.md` explains them.
 //!
 //! Responses are parsed leniently, so that a program works with a cluster of another version: a
-//! missing field has its default, an unknown one is ignored, and roles and kinds are strings. An
-//! unknown field in a request is an error.
+//! missing field has its default, an unknown one is ignored, and an unknown role, kind or code
+//! becomes `Unknown`. An unknown field in a request is an error.
 
 mod activity;
 mod cluster;
 mod doctor;
+mod error_code;
 mod faults;
 mod health;
 mod keys;
@@ -16,11 +17,13 @@ mod log;
 pub mod patterns;
 mod problem;
 mod receipt;
+mod string_enum;
 mod tokens;
 
 pub use self::activity::*;
 pub use self::cluster::*;
 pub use self::doctor::*;
+pub use self::error_code::*;
 pub use self::faults::*;
 pub use self::health::*;
 pub use self::keys::*;
@@ -43,6 +46,7 @@ mod tests {
         let receipt = json!({"index": 42, "acks": acks, "results": results, "new": 1});
         let receipt: Receipt = from_value(receipt).unwrap();
         assert_eq!((receipt.index, receipt.acks[0].ms), (42, None));
+        assert_eq!(receipt.acks[0].role, NodeRole::Unknown);
         assert_eq!(json!(receipt.effect), json!({"results": results}));
     }
 

@@ -5,27 +5,37 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use crate::keys::{Item, KeyChange};
+use crate::string_enum::string_enum;
 use crate::tokens::Token;
 
-/// The values of [`Record::kind`].
-pub const RECORD_KINDS: [&str; 14] = [
-    "write",
-    "undo",
-    "expiry",
-    "lease",
-    "compaction",
-    "discard",
-    "retention",
-    "read",
-    "cancel",
-    "upgrade",
-    "token",
-    "leader",
-    "membership",
-    "restore",
-];
-/// The values of [`Record::outcome`].
-pub const RECORD_OUTCOMES: [&str; 3] = ["applied", "rejected", "duplicate"];
+string_enum! {
+    /// What an entry is for.
+    RecordKind {
+        Write = "write",
+        Undo = "undo",
+        Expiry = "expiry",
+        Lease = "lease",
+        Compaction = "compaction",
+        Discard = "discard",
+        Retention = "retention",
+        Read = "read",
+        Cancel = "cancel",
+        Upgrade = "upgrade",
+        Token = "token",
+        Leader = "leader",
+        Membership = "membership",
+        Restore = "restore",
+    }
+}
+
+string_enum! {
+    /// Whether an entry has taken effect.
+    RecordOutcome {
+        Applied = "applied",
+        Rejected = "rejected",
+        Duplicate = "duplicate",
+    }
+}
 
 /// What a committed entry did. It is the same on every node.
 #[skip_serializing_none]
@@ -40,10 +50,8 @@ pub struct Record {
     pub author: String,
     /// The reason that the author has given.
     pub message: Option<String>,
-    #[schemars(extend("enum" = RECORD_KINDS))]
-    pub kind: String,
-    #[schemars(extend("enum" = RECORD_OUTCOMES))]
-    pub outcome: String,
+    pub kind: RecordKind,
+    pub outcome: RecordOutcome,
     /// Why it was rejected, for example `precondition_failed`.
     pub reason: Option<String>,
     /// The index of the first attempt.

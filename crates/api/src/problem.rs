@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use crate::cluster::Plan;
+use crate::error_code::ErrorCode;
 use crate::receipt::{Ack, Effect, Receipt};
+use crate::string_enum::string_enum;
 
 /// RFC 9457. For a write, `outcome` says whether it was applied.
 #[skip_serializing_none]
@@ -16,7 +18,7 @@ pub struct Problem {
     pub title: String,
     pub status: u16,
     pub detail: String,
-    pub code: String,
+    pub code: ErrorCode,
     pub outcome: Option<Outcome>,
     pub retry_after_ms: Option<u64>,
     #[serde(flatten)]
@@ -27,7 +29,7 @@ pub struct Problem {
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InlineError {
-    pub error: String,
+    pub error: ErrorCode,
     pub outcome: Option<Outcome>,
     pub detail: String,
     #[serde(flatten)]
@@ -90,6 +92,16 @@ impl Outcome {
     }
 }
 
+string_enum! {
+    /// What has become of a write.
+    WriteState {
+        Pending = "pending",
+        Applied = "applied",
+        Rejected = "rejected",
+        Cancelled = "cancelled",
+    }
+}
+
 /// The state of a write that has an `Idempotency-Key`.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -101,8 +113,7 @@ pub struct WriteStatus {
     pub acks: Option<Durability>,
     #[serde(flatten)]
     pub error: Option<InlineError>,
-    #[schemars(extend("enum" = ["pending", "applied", "rejected", "cancelled"]))]
-    pub state: String,
+    pub state: WriteState,
     pub index: Option<u64>,
     pub term: Option<u64>,
 }

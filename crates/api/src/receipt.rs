@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use crate::keys::Item;
+use crate::string_enum::string_enum;
 
 /// The receipt of a write.
 #[skip_serializing_none]
@@ -38,16 +39,22 @@ pub struct Effect {
     pub results: Option<Vec<OperationResult>>,
 }
 
+string_enum! {
+    /// Whether an entry is on a disk.
+    AckState {
+        Durable = "durable",
+        Pending = "pending",
+    }
+}
+
 /// Whether a voter has an entry on disk.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Ack {
     pub node: String,
-    #[schemars(extend("enum" = ["leader", "follower", "candidate", "learner"]))]
-    pub role: String,
-    #[schemars(extend("enum" = ["durable", "pending"]))]
-    pub state: String,
+    pub role: crate::NodeRole,
+    pub state: AckState,
     /// The time from the proposal until the entry was durable.
     pub ms: Option<f64>,
     /// Only in the activity of a node: the time from the proposal until the entry was sent.

@@ -4,7 +4,9 @@ mod checks;
 
 use std::time::Duration;
 
-use bitacora_api::{Cluster, ClusterHealth, ClusterMember, Heartbeat, Plan};
+use bitacora_api::{
+    Cluster, ClusterHealth, ClusterMember, ClusterView, ErrorCode, Heartbeat, NodeRole, Plan,
+};
 use bitacora_client::{Error, Method, Request, RequestKind};
 use bitacora_types::{NodeName, parse_duration};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -172,7 +174,7 @@ async fn members(client: ClientArgs) -> Result<Exit, CliError> {
     let Some(cluster) = client.send_and_print(&request, format_members).await? else {
         return Ok(Exit::Ok);
     };
-    if cluster.view == "leader" {
+    if cluster.view == ClusterView::Leader {
         return Ok(Exit::Ok);
     }
     output::print_stderr(&local_view_warning(&cluster));
@@ -198,7 +200,7 @@ fn format_members(cluster: &Cluster) -> String {
         vec![
             member.name.clone(),
             member.url.clone(),
-            member.role.clone(),
+            member.role.to_string(),
             if leads(&member.name) { "yes" } else { "" }.to_owned(),
             crate::status::format_lag(member.lag_entries, member.catch_up),
             or_dash(member.last_ack_ms.map(|ms| format!("{ms} ms ago"))),
@@ -239,7 +241,7 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
             .await?;
         let heartbeat: Heartbeat = response.json()?;
         let client = client.with_urls([response.url], args.client.timeout)?;
-        if heartbeat.role != "leader" {
+        if heartbeat.role != NodeRole::Leader {
             let reason = format!("{} is not the leader: nothing to transfer", heartbeat.node);
             return Ok(report_no_op(&reason, args.client.output));
         }
@@ -250,7 +252,9 @@ async fn transfer(args: TransferArgs) -> Result<Exit, CliError> {
 
     let response = match client.send(&request).await {
         // The node has lost leadership since its heartbeat.
-        Err(Error::Refused { problem, .. }) if args.if_leader && problem.code == "not_leader" => {
+        Err(Error::Refused { problem, .. })
+            if args.if_leader && problem.code == ErrorCode::NotLeader =>
+        {
             let reason = "the node is no longer the leader: nothing to transfer";
             return Ok(report_no_op(reason, args.client.output));
         }

@@ -4,7 +4,7 @@
 
 use std::io;
 
-use bitacora_api::Outcome;
+use bitacora_api::{ErrorCode, Outcome};
 use bitacora_client::{Error, RequestKind};
 use bitacora_os::disk;
 use serde_json::{Map, Value as Json, json};
@@ -16,7 +16,10 @@ pub fn is_denied(error: &Error) -> bool {
     let Error::Refused { problem, .. } = error else {
         return false;
     };
-    ["tls_required", "unauthenticated", "permission_denied"].contains(&problem.code.as_str())
+    matches!(
+        problem.code,
+        ErrorCode::TlsRequired | ErrorCode::Unauthenticated | ErrorCode::PermissionDenied
+    )
 }
 
 /// The error of a command.
@@ -83,7 +86,7 @@ impl CliError {
                 {
                     return body.trim_end().to_owned();
                 }
-                Error::Refused { problem, .. } => &problem.code,
+                Error::Refused { problem, .. } => problem.code.as_str(),
                 Error::Unreachable { .. } => "unreachable",
                 Error::ConnectionLost { .. } => "no_response",
                 Error::InvalidResponse { .. } => "bad_response",
@@ -110,14 +113,17 @@ impl CliError {
     pub fn exit_code(&self) -> Exit {
         match self {
             Self::Request(Error::Refused { problem, .. })
-                if matches!(problem.code.as_str(), "key_not_found" | "record_not_found") =>
+                if matches!(
+                    problem.code,
+                    ErrorCode::KeyNotFound | ErrorCode::RecordNotFound
+                ) =>
             {
                 Exit::NotFound
             }
             Self::Request(Error::Refused { problem, .. })
                 if matches!(
-                    problem.code.as_str(),
-                    "precondition_failed" | "undo_refused"
+                    problem.code,
+                    ErrorCode::PreconditionFailed | ErrorCode::UndoRefused
                 ) =>
             {
                 Exit::ConditionFailed
@@ -146,7 +152,6 @@ mod tests {
     fn refused(status: u16, outcome: Option<Outcome>, kind: RequestKind, body: &str) -> CliError {
         let problem = Box::new(Problem {
             status,
-            code: "x".into(),
             outcome,
             ..Problem::default()
         });
@@ -191,7 +196,7 @@ mod tests {
                 (Exit::Error, None)
             );
         }
-        let code = "key_not_found".to_owned();
+        let code = ErrorCode::KeyNotFound;
         let problem = Box::new(Problem {
             status: 404,
             code,
@@ -214,7 +219,7 @@ mod tests {
         for code in ["unauthenticated", "permission_denied"] {
             let problem = Problem {
                 status: 403,
-                code: code.into(),
+                code: ErrorCode::from_name(code).unwrap(),
                 ..Problem::default()
             };
             let url = String::new();
@@ -251,8 +256,8 @@ mod tests {
             json!({"code": "usage", "detail": "say which"})
         );
         let page = |body| read(&refused(502, None, RequestKind::Read, body));
-        assert_eq!(page("")["code"], "x");
-        assert_eq!(page("<html>bad gateway</html>")["code"], "x");
+        assert_eq!(page("")["code"], "unknown");
+        assert_eq!(page("<html>bad gateway</html>")["code"], "unknown");
         assert_eq!(
             page(r#"{"code":"no_leader"}"#),
             json!({"code": "no_leader"})

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::{Effect, Item, OperationResult, PAGE_MAX, Page, Receipt, Token, TokenPrefix};
+use bitacora_api::{
+    AckState, Effect, Item, OperationResult, PAGE_MAX, Page, Receipt, Token, TokenPrefix,
+};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_types::{Key, LeaseId};
@@ -622,7 +624,7 @@ fn format_receipt(receipt: &Receipt, effect: Option<String>, detail: ReceiptDeta
     let durable = receipt
         .acks
         .iter()
-        .filter(|ack| ack.state == "durable")
+        .filter(|ack| ack.state == AckState::Durable)
         .count();
     let line =
         format!("index {index}, term {term}{effect}, on disk on {durable} of {voters} voters");
@@ -634,7 +636,12 @@ fn format_receipt(receipt: &Receipt, effect: Option<String>, detail: ReceiptDeta
         .iter()
         .map(|ack| {
             let ms = or_dash(ack.ms.map(|ms| format!("{ms:.2}")));
-            vec![ack.node.clone(), ack.role.clone(), ack.state.clone(), ms]
+            vec![
+                ack.node.clone(),
+                ack.role.to_string(),
+                ack.state.to_string(),
+                ms,
+            ]
         })
         .collect();
     format!(
@@ -663,8 +670,8 @@ mod tests {
     fn ack(node: &str, role: &str, state: &str, ms: Option<f64>) -> Ack {
         Ack {
             node: node.into(),
-            role: role.into(),
-            state: state.into(),
+            role: bitacora_api::NodeRole::from_name(role).unwrap(),
+            state: AckState::from_name(state).unwrap(),
             ms,
             sent_ms: None,
         }

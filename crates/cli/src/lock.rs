@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bitacora_api::ErrorCode;
 use bitacora_client::{Error, Lock};
 use bitacora_os::process::{Termination, has_terminal, host_name, kill_group, kill_tree};
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
@@ -84,7 +85,7 @@ fn owner_label(command: &[String]) -> String {
 
 fn acquire_error(error: Error, name: &Key) -> CliError {
     match error {
-        Error::Refused { problem, .. } if problem.code == "lock_held" => {
+        Error::Refused { problem, .. } if problem.code == ErrorCode::LockHeld => {
             let name = name.to_string_lossy();
             CliError::NotRun(format!(
                 "other clients hold the lock {name}; the command did not run. `bitacora list \

@@ -7,7 +7,9 @@ mod format;
 
 use std::time::Duration;
 
-use bitacora_api::{KeyChange, LogEvent, PAGE_MAX, RECORD_OUTCOMES, Receipt, UndoPlan};
+use bitacora_api::{
+    ChangeOp, ErrorCode, KeyChange, LogEvent, PAGE_MAX, Receipt, RecordOutcome, UndoPlan,
+};
 use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
 use bitacora_types::{Key, format_duration};
@@ -42,7 +44,7 @@ pub struct LogArgs {
     #[arg(long, value_delimiter = ',')]
     kind: Vec<String>,
     /// Show only records with these outcomes
-    #[arg(long, value_delimiter = ',', value_parser = RECORD_OUTCOMES)]
+    #[arg(long, value_delimiter = ',', value_parser = RecordOutcome::NAMES.to_vec())]
     outcome: Vec<String>,
     /// Show only records of this token, cert:NAME, system:anonymous or system:cluster
     #[arg(long, value_name = "NAME")]
@@ -156,7 +158,7 @@ async fn report_history_start(client: &Client) -> Result<(), Error> {
         .query("since", Some(0))
         .query("until", Some(0));
     match client.send(&first).await {
-        Err(Error::Refused { problem, .. }) if problem.code == "compacted" => {
+        Err(Error::Refused { problem, .. }) if problem.code == ErrorCode::Compacted => {
             output::print_stderr(&problem.detail);
             Ok(())
         }
@@ -319,7 +321,9 @@ impl<'a> Pages<'a> {
         let response = match self.client.send(&self.request(limit)).await {
             // `--since` is before the oldest record. Says so, and shows the records that remain.
             Err(Error::Refused { problem, .. })
-                if problem.code == "compacted" && self.is_reverse && self.since.is_some() =>
+                if problem.code == ErrorCode::Compacted
+                    && self.is_reverse
+                    && self.since.is_some() =>
             {
                 output::print_stderr(&format!("bitacora: {}", problem.detail));
                 self.since = None;
@@ -420,7 +424,7 @@ fn new_expiry(change: &KeyChange) -> Option<String> {
     }
     let old_lease = change.prev.as_ref().and_then(|prev| prev.lease.as_ref());
     let new_lease = change.item.lease.as_ref();
-    if change.op == "delete" || new_lease == old_lease {
+    if change.op == ChangeOp::Delete || new_lease == old_lease {
         return None;
     }
     Some(match new_lease {

@@ -2,7 +2,7 @@
 //!
 //! The nodes make the diagnosis that `status` shows ([`super::doctor`]).
 
-use bitacora_api::{CatchUp, CatchUpPhase, DiagnosedMember, Diagnosis, Severity};
+use bitacora_api::{CatchUp, CatchUpPhase, DiagnosedMember, Diagnosis, NodeRole, Severity};
 use bitacora_client::tools::is_explicit_node_list;
 use bitacora_client::{Method, Request};
 
@@ -120,10 +120,11 @@ fn row(node: &DiagnosedMember, diagnosis: &Diagnosis) -> Vec<String> {
         .iter()
         .find(|finding| finding.node.as_ref() == Some(&node.name));
     let missing = finding.map_or("missing", |finding| &finding.code);
-    let role = match report.map_or(missing, |report| &report.role) {
+    let role = match report.map(|report| report.role) {
+        None => missing,
         // A leader that has lost its majority keeps its role, but leads nobody.
-        "leader" if diagnosis.leader.as_ref() != Some(&node.name) => "no majority",
-        role => role,
+        Some(NodeRole::Leader) if diagnosis.leader.as_ref() != Some(&node.name) => "no majority",
+        Some(role) => role.as_str(),
     };
     vec![
         node.name.clone(),

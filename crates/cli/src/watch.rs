@@ -85,7 +85,7 @@ fn format_change(index: u64, time_ms: Option<u64>, change: &KeyChange) -> String
         .prev
         .as_ref()
         .map(|prev| format!("; it was {}", format_item_value(prev)));
-    format_item(index, time_ms, &change.item, &change.op) + &before.unwrap_or_default()
+    format_item(index, time_ms, &change.item, change.op.as_str()) + &before.unwrap_or_default()
 }
 
 fn format_item(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> String {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_api::NodeRole;
 use bitacora_types::{Index, NodeName, NodeUrl, RaftId, Term, json_string};
 
 /// The role of a node.
@@ -28,6 +29,17 @@ impl Role {
             Self::Follower => "follower",
             Self::Candidate => "candidate",
             Self::Learner => "learner",
+        }
+    }
+}
+
+impl From<Role> for NodeRole {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Leader => Self::Leader,
+            Role::Follower => Self::Follower,
+            Role::Candidate => Self::Candidate,
+            Role::Learner => Self::Learner,
         }
     }
 }

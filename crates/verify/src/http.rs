@@ -1,6 +1,6 @@
 //! Converts between a history and the HTTP API, for `bitacora verify`, the tests and the simulator.
 
-use bitacora_api::{self as api, Item, Problem, Receipt, Record};
+use bitacora_api::{self as api, ChangeOp, ErrorCode, Item, Problem, Receipt, Record};
 
 use crate::history::{Action, Change, Condition, Entry, Outcome, ScannedKey, VersionedValue};
 
@@ -48,7 +48,7 @@ impl Outcome {
                 })
             }
             // A node that has not applied any entry yet reports no index.
-            404 if parse_problem(body).code == "key_not_found" => Some(Self::Read {
+            404 if parse_problem(body).code == ErrorCode::KeyNotFound => Some(Self::Read {
                 index: number("bitacora-index").unwrap_or(0),
                 found: None,
             }),
@@ -93,7 +93,10 @@ fn parse_problem(body: &[u8]) -> Problem {
 impl From<Record> for Entry {
     /// The entry has a change if the record has deleted one key, or has only set keys.
     fn from(record: Record) -> Self {
-        let has_delete = record.changes.iter().any(|change| change.op == "delete");
+        let has_delete = record
+            .changes
+            .iter()
+            .any(|change| change.op == ChangeOp::Delete);
         let pairs: Vec<_> = record
             .changes
             .into_iter()

@@ -118,7 +118,7 @@ impl ApiError {
             ..
         } = *self.0;
         InlineError {
-            error: code.as_str().to_owned(),
+            error: code,
             outcome,
             detail,
             more,
@@ -151,7 +151,7 @@ impl ApiError {
             title: error.code.title().to_owned(),
             status: error.code.status(),
             detail: error.detail.clone(),
-            code: error.code.as_str().to_owned(),
+            code: error.code,
             outcome: error.outcome,
             retry_after_ms: error.retry_after.map(whole_ms),
             more: error.more.clone(),
@@ -162,7 +162,10 @@ impl ApiError {
     /// if the document is not valid.
     pub(crate) fn from_problem_json(json: &[u8]) -> Option<Self> {
         let problem: Problem = serde_json::from_slice(json).ok()?;
-        let mut error = Self::new(ErrorCode::from_name(&problem.code)?, problem.detail);
+        if problem.code == ErrorCode::Unknown {
+            return None;
+        }
+        let mut error = Self::new(problem.code, problem.detail);
         error.0.outcome = problem.outcome;
         error.0.retry_after = problem.retry_after_ms.map(Duration::from_millis);
         *error.0.more = Extensions {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{self as api, Ack, Effect, OperationResult};
+use bitacora_api::{self as api, Ack, AckState, Effect, NodeRole, OperationResult};
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_types::NodeName;
@@ -56,8 +56,16 @@ pub(crate) fn effect(outcome: &Outcome) -> Effect {
 pub(crate) fn ack(name: &NodeName, is_leader: bool, is_durable: bool) -> Ack {
     Ack {
         node: name.to_string(),
-        role: if is_leader { "leader" } else { "follower" }.to_owned(),
-        state: if is_durable { "durable" } else { "pending" }.to_owned(),
+        role: if is_leader {
+            NodeRole::Leader
+        } else {
+            NodeRole::Follower
+        },
+        state: if is_durable {
+            AckState::Durable
+        } else {
+            AckState::Pending
+        },
         ..Ack::default()
     }
 }

@@ -113,7 +113,7 @@ async fn heartbeat(
     let progress = state.progress.borrow().clone();
     Ok(axum::Json(Heartbeat {
         node: state.node_info.name.to_string(),
-        role: Role::Learner.as_str().to_owned(),
+        role: Role::Learner.into(),
         pid: state.node_info.pid,
         uptime_ms: state.node_info.uptime_ms(),
         version: env!("CARGO_PKG_VERSION").to_owned(),

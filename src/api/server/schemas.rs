@@ -4,7 +4,7 @@
 //! In [`object`] and [`strict_object`], a name that ends with `?` is optional.
 
 use bitacora_api::{self as api, patterns};
-use bitacora_api::{RECORD_KINDS, RECORD_OUTCOMES};
+use bitacora_api::{RecordKind, RecordOutcome};
 use bitacora_types::{KEY_MAX_BYTES, WRITE_ID_MAX_BYTES};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
@@ -110,8 +110,8 @@ fn scalars() -> Json {
             "pattern": "^\\.*[A-Za-z0-9_~:-][A-Za-z0-9_~.:-]*$",
         },
         "Acks": {"anyOf": [string_enum(&["quorum", "all"]), {"type": "integer", "minimum": 1}]},
-        "RecordKind": string_enum(&RECORD_KINDS),
-        "RecordOutcome": string_enum(&RECORD_OUTCOMES),
+        "RecordKind": string_enum(RecordKind::NAMES),
+        "RecordOutcome": string_enum(RecordOutcome::NAMES),
         "Consistency": string_enum(&["linearizable", "stale"]),
         "Duration": {"type": "string", "pattern": patterns::DURATION},
         "At": {"anyOf": [

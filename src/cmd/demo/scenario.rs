@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{Heartbeat, Outcome, Receipt};
+use bitacora_api::{AckState, Heartbeat, NodeRole, Outcome, Receipt};
 use bitacora_cli::error::CliError;
 use bitacora_cli::fault;
 use bitacora_cli::output;
@@ -333,7 +333,10 @@ fn followers(cluster: &DemoCluster, leader: &str) -> Result<(String, String), Cl
 
 /// The names of the nodes that have a write on disk. An error if they are no majority.
 fn durable_nodes(receipt: &Receipt) -> Result<String, CliError> {
-    let durable_nodes = receipt.acks.iter().filter(|ack| ack.state == "durable");
+    let durable_nodes = receipt
+        .acks
+        .iter()
+        .filter(|ack| ack.state == AckState::Durable);
     let names: Vec<&str> = durable_nodes.map(|ack| ack.node.as_str()).collect();
     if names.len() < receipt.quorum {
         let expected = format!("{} nodes with the write on disk", receipt.quorum);
@@ -375,7 +378,8 @@ fn agreed_leader(heartbeats: &Heartbeats<'_>) -> Option<Heartbeat> {
 
 /// A node that says that it leads, in a term after `term`.
 fn leader_after_term(heartbeats: &Heartbeats<'_>, term: u64) -> Option<Heartbeat> {
-    let leads = |heartbeat: &&Heartbeat| heartbeat.role == "leader" && heartbeat.term > term;
+    let leads =
+        |heartbeat: &&Heartbeat| heartbeat.role == NodeRole::Leader && heartbeat.term > term;
     heartbeats
         .iter()
         .filter_map(|(_, heartbeat)| heartbeat.as_ref())
@@ -411,7 +415,7 @@ mod tests {
     fn heartbeat(name: &str, role: &str, term: u64, applied: u64) -> Heartbeat {
         Heartbeat {
             node: name.into(),
-            role: role.into(),
+            role: NodeRole::from_name(role).unwrap(),
             term,
             applied_index: Some(applied),
             state_hash: Some(format!("hash at {applied}")),

@@ -3,7 +3,7 @@
 //! [`ClusterView::observe`] adds one round of heartbeats to what is known, and [`describe_changes`]
 //! compares two views. Neither does any I/O. `up` polls every node five times a second.
 
-use bitacora_api::{Fault, Heartbeat};
+use bitacora_api::{Fault, Heartbeat, NodeRole};
 use bitacora_cli::fault::describe_fault;
 
 /// After this many rounds without a response, a node that still listens counts as missing. One slow
@@ -180,7 +180,7 @@ impl ClusterView {
             .map(|(node, reading)| node.observe(reading, newest_commit.unwrap_or(0)))
             .collect();
 
-        let leaders = heartbeats().filter(|heartbeat| heartbeat.role == "leader");
+        let leaders = heartbeats().filter(|heartbeat| heartbeat.role == NodeRole::Leader);
         next.observe_leader(leaders.max_by_key(|heartbeat| heartbeat.term));
         next.minority_rounds = match (self.has_majority(), next.has_majority()) {
             (_, true) => 0,
@@ -377,7 +377,7 @@ mod tests {
     fn responding(at: usize, role: &str, term: u64, applied: u64) -> ProbeResult {
         ProbeResult::Responded(Box::new(Heartbeat {
             node: NAMES[at].into(),
-            role: role.into(),
+            role: NodeRole::from_name(role).unwrap(),
             term,
             commit_index: Some(applied),
             applied_index: Some(applied),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{Cluster, ClusterMember, NodeHealth};
+use bitacora_api::{Cluster, ClusterMember, ClusterView, MemberRole, NodeHealth};
 use bitacora_client::{Method, Request};
 use bitacora_types::{NodeName, whole_ms};
 use futures_util::future::join_all;
@@ -99,7 +99,7 @@ pub(super) async fn ok_to_scale(names: &[NodeName], args: &ClientArgs) -> Result
 
     // Prefer the view of a leader, then that of the newest term, then that with the most members.
     let best = views.iter().max_by_key(|cluster| {
-        let is_from_leader = cluster.view == "leader";
+        let is_from_leader = cluster.view == ClusterView::Leader;
         (is_from_leader, cluster.term, cluster.members.len())
     });
     Ok(report(check_scale(best, names), args.output))
@@ -109,7 +109,7 @@ fn voters(cluster: &Cluster) -> impl Iterator<Item = &ClusterMember> {
     cluster
         .members
         .iter()
-        .filter(|member| member.role == "voter")
+        .filter(|member| member.role == MemberRole::Voter)
 }
 
 fn quorum(cluster: &Cluster) -> usize {
@@ -119,7 +119,7 @@ fn quorum(cluster: &Cluster) -> usize {
 /// Checks that a majority of the voters still works without the node `name`, or without any one
 /// node if there is no name.
 fn check_stop(cluster: &Cluster, name: Option<&str>) -> Verdict {
-    if cluster.view != "leader" {
+    if cluster.view != ClusterView::Leader {
         return Err("no leader with a majority has responded".to_owned());
     }
     if let Some(name) = name

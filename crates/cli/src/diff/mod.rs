@@ -4,7 +4,7 @@ mod json;
 
 use std::time::Duration;
 
-use bitacora_api::{Item, KeyChange};
+use bitacora_api::{ChangeOp, Item, KeyChange};
 use similar::algorithms::{Capture, Compact, Replace, myers};
 use similar::{DiffOp, group_diff_ops};
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ pub(crate) fn format_change(change: &KeyChange) -> String {
         return format!("{key} = {} (new)", format_value(item, CHARS_SHOWN));
     };
     let was = format_value(prev, CHARS_SHOWN);
-    if op == "delete" {
+    if *op == ChangeOp::Delete {
         return format!("{key} deleted (was {was})");
     }
     let (Some(old), Some(new)) = (&prev.value, &item.value) else {
@@ -91,7 +91,7 @@ fn excerpts(old: &str, new: &str) -> [String; 2] {
 /// Like a unified diff, but for people: it is no input for `patch`.
 pub(crate) fn format_diff(changes: &[KeyChange]) -> String {
     let diff = |KeyChange { item, op, prev, .. }: &KeyChange| {
-        diff_key(prev.as_ref(), (op != "delete").then_some(item))
+        diff_key(prev.as_ref(), (*op != ChangeOp::Delete).then_some(item))
     };
     changes.iter().map(diff).collect::<Vec<_>>().join("\n")
 }

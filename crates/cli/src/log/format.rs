@@ -1,6 +1,6 @@
 //! Records as text.
 
-use bitacora_api::Record;
+use bitacora_api::{Record, RecordKind};
 
 use crate::diff::{format_change, format_diff};
 use crate::kv::format_key;
@@ -68,31 +68,35 @@ fn format_outcome(record: &Record) -> String {
             "rejected ({})",
             escape_and_truncate(reason, REASON_CHARS_SHOWN)
         ),
-        (None, None) if record.kind == "write" && record.changes.is_empty() => "no change".into(),
+        (None, None) if record.kind == RecordKind::Write && record.changes.is_empty() => {
+            "no change".into()
+        }
         (None, None) => String::new(),
     }
 }
 
 fn format_action(record: &Record) -> String {
     let names = |names: &Option<Vec<String>>| names.as_deref().unwrap_or_default().join(", ");
-    let text = match record.kind.as_str() {
-        "write" => String::new(),
-        "lease" if record.changes.is_empty() => "grant or revoke a lease".to_owned(),
-        "lease" => "revoke a lease".to_owned(),
-        "undo" => format!("undo of {}", or_dash(record.undoes)),
-        "discard" => format!("discard all records up to {}", or_dash(record.until)),
-        "restore" => format!("restore of a backup that ends at {}", or_dash(record.until)),
-        "retention" => format!(
+    let text = match record.kind {
+        RecordKind::Write => String::new(),
+        RecordKind::Lease if record.changes.is_empty() => "grant or revoke a lease".to_owned(),
+        RecordKind::Lease => "revoke a lease".to_owned(),
+        RecordKind::Undo => format!("undo of {}", or_dash(record.undoes)),
+        RecordKind::Discard => format!("discard all records up to {}", or_dash(record.until)),
+        RecordKind::Restore => {
+            format!("restore of a backup that ends at {}", or_dash(record.until))
+        }
+        RecordKind::Retention => format!(
             "{} removes all records up to {}",
             or_dash(record.limit.as_ref()),
             or_dash(record.until)
         ),
-        "leader" => format!(
+        RecordKind::Leader => format!(
             "{} leads in term {}",
             or_dash(record.node.as_ref()),
             record.term
         ),
-        "membership" => {
+        RecordKind::Membership => {
             let voters = names(&record.voters);
             let learners = names(&record.learners);
             if learners.is_empty() {
@@ -101,7 +105,7 @@ fn format_action(record: &Record) -> String {
                 format!("voters {voters}; learners {learners}")
             }
         }
-        "token" => {
+        RecordKind::Token => {
             let rights = record
                 .token
                 .as_ref()
@@ -113,9 +117,11 @@ fn format_action(record: &Record) -> String {
                 rights.unwrap_or_default()
             )
         }
-        "cancel" => format!("cancel {}", or_dash(record.idempotency_key.as_ref())),
-        "upgrade" => format!("upgrade to format {}", or_dash(record.format)),
-        kind => kind.to_owned(),
+        RecordKind::Cancel => format!("cancel {}", or_dash(record.idempotency_key.as_ref())),
+        RecordKind::Upgrade => format!("upgrade to format {}", or_dash(record.format)),
+        RecordKind::Expiry | RecordKind::Compaction | RecordKind::Read | RecordKind::Unknown => {
+            record.kind.to_string()
+        }
     };
     escape(&text)
 }

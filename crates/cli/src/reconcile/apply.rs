@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bitacora_api::{OperationResult, Receipt};
+use bitacora_api::{ErrorCode, OperationResult, Receipt};
 use bitacora_client::{Client, Error, lease};
 use serde_json::{Value as Json, json};
 
@@ -115,7 +115,9 @@ impl<'a> Writer<'a> {
                     self.summary.conflicts += 1;
                     self.report(change, "another client has changed it meanwhile");
                 }
-                (Err(Error::Refused { problem, .. }), [_]) if problem.code == "lease_not_found" => {
+                (Err(Error::Refused { problem, .. }), [_])
+                    if problem.code == ErrorCode::LeaseNotFound =>
+                {
                     self.summary.expired += 1;
                 }
                 (Err(Error::Refused { problem, .. }), [change])

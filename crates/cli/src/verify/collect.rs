@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bitacora_api::{Heartbeat, PAGE_MAX, Page, Record};
+use bitacora_api::{ErrorCode, Heartbeat, PAGE_MAX, Page, Record};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_verify::{Action, Change, Condition, Entry, NodeLog, Outcome, Scan};
@@ -225,7 +225,9 @@ fn fill_gap(entries: &mut Vec<Entry>, indexes: Range<u64>) {
 /// The first entry that a node still has, if it refused a request for an older one.
 fn first_retained_index(error: &Error) -> Option<u64> {
     match error {
-        Error::Refused { problem, .. } if problem.code == "compacted" => problem.more.first_index,
+        Error::Refused { problem, .. } if problem.code == ErrorCode::Compacted => {
+            problem.more.first_index
+        }
         _ => None,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::Heartbeat;
+use bitacora_api::{Heartbeat, NodeRole};
 use bitacora_client::{Method, Request};
 use serde_json::json;
 use tokio::time::Instant;
@@ -101,7 +101,7 @@ async fn inject_one(
             "{name} did not start the fault {kind_name}: it returned {status:?}"
         ));
     }
-    let role = if before.role == "leader" {
+    let role = if before.role == NodeRole::Leader {
         "the leader"
     } else {
         "a follower"
@@ -147,7 +147,7 @@ async fn wait_until(timeout: Duration, mut condition: impl AsyncFnMut() -> bool)
 /// is no leader in time.
 async fn target(run: &VerifyRun<'_>, round: usize) -> Option<(Node, Heartbeat)> {
     let mut alive = Vec::new();
-    let is_leader = |(_, heartbeat): &(Node, Heartbeat)| heartbeat.role == "leader";
+    let is_leader = |(_, heartbeat): &(Node, Heartbeat)| heartbeat.role == NodeRole::Leader;
     let has_leader = async || {
         alive = run.nodes.fetch_heartbeats(run.client).await;
         alive.iter().any(is_leader)

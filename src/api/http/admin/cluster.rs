@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use bitacora_api::{Cluster, ClusterMember, DiskStatus, Heartbeat};
+use bitacora_api::{Cluster, ClusterMember, ClusterView, DiskStatus, Heartbeat, MemberRole};
 use bitacora_types::{Index, whole_ms};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,8 +40,12 @@ pub(crate) struct RootNode {
     leader: Option<String>,
 }
 
-pub(super) fn member_role(member: &Member) -> String {
-    if member.is_voter { "voter" } else { "learner" }.to_owned()
+pub(super) fn member_role(member: &Member) -> MemberRole {
+    if member.is_voter {
+        MemberRole::Voter
+    } else {
+        MemberRole::Learner
+    }
 }
 
 /// The routes that a new user tries first. `/openapi.json` lists all others.
@@ -95,7 +99,7 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
         cluster_id: Some(app.store.identity().cluster.to_string()),
         node: app.node_info.name.to_string(),
         raft_id: Some(app.store.identity().node.get()),
-        role: status.role.as_str().to_owned(),
+        role: status.role.into(),
         term: status.term.get(),
         leader: leader(&app, &status),
         commit_index: status.committed.map(Index::get),
@@ -168,7 +172,11 @@ pub(super) fn local_view(app: &App) -> Cluster {
         leader: leader(app, &status),
         term: status.term.get(),
         served_by: app.node_info.name.to_string(),
-        view: if is_confirmed { "leader" } else { "own" }.to_owned(),
+        view: if is_confirmed {
+            ClusterView::Leader
+        } else {
+            ClusterView::Own
+        },
         writable,
         fault_tolerance: health.map(|health| health.failure_tolerance()),
         members,

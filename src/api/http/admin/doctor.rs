@@ -77,7 +77,7 @@ pub(super) fn local_report(app: &App) -> Report {
         startup_phase: None,
         raft_id: Some(app.store.identity().node.get()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        role: status.role.as_str().to_owned(),
+        role: status.role.into(),
         term: status.term.get(),
         commit_index: status.committed.map(Index::get),
         applied_index: status.applied.map(Index::get),

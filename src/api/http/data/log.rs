@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_api::{Bookmark, RECORD_KINDS, RECORD_OUTCOMES};
+use bitacora_api::{Bookmark, RecordKind, RecordOutcome};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{
     Author, Detail, HistoryItem, ItemVerdict, RecordHeader, RecordPage, RecordScan,
@@ -20,7 +20,7 @@ use http_body::Frame;
 
 use super::framing::{self, Framing};
 use super::moment::Moment;
-use super::records::{Encoder, View, kind_name, outcome_name};
+use super::records::{Encoder, View, record_kind, record_outcome};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
@@ -273,8 +273,8 @@ impl Selection {
             keys: params.key_range()?.authorize_overlap(access)?,
             excluded_prefixes: params.list("exclude"),
             author: author.map_err(|error| params::bad_parameter("author", error))?,
-            kinds: take_names(params, "kind", &RECORD_KINDS)?,
-            outcomes: take_names(params, "outcome", &RECORD_OUTCOMES)?,
+            kinds: take_names(params, "kind", RecordKind::NAMES)?,
+            outcomes: take_names(params, "outcome", RecordOutcome::NAMES)?,
         })
     }
 
@@ -287,8 +287,8 @@ impl Selection {
             return false;
         }
         let accepts = |names: &[&str], name| names.is_empty() || names.contains(&name);
-        accepts(&self.kinds, kind_name(&header.action))
-            && accepts(&self.outcomes, outcome_name(header.outcome))
+        accepts(&self.kinds, record_kind(&header.action).as_str())
+            && accepts(&self.outcomes, record_outcome(header.outcome).as_str())
     }
 
     fn accepts_key(&self, item: &HistoryItem) -> bool {

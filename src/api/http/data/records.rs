@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bitacora_admission::{Budget, Class, Exhausted, Resource};
-use bitacora_api::{self as api, Item, Record, WatchEvent};
+use bitacora_api::{self as api, ChangeOp, Item, Record, RecordKind, WatchEvent};
 use bitacora_state::{
     Action, HistoryItem, ReadError, RecordExtras, RecordHeader, RecordOutcome, Salvage, Salvaged,
 };
@@ -72,7 +72,11 @@ pub(super) fn change_json<E>(change: &KeyChange<E>, item: fn(&Key, &E) -> Item) 
         item: after
             .as_ref()
             .map_or_else(|| key_item(key.as_bytes()), item),
-        op: if after.is_some() { "put" } else { "delete" }.to_owned(),
+        op: if after.is_some() {
+            ChangeOp::Put
+        } else {
+            ChangeOp::Delete
+        },
         prev: before.as_ref().map(item),
         ..api::KeyChange::default()
     }
@@ -90,8 +94,8 @@ fn record_json(header: &RecordHeader, extras: &RecordExtras) -> String {
         term: header.position.term.get(),
         time_ms: header.wall_unix_ms,
         author: header.author.as_str().to_owned(),
-        kind: kind_name(&header.action).to_owned(),
-        outcome: outcome_name(header.outcome).to_owned(),
+        kind: record_kind(&header.action),
+        outcome: record_outcome(header.outcome),
         reason,
         duplicate_of,
         message: extras
@@ -105,30 +109,30 @@ fn record_json(header: &RecordHeader, extras: &RecordExtras) -> String {
     })
 }
 
-pub(super) const fn kind_name(action: &Action) -> &'static str {
+pub(super) const fn record_kind(action: &Action) -> RecordKind {
     match action {
-        Action::Write => "write",
-        Action::Undo(_) => "undo",
-        Action::Expiry => "expiry",
-        Action::Lease => "lease",
-        Action::Compaction => "compaction",
-        Action::Discard(_) => "discard",
-        Action::Retention { .. } => "retention",
-        Action::Read => "read",
-        Action::Cancel => "cancel",
-        Action::Upgrade(_) => "upgrade",
-        Action::Token { .. } => "token",
-        Action::Leader(_) => "leader",
-        Action::Membership { .. } => "membership",
-        Action::Restore { .. } => "restore",
+        Action::Write => RecordKind::Write,
+        Action::Undo(_) => RecordKind::Undo,
+        Action::Expiry => RecordKind::Expiry,
+        Action::Lease => RecordKind::Lease,
+        Action::Compaction => RecordKind::Compaction,
+        Action::Discard(_) => RecordKind::Discard,
+        Action::Retention { .. } => RecordKind::Retention,
+        Action::Read => RecordKind::Read,
+        Action::Cancel => RecordKind::Cancel,
+        Action::Upgrade(_) => RecordKind::Upgrade,
+        Action::Token { .. } => RecordKind::Token,
+        Action::Leader(_) => RecordKind::Leader,
+        Action::Membership { .. } => RecordKind::Membership,
+        Action::Restore { .. } => RecordKind::Restore,
     }
 }
 
-pub(super) const fn outcome_name(outcome: RecordOutcome) -> &'static str {
+pub(super) const fn record_outcome(outcome: RecordOutcome) -> api::RecordOutcome {
     match outcome {
-        RecordOutcome::Applied => "applied",
-        RecordOutcome::Rejected(_) => "rejected",
-        RecordOutcome::Duplicate(_) => "duplicate",
+        RecordOutcome::Applied => api::RecordOutcome::Applied,
+        RecordOutcome::Rejected(_) => api::RecordOutcome::Rejected,
+        RecordOutcome::Duplicate(_) => api::RecordOutcome::Duplicate,
     }
 }
 

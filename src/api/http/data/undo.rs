@@ -139,9 +139,9 @@ async fn dry_run(context: &Context, index: Index) -> Result<Response, ApiError> 
 fn change_json(revert: &Revert, current: Option<&KeyEntry>) -> api::KeyChange {
     let item = with_value(key_item(revert.key.as_bytes()), revert.value());
     let op = if revert.value().is_some() {
-        "put"
+        api::ChangeOp::Put
     } else {
-        "delete"
+        api::ChangeOp::Delete
     };
     api::KeyChange {
         item: api::Item {
@@ -149,7 +149,7 @@ fn change_json(revert: &Revert, current: Option<&KeyEntry>) -> api::KeyChange {
             ..item
         },
         ttl_ms: revert.ttl_ms(),
-        op: op.to_owned(),
+        op,
         prev: current.map(|entry| fields::item(&revert.key, entry)),
         ..api::KeyChange::default()
     }

@@ -4,7 +4,7 @@
 use axum::Json;
 use axum::http::request::Parts;
 use axum::response::Response;
-use bitacora_api::{Durability, WriteStatus};
+use bitacora_api::{Durability, WriteState, WriteStatus};
 use bitacora_state::Owner;
 use bitacora_state::command::txn::TxnOpResult;
 use bitacora_state::command::{Command, Outcome};
@@ -60,7 +60,7 @@ pub(crate) async fn get_status(
         // The write was applied while this node looked for it in the log.
         Some((position, outcome)) => Ok(respond(app, access, position, outcome)),
         None if is_pending => Ok(Served::Local(Json(WriteStatus {
-            state: "pending".to_owned(),
+            state: WriteState::Pending,
             ..WriteStatus::default()
         }))),
         None => {
@@ -117,13 +117,13 @@ fn respond(
         ..WriteStatus::default()
     };
     status.state = if outcome == Outcome::Cancelled {
-        "cancelled".to_owned()
+        WriteState::Cancelled
     } else if let Some(error) = rejection_error(&outcome) {
         status.error = Some(ApiError::from(error).into_inline());
-        "rejected".to_owned()
+        WriteState::Rejected
     } else {
         status.acks = acks(app, position.index);
-        "applied".to_owned()
+        WriteState::Applied
     };
     Served::Local(Json(status))
 }
