@@ -352,7 +352,7 @@ fn a_change_has_a_dry_run_and_is_refused_if_it_would_lose_quorum() {
         (409, "change_refused"),
         "{risky}"
     );
-    assert!(risky.text().contains("writes would stop"), "{risky}");
+    assert!(risky.text().contains("writes could stop"), "{risky}");
     assert_eq!(risky.json()["outcome"], json!("not_applied"));
     assert_eq!(voters(&cluster).len(), 3);
     // The dead node may be removed: the two remaining nodes are a majority of two.

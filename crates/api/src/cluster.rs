@@ -214,6 +214,14 @@ pub struct ClusterHealth {
     pub fault_tolerance: usize,
 }
 
+/// Whether the cluster can spare a node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Verdict {
+    pub ok: bool,
+    pub reason: String,
+}
+
 /// The body of `POST /v1/cluster/members/{name}/replace`.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

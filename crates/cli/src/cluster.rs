@@ -65,7 +65,7 @@ enum ClusterCommand {
     ///
     /// Unlike doctor, it ignores all other problems, which the restart may be meant to correct. A
     /// voter counts if it responds to the leader during the check, is up to date, and could lead.
-    /// The check takes about a second, and needs the right metrics.
+    /// The check needs the right metrics.
     ///
     /// Example: bitacora cluster ok-to-stop node2
     OkToStop {

@@ -509,6 +509,15 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .responses(&[response(200, JSON, "Diagnosis")])
     .errors(&[&[BadParameter, NotReady]]),
     get(
+        "/v1/cluster/ok-to-stop",
+        Metrics,
+        handler!(cluster::ok_to_stop),
+        "Whether a majority remains when a node stops",
+    )
+    .query(cluster::OK_TO_STOP_PARAMS)
+    .responses(&[response(200, JSON, "Verdict")])
+    .errors(&[&[BadParameter, NotReady]]),
+    get(
         "/v1/node",
         Metrics,
         handler!(doctor::node_report),

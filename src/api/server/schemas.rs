@@ -69,7 +69,12 @@ fn responses(generator: &mut SchemaGenerator) -> Json {
         api::WriteStatus,
     )>();
     generator.subschema_for::<(api::Tokens, api::CreatedToken, api::RevokedToken)>();
-    generator.subschema_for::<(api::Diagnosis, api::FaultList, api::RenewedToken)>();
+    generator.subschema_for::<(
+        api::Diagnosis,
+        api::FaultList,
+        api::RenewedToken,
+        api::Verdict,
+    )>();
     let error = generator.subschema_for::<api::InlineError>();
     json!({
         "LogLine": {"anyOf": [generator.subschema_for::<api::LogEvent>(), error]},

@@ -378,7 +378,8 @@ fn snapshot_in_progress(_: &MemberReport, report: &Report) -> CheckResult {
 /// The node is behind. Names the cause: the disk, the network or the CPU.
 fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
     let status = member_report.leader_view.as_ref()?;
-    let is_behind = !status.is_caught_up() || status.lag >= LAG_REPORTED;
+    let is_behind =
+        !status.is_caught_up() || status.catch_up.is_some() || status.lag >= LAG_REPORTED;
     let has_other_finding = status.is_blocked || report.snapshot.is_some();
     if !is_behind || has_other_finding {
         return None;

@@ -5,7 +5,8 @@
 //!
 //! # Invariants
 //! - A voter counts for writes only if it responds, has space on its disk, and is nearly up to
-//!   date. It counts for the failure tolerance only if it could also lead.
+//!   date. It counts for the failure tolerance only if it could also lead, and is not catching up.
+//! - [`ClusterHealth::dependable_voters`] decides whether the cluster can spare a node.
 
 use std::time::Duration;
 
@@ -120,9 +121,15 @@ impl MemberStatus {
         self.is_active_voter() && self.health.has_space_for_writes()
     }
 
+    /// Whether it could lead if the leader failed, whatever space its disk has.
+    fn is_electable_voter(&self) -> bool {
+        let is_up_to_date = self.is_caught_up() && self.catch_up.is_none();
+        self.is_voter && self.is_alive() && is_up_to_date && self.health.can_lead()
+    }
+
     /// Whether it stores writes, and could lead if the leader failed.
     pub fn is_healthy(&self) -> bool {
-        self.stores_writes() && self.health.fitness() == Fitness::Fit
+        self.is_electable_voter() && self.health.fitness() == Fitness::Fit
     }
 }
 
@@ -144,7 +151,9 @@ pub struct ClusterHealth {
     pub writable_voters: usize,
     /// How many of those could also lead.
     pub healthy_voters: usize,
-    /// Whether the leader is one of them. If not, no write succeeds until another node leads.
+    /// Number of voters that could lead, if only to serve reads.
+    pub electable_voters: usize,
+    /// Whether the leader is healthy. If not, no write succeeds until another node leads.
     pub is_leader_healthy: bool,
 }
 
@@ -176,6 +185,7 @@ impl ClusterHealth {
             active_voters: count(MemberStatus::is_active_voter),
             writable_voters: count(MemberStatus::stores_writes),
             healthy_voters: count(MemberStatus::is_healthy),
+            electable_voters: count(MemberStatus::is_electable_voter),
             is_leader_healthy: members
                 .iter()
                 .any(|member| member.is_leader && member.is_healthy()),
@@ -185,6 +195,22 @@ impl ClusterHealth {
     /// How many more voter failures the cluster can tolerate.
     pub fn failure_tolerance(&self) -> usize {
         self.healthy_voters.saturating_sub(self.quorum)
+    }
+
+    /// Whether writes have stopped, and would not continue even if all voters responded.
+    pub fn has_stopped_for_space(&self) -> bool {
+        self.voters_with_space < self.quorum
+    }
+
+    /// The voters that count towards the majority which a stop or a membership change must leave.
+    /// `before` is the cluster before that step. If full disks have stopped the writes already, the
+    /// step may be their cure, and only has to keep a leader.
+    pub fn dependable_voters(&self, before: &Self) -> usize {
+        if before.has_stopped_for_space() {
+            self.electable_voters
+        } else {
+            self.healthy_voters
+        }
     }
 
     /// Whether the cluster accepts and commits writes.

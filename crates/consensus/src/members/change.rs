@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bitacora_state::command::Format;
-use bitacora_types::{Index, RaftId};
+use bitacora_types::{Index, NodeName, RaftId};
 use futures_util::future::BoxFuture;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
@@ -33,6 +33,9 @@ use crate::status::{Role, Status};
 pub(super) const AUTOMATIC_CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// For how many heartbeat intervals a plan waits for the members to respond.
 const CONTACT_HEARTBEATS: u32 = 3;
+
+/// Makes a plan for these members.
+type Planner<'a> = dyn Fn(&[MemberStatus]) -> Result<ChangePlan, MemberNotFound> + Sync + 'a;
 
 /// Why a change was not made.
 #[derive(Debug, thiserror::Error)]
@@ -92,8 +95,30 @@ impl Cluster {
         change: &MembershipChange,
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
+        let planner = |members: &[MemberStatus]| plan::plan(change, members);
+        self.plan_with_new_responses(&planner, deadline).await
+    }
+
+    /// Whether the cluster can spare the node `name`, or any one node.
+    ///
+    /// # Errors
+    /// Those of [`Self::plan_change`].
+    pub async fn plan_stop(
+        &self,
+        name: Option<&NodeName>,
+        deadline: Instant,
+    ) -> Result<ChangePlan, ChangeError> {
+        let planner = |members: &[MemberStatus]| plan::plan_stop(name, members);
+        self.plan_with_new_responses(&planner, deadline).await
+    }
+
+    async fn plan_with_new_responses(
+        &self,
+        planner: &Planner<'_>,
+        deadline: Instant,
+    ) -> Result<ChangePlan, ChangeError> {
         let started = Instant::now();
-        let mut plan = pin!(self.plan_with_responses_since(started, change, deadline));
+        let mut plan = pin!(self.plan_with_responses_since(started, planner, deadline));
         // Cancel-safe: the plan is polled again, and needs no response from a member that hangs.
         tokio::select! {
             biased;
@@ -106,7 +131,7 @@ impl Cluster {
     async fn plan_with_responses_since(
         &self,
         started: Instant,
-        change: &MembershipChange,
+        planner: &Planner<'_>,
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
         let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
@@ -125,7 +150,7 @@ impl Cluster {
             }
 
             let statuses = self.statuses_since(started, &status);
-            let plan = plan::plan(change, &statuses)?;
+            let plan = planner(&statuses)?;
 
             let now = Instant::now();
             let is_allowed = plan.is_allowed(Force::No);

@@ -1,6 +1,7 @@
-//! What a membership change would do, and the objections to it. No I/O, no openraft.
+//! What a membership change or the stop of a node would do, and the objections to it. No I/O, no
+//! openraft.
 //!
-//! `change` executes a plan; `--dry-run` only shows it.
+//! `change` executes a plan; `--dry-run` only shows it. The plan of a stop is never executed.
 //!
 //! # Invariants
 //! - A change that a majority of the present voters cannot commit is never tried.
@@ -146,6 +147,57 @@ pub fn plan(
     };
     plan.after = ClusterHealth::from_members(&after);
     plan.add_quorum_objections_and_notes();
+    Ok(plan)
+}
+
+/// Plans the stop of the node `name`, or of any one node. The plan is allowed if the cluster can
+/// spare it, and [`ChangePlan::change`] says what remains.
+///
+/// # Errors
+/// [`MemberNotFound`] if there is no member with that name.
+pub fn plan_stop(
+    name: Option<&NodeName>,
+    members: &[MemberStatus],
+) -> Result<ChangePlan, MemberNotFound> {
+    let before = ClusterHealth::from_members(members);
+    let without = |name: &NodeName| {
+        let mut after = members.to_vec();
+        for member in after.iter_mut().filter(|member| member.name == *name) {
+            member.liveness = Liveness::Dead;
+        }
+        ClusterHealth::from_members(&after)
+    };
+    let stopped = match name {
+        Some(name) => find_by_name(members, name)?,
+        None => members.iter().collect(),
+    };
+    let worst = stopped
+        .iter()
+        .map(|member| without(&member.name))
+        .min_by_key(|after| after.dependable_voters(&before));
+    let after = worst.unwrap_or_default();
+
+    let left = after.dependable_voters(&before);
+    let quorum = before.quorum;
+    let work = if before.has_stopped_for_space() {
+        "respond (writes have stopped already)"
+    } else {
+        "work"
+    };
+    let change = format!(
+        "without {}, {left} of {} voters {work}, and a majority is {quorum}",
+        name.map_or("one node", NodeName::as_str),
+        before.voters.len()
+    );
+    let mut plan = ChangePlan {
+        change,
+        before,
+        after,
+        ..ChangePlan::default()
+    };
+    if left < quorum {
+        plan.forbid("no majority would remain");
+    }
     Ok(plan)
 }
 
@@ -363,9 +415,13 @@ impl ChangePlan {
         let is_replacement = !self.promoted.is_empty() && !self.removed_voters.is_empty();
         let is_harmless_replacement =
             is_replacement && after.writable_voters >= before.writable_voters;
-        let remaining = if before.writable_voters >= before.quorum {
+        let remaining = if before.dependable_voters(&before) >= before.quorum {
+            // The rule of a stop. The remaining voters must also be able to commit the next change.
+            after.dependable_voters(&before).min(after.active_voters)
+        } else if before.writable_voters >= before.quorum {
+            // From here on, the cluster could spare no node, and the change may be its repair.
             after.writable_voters
-        } else if before.voters_with_space >= before.quorum && !is_harmless_replacement {
+        } else if !before.has_stopped_for_space() && !is_harmless_replacement {
             // Writes have stopped, and must continue when the missing voters are back. A
             // replacement is not held to that, because the old voter may never come back.
             after.active_voters.min(after.voters_with_space)
@@ -375,8 +431,8 @@ impl ChangePlan {
         };
         if remaining < after.quorum {
             self.require_force(format!(
-                "afterwards {remaining} of {} voters would respond, be up to date and have disk \
-                 space, and {} are a majority: writes would stop",
+                "afterwards {remaining} of {} voters would respond, be up to date, have disk \
+                 space and be able to lead, and {} are a majority: writes could stop",
                 after.voters.len(),
                 after.quorum
             ));
@@ -457,8 +513,88 @@ mod tests {
         assert!(
             risky
                 .refusal_reason()
-                .contains("1 of 2 voters would respond, be up to date and have disk space, and 2")
+                .contains("1 of 2 voters would respond, be up to date, have disk space")
         );
+    }
+
+    fn may_stop(node: Option<&str>, members: &[MemberStatus]) -> bool {
+        let plan = plan_stop(node.map(name).as_ref(), members).unwrap();
+        plan.is_allowed(Force::No)
+    }
+
+    #[test]
+    fn a_stop_and_each_change_count_on_the_same_voters() {
+        use HealthProblem::*;
+        let table = [
+            (DiskFailed, false),
+            (EntriesLost, false),
+            (Rejoining, false),
+            (DiskUnconfirmed, false),
+            (Stopping, false),
+            (StateDiverged, false),
+            (ApplyNeedsRepair, false),
+            (ApplyNeedsSpace, false),
+            (DiskFull, false),
+            (DiskLow, false),
+            (LeaderUnreachable, true),
+            (MemoryHigh, true),
+            (Unknown, true),
+        ];
+        let voters = ["n1", "n2", "n3"];
+        for (problem, counts) in table {
+            for unwell in 0..voters.len() {
+                let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3 +n4");
+                members[unwell].health.extend([problem]);
+                let allows = |change| plan(&change, &members).unwrap().is_allowed(Force::No);
+                let tolerance = ClusterHealth::from_members(&members).failure_tolerance();
+                assert_eq!(tolerance == 1, counts, "{problem:?}");
+                assert_eq!(may_stop(None, &members), counts, "{problem:?}");
+                assert!(may_stop(Some("n4"), &members), "{problem:?}");
+                assert!(allows(MembershipChange::Promote { name: name("n4") }));
+
+                for (at, voter) in voters.into_iter().enumerate() {
+                    let case = format!("{problem:?} on {}, without {voter}", voters[unwell]);
+                    let is_spare = counts || at == unwell;
+                    assert_eq!(may_stop(Some(voter), &members), is_spare, "{case}");
+                    let remove = MembershipChange::Remove { name: name(voter) };
+                    assert_eq!(allows(remove), is_spare, "{case}");
+                    let replace = MembershipChange::Replace {
+                        old: name(voter),
+                        new: name("n4"),
+                    };
+                    assert!(allows(replace), "{case}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_stop_does_not_count_on_a_voter_that_is_silent_or_catches_up() {
+        let stoppable = |members: &[MemberStatus]| {
+            [None, Some("n1"), Some("n3")].map(|node| may_stop(node, members))
+        };
+        for cluster in ["n1* n2 n3!", "n1* n2 n3?", "n1* n2 n3! +n3"] {
+            let members = MemberStatus::parse_shorthand_list(cluster);
+            assert_eq!(stoppable(&members), [false, false, true], "{cluster}");
+        }
+        let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3");
+        members[2].catch_up = Some(bitacora_api::CatchUp::default());
+        assert_eq!(stoppable(&members), [false, false, true]);
+        assert!(plan_stop(Some(&name("n9")), &members).is_err());
+    }
+
+    #[test]
+    fn while_full_disks_stop_the_writes_a_stop_only_has_to_keep_a_leader() {
+        for problem in [HealthProblem::DiskLow, HealthProblem::DiskFull] {
+            let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3");
+            for member in &mut members {
+                member.health.extend([problem]);
+            }
+            assert!(may_stop(None, &members));
+            members[2].health.extend([HealthProblem::ApplyNeedsRepair]);
+            assert!(!may_stop(Some("n1"), &members));
+            assert!(may_stop(Some("n3"), &members));
+        }
     }
 
     #[test]

@@ -1,11 +1,14 @@
-//! Shows this node and the members: `GET /`, `GET /heartbeat` and `GET /v1/cluster`.
+//! Shows this node and the members: `GET /`, `GET /heartbeat`, `GET /v1/cluster` and
+//! `GET /v1/cluster/ok-to-stop`.
 
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use bitacora_api::{Cluster, ClusterMember, ClusterView, DiskStatus, Heartbeat, MemberRole};
-use bitacora_types::{Index, whole_ms};
+use bitacora_api::{
+    Cluster, ClusterMember, ClusterView, DiskStatus, Heartbeat, MemberRole, Verdict,
+};
+use bitacora_types::{Index, NodeName, whole_ms};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
@@ -13,14 +16,29 @@ use serde_json::{Map, Value as Json};
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::http::extract::Context;
-use crate::api::http::params::{self, Param};
+use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::{App, FaultInjector};
-use crate::store::{ClusterHealth, Member, MemberStatus, Role, SpaceLevel, Status};
+use crate::store::{
+    ChangeError, ClusterHealth, Force, Member, MemberStatus, Role, SpaceLevel, Status,
+};
 
 /// Default time that a follower waits for the leader's view before it responds with its own.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Parameters of `GET /v1/cluster`.
 pub(crate) const CLUSTER_PARAMS: &[Param] = &[params::timeout("500ms"), params::FORWARD];
+
+/// Default `timeout=` of `GET /v1/cluster/ok-to-stop`.
+const OK_TO_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Its parameters.
+pub(crate) const OK_TO_STOP_PARAMS: &[Param] = &[
+    Param::new(
+        "node",
+        ParamKind::Text("Name", None),
+        "The node that would stop; default: any one.",
+    ),
+    params::timeout("5s"),
+    params::FORWARD,
+];
 
 /// The name of the server, and the paths of the API.
 #[derive(Serialize, JsonSchema)]
@@ -138,6 +156,37 @@ pub(crate) async fn cluster(
         return Ok(Served::Forwarded(view));
     }
     Ok(Served::Local(axum::Json(local_view(&app))))
+}
+
+/// `GET /v1/cluster/ok-to-stop`: whether the cluster can spare a node. Only the leader knows.
+pub(crate) async fn ok_to_stop(
+    State(app): State<App>,
+    head: Parts,
+) -> Result<Served<axum::Json<Verdict>>, ApiError> {
+    let Context {
+        head,
+        deadline,
+        may_forward,
+        mut params,
+        ..
+    } = Context::new(&app, head, OK_TO_STOP_TIMEOUT)?;
+    let name = params.text("node")?.map(|name| name.parse::<NodeName>());
+    let name = name
+        .transpose()
+        .map_err(|error| params::bad_parameter("node", error))?;
+    if let Some(verdict) = forward::get_from_leader(&app, &head, deadline, may_forward).await {
+        return Ok(Served::Forwarded(verdict));
+    }
+    let planned = app.store.cluster().plan_stop(name.as_ref(), deadline).await;
+    let ok = planned
+        .as_ref()
+        .is_ok_and(|plan| plan.is_allowed(Force::No));
+    let reason = match planned {
+        Ok(plan) => plan.change,
+        Err(ChangeError::NotLeader) => "no leader has responded".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Ok(Served::Local(axum::Json(Verdict { ok, reason })))
 }
 
 /// The members as this node sees them.
