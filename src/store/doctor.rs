@@ -11,6 +11,7 @@
 //!   remove a member. Data that only the missing nodes have would be lost.
 //! - A missing measurement never counts as a good one.
 
+mod disk_space;
 mod member;
 mod options;
 mod security;
@@ -19,9 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_api::{Finding, HealthProblem, NodeRole, Report, Severity};
+use bitacora_consensus::members::plan::plan_stop;
 use bitacora_types::NodeName;
 
-use super::{ClusterHealth, Liveness, Member, MemberStatus, SnapshotProgress};
+use super::{ClusterHealth, Force, Liveness, Member, MemberStatus, SnapshotProgress};
 
 /// A member: as the membership has it, as the leader sees it, and as it reports itself.
 #[derive(Debug, Clone)]
@@ -68,11 +70,7 @@ impl MemberReport {
         let mut status = self.leader_view.clone()?;
         match self.verified_report(cluster) {
             None => status.liveness = Liveness::Dead,
-            Some(report) => {
-                if let Some(health) = &report.problems {
-                    status.health = health.clone();
-                }
-            }
+            Some(report) => status.health = report.problems.clone(),
         }
         Some(status)
     }
@@ -95,6 +93,8 @@ pub struct Diagnosis {
 struct DiagnosisInput<'a> {
     cluster: &'a str,
     members: &'a [MemberReport],
+    /// The members as the leader sees them; `None` unless the diagnosing node leads a majority.
+    statuses: Option<Vec<MemberStatus>>,
     /// Whether a majority responds and has a leader.
     accepts_writes: bool,
 }
@@ -103,6 +103,14 @@ impl<'a> DiagnosisInput<'a> {
     /// The reports of the members at whose address the right node has responded.
     fn verified_reports(&self) -> impl Iterator<Item = &'a Report> {
         verified_reports(self.cluster, self.members)
+    }
+
+    /// Whether the cluster is known to work without the node with this name.
+    fn can_spare(&self, name: &str) -> bool {
+        let (Some(statuses), Ok(name)) = (&self.statuses, name.parse()) else {
+            return false;
+        };
+        plan_stop(Some(&name), statuses).is_ok_and(|plan| plan.is_allowed(Force::No))
     }
 }
 
@@ -159,16 +167,19 @@ const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a
 /// majority.
 pub fn diagnose(cluster: &str, leader: Option<&NodeName>, members: &[MemberReport]) -> Diagnosis {
-    let health = if leader.is_some() {
-        cluster_health(cluster, members)
+    let statuses = if leader.is_some() {
+        let views = members.iter().map(|member| member.leader_view(cluster));
+        views.collect::<Option<Vec<_>>>()
     } else {
         None
     };
+    let health = statuses.as_deref().map(ClusterHealth::from_members);
     let availability = availability(cluster, leader, health.as_ref(), members);
     let accepts_writes = availability.severity != Severity::Critical;
     let input = DiagnosisInput {
         cluster,
         members,
+        statuses,
         accepts_writes,
     };
 
@@ -195,15 +206,6 @@ pub fn diagnose(cluster: &str, leader: Option<&NodeName>, members: &[MemberRepor
         fault_tolerance,
         findings,
     }
-}
-
-/// The health of the cluster as its leader sees it; `None` if the diagnosing node does not lead.
-fn cluster_health(cluster: &str, members: &[MemberReport]) -> Option<ClusterHealth> {
-    let statuses = members
-        .iter()
-        .map(|member_report| member_report.leader_view(cluster))
-        .collect::<Option<Vec<_>>>()?;
-    Some(ClusterHealth::from_members(&statuses))
 }
 
 /// The diagnosis of a node that knows no members yet.
@@ -297,7 +299,8 @@ fn leader_problem(
     members
         .iter()
         .filter(|member_report| member_report.member.name == *leader)
-        .filter_map(|member_report| member_report.verified_report(cluster)?.problems.as_ref())
+        .filter_map(|member_report| member_report.verified_report(cluster))
+        .map(|report| &report.problems)
         .find(|health| !health.can_lead())?
         .worst_problem()
 }
@@ -312,7 +315,7 @@ fn no_leader(cluster: &str, members: &[MemberReport], counts: VoterCounts) -> Fi
     let has_lost_entries = |voter: &&MemberReport| {
         voter
             .verified_report(cluster)
-            .is_some_and(|report| report.lost_entries.is_some())
+            .is_some_and(|report| report.problems.has(HealthProblem::EntriesLost))
     };
     let lost = voters(members).filter(has_lost_entries).count();
     if responding.saturating_sub(lost) < quorum {
@@ -353,10 +356,8 @@ fn recovery_advice(cluster: &str, members: &[MemberReport]) -> String {
         Some((&member_report.member, report))
     });
     // Intact data is preferred to newer data.
-    let best = responding.max_by_key(|(_, report)| {
-        let is_intact = report.lost_entries.is_none() && !report.fenced;
-        (is_intact, report.applied_index)
-    });
+    let best =
+        responding.max_by_key(|(_, report)| (report.has_intact_data(), report.applied_index));
     let Some((member, _)) = best else {
         return "restore your last backup, as docs/guides/backup.md describes".into();
     };
@@ -664,8 +665,8 @@ mod tests {
     fn disks_that_lost_entries_are_named_and_not_the_network() {
         let mut members = three();
         let lose = |member_report: &mut MemberReport| {
-            member_report.report.as_mut().unwrap().lost_entries =
-                Some("it has lost entries".to_owned());
+            let report = member_report.report.as_mut().unwrap();
+            report.problems.extend([HealthProblem::EntriesLost]);
         };
         lose(&mut members[1]);
         let lost = ("entries_lost", Severity::Warning);
@@ -687,7 +688,8 @@ mod tests {
     #[test]
     fn a_missing_node_is_to_be_started_before_the_data_of_another_one_is_restored() {
         let mut members = three();
-        members[0].report.as_mut().unwrap().lost_entries = Some("it has lost entries".to_owned());
+        let report = members[0].report.as_mut().unwrap();
+        report.problems.extend([HealthProblem::EntriesLost]);
         members[1].report = silent();
         let found = diagnose(CLUSTER, None, &members).findings;
         assert_eq!(summarize(&found)[0], ("no_leader", Severity::Critical));
@@ -924,7 +926,7 @@ mod tests {
         let blocked = |at: usize| {
             let mut members = three();
             let report = members[at].report.as_mut().unwrap();
-            report.problems = Some(NodeHealth::from_iter([HealthProblem::ApplyNeedsRepair]));
+            report.problems.extend([HealthProblem::ApplyNeedsRepair]);
             diagnosis(&members)
         };
         let follower = blocked(2);
@@ -947,8 +949,7 @@ mod tests {
             let mut members = three();
             for at in at {
                 let report = members[*at].report.as_mut().unwrap();
-                report.disk_full = true;
-                report.problems = Some(NodeHealth::from_iter([HealthProblem::DiskLow]));
+                report.problems.extend([HealthProblem::DiskLow]);
             }
             diagnosis(&members)
         };
@@ -965,6 +966,56 @@ mod tests {
             );
             assert_eq!(stopped.findings[0].code, "not_writable");
         }
+    }
+
+    /// The advice for the third node, which has 10 MiB free and accepts writes again from 20 MiB on.
+    fn space_advice(mut members: Vec<MemberReport>, change: impl FnOnce(&mut Report)) -> String {
+        let report = members[2].report.as_mut().unwrap();
+        report.problems.extend([HealthProblem::DiskLow]);
+        report.disk_free_bytes = Some(10 << 20);
+        report.disk_resume_bytes = 20 << 20;
+        change(report);
+        let mut findings = diagnosis(&members).findings;
+        findings.retain(|finding| finding.node.as_deref() == Some("n3"));
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        findings.remove(0).action
+    }
+
+    #[test]
+    fn a_full_disk_costs_keys_or_history_only_if_they_would_free_enough() {
+        let advice = |data_mib: u64, history_mib: u64| {
+            let text = space_advice(three(), |report| {
+                report.data_bytes = data_mib << 20;
+                report.history_bytes = Some(history_mib << 20);
+            });
+            assert!(text.starts_with("free 10 MiB"), "{text}");
+            ["delete keys", "discard"].map(|step| text.contains(step))
+        };
+        assert_eq!(advice(80, 10), [false, true]);
+        assert_eq!(advice(80, 9), [true, true]);
+        assert_eq!(advice(9, 9), [false, false]);
+    }
+
+    #[test]
+    fn a_follower_is_to_replace_its_data_only_if_the_cluster_can_spare_it_and_the_snapshot_fits() {
+        let advice = |mut members: Vec<MemberReport>, cluster_mib: u64, data_mib: u64| {
+            let leader = members[0].report.as_mut().unwrap();
+            leader.role = NodeRole::Leader;
+            leader.data_bytes = cluster_mib << 20;
+            let text = space_advice(members, |report| {
+                report.problems.extend([HealthProblem::ApplyNeedsSpace]);
+                report.data_bytes = data_mib << 20;
+                report.snapshot_needed_bytes = Some(25 << 20);
+            });
+            assert!(text.starts_with("free 15 MiB"), "{text}");
+            ["replace", "discard"].map(|step| text.contains(step))
+        };
+        assert_eq!(advice(three(), 70, 80), [true, false]);
+        assert_eq!(advice(three(), 71, 80), [false, true]);
+        assert_eq!(advice(three(), 25, 5), [false, false]);
+        let mut members = three();
+        members[1].report = silent();
+        assert_eq!(advice(members, 70, 80), [false, false]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{CatchUp, MemberRole, NodeRole, SnapshotProgress};
+use crate::health::{HealthProblem, NodeHealth};
 
 /// The findings about the cluster, and the report of each member.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -107,9 +108,8 @@ pub struct Report {
     pub node: String,
     /// Its cluster; null if it belongs to none.
     pub cluster_id: Option<String>,
-    /// Its problems. Other fields have their details. 0.2.0 does not report them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub problems: Option<crate::NodeHealth>,
+    /// Its problems. Other fields have their details.
+    pub problems: NodeHealth,
     /// What its disk has lost, as a sentence. Then it takes no part in the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_entries: Option<String>,
@@ -148,6 +148,13 @@ pub struct Report {
     pub disk_size_bytes: Option<u64>,
     /// Free space on this disk.
     pub disk_free_bytes: Option<u64>,
+    /// The free space from which it accepts writes again, once it has refused them.
+    pub disk_resume_bytes: u64,
+    /// The size of its keys, values and history on that disk, without the log.
+    pub data_bytes: u64,
+    /// The free space that the leader's snapshot needs, if it does not fit on that disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_needed_bytes: Option<u64>,
     /// Whether it refuses writes because of too little space.
     pub disk_full: bool,
     /// Whether its index of keys has reached its limit.
@@ -206,6 +213,14 @@ pub struct Report {
     /// Its access control settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub security: Option<Security>,
+}
+
+impl Report {
+    /// Whether nothing says that its log or its state is wrong.
+    pub fn has_intact_data(&self) -> bool {
+        !self.problems.has(HealthProblem::EntriesLost)
+            && !self.problems.has(HealthProblem::StateDiverged)
+    }
 }
 
 /// The options of a node that other nodes depend on.

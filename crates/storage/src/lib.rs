@@ -111,12 +111,21 @@ pub struct Usage {
     pub value_table_bytes: u64,
     /// The length of all history tables.
     pub history_table_bytes: u64,
+    /// The length of the checkpoint.
+    pub checkpoint_bytes: u64,
     /// The history tables plus an estimate of the large values that only the history needs.
     pub history_bytes: u64,
     pub damaged_tables: u64,
     pub cache_bytes: u64,
     /// How many values were read from tables since the start.
     pub value_reads: u64,
+}
+
+impl Usage {
+    /// The length of the tables and the checkpoint.
+    pub const fn total_bytes(&self) -> u64 {
+        self.value_table_bytes + self.history_table_bytes + self.checkpoint_bytes
+    }
 }
 
 impl Storage {
@@ -253,6 +262,9 @@ impl Storage {
                 .iter()
                 .map(|table| table.meta.file.bytes)
                 .sum(),
+            checkpoint_bytes: self
+                .snapshot()
+                .map_or(0, |snapshot| snapshot.checkpoint.meta.file.bytes),
             history_bytes: tables.history_bytes(),
             damaged_tables: tables.iter().filter(|table| table.is_damaged()).count() as u64,
             cache_bytes: self.dir.cache.used_bytes(),

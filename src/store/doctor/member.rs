@@ -1,14 +1,16 @@
-//! Findings about a single member. A new one is a function that is listed in [`MEMBER_CHECKS`].
+//! Findings about a single member. Each problem that it reports has one in [`problem_finding`].
+//! Any other new finding is a function that is listed in [`MEMBER_CHECKS`].
 
 use std::fmt;
 use std::time::Duration;
 
-use bitacora_admission::{HIGH_PERCENT, REFUSAL_PERCENT};
-use bitacora_api::StartupPhase;
+use bitacora_admission::REFUSAL_PERCENT;
+use bitacora_api::{HealthProblem, StartupPhase};
 
 use super::Severity::Warning;
 use super::{
-    DiagnosisInput, Finding, MemberReport, NoReport, Report, Severity, SnapshotProgress, security,
+    DiagnosisInput, Finding, MemberReport, NoReport, Report, Severity, SnapshotProgress,
+    disk_space, security,
 };
 
 /// A disk is slow if a sync usually takes this long.
@@ -34,29 +36,24 @@ const SPACE_AMPLE_BYTES: u64 = 10 << 30;
 /// `BitacoraHistoryShort`.
 const HISTORY_AGE_MIN_MS: u64 = 24 * 3_600_000;
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 
 type CheckResult = Option<Finding>;
 
 /// Findings about a member that responds as the right node.
 const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
-    diverged,
-    apply_blocked,
+    disputed_state,
     damaged_data,
-    lost_entries,
     quarantined_data,
     not_acknowledging,
     blocked_link,
-    one_way_link,
     incomplete_report,
     faults,
     fault_injection_enabled,
     snapshot_in_progress,
     lagging,
     slow_disk,
-    disk_full,
     low_disk_space,
-    memory_high,
     backup_failed,
     backup_behind,
     backup_conflict,
@@ -74,10 +71,14 @@ const MEMBER_CHECKS: &[fn(&MemberReport, &Report) -> CheckResult] = &[
 pub(super) fn findings(input: &DiagnosisInput<'_>, member_report: &MemberReport) -> Vec<Finding> {
     let is_verified = member_report.verified_report(input.cluster).is_some();
     let mut found = match &member_report.report {
-        Ok(report) if is_verified => MEMBER_CHECKS
-            .iter()
-            .filter_map(|check| check(member_report, report))
-            .collect(),
+        Ok(report) if is_verified => {
+            let problems = report.problems.problems();
+            let checks = MEMBER_CHECKS.iter();
+            problems
+                .filter_map(|problem| problem_finding(input, report, problem))
+                .chain(checks.filter_map(|check| check(member_report, report)))
+                .collect()
+        }
         Ok(report) => vec![identity_mismatch(input, member_report, report)],
         Err(reason) => vec![no_report(input, member_report, reason)],
     };
@@ -216,31 +217,94 @@ fn empty_disk(input: &DiagnosisInput<'_>, waiting_for: &str) -> Finding {
     )
 }
 
-fn diverged(_: &MemberReport, report: &Report) -> CheckResult {
-    let divergence = report.divergence.clone()?;
-    let next = if report.fenced {
-        "the node serves no data, but still votes. First start all missing voters. If it then \
-         cannot repair itself, restart it, which rebuilds its state from its disk. Test its \
-         memory: docs/runbooks/BitacoraStateDiverged.md"
-    } else {
-        "the nodes may return different values. Start all voters, with the same build; then the \
-         majority decides: docs/runbooks/BitacoraStateDiverged.md"
+/// The finding for a problem that the node reports. The other fields of the report only add details.
+fn problem_finding(
+    input: &DiagnosisInput<'_>,
+    report: &Report,
+    problem: HealthProblem,
+) -> CheckResult {
+    let describe = |detail: &Option<String>| {
+        detail
+            .clone()
+            .unwrap_or_else(|| format!("the node {problem}"))
     };
-    Some(Severity::Critical.finding("state_diverged", divergence, next))
+    Some(match problem {
+        HealthProblem::DiskFailed => Severity::Critical.finding(
+            "disk_failed",
+            describe(&None),
+            "the node exits. Read the end of its log, and check its disk before you start it again",
+        ),
+        HealthProblem::EntriesLost => Warning.finding(
+            "entries_lost",
+            describe(&report.lost_entries),
+            "while the cluster works without the node, it rejoins automatically. If nobody has \
+             restored an older copy of its data, replace the disk",
+        ),
+        HealthProblem::Rejoining => Warning.finding(
+            "rejoining",
+            describe(&None),
+            "wait: the node votes again automatically when it has caught up",
+        ),
+        HealthProblem::DiskUnconfirmed => Warning.finding(
+            "starting",
+            describe(&None),
+            "wait: the node asks the other members. If this lasts, start those that are missing",
+        ),
+        HealthProblem::Stopping => Warning.finding(
+            "stopping",
+            describe(&None),
+            "stop no other node until this one is back",
+        ),
+        HealthProblem::StateDiverged => Severity::Critical.finding(
+            "state_diverged",
+            describe(&report.divergence),
+            "the node serves no data, but still votes. First start all missing voters. If it then \
+             cannot repair itself, restart it, which rebuilds its state from its disk. Test its \
+             memory: docs/runbooks/BitacoraStateDiverged.md",
+        ),
+        HealthProblem::ApplyNeedsRepair => Severity::Critical.finding(
+            "apply_blocked",
+            describe(&report.apply_blocked),
+            "start all members: the node repairs the value from them. If that does not help, \
+             follow docs/runbooks/BitacoraDataDamaged.md",
+        ),
+        HealthProblem::ApplyNeedsSpace => disk_space::apply_blocked(input, report),
+        // The finding about the snapshot has the steps that help in that case.
+        HealthProblem::DiskFull | HealthProblem::DiskLow
+            if report.snapshot_needed_bytes.is_some() =>
+        {
+            return None;
+        }
+        HealthProblem::DiskFull | HealthProblem::DiskLow => disk_space::disk_full(report),
+        HealthProblem::LeaderUnreachable => Warning.finding(
+            "leader_unreachable",
+            describe(&report.leader_call_error),
+            "the node is not ready until the link works: docs/runbooks/README.md#links",
+        ),
+        HealthProblem::MemoryHigh => memory_high(report),
+        HealthProblem::Unknown => Warning.finding(
+            "unknown_problem",
+            describe(&None),
+            "finish the upgrade, or read GET /v1/node of that node",
+        ),
+    })
 }
 
-fn lost_entries(_: &MemberReport, report: &Report) -> CheckResult {
-    let lost = report.lost_entries.as_ref()?;
-    Some(Warning.finding(
-        "entries_lost",
-        lost.clone(),
-        "while the cluster works without the node, it rejoins automatically. If nobody has \
-         restored an older copy of its data, replace the disk",
+/// The state differs from that of another node, and no majority has decided which one is right.
+fn disputed_state(_: &MemberReport, report: &Report) -> CheckResult {
+    if report.problems.has(HealthProblem::StateDiverged) {
+        return None;
+    }
+    Some(Severity::Critical.finding(
+        "state_diverged",
+        report.divergence.clone()?,
+        "the nodes may return different values. Start all voters, with the same build; then the \
+         majority decides: docs/runbooks/BitacoraStateDiverged.md",
     ))
 }
 
 /// Reports a past loss of data. A node rejoins within seconds, so the operator seldom sees
-/// [`lost_entries`].
+/// [`HealthProblem::EntriesLost`].
 fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
     (report.quarantined_bytes > 0).then(|| {
         Severity::Note.finding(
@@ -255,7 +319,7 @@ fn quarantined_data(_: &MemberReport, report: &Report) -> CheckResult {
 
 fn not_acknowledging(member_report: &MemberReport, report: &Report) -> CheckResult {
     let status = member_report.leader_view.as_ref()?;
-    let has_other_finding = report.lost_entries.is_some() || report.fenced;
+    let has_other_finding = !report.has_intact_data();
     if status.is_alive() || has_other_finding {
         return None;
     }
@@ -280,15 +344,6 @@ fn blocked_link(member_report: &MemberReport, _: &Report) -> CheckResult {
         "replication_blocked",
         "the leader's heartbeats reach the node, but its entries do not",
         "check the MTU and any proxy from the leader to the node: docs/runbooks/README.md#links",
-    ))
-}
-
-fn one_way_link(_: &MemberReport, report: &Report) -> CheckResult {
-    let error = report.leader_call_error.clone()?;
-    Some(Warning.finding(
-        "leader_unreachable",
-        error,
-        "the node is not ready until the link works: docs/runbooks/README.md#links",
     ))
 }
 
@@ -380,7 +435,9 @@ fn lagging(member_report: &MemberReport, report: &Report) -> CheckResult {
     let status = member_report.leader_view.as_ref()?;
     let is_behind =
         !status.is_caught_up() || status.catch_up.is_some() || status.lag >= LAG_REPORTED;
-    let has_other_finding = status.is_blocked || report.snapshot.is_some();
+    let has_other_finding = status.is_blocked
+        || report.snapshot.is_some()
+        || report.problems.has(HealthProblem::ApplyNeedsSpace);
     if !is_behind || has_other_finding {
         return None;
     }
@@ -470,32 +527,11 @@ fn slow_disk(_: &MemberReport, report: &Report) -> CheckResult {
     ))
 }
 
-fn disk_full(_: &MemberReport, report: &Report) -> CheckResult {
-    if !report.disk_full {
-        return None;
-    }
-    let free_mib = report.disk_free_bytes.unwrap_or_default() / MIB;
-    let history = match report.history_bytes {
-        Some(bytes) => format!("; the history takes {} MiB", bytes / MIB),
-        None => String::new(),
-    };
-    Some(Severity::Critical.finding(
-        "disk_full",
-        format!(
-            "the disk is full: the node accepts no writes, and {free_mib} MiB are free{history}"
-        ),
-        "free space on the disk, but do not delete anything inside the data directory. Or delete \
-         keys, and give up the history up to that delete: bitacora discard --until INDEX. If \
-         deletes are refused too, only the discard or more space helps. The node then \
-         resumes automatically. docs/runbooks/BitacoraDiskLow.md has the steps",
-    ))
-}
-
 fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
     let size = report.disk_size_bytes?;
     let free = report.disk_free_bytes?;
     let is_low = free < (size / LOW_SPACE_DIVISOR).min(SPACE_AMPLE_BYTES);
-    (is_low && !report.disk_full).then(|| {
+    (is_low && report.problems.has_space_for_writes()).then(|| {
         Warning.finding(
             "low_disk_space",
             format!(
@@ -508,16 +544,15 @@ fn low_disk_space(_: &MemberReport, report: &Report) -> CheckResult {
     })
 }
 
-fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
-    let used = report.memory_used_bytes?;
+fn memory_high(report: &Report) -> Finding {
+    let used = report.memory_used_bytes.unwrap_or_default();
     let max = report.memory_max_bytes;
-    let used_percent = used.checked_div(max / 100)?;
-    let severity = match used_percent {
-        ..HIGH_PERCENT => return None,
-        HIGH_PERCENT..REFUSAL_PERCENT => Warning,
-        REFUSAL_PERCENT.. => Severity::Critical,
+    let severity = if used >= max / 100 * REFUSAL_PERCENT {
+        Severity::Critical
+    } else {
+        Warning
     };
-    Some(severity.finding(
+    severity.finding(
         "memory_high",
         format!(
             "the node uses {} of {} MiB of memory; from {REFUSAL_PERCENT} % on, it refuses new \
@@ -527,7 +562,7 @@ fn memory_high(_: &MemberReport, report: &Report) -> CheckResult {
         ),
         "give the node more memory. If it stays high without load, restart the node, which frees \
          the gaps between its values",
-    ))
+    )
 }
 
 fn backup_failed(_: &MemberReport, report: &Report) -> CheckResult {
@@ -601,16 +636,6 @@ fn damaged_data(_: &MemberReport, report: &Report) -> CheckResult {
         format!("damaged files of values or history: {count}; reads that need them fail"),
         "check the disk, and start all members: the node repairs the files from them. If no member \
          has the data, follow docs/runbooks/BitacoraDataDamaged.md",
-    ))
-}
-
-fn apply_blocked(_: &MemberReport, report: &Report) -> CheckResult {
-    let reason = report.apply_blocked.as_ref()?;
-    Some(Severity::Critical.finding(
-        "apply_blocked",
-        format!("applies no entries: {reason}"),
-        "free disk space, and start all members. If that does not help, follow \
-         docs/runbooks/BitacoraDataDamaged.md",
     ))
 }
 

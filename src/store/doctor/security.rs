@@ -310,6 +310,7 @@ mod tests {
         let found = find(&DiagnosisInput {
             cluster: "c",
             members: &members,
+            statuses: None,
             accepts_writes: true,
         })?;
         Some((

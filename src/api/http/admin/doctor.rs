@@ -25,7 +25,7 @@ use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param};
 use crate::api::{App, FaultInjector};
 use crate::store::doctor::{self, MemberReport, NoReport};
-use crate::store::{Member, MemberStatus, SpaceLevel, StateView, Token};
+use crate::store::{BlockedApply, Member, MemberStatus, SpaceLevel, StateView, Token};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -64,10 +64,11 @@ pub(super) fn local_report(app: &App) -> Report {
     let space = vitals.disk_space();
     let timing = app.store.timing();
     let backups = app.store.backup_status();
+    let usage = app.store.storage_usage();
     Report {
         node: app.node_info.name.to_string(),
         cluster_id: Some(app.store.identity().cluster.to_string()),
-        problems: Some(app.store.health()),
+        problems: app.store.health(),
         lost_entries: app.store.describe_lost_entries(),
         quarantined_bytes: vitals.quarantined_bytes.load(Ordering::Relaxed),
         divergence: app.store.divergence().describe(),
@@ -86,6 +87,9 @@ pub(super) fn local_report(app: &App) -> Report {
         clock_unix_ms: Some(app.store.wall_unix_ms()),
         disk_size_bytes: space.map(|space| space.size),
         disk_free_bytes: space.map(|space| space.free),
+        disk_resume_bytes: app.store.disk_space().enough,
+        data_bytes: usage.total_bytes(),
+        snapshot_needed_bytes: snapshot_needed_bytes(app),
         disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
         backup_interval_ms: backups
@@ -109,10 +113,10 @@ pub(super) fn local_report(app: &App) -> Report {
             .store
             .with_state(StateView::history_start_unix_ms)
             .map(|start| app.store.wall_unix_ms().saturating_sub(start)),
-        history_bytes: Some(app.store.storage_usage().history_bytes),
+        history_bytes: Some(usage.history_bytes),
         history_full: app.store.with_state(StateView::is_history_full),
         largest_writer: app.store.largest_writer(),
-        damaged_tables: app.store.storage_usage().damaged_tables,
+        damaged_tables: usage.damaged_tables,
         apply_blocked: app.store.blocked_apply().map(|why| why.to_string()),
         shortage: recent_shortage(app),
         snapshot: app.store.incoming_snapshot(),
@@ -132,6 +136,13 @@ pub(super) fn local_report(app: &App) -> Report {
             .as_ref()
             .map(FaultInjector::describe_active),
         security: Some(security(app)),
+    }
+}
+
+fn snapshot_needed_bytes(app: &App) -> Option<u64> {
+    match app.store.blocked_apply()? {
+        BlockedApply::Snapshot { needed_bytes } => Some(needed_bytes),
+        BlockedApply::Damaged(_) | BlockedApply::Flush(_) => None,
     }
 }
 
