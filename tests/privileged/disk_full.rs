@@ -686,6 +686,47 @@ fn a_follower_purges_its_log_to_make_room_for_a_snapshot() {
 }
 
 #[test]
+fn a_snapshot_leaves_room_for_deletes() {
+    let mut fixture = Fixture::start(&["--snapshot-log-bytes=4MiB", "--log-keep-bytes=0"]);
+    let leader = fixture.cluster.leader();
+    let away = fixture.cluster.followers()[0];
+    let mut value = vec![0; 1 << 20];
+    rand::fill(&mut value[..]);
+    let write = |node: &Node, prefix: &str, count: u32| {
+        for key in 0..count {
+            insist(node, &put(format!("/v1/kv/{prefix}{key}"), value.clone()));
+        }
+    };
+    let advice = |node: &Node| {
+        let diagnosis = node.send(&get("/v1/cluster/doctor")).json();
+        let mut findings = diagnosis["findings"].as_array()?.iter();
+        let blocked = findings.find(|finding| finding["code"] == "apply_blocked")?;
+        Some(blocked["action"].to_string())
+    };
+    let nodes = &mut fixture.cluster.nodes;
+    write(&nodes[leader], "old", 30);
+    let missed = insist(&nodes[leader], &put("/v1/kv/last?acks=all", ""));
+    nodes[away].stop();
+    write(&nodes[leader], "new", 20);
+    eventually("the log is purged", LONG_TIMEOUT, || {
+        (nodes[leader].first_log_index() > missed + 1).then_some(())
+    });
+
+    // The new values would fit, but only into the reserve.
+    fixture.disks[away].fill(RESERVE_BYTES);
+    nodes[away].start();
+    let first = eventually("the snapshot is refused", LONG_TIMEOUT, || {
+        advice(&nodes[leader])
+    });
+    assert!(!first.contains("replace its data"), "{first}");
+    let free_bytes = nodes[away].heartbeat()["disk"]["free_bytes"].as_u64();
+    assert!(free_bytes > Some(RESERVE_BYTES / 2), "{free_bytes:?}");
+
+    fixture.disks[away].remove_ballast();
+    insist(&nodes[leader], &put("/v1/kv/last?acks=all", ""));
+}
+
+#[test]
 fn a_disk_failure_is_logged_exits_with_75_and_loses_no_acknowledged_write() {
     let mut fixture = Fixture::start(&[]);
     let load = Load::start(&fixture.ports(), 200);

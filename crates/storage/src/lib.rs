@@ -91,6 +91,8 @@ struct Current {
     next_checkpoint: Option<StateView>,
     /// The last snapshot of another node, if it did not fit.
     refused_snapshot: Option<RefusedSnapshot>,
+    /// See [`Storage::set_disk_reserve`].
+    disk_reserve_bytes: u64,
     /// See [`Storage::raise_cutoff`].
     cutoff: Index,
 }
@@ -155,6 +157,7 @@ impl Storage {
             failed_flush: None,
             next_checkpoint: None,
             refused_snapshot: None,
+            disk_reserve_bytes: 0,
             cutoff: Index::default(),
         };
         Ok(Self {
@@ -222,6 +225,11 @@ impl Storage {
     /// The highest index that was passed to [`Self::raise_cutoff`].
     pub fn cutoff(&self) -> Index {
         lock(&self.current).cutoff
+    }
+
+    /// Sets the free space that a snapshot of another node must leave if it adds to the data.
+    pub fn set_disk_reserve(&self, bytes: u64) {
+        lock(&self.current).disk_reserve_bytes = bytes;
     }
 
     /// Limits the memory of the cache. Takes time for each evicted value.

@@ -785,6 +785,40 @@ fn a_snapshot_that_does_not_fit_is_reported_until_the_node_has_caught_up() {
 }
 
 #[test]
+fn a_snapshot_may_use_the_reserve_only_to_replace_data_or_to_add_little() {
+    let delete = Command::Txn(
+        vec![TxnOp::Delete {
+            keys: KeyRange::all(),
+        }]
+        .into(),
+    );
+    let model = Model::new(
+        (0..20)
+            .map(|number| put(number, 5000))
+            .chain([delete, put(0, 5000)]),
+    );
+    let leave_free = |node: &Node, bytes| {
+        node.storage.set_disk_reserve(100_000);
+        node.disk.set_capacity(node.disk.used_bytes() + bytes);
+    };
+
+    let mut node = Node::at(&model, 1);
+    let full = Node::at(&model, 20);
+    leave_free(&node, 20_000);
+    node.install_from(&Node::at(&model, 2)).unwrap();
+    leave_free(&node, 180_000);
+    assert!(disk::is_full(&node.install_from(&full).unwrap_err()));
+    leave_free(&node, 210_000);
+    node.install_from(&full).unwrap();
+
+    let mut emptied = Node::at(&model, 22);
+    emptied.cut(22).and_then(|()| emptied.checkpoint()).unwrap();
+    emptied.maintain(FULL).unwrap();
+    leave_free(&node, 20_000);
+    node.install_from(&emptied).unwrap();
+}
+
+#[test]
 fn a_time_before_the_history_is_refused_also_if_a_received_table_has_it() {
     let model = Model::new((0..20).map(|number| put(number, 1)));
     let mut node = Node::at(&model, 10);

@@ -27,6 +27,9 @@ use crate::{RefusedSnapshot, Storage, live_ids};
 /// A chunk has parts of at most this many files, because the receiver syncs each file before it
 /// responds.
 const CHUNK_FILES_MAX: usize = 32;
+/// A snapshot may take this part of the disk's reserve. A node that has missed a few entries while
+/// all disks are full must be able to return, because a delete needs a majority.
+const SMALL_GROWTH_DIVISOR: u64 = 8;
 
 impl Snapshot {
     /// The length of its stream in bytes.
@@ -309,7 +312,7 @@ impl IncomingSnapshot {
         // An earlier attempt may have left files.
         dir.sweep()?;
         let free = dir.free_bytes();
-        let needed: u64 = self.parts.iter().map(|part| part.meta.file.bytes).sum();
+        let needed = self.needed_bytes();
         if needed > free && self.reused.is_none() {
             self.storage.drop_reusable_tables()?;
         }
@@ -337,14 +340,36 @@ impl IncomingSnapshot {
         Err(disk::no_space_error(needed, free))
     }
 
+    /// The free space that the remaining files need. What they add to the data must also leave
+    /// the [reserve](Storage::set_disk_reserve) free. What only replaces data may use that space: this node's
+    /// own version is collected afterwards, which may be the only way out of its full disk.
+    fn needed_bytes(&self) -> u64 {
+        let remaining: u64 = self.parts.iter().map(|part| part.meta.file.bytes).sum();
+        let tables = self
+            .tables
+            .iter()
+            .chain(self.reused.iter().flat_map(TableSet::iter));
+        let received_or_reused: u64 = tables.map(|table| table.meta.file.bytes).sum();
+        let present = self.storage.usage().total_bytes() + received_or_reused;
+        let growth = self.total_bytes.saturating_sub(present).min(remaining);
+        let reserve = lock(&self.storage.current).disk_reserve_bytes;
+        if growth <= reserve / SMALL_GROWTH_DIVISOR {
+            return remaining;
+        }
+        remaining.max(growth.saturating_add(reserve))
+    }
+
     /// Writes the bytes that belong to the current file. Returns the snapshot after the last file.
     fn append_to_file(&mut self, bytes: &[u8]) -> io::Result<Option<Snapshot>> {
         let Some(&Part { offset, kind, meta }) = self.parts.front() else {
             return Err(invalid("the snapshot is complete"));
         };
-        let mut out = match self.open.take() {
-            Some(out) => out,
-            None => self.storage.dir.create(kind, meta.file.bytes)?,
+        let mut out = if let Some(out) = self.open.take() {
+            out
+        } else {
+            // Other nodes on this disk may have written since the last check.
+            self.make_room_or_refuse()?;
+            self.storage.dir.create(kind, meta.file.bytes)?
         };
         debug_assert_eq!(
             self.position,

@@ -299,7 +299,12 @@ impl DiskSpaceMonitor {
             .with_state(|state| self.raft.storage().reserve_bytes(state));
         let metrics = self.raft.context().metrics.clone();
         let wal = self.raft.wal().clone();
-        let poll = move || space.poll(reserve, &metrics, &wal);
+        let storage = self.raft.storage().clone();
+        let poll = move || {
+            let change = space.poll(reserve, &metrics, &wal);
+            storage.set_disk_reserve(change.now.reserve);
+            change
+        };
         let polled = self
             .raft
             .context()

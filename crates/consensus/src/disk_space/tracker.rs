@@ -13,6 +13,7 @@
 //!   that were accepted before) are never refused: the reserve is for them.
 //! - Deletes may use the upper half of the reserve. A discard then frees their space, and is never
 //!   refused.
+//! - A snapshot that adds to the data leaves room for deletes.
 
 use std::io;
 use std::path::PathBuf;
