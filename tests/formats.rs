@@ -16,9 +16,9 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{
-    Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, NewToken, Precondition,
-    Principal, Proposal, Retention, TokenChange, TokenExpiry, UnsupportedFormat, decode_proposal,
-    encode_proposal,
+    Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, Maker, NewToken,
+    Precondition, Principal, Proposal, Retention, TokenChange, TokenExpiry, UnsupportedFormat,
+    decode_proposal, encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -247,6 +247,7 @@ fn golden_tokens() -> Vec<(&'static str, Proposal)> {
         hash,
         rights,
         expiry,
+        maker: None,
     };
     let successor = Box::new(NewToken {
         id: TokenId::new(2),
@@ -437,11 +438,31 @@ fn state_after(proposals: impl Iterator<Item = (&'static str, Proposal)>) -> Sta
 }
 
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
-    format_12_proposals().chain(golden_declarations()).chain([
-        golden_retention(),
-        golden_ttl_in_txn(),
-        golden_annotation(),
-    ])
+    format_12_proposals()
+        .chain(golden_declarations())
+        .chain([golden_retention(), golden_ttl_in_txn(), golden_annotation()])
+        .chain(golden_makers())
+}
+
+/// Format 15.
+fn golden_makers() -> [(&'static str, Proposal); 2] {
+    let by = || "ana".parse().unwrap();
+    let token = NewToken {
+        id: TokenId::new(29),
+        maker: Some(Maker::Admin(by())),
+        ..NewToken::for_certificate("ci".parse().unwrap(), Rights::ADMIN)
+    };
+    let keep = TokenChange::Keep {
+        id: token.id,
+        by: by(),
+    };
+    [
+        (
+            "proposal-create-token-with-maker.bin",
+            proposal(Command::Token(TokenChange::Create(token))),
+        ),
+        ("proposal-keep-token.bin", proposal(Command::Token(keep))),
+    ]
 }
 
 fn format_12_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {

@@ -145,6 +145,7 @@ impl Credentials {
                     hash: token.hash,
                     rights: token.rights.limited_to(limit),
                     expiry: token.expiry,
+                    maker: None,
                 });
             }
         }
@@ -231,6 +232,7 @@ fn resolve(disk: &dyn Disk, dir: &Path, declaration: Declaration) -> Result<NewT
         hash: token.hash(),
         rights,
         expiry: TokenExpiry::NEVER,
+        maker: None,
     })
 }
 

@@ -162,6 +162,7 @@ const CLUSTER_CHECKS: &[fn(&DiagnosisInput<'_>) -> Option<Finding>] = &[
     security::unauthenticated_access,
     security::unfinished_secret_rotation,
     security::expiring_tokens,
+    security::anonymous_tokens,
 ];
 
 /// Derives the findings about the cluster with this id. `leader` is `None` if no leader has a

@@ -87,6 +87,11 @@ pub enum StoreError {
     )]
     DeclaredToken(TokenName),
     #[error(
+        "the token {0} was rotated, possibly by somebody else, so several tokens have this name. \
+         Replace them with `bitacora token rotate {0}`, or revoke them"
+    )]
+    RotatedToken(TokenName),
+    #[error(
         "another write has used this Idempotency-Key. Nothing was written; use a new key for each \
          write, and the same one only to send a write again unchanged"
     )]
@@ -362,7 +367,7 @@ impl StoreError {
                 not_applied(ErrorCode::PermissionDenied)
             }
             Self::NoSuchToken(_) => not_applied(ErrorCode::TokenNotFound),
-            Self::DeclaredToken(_) => not_applied(ErrorCode::ChangeRefused),
+            Self::DeclaredToken(_) | Self::RotatedToken(_) => not_applied(ErrorCode::ChangeRefused),
             Self::WriteIdConflict => not_applied(ErrorCode::IdempotencyKeyReused),
             Self::WriteCancelled => not_applied(ErrorCode::WriteCancelled),
             Self::Damaged(_) => retry_after_ms(ErrorCode::DataDamaged, 1000),

@@ -15,7 +15,7 @@ use bitacora_state::command::{
 };
 use bitacora_state::{StateView, Token};
 use bitacora_tasks::{OnError, StopToken, Tasks};
-use bitacora_types::{Index, LeaseId, TokenId, TokenName, whole_ms};
+use bitacora_types::{Index, LeaseId, PrincipalName, TokenId, TokenName, whole_ms};
 use tokio::time::Instant;
 
 use super::{Role, Store, StoreError};
@@ -63,6 +63,13 @@ impl Store {
     pub fn tokens(&self) -> Vec<Arc<Token>> {
         let all = |state: &StateView| state.tokens().map(|(_, token)| token.clone()).collect();
         self.inner.consensus.raft.with_state(all)
+    }
+
+    /// The tokens with this name, the oldest first.
+    pub fn tokens_named(&self, name: &PrincipalName) -> Vec<Arc<Token>> {
+        let mut tokens = self.tokens();
+        tokens.retain(|token| token.name == *name);
+        tokens
     }
 
     /// The newest token with this name.

@@ -146,8 +146,8 @@ fn no_write_whose_response_is_lost_lacks_an_outcome_or_denies_its_entry() {
     follower.send(&post("/v1/faults", fault)).expect_status(200);
     let check = |request: &Request| {
         let error = follower.send(request);
-        // Only an invalid request was not sent to the leader.
-        let outcome = if error.status == 400 {
+        // Only an invalid or forbidden request was not sent to the leader.
+        let outcome = if matches!(error.status, 400 | 403) {
             "not_applied"
         } else {
             "unknown"

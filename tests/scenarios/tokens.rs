@@ -158,6 +158,7 @@ fn doctor_and_a_metric_warn_before_a_token_expires_and_the_printed_command_renew
         hash: [7; 32],
         rights: Rights::ADMIN,
         expiry,
+        maker: None,
     };
     let origin = "a".parse().unwrap();
     let command = Command::Token(TokenChange::Create(new));
@@ -293,4 +294,81 @@ fn a_lost_majority_is_recovered_from_a_stopped_node_and_clients_keep_their_token
     node.send(&get("/v1/backup")).expect_status(200);
     let is_recorded = || (node.metric("bitacora_backup_timestamp_seconds", "") > 1e9).then_some(());
     eventually("the metric shows the backup", WAIT_TIMEOUT, is_recorded);
+}
+
+#[test]
+fn a_token_that_was_made_anonymously_is_refused_until_an_administrator_keeps_it() {
+    let mut cluster = Cluster::start_secured(1, &["--insecure", "clients"], &secret::new());
+    let node = &mut cluster.nodes[0];
+    let port = node.port;
+    let send = |path: &str, body: Json, token: Option<&str>| {
+        let request = post(format!("/v1/tokens{path}"), body.to_string());
+        let request = match token {
+            Some(token) => request.token(token),
+            None => request,
+        };
+        support::http::send_request(port, &request).unwrap()
+    };
+    let make = |path: &str, body: Json, token: Option<&str>| {
+        let created = send(path, body, token).expect_status(200).field("token");
+        created.as_str().unwrap().to_owned()
+    };
+    let admin = |name: &str| json!({"name": name, "admin": true});
+
+    let ana = secret::create_token(node, "ana", r#""admin":true"#);
+    let web = make("", json!({"name": "web", "write": ["app/"]}), Some(&ana));
+    let by_application = make("", admin("escalated"), Some(&web));
+    let anonymous = make("", admin("anonymous"), None);
+    let by_anonymous = make("", admin("indirect"), Some(&anonymous));
+    let rotated = make("/web/rotate", json!({}), None);
+    for token in [None, Some(anonymous.as_str())] {
+        send("/anonymous/keep", json!({}), token).expect_status(403);
+    }
+
+    // The name of a token passes to a real administrator while its request is on the way.
+    let body = admin("late").to_string();
+    let head = format!(
+        "POST /v1/tokens HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\n\
+         expect: 100-continue\r\ncontent-length: {}\r\n\r\n",
+        make("", admin("ops"), None),
+        body.len()
+    );
+    let mut held = support::http::Connection::open(port).unwrap();
+    held.send(head.as_bytes()).unwrap();
+    assert_eq!(held.read_head().unwrap().status, 100);
+    node.send(&support::http::delete("/v1/tokens/ops"))
+        .expect_status(200);
+    secret::create_token(node, "ops", r#""admin":true"#);
+    held.send(body.as_bytes()).unwrap();
+    held.read_response("POST").unwrap().expect_status(200);
+
+    node.stop();
+    node.set_flag("--insecure", "");
+    node.start();
+    cluster.wait_until_ready();
+    let node = &cluster.nodes[0];
+    for token in [&by_application, &anonymous, &by_anonymous, &rotated] {
+        assert_eq!(write_status(node, token), 401);
+    }
+    assert_eq!(
+        [write_status(node, &ana), write_status(node, &web)],
+        [200; 2]
+    );
+    let (findings, _) = node.shell("bitacora doctor", 1);
+    assert!(
+        findings.contains("anonymous, escalated, indirect, late, web"),
+        "{findings}"
+    );
+
+    send("/web/keep", json!({}), Some(&ana)).expect_status(409);
+    issue(node, "keep anonymous");
+    assert_eq!(
+        [
+            write_status(node, &anonymous),
+            write_status(node, &by_anonymous)
+        ],
+        [200, 401]
+    );
+    let list = issue(node, "list");
+    assert!(list.contains("system:anonymous, kept by admin"), "{list}");
 }

@@ -252,6 +252,8 @@ pub struct Security {
     pub retired_key: Option<String>,
     /// The first of the tokens that expire soon, the most urgent first.
     pub expiring_tokens: Vec<ExpiringToken>,
+    /// The first names of the tokens that were made anonymously, and that nobody has kept.
+    pub anonymous_tokens: Vec<String>,
     /// When the first certificate of the chain in `tls_cert` expires.
     pub tls_cert_expires_unix_ms: Option<u64>,
     /// The earliest expiry of an authority in `client_ca`, even if it has passed.

@@ -70,7 +70,7 @@ pub struct Record {
     pub learners: Option<Vec<String>>,
     /// Of an `upgrade`.
     pub format: Option<u8>,
-    /// Of a `token`: `create`, `declare`, `renew`, `rotate`, `revoke` or `expire`.
+    /// Of a `token`: `create`, `declare`, `renew`, `rotate`, `keep`, `revoke` or `expire`.
     pub action: Option<String>,
     /// Of a `token`.
     pub name: Option<String>,

@@ -71,6 +71,11 @@ pub struct Token {
     /// Absent if it does not expire.
     pub expires_ms: Option<u64>,
     pub created_index: Option<u64>,
+    /// The name of an administrator, or `system:anonymous`. Absent for a declared token, and for one
+    /// of a release before 0.4.0.
+    pub created_by: Option<String>,
+    /// The administrator who has accepted a token of `system:anonymous`.
+    pub kept_by: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -60,6 +60,20 @@ enum TokenCommand {
         #[arg(long, value_name = "DURATION")]
         grace: Option<String>,
     },
+    /// Accept a token that was made anonymously
+    ///
+    /// A node that requires tokens refuses those that a client without the right admin has made
+    /// while the cluster was open. Keep only tokens that you know.
+    ///
+    /// Example: bitacora token keep ci
+    Keep {
+        /// The name of the token
+        name: TokenName,
+        #[command(flatten)]
+        message: MessageArgs,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Revoke all tokens with this name immediately
     ///
     /// Example: bitacora token revoke ci
@@ -147,6 +161,16 @@ pub async fn token(args: TokenArgs) -> Result<Exit, CliError> {
         }
         TokenCommand::Renew(args) => renew(args).await?,
         TokenCommand::Rotate { new, grace } => rotate(new, grace).await?,
+        TokenCommand::Keep {
+            name,
+            message,
+            client,
+        } => {
+            let request = post(&format!("{PATH}/{name}/keep"), &json!({}), &client);
+            client
+                .send_and_print(&message.add_to(request), describe)
+                .await?;
+        }
         TokenCommand::Revoke {
             name,
             message,
@@ -309,6 +333,10 @@ fn row(token: &Token) -> Vec<String> {
         cell(format_prefixes(token.write.as_deref().unwrap_or_default())),
         cell(flags.join(", ")),
         or_dash(token.expires_ms.map(output::format_utc)),
+        match (&token.created_by, &token.kept_by) {
+            (Some(maker), Some(keeper)) => format!("{maker}, kept by {keeper}"),
+            (maker, _) => or_dash(maker.as_ref()),
+        },
     ]
 }
 
@@ -326,7 +354,10 @@ fn format_prefixes(prefixes: &[TokenPrefix]) -> String {
 
 fn table(tokens: &[Token]) -> String {
     let rows: Vec<_> = tokens.iter().map(row).collect();
-    output::format_table(&["NAME", "READ", "WRITE", "ALSO", "EXPIRES"], &rows)
+    output::format_table(
+        &["NAME", "READ", "WRITE", "ALSO", "EXPIRES", "MADE BY"],
+        &rows,
+    )
 }
 
 #[cfg(test)]
@@ -350,7 +381,7 @@ mod tests {
         assert!(describe(&of(json!({"name": null, "admin": true}))).contains("need no token"));
         assert_eq!(
             table(&[admin]),
-            "NAME   READ  WRITE  ALSO   EXPIRES\nadmin  -     -      admin  -"
+            "NAME   READ  WRITE  ALSO   EXPIRES  MADE BY\nadmin  -     -      admin  -        -"
         );
     }
 }

@@ -326,6 +326,7 @@ fn take_proposal(input: &mut &[u8]) -> Option<Proposal> {
                 ..Rights::default()
             },
             expiry: TokenExpiry::default(),
+            maker: None,
         })),
         _ => Command::Put {
             key,

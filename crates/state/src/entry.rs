@@ -174,13 +174,16 @@ pub(crate) fn token_action(state: &StateView, change: &TokenChange) -> Action {
         TokenChange::Revoke { .. } => TokenAction::Revoke,
         TokenChange::Declare { .. } => TokenAction::Declare,
         TokenChange::Expire { .. } => TokenAction::Expire,
+        TokenChange::Keep { .. } => TokenAction::Keep,
     };
     let (name, rights) = match change {
         TokenChange::Create(new) => (Some(new.name.clone()), Some(&new.rights)),
         TokenChange::Rotate { new, .. } | TokenChange::Declare { new, .. } => {
             (Some(new.name.clone()), Some(&new.rights))
         }
-        TokenChange::Renew { id, .. } | TokenChange::Expire { id, .. } => match state.token(*id) {
+        TokenChange::Renew { id, .. }
+        | TokenChange::Expire { id, .. }
+        | TokenChange::Keep { id, .. } => match state.token(*id) {
             Some(token) => (Some(token.name.clone()), Some(&token.rights)),
             None => (None, None),
         },

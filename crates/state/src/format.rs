@@ -23,6 +23,8 @@ impl Format {
     /// Adds timelines. The first entry of each leader has this format, so nodes that cannot read it
     /// are refused as peers.
     pub const TIMELINES: Self = Self(15);
+    /// The same format adds the maker of a token.
+    pub const TOKEN_MAKERS: Self = Self::TIMELINES;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::TIMELINES;
 

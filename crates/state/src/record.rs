@@ -118,6 +118,7 @@ names! {
         Revoke = "revoke",
         Expire = "expire",
         Declare = "declare",
+        Keep = "keep",
     }
 }
 

@@ -24,7 +24,7 @@ use crate::command::txn::{
     TxnOpResult, TxnResult,
 };
 use crate::command::{
-    Annotation, Command, Denied, Expiry, Format, NewToken, Outcome, Precondition, Principal,
+    Annotation, Command, Denied, Expiry, Format, Maker, NewToken, Outcome, Precondition, Principal,
     Proposal, TokenChange, TokenExpiry, TokenOutcome, UnsupportedFormat, decode_proposal,
     encode_proposal,
 };
@@ -1225,6 +1225,7 @@ fn new_token(id: u64, name: &str, rights: Rights) -> NewToken {
         hash: [7; 32],
         rights,
         expiry: EXPIRY,
+        maker: None,
     }
 }
 
@@ -1885,8 +1886,15 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
     );
     let name = || "[ab]".prop_map(|name| name.parse::<TokenName>().unwrap());
     let expiry = || (1..3_u64).prop_map(|unix_ms| TokenExpiry { ttl_ms: 1, unix_ms });
-    let new = (any_token(), name(), rights)
-        .prop_map(|(id, name, rights)| new_token(id.get(), name.as_str(), rights))
+    let maker = option::of(prop_oneof![
+        Just(Maker::Anonymous),
+        name().prop_map(|name| Maker::Admin(name.into())),
+    ]);
+    let new = (any_token(), name(), rights, maker)
+        .prop_map(|(id, name, rights, maker)| NewToken {
+            maker,
+            ..new_token(id.get(), name.as_str(), rights)
+        })
         .boxed();
     prop_oneof![
         4 => new.clone().prop_map(TokenChange::Create),
@@ -1896,6 +1904,7 @@ fn any_token_change() -> impl Strategy<Value = TokenChange> {
         2 => (any_token(), expiry(), new.prop_map(Box::new))
             .prop_map(|(old, old_expiry, new)| TokenChange::Rotate { old, old_expiry, new }),
         1 => name().prop_map(|name| TokenChange::Revoke { name }),
+        1 => (any_token(), name()).prop_map(|(id, by)| TokenChange::Keep { id, by: by.into() }),
         1 => any_token().prop_map(|id| TokenChange::Expire { id, expires_unix_ms: 1 }),
     ]
 }

@@ -20,7 +20,7 @@ use bitacora_types::{Index, PrincipalName, Rights, TokenId, TokenName};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::command::{NewToken, TokenChange, TokenExpiry, TokenOutcome, encode_token};
+use crate::command::{Maker, NewToken, TokenChange, TokenExpiry, TokenOutcome, encode_token};
 
 /// Maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
@@ -37,9 +37,16 @@ pub struct Token {
     pub created: Index,
     /// When it expires.
     pub expiry: TokenExpiry,
+    /// See [`NewToken::maker`].
+    pub maker: Option<Maker>,
 }
 
 impl Token {
+    /// Whether it was made anonymously, and no administrator has kept it.
+    pub fn is_anonymous(&self) -> bool {
+        self.maker == Some(Maker::Anonymous)
+    }
+
     /// When it expires, in milliseconds since 1970; `None` for never.
     pub fn expires_unix_ms(&self) -> Option<u64> {
         (self.expiry != TokenExpiry::NEVER).then_some(self.expiry.unix_ms)
@@ -61,6 +68,7 @@ impl Token {
             rights,
             created: _,
             expiry,
+            maker,
         } = self.clone();
         encode_token(&NewToken {
             id,
@@ -68,6 +76,7 @@ impl Token {
             hash,
             rights,
             expiry,
+            maker,
         })
     }
 }
@@ -150,6 +159,7 @@ impl Tokens {
                 id,
                 expires_unix_ms,
             } => self.expire(id, expires_unix_ms),
+            TokenChange::Keep { id, by } => self.keep(id, by),
         }
     }
 
@@ -161,6 +171,7 @@ impl Tokens {
             hash,
             rights,
             expiry,
+            maker,
         } = new;
         let is_reserved = [TokenId::ADMIN, TokenId::CERTIFICATE].contains(&id)
             || name == TokenName::admin().into();
@@ -178,6 +189,7 @@ impl Tokens {
                 rights,
                 created,
                 expiry,
+                maker,
             },
         );
         TokenOutcome::Applied
@@ -270,6 +282,17 @@ impl Tokens {
             .collect();
         for id in replaced.into_iter().chain([id]) {
             self.remove(id);
+        }
+        TokenOutcome::Applied
+    }
+
+    fn keep(&mut self, id: TokenId, by: PrincipalName) -> TokenOutcome {
+        match self.by_id.get(&id) {
+            None => return TokenOutcome::NotFound,
+            Some(token) if token.is_anonymous() => {
+                self.update(id, |token| token.maker = Some(Maker::KeptBy(by)));
+            }
+            Some(_) => {}
         }
         TokenOutcome::Applied
     }

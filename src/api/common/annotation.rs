@@ -1,16 +1,16 @@
 //! What the record of a write says about who has made it, and why.
 
 use axum::http::request::Parts;
-use bitacora_state::command::Annotation;
-use bitacora_types::{Message, PrincipalName, ValidationError};
+use bitacora_state::command::{Annotation, Principal};
+use bitacora_types::{Message, ValidationError};
 
 use super::error::ApiError;
 use super::headers::MESSAGE;
 use super::params::bad_parameter;
 
-/// An extension of a request: the name of its valid token, on a node that requires none.
+/// An extension of a request: its valid token, on a node that requires none.
 #[derive(Debug, Clone)]
-pub(crate) struct OptionalToken(pub PrincipalName);
+pub(crate) struct OptionalToken(pub Principal);
 
 /// The annotation of a request.
 ///
@@ -28,7 +28,7 @@ pub(crate) fn author_only(head: &Parts) -> Annotation {
     let author = head
         .extensions
         .get()
-        .map(|OptionalToken(name)| name.clone());
+        .map(|OptionalToken(token)| token.name.clone());
     Annotation {
         author,
         message: None,

@@ -261,6 +261,7 @@ impl From<StoreError> for ApiError {
             | StoreError::PermissionDenied(_)
             | StoreError::NoSuchToken(_)
             | StoreError::DeclaredToken(_)
+            | StoreError::RotatedToken(_)
             | StoreError::RecordNotFound(_)
             | StoreError::RecordPartlyHidden(_)
             | StoreError::Undo(..)

@@ -104,7 +104,7 @@ pub(crate) fn token_json(name: &str, rights: &Rights, expires_unix_ms: Option<u6
         metrics: Some(rights.metrics),
         admin: rights.admin,
         expires_ms: expires_unix_ms,
-        created_index: None,
+        ..Token::default()
     }
 }
 

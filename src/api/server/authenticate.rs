@@ -122,8 +122,8 @@ pub(super) async fn identify_author(app: &App, request: &mut Request) {
     let Ok(Some(text)) = parse_authorization(request.headers()) else {
         return;
     };
-    if let Some(name) = find_optional_token(app, &text).await {
-        request.extensions_mut().insert(OptionalToken(name));
+    if let Some(token) = find_optional_token(app, &text).await {
+        request.extensions_mut().insert(OptionalToken(token));
     }
 }
 

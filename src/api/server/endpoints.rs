@@ -613,6 +613,15 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .responses(&[response(200, JSON, "RevokedToken")])
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[TokenNotFound]]),
     post(
+        "/v1/tokens/{name}/keep",
+        Admin,
+        handler!(tokens::keep),
+        "Accepts a token that was made anonymously",
+    )
+    .query(params::LEADER_READ)
+    .responses(&[response(200, JSON, "RenewedToken")])
+    .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[ChangeRefused, TokenNotFound]]),
+    post(
         "/v1/tokens/{name}/renew",
         Admin,
         handler!(tokens::renew),

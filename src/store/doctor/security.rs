@@ -102,6 +102,36 @@ pub(super) fn expiring_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
     ))
 }
 
+/// Tokens that a node refuses if it requires tokens.
+pub(super) fn anonymous_tokens(input: &DiagnosisInput<'_>) -> Option<Finding> {
+    let newest = input
+        .verified_reports()
+        .max_by_key(|report| report.applied_index)?;
+    let names = &newest.security.as_ref()?.anonymous_tokens;
+    let name = names.first()?;
+    // Without a secret, no node can require tokens, and nobody can keep one.
+    let mut secured = reported_security(input)
+        .filter(|(_, node)| !node.keys.is_empty())
+        .peekable();
+    secured.peek()?;
+    let severity = if secured.any(|(_, node)| node.insecure.is_empty()) {
+        Severity::Warning
+    } else {
+        Severity::Note
+    };
+    Some(severity.finding(
+        "anonymous_tokens",
+        format!(
+            "a node that requires tokens refuses these, which were made anonymously: {}",
+            names.join(", ")
+        ),
+        format!(
+            "check each with `bitacora token list`. If it is yours, run `bitacora token keep \
+             {name}` as an administrator; otherwise `bitacora token revoke {name}`"
+        ),
+    ))
+}
+
 fn hours_or_days(ms: u64) -> String {
     match ms / 3_600_000 {
         hours @ ..48 => format!("{hours} h"),

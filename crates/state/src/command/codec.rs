@@ -51,6 +51,7 @@ const KIND_DISCARD: u8 = 18;
 const KIND_DECLARE_TOKEN: u8 = 19;
 const KIND_RETENTION: u8 = 20;
 const KIND_ANNOTATED: u8 = 21;
+const KIND_KEEP_TOKEN: u8 = 22;
 
 const PRECONDITION_NONE: u8 = 0;
 const PRECONDITION_ABSENT: u8 = 1;
@@ -148,6 +149,7 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Token(TokenChange::Revoke { .. }) => KIND_REVOKE_TOKEN,
         Command::Token(TokenChange::Expire { .. }) => KIND_EXPIRE_TOKEN,
         Command::Token(TokenChange::Declare { .. }) => KIND_DECLARE_TOKEN,
+        Command::Token(TokenChange::Keep { .. }) => KIND_KEEP_TOKEN,
         Command::Discard(_) => KIND_DISCARD,
         Command::Retention(_) => KIND_RETENTION,
     }
@@ -305,6 +307,10 @@ impl Decoder<'_> {
             }),
             KIND_DECLARE_TOKEN => Command::Token(self.read_token_declaration()?),
             KIND_EXPIRE_TOKEN => Command::Token(self.read_token_expiration()?),
+            KIND_KEEP_TOKEN => Command::Token(TokenChange::Keep {
+                id: TokenId::new(self.u64("token id")?),
+                by: self.text("administrator")?,
+            }),
             KIND_RETENTION => {
                 let bytes: [u8; Retention::BYTES] = self.array("retention")?;
                 let [found, ..] = bytes;

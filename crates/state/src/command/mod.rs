@@ -21,7 +21,7 @@ pub use self::growth::{LOCK_VALUE_MAX_BYTES, StateGrowth};
 pub use self::outcome::Outcome;
 pub use self::rights::Denied;
 pub use self::token::{
-    NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
+    Maker, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
 };
 pub use crate::format::{Format, UnsupportedFormat};
 pub use crate::retention::{Cutoff, HistoryLimit, Retention};
@@ -144,14 +144,13 @@ impl Command {
         match self {
             Self::Idempotent { command, .. } => command.format(),
             Self::Txn(txn) if txn.has_op(has_ttl) => Format::TTL_IN_TXN,
-            Self::Token(TokenChange::Declare { .. }) => Format::DECLARATIONS,
+            Self::Token(change) => change.format(),
             Self::Retention(_) => Format::RETENTION,
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
             | Self::Cancel { .. }
             | Self::Upgrade { .. }
-            | Self::Token(_)
             | Self::Discard(_) => Format::OLDEST,
         }
     }

@@ -3,6 +3,8 @@
 use bitacora_types::{PrincipalName, Rights, TokenId, TokenName};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::Format;
+
 /// The token or the certificate of a client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principal {
@@ -52,6 +54,42 @@ pub enum TokenChange {
         /// The expiry that the leader has found, in milliseconds since 1970.
         expires_unix_ms: u64,
     },
+    /// Accepts a token that was made anonymously.
+    Keep {
+        id: TokenId,
+        /// The administrator who accepts it.
+        by: PrincipalName,
+    },
+}
+
+impl TokenChange {
+    /// The oldest format that has it.
+    pub(super) fn format(&self) -> Format {
+        match self {
+            Self::Keep { .. } => Format::TOKEN_MAKERS,
+            Self::Create(new) if new.maker.is_some() => Format::TOKEN_MAKERS,
+            Self::Rotate { new, .. } | Self::Declare { new, .. } if new.maker.is_some() => {
+                Format::TOKEN_MAKERS
+            }
+            Self::Declare { .. } => Format::DECLARATIONS,
+            Self::Create(_)
+            | Self::Renew { .. }
+            | Self::Rotate { .. }
+            | Self::Revoke { .. }
+            | Self::Expire { .. } => Format::OLDEST,
+        }
+    }
+}
+
+/// Who has made a token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Maker {
+    /// The administrator with this name.
+    Admin(PrincipalName),
+    /// A client that has not shown the right `admin`, on a node that requires no token.
+    Anonymous,
+    /// Such a client, and this administrator has accepted the token since.
+    KeptBy(PrincipalName),
 }
 
 /// When a token expires.
@@ -83,6 +121,8 @@ pub struct NewToken {
     pub rights: Rights,
     /// When it expires.
     pub expiry: TokenExpiry,
+    /// `None` for a declared token, and for one of a release before 0.4.0.
+    pub maker: Option<Maker>,
 }
 
 impl NewToken {
@@ -95,6 +135,7 @@ impl NewToken {
             hash: [0; 32],
             rights,
             expiry: TokenExpiry::NEVER,
+            maker: None,
         }
     }
 }

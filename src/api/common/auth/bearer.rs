@@ -8,7 +8,7 @@ use bitacora_security::certificates::CertificateAuthority;
 use bitacora_security::secret::KeyId;
 use bitacora_security::token::TokenText;
 use bitacora_state::StateView;
-use bitacora_state::command::Format;
+use bitacora_state::command::{Format, Principal};
 use bitacora_types::{PrincipalName, TokenId, TokenName};
 use tokio::time::{Instant, sleep};
 
@@ -85,8 +85,12 @@ pub(crate) async fn resolve_access(
             .map(Access::Admin)
             .ok_or_else(invalid_token_error);
     }
-    if permission != Permission::Public && app.store.token(id).is_none() {
-        // The token may be newer than the state of this node. Wrong tokens cannot flood the leader,
+    let is_usable = app
+        .store
+        .token(id)
+        .is_some_and(|token| !token.is_anonymous());
+    if permission != Permission::Public && !is_usable {
+        // It may have been created or kept after the state of this node. Wrong tokens cannot flood the leader,
         // because concurrent barriers share one message.
         let barrier = app.store.read_barrier(Consistency::Linearizable, deadline);
         barrier.await.map_err(|_| partitioned_error())?;
@@ -96,14 +100,20 @@ pub(crate) async fn resolve_access(
         found => found,
     };
     let token = wait_for_token(app, permission, find, deadline).await?;
-    token
-        .map(|token| Access::Token(id, token))
-        .ok_or_else(invalid_token_error)
+    let token = token.ok_or_else(invalid_token_error)?;
+    if token.is_anonymous() && app.auth.requires_auth() {
+        return Err(unauthenticated_error(&format!(
+            "this token was made anonymously, while the cluster required none. It is valid again \
+             after an administrator has run `bitacora token keep {}`",
+            token.name
+        )));
+    }
+    Ok(Access::Token(id, token))
 }
 
-/// The name of the valid token of a request to a node that requires none, if a record can show it.
+/// The valid token of a request to a node that requires none, if a record can show it.
 /// Any other token is ignored.
-pub(crate) async fn find_optional_token(app: &App, text: &TokenText) -> Option<PrincipalName> {
+pub(crate) async fn find_optional_token(app: &App, text: &TokenText) -> Option<Principal> {
     let id = TokenId::new(text.id());
     let name = if id == TokenId::ADMIN {
         find_admin_key(&app.auth, text)?;
@@ -112,7 +122,7 @@ pub(crate) async fn find_optional_token(app: &App, text: &TokenText) -> Option<P
         find_stored_token(app, id, text).await?
     };
     let has_annotations = app.store.with_state(StateView::format) >= Format::ANNOTATIONS;
-    has_annotations.then_some(name)
+    has_annotations.then_some(Principal { token: id, name })
 }
 
 /// The name of a stored token, if `text` is valid. Catches up first if the token is unknown.

@@ -14,6 +14,7 @@ use bitacora_security::keyring::{Expiries, Keyring};
 use bitacora_types::{Index, NodeUrl, RaftId, whole_ms};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use itertools::Itertools;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 use tokio::time::Instant;
@@ -198,6 +199,15 @@ fn security(app: &App) -> Security {
         retired_key: keyring
             .and_then(Keyring::retired_key)
             .map(|id| id.to_string()),
+        anonymous_tokens: app
+            .store
+            .tokens()
+            .iter()
+            .filter(|token| token.is_anonymous())
+            .map(|token| token.name.to_string())
+            .dedup()
+            .take(TOKENS_REPORTED_MAX)
+            .collect(),
         expiring_tokens: expiring
             .iter()
             .take(TOKENS_REPORTED_MAX)

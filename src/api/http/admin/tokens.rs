@@ -9,12 +9,15 @@ use bitacora_api::{
     self as api, CreatedToken, Renewal, RenewedToken, RevokedToken, Rotation, TokenPrefix, Tokens,
 };
 use bitacora_security::token::TokenText;
-use bitacora_state::command::{Command, NewToken, Outcome, TokenChange, TokenOutcome};
+use bitacora_state::Author;
+use bitacora_state::command::{
+    Command, Maker, NewToken, Outcome, Principal, TokenChange, TokenOutcome,
+};
 use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_duration, whole_ms};
 use bytes::Bytes;
 
 use crate::api::App;
-use crate::api::common::annotation::annotation;
+use crate::api::common::annotation::{OptionalToken, annotation};
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::token_json;
@@ -23,7 +26,7 @@ use crate::api::http::extract::{
     Context, PathParam, WithBody, parse_json_object, parse_optional_json,
 };
 use crate::api::http::params;
-use crate::store::{ErrorCode, GRACE_DEFAULT, Store, StoreError, Token};
+use crate::store::{ErrorCode, GRACE_DEFAULT, Store, StoreError, Token, WriteOutcome};
 
 /// The default lifetime of a token.
 const TTL_DEFAULT: Duration = Duration::from_hours(90 * 24);
@@ -50,7 +53,7 @@ pub(crate) async fn create(
     let why = "not possible here: a token is shown only once. If the response is lost, revoke the \
                token and create it again";
     params::refuse_idempotency_key(&head.headers, why)?;
-    let (new, text) = parse_new_token(app, &body)?;
+    let (new, text) = parse_new_token(app, &body, maker(&context))?;
     let command = Command::Token(TokenChange::Create(new.clone()));
     let write = || app.store.write(&command, &options);
     let served = forward::serve_or_forward(app, &context.to_forward(body), write).await?;
@@ -64,6 +67,26 @@ pub(crate) async fn create(
         check_outcome(outcome, &new.name)?;
         Ok(Json(created_json(&new, &text, done.position.index.get())))
     })
+}
+
+/// The maker of a token that this request makes.
+fn maker(context: &Context) -> Maker {
+    if let Some(name) = context.access.principal_name() {
+        return Maker::Admin(name);
+    }
+    // This node requires no token, so it has not checked the rights of the one that the request has.
+    // That is found by its id: its name may have passed to another token while the body arrived.
+    let Some(OptionalToken(Principal { token: id, name })) = context.head.extensions.get() else {
+        return Maker::Anonymous;
+    };
+    let stored = context.app.store.token(*id);
+    if *id == TokenId::ADMIN
+        || stored.is_some_and(|token| token.rights.admin && !token.is_anonymous())
+    {
+        Maker::Admin(name.clone())
+    } else {
+        Maker::Anonymous
+    }
 }
 
 fn check_outcome(outcome: TokenOutcome, name: &PrincipalName) -> Result<(), ApiError> {
@@ -93,7 +116,11 @@ fn created_json(new: &NewToken, text: &TokenText, index: u64) -> CreatedToken {
 }
 
 /// Parses the request for a new token, and generates its secret.
-fn parse_new_token(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), ApiError> {
+fn parse_new_token(
+    app: &App,
+    body: &Bytes,
+    maker: Maker,
+) -> Result<(NewToken, TokenText), ApiError> {
     let example = "{\"name\":\"ci\",\"write\":[\"app/\"]}";
     let api::NewToken {
         name,
@@ -123,7 +150,7 @@ fn parse_new_token(app: &App, body: &Bytes) -> Result<(NewToken, TokenText), Api
     let ttl_ms = parse_ttl_ms(ttl)?.unwrap_or(whole_ms(TTL_DEFAULT));
     let name = name.parse()?;
     let rights = rights.validated()?;
-    Ok(generate(&app.store, name, rights, ttl_ms)?)
+    Ok(generate(&app.store, name, rights, ttl_ms, maker)?)
 }
 
 fn parse_ttl_ms(ttl: Option<String>) -> Result<Option<u64>, ApiError> {
@@ -136,6 +163,7 @@ fn generate(
     name: TokenName,
     rights: Rights,
     ttl_ms: u64,
+    maker: Maker,
 ) -> Result<(NewToken, TokenText), StoreError> {
     let id = store.new_lease_id().get();
     let text = TokenText::generate(id).map_err(|why| StoreError::Internal {
@@ -147,13 +175,23 @@ fn generate(
         hash: text.hash(),
         rights,
         expiry: store.token_expiry(ttl_ms),
+        maker: Some(maker),
     };
     Ok((token, text))
 }
 
 fn to_token_json(token: &Token) -> api::Token {
+    let anonymous = Author::Anonymous.as_str().to_owned();
+    let (created_by, kept_by) = match &token.maker {
+        None => (None, None),
+        Some(Maker::Admin(name)) => (Some(name.to_string()), None),
+        Some(Maker::Anonymous) => (Some(anonymous), None),
+        Some(Maker::KeptBy(name)) => (Some(anonymous), Some(name.to_string())),
+    };
     api::Token {
         created_index: Some(token.created.get()),
+        created_by,
+        kept_by,
         ..token_json(token.name.as_str(), &token.rights, token.expires_unix_ms())
     }
 }
@@ -240,10 +278,17 @@ pub(crate) async fn rotate(
     let Rotation { ttl, grace } = parse_optional_json(&request.body, r#"{"ttl":"30d"}"#)?;
     let ttl_ms = parse_ttl_ms(ttl)?;
     let grace = grace.map_or(Ok(GRACE_DEFAULT), |grace| parse_duration(&grace))?;
+    let maker = maker(&request.context);
     let plan = |store: &Store| {
         let (old, token) = store.issued_token(&name)?;
         let ttl_ms = ttl_ms.unwrap_or(token.expiry.ttl_ms);
-        let (new, text) = generate(store, name.clone(), token.rights.clone(), ttl_ms)?;
+        let (new, text) = generate(
+            store,
+            name.clone(),
+            token.rights.clone(),
+            ttl_ms,
+            maker.clone(),
+        )?;
         let old_expiry = store.token_expiry(whole_ms(grace));
         let rotate = TokenChange::Rotate {
             old,
@@ -256,6 +301,40 @@ pub(crate) async fn rotate(
     served.try_map(|changed| {
         let (new, text) = changed.planned;
         Ok(Json(created_json(&new, &text, changed.index)))
+    })
+}
+
+/// `POST /v1/tokens/{name}/keep`.
+pub(crate) async fn keep(
+    PathParam(name): PathParam<TokenName>,
+    request: WithBody,
+) -> Result<Served<Json<RenewedToken>>, ApiError> {
+    let Maker::Admin(by) = maker(&request.context) else {
+        let detail = "keeping a token needs the admin token, or that of an administrator, even on a \
+                      node that requires none: run `bitacora login` with --secret";
+        return Err(ApiError::new(ErrorCode::PermissionDenied, detail)
+            .with_outcome(WriteOutcome::NotApplied));
+    };
+    let plan = |store: &Store| {
+        let (id, token) = store.issued_token(&name)?;
+        if store.tokens_named(&token.name).len() > 1 {
+            return Err(StoreError::RotatedToken(name.clone()));
+        }
+        let mut kept = Token::clone(&token);
+        if kept.is_anonymous() {
+            kept.maker = Some(Maker::KeptBy(by.clone()));
+        }
+        Ok((
+            TokenChange::Keep { id, by: by.clone() },
+            to_token_json(&kept),
+        ))
+    };
+    let served = change(request, &name, plan).await?;
+    served.try_map(|changed| {
+        Ok(Json(RenewedToken {
+            details: changed.planned,
+            index: changed.index,
+        }))
     })
 }
 

@@ -4,7 +4,11 @@ use bitacora_types::{Prefix, Rights, TokenId};
 use bytes::{BufMut, BytesMut};
 
 use super::fields::{DecodeError, Decoder, put_text};
-use crate::command::{NewToken, TokenChange, TokenExpiry};
+use crate::command::{Maker, NewToken, TokenChange, TokenExpiry};
+
+const MAKER_ADMIN: u8 = 1;
+const MAKER_ANONYMOUS: u8 = 2;
+const MAKER_KEPT: u8 = 3;
 
 /// Encodes a token, as the command that creates it.
 pub fn encode_token(token: &NewToken) -> Vec<u8> {
@@ -52,6 +56,10 @@ pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
             out.put_u64_le(id.get());
             out.put_u64_le(*expires_unix_ms);
         }
+        TokenChange::Keep { id, by } => {
+            out.put_u64_le(id.get());
+            put_text(out, by.as_str());
+        }
     }
 }
 
@@ -67,12 +75,25 @@ fn put_token(out: &mut BytesMut, token: &NewToken) {
         hash,
         rights,
         expiry,
+        maker,
     } = token;
     out.put_u64_le(id.get());
     put_text(out, name.as_str());
     out.put_slice(hash);
     put_expiry(out, *expiry);
     put_rights(out, rights);
+    match maker {
+        None => {}
+        Some(Maker::Anonymous) => out.put_u8(MAKER_ANONYMOUS),
+        Some(Maker::Admin(name)) => {
+            out.put_u8(MAKER_ADMIN);
+            put_text(out, name.as_str());
+        }
+        Some(Maker::KeptBy(name)) => {
+            out.put_u8(MAKER_KEPT);
+            put_text(out, name.as_str());
+        }
+    }
 }
 
 pub(crate) fn put_rights(out: &mut impl BufMut, rights: &Rights) {
@@ -113,7 +134,22 @@ impl Decoder<'_> {
             hash,
             rights: self.rights()?,
             expiry,
+            maker: self.maker()?,
         })
+    }
+
+    /// A token is the last part of its input, which ends before the maker if it has none.
+    fn maker(&mut self) -> Result<Option<Maker>, DecodeError> {
+        let what = "maker of a token";
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(match self.u8(what)? {
+            MAKER_ADMIN => Maker::Admin(self.text(what)?),
+            MAKER_ANONYMOUS => Maker::Anonymous,
+            MAKER_KEPT => Maker::KeptBy(self.text(what)?),
+            found => return Err(DecodeError::Unknown { what, found }),
+        }))
     }
 
     fn rights(&mut self) -> Result<Rights, DecodeError> {
