@@ -87,3 +87,39 @@ fn an_error_reports_whether_the_write_may_have_been_applied() {
         );
     });
 }
+
+#[test]
+fn a_watch_continues_after_a_restore_and_fails_in_an_unrelated_cluster() {
+    let mut cluster = Cluster::start(1, &[]);
+    let kv = Client::new([cluster.nodes[0].url()], WAIT_TIMEOUT).unwrap();
+    run(async {
+        kv.put("k", "first").await.unwrap();
+        let mut changes = kv.watch("k");
+        changes.next().await.unwrap();
+
+        let node = &mut cluster.nodes[0];
+        node.shell("bitacora backup saved", 0);
+        node.stop();
+        node.wipe();
+        let restore = format!(
+            "bitacora restore saved --node-id {} --advertise {} --data-dir {}",
+            node.name,
+            node.url(),
+            node.data_dir.display()
+        );
+        node.shell(&restore, 0);
+        node.start();
+        cluster.wait_until_ready();
+        kv.put("k", "restored").await.unwrap();
+        let change = changes.next().await.unwrap();
+        assert_eq!(change.item.value.as_deref(), Some("restored"));
+
+        let node = &mut cluster.nodes[0];
+        node.stop();
+        node.wipe();
+        node.start();
+        cluster.wait_until_ready();
+        let error = changes.next().await.unwrap_err();
+        assert!(error.to_string().contains("other_history"), "{error}");
+    });
+}

@@ -42,6 +42,7 @@ function toRow(record: LogRecord, keysMax: number): Row {
 async function readRows(query: string, from: number | undefined, signal: AbortSignal) {
     const rows: Row[] = [];
     let [older, applied]: (number | undefined)[] = [from, undefined];
+    let historyId: string | null = null;
     for (let page = 0; page < PAGES_MAX && rows.length < ROWS_SHOWN; page++) {
         const bounds = `limit=${ROWS_SHOWN - rows.length}${older === undefined ? '' : `&from=${older}`}`;
         const path = `/v1/log?summary=true&reverse=true&${bounds}&${query}`;
@@ -49,11 +50,12 @@ async function readRows(query: string, from: number | undefined, signal: AbortSi
         const lines = (await response.text()).split('\n').filter(Boolean);
         rows.push(...lines.map((line) => toRow(JSON.parse(line), KEYS_SHOWN)));
         applied ??= Number(response.headers.get('Bitacora-Index'));
+        historyId ??= response.headers.get('Bitacora-History-Id');
         const next = response.headers.get('Bitacora-Next-Index');
         older = next === null ? undefined : Number(next);
         if (older === undefined) break;
     }
-    return { rows, older, applied: applied ?? 0 };
+    return { rows, older, applied: applied ?? 0, historyId };
 }
 
 /** The newest page is polled for the records that were added since. */
@@ -71,7 +73,7 @@ function useRows(filter: Params, from?: number) {
             const since = fromText(String(shown.applied + 1));
             const added = await readRows(toQuery({ ...filter, since }), undefined, signal);
             // Another cluster may have been started at the same address.
-            if (added.applied < shown.applied) return;
+            if (added.historyId !== shown.historyId || added.applied < shown.applied) return;
             const all = [...added.rows, ...shown.rows];
             const [rows, older] = [all.slice(0, ROWS_SHOWN), all[ROWS_SHOWN]?.index ?? shown.older];
             shown = added.older === undefined ? { ...added, rows, older } : added;

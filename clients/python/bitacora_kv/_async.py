@@ -226,6 +226,7 @@ class AsyncClient:
             try:
                 async with self._http.stream(**_http.arguments(request)) as response:
                     if _http.is_stream(response):
+                        feed.opened(response.headers)
                         async for chunk in response.aiter_raw():
                             for group in feed.read(chunk):
                                 yield group

@@ -7,7 +7,7 @@ import os
 import random
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, TypeAlias, TypeVar
 from urllib.parse import urlencode
 
@@ -29,6 +29,8 @@ E = TypeVar("E")
 LOGGER = logging.getLogger(__package__)
 FORGOTTEN = "compacted"
 """The error code if a node no longer keeps the changes that are needed."""
+OTHER_HISTORY = "other_history"
+"""The error code if a node belongs to another cluster than an index."""
 LOCK_POLL_SECS = 2.0
 """Seconds that one request waits for a lock."""
 KEEP_ALIVE_MAX_SECS = 3.0
@@ -225,6 +227,8 @@ class Feed(Generic[E]):
     ) -> None:
         self._cluster, self._prefix, self._restarts = cluster, prefix, restarts
         self._next = from_index
+        # The history to which that index belongs, once a node has named it.
+        self._history_id: str | None = None
         # The part of a line, and of the first state of a watch, that this stream has sent.
         self._buffer = bytearray()
         self._state: list[Item] = []
@@ -248,6 +252,8 @@ class Feed(Generic[E]):
                     raise
                 LOGGER.warning("retrying a watch: %s", error)
         self._url, self._state, self._buffer = self._cluster.url, [], bytearray()
+        if self._next is not None and self._history_id:
+            query["history_id"] = self._history_id
         return Request(
             "GET",
             self._url + self._target(query),
@@ -256,6 +262,10 @@ class Feed(Generic[E]):
             WATCH_IDLE_TIMEOUT_SECS,
             0.0,
         )
+
+    def opened(self, headers: Mapping[str, str]) -> None:
+        """Take the headers of the stream."""
+        self._history_id = headers.get("bitacora-history-id")
 
     def read(self, chunk: bytes) -> Iterator[E]:
         """Parse a chunk of the stream."""
@@ -280,7 +290,12 @@ class Feed(Generic[E]):
         now, problem = time.monotonic(), reply.document() or {}
         self._cluster.skip(self._url)
         self._warn_at = self._warn_at or now + self._cluster.timeout
-        if problem.get("code") == FORGOTTEN:
+        if problem.get("code") == OTHER_HISTORY:
+            if not self._restarts:
+                raise NotApplied(reply.reason(), OTHER_HISTORY)
+            LOGGER.warning("%s belongs to another cluster: reading the keys again", self._url)
+            self._next = None
+        elif problem.get("code") == FORGOTTEN:
             self._forgotten += 1
             if self._restarts:
                 self._next = None

@@ -270,6 +270,7 @@ class Client:
             try:
                 with self._http.stream(**_http.arguments(request)) as response:
                     if _http.is_stream(response):
+                        feed.opened(response.headers)
                         for chunk in response.iter_raw():
                             yield from feed.read(chunk)
                     else:

@@ -429,6 +429,21 @@ def test_forgotten_changes_fail_a_watch_and_restart_a_mirror(run: Run) -> None:
     assert "state=true" in run(mirror.open(), lambda _: alive).url
 
 
+def test_another_cluster_fails_a_watch_and_restarts_a_mirror(run: Run) -> None:
+    alive = response(200, items=[], index=1, next_cursor=None)
+    other = response(410, code="other_history", detail="the stream began in another cluster")
+    watch = _sessions.Watch(Cluster(URLS, 10), "")
+    mirror = _sessions.Watch(Cluster(URLS, 10), "", restarts=True)
+    for feed in (watch, mirror):
+        feed.opened({"bitacora-history-id": "abc"})
+        list(feed.read(b'{"index":5,"staleness_ms":1}\n'))
+        assert "history_id=abc" in run(feed.open(), lambda _: alive).url
+    with pytest.raises(NotApplied, match="another cluster"):
+        watch.ended(other)
+    mirror.ended(other)
+    assert run(mirror.open(), lambda _: alive).url.endswith("prefix=&state=true")
+
+
 def test_a_transaction_that_took_too_long_is_a_conflict(run: Run) -> None:
     draft = _sessions.Draft(Cluster(URLS, 10))
     run(draft._item("a"), lambda _: response(200, items=[], index=1))

@@ -723,6 +723,11 @@ pub struct Download {
 }
 
 impl Download {
+    /// A header of the response, if it is text.
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.response.headers().get(name)?.to_str().ok()
+    }
+
     /// The next chunk; `None` at the end.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! Follows a stream and fails over when its node is lost.
 //!
 //! The stream resumes at the next index on another node, without duplicates or gaps. If that index
-//! is no longer retained, the stream ends with an error.
+//! is no longer retained, or belongs to an unrelated cluster, the stream ends with an error.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,6 +19,8 @@ use bitacora_api::{ErrorCode, InlineError, Problem};
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// A node sends something at least every 5 s. After this time without data, the connection is lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+/// The header that names the history to which the indexes of a response belong.
+pub const HISTORY_ID_HEADER: &str = "bitacora-history-id";
 /// The prefix of a data line in a server-sent event.
 const SSE_DATA_PREFIX: &[u8] = b"data: ";
 
@@ -46,7 +48,7 @@ impl<T> Feed<T> {
     /// # Errors
     /// Fails with a [transient](Error::is_transient) error if no node sends anything within the
     /// client's timeout; the next call tries to resume. Returns [`Error::Refused`] if a node
-    /// refuses the request or no longer retains the next record, and [`Error::InvalidResponse`] if
+    /// refuses the request, no longer retains the next record or belongs to an unrelated cluster, and [`Error::InvalidResponse`] if
     /// an event is malformed or out of order.
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
@@ -84,6 +86,8 @@ pub struct ResumableStream {
     request: Request,
     /// The index at which the stream resumes. `None` until a line has had an index.
     next: Option<u64>,
+    /// The history to which `next` belongs.
+    history_id: Option<String>,
     /// Lines not returned yet. The initial state is buffered until it is complete: if its node
     /// fails first, the next node starts over.
     pending: VecDeque<StreamEvent>,
@@ -106,6 +110,7 @@ impl ResumableStream {
             client,
             request: request.header("Accept", Some("text/event-stream")),
             next: from,
+            history_id: None,
             pending: VecDeque::new(),
             stream: None,
             opened_at: Instant::now(),
@@ -113,6 +118,12 @@ impl ResumableStream {
             empty_streak: 0,
             deadline: None,
         }
+    }
+
+    /// Makes the stream fail unless its first index belongs to this history.
+    #[must_use]
+    pub fn with_history_id(self, history_id: Option<String>) -> Self {
+        Self { history_id, ..self }
     }
 
     /// The request that continues the stream.
@@ -123,6 +134,7 @@ impl ResumableStream {
             request
                 .query
                 .retain(|(name, _)| !["state", "from", "since"].contains(name));
+            request = request.query("history_id", self.history_id.as_ref());
         }
         request.query("from", self.next)
     }
@@ -155,7 +167,9 @@ impl ResumableStream {
             }
             self.opened_at = Instant::now();
             self.next_when_opened = self.next;
-            self.stream = Some(self.client.download(&self.request(), IDLE_TIMEOUT).await?);
+            let stream = self.client.download(&self.request(), IDLE_TIMEOUT).await?;
+            self.history_id = stream.header(HISTORY_ID_HEADER).map(str::to_owned);
+            self.stream = Some(stream);
         }
         let Some(stream) = &mut self.stream else {
             return Ok(None);

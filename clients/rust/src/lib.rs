@@ -28,6 +28,6 @@ pub mod tools {
         Download, LOCAL_NODES, RawResponse, authority, default_urls, is_explicit_node_list,
     };
     pub use crate::error::group_by_cause;
-    pub use crate::feed::{ResumableStream, StreamEvent};
+    pub use crate::feed::{HISTORY_ID_HEADER, ResumableStream, StreamEvent};
     pub use crate::request::key_path;
 }

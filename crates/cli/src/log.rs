@@ -10,7 +10,9 @@ use std::time::Duration;
 use bitacora_api::{
     ChangeOp, ErrorCode, KeyChange, LogEvent, PAGE_MAX, Receipt, RecordOutcome, UndoPlan,
 };
-use bitacora_client::tools::{ResumableStream, StreamEvent, is_explicit_node_list};
+use bitacora_client::tools::{
+    HISTORY_ID_HEADER, ResumableStream, StreamEvent, is_explicit_node_list,
+};
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
 use bitacora_types::{Key, format_duration};
 
@@ -117,7 +119,7 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
         let request = args
             .request(args.since.as_ref())
             .query("from", args.from.as_ref());
-        return args.follow(client, request, None).await;
+        return args.follow(client, request, Position::default()).await;
     }
     // Finds the other members now, because the only known node may be gone when the stream begins.
     if args.follow && !is_explicit_node_list(client.urls()) {
@@ -134,8 +136,11 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Ok);
     }
     if args.follow {
-        let next = pages.applied.map_or(0, |applied| applied + 1);
-        return args.follow(client, args.request(None), Some(next)).await;
+        let from = Position {
+            index: Some(pages.applied.map_or(0, |applied| applied + 1)),
+            history_id: pages.history_id,
+        };
+        return args.follow(client, args.request(None), from).await;
     }
 
     if printed == Printed::Records {
@@ -192,13 +197,14 @@ impl LogArgs {
         &self,
         client: Client,
         request: Request,
-        from: Option<u64>,
+        from: Position,
     ) -> Result<Exit, CliError> {
         let print = |StreamEvent { url, text }| match self.format_line(&text, &url)? {
             Some(record) => Ok(output::print_line(&record)),
             None => Ok(true),
         };
-        let lines = ResumableStream::new(client, request.query("follow", Some(true)), from);
+        let lines = ResumableStream::new(client, request.query("follow", Some(true)), from.index)
+            .with_history_id(from.history_id);
         self.client.follow_stream(lines, print).await
     }
 
@@ -219,6 +225,13 @@ impl LogArgs {
     }
 }
 
+/// Where a stream begins, unless its request says so.
+#[derive(Default)]
+struct Position {
+    index: Option<u64>,
+    history_id: Option<String>,
+}
+
 /// Reads up to `--limit` records from one node.
 struct Pages<'a> {
     args: &'a LogArgs,
@@ -230,6 +243,8 @@ struct Pages<'a> {
     from: Option<String>,
     /// The index that the node had applied at the first page. `--follow` continues after it.
     applied: Option<u64>,
+    /// The history to which the pages belong.
+    history_id: Option<String>,
 }
 
 /// The result of printing the pages of the log.
@@ -251,6 +266,7 @@ impl<'a> Pages<'a> {
             since: args.since.clone(),
             from: args.from.clone(),
             applied: None,
+            history_id: None,
         }
     }
 
@@ -264,6 +280,7 @@ impl<'a> Pages<'a> {
             .request(self.since.as_ref())
             .query("reverse", self.is_reverse.then_some(true))
             .query("from", self.from.as_ref())
+            .query("history_id", self.history_id.as_ref())
             .query("limit", Some(limit.clamp(1, PAGE_MAX)))
     }
 
@@ -344,6 +361,7 @@ impl<'a> Pages<'a> {
             None
         };
         self.applied = self.applied.or_else(|| response.header("bitacora-index"));
+        self.history_id = response.header(HISTORY_ID_HEADER);
         Ok(response)
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Ancestry(Arc<Inner>);
 #[derive(Debug, Clone, Default)]
 struct Inner {
     timelines: Vec<Timeline>,
+    /// The id of the first timeline, once that is forgotten.
+    forgotten_root: Option<TimelineId>,
     digest_sum: u128,
 }
 
@@ -30,15 +32,26 @@ impl Ancestry {
         &self.0.timelines
     }
 
+    /// The id of the first timeline.
+    pub(crate) fn root(&self) -> Option<TimelineId> {
+        let oldest = self.timelines().first().map(|timeline| timeline.id);
+        self.0.forgotten_root.or(oldest)
+    }
+
     /// Its part of the state hash.
     pub(crate) fn digest_sum(&self) -> u128 {
-        self.0.digest_sum
+        let root = self
+            .0
+            .forgotten_root
+            .map_or(0, |id| xxh3_128(&id.to_bytes()));
+        self.0.digest_sum.wrapping_add(root)
     }
 
     pub(crate) fn push(&mut self, timeline: Timeline) {
         let inner = Arc::make_mut(&mut self.0);
         if inner.timelines.len() == TIMELINES_MAX {
             let oldest = inner.timelines.remove(0);
+            inner.forgotten_root.get_or_insert(oldest.id);
             inner.digest_sum = inner.digest_sum.wrapping_sub(xxh3_128(&encode(&oldest)));
         }
         inner.digest_sum = inner.digest_sum.wrapping_add(xxh3_128(&encode(&timeline)));
@@ -47,7 +60,16 @@ impl Ancestry {
 
     /// `docs/internals/formats.md` specifies the bytes.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        self.timelines().iter().flat_map(encode).collect()
+        let root = self
+            .0
+            .forgotten_root
+            .into_iter()
+            .flat_map(TimelineId::to_bytes);
+        self.timelines()
+            .iter()
+            .flat_map(encode)
+            .chain(root)
+            .collect()
     }
 
     /// `None` unless [`Self::to_bytes`] gives exactly these bytes.
@@ -57,6 +79,7 @@ impl Ancestry {
         while !rest.is_empty() && ancestry.timelines().len() < TIMELINES_MAX {
             ancestry.push(decode(&mut rest)?);
         }
+        Arc::make_mut(&mut ancestry.0).forgotten_root = get_id(&mut rest);
         (ancestry.to_bytes() == bytes).then_some(ancestry)
     }
 }
@@ -164,6 +187,7 @@ mod tests {
         assert_eq!(ancestry.timelines()[0].first.get(), 5);
         let decoded = Ancestry::from_bytes(&ancestry.to_bytes()).unwrap();
         assert_eq!(decoded.timelines(), ancestry.timelines());
+        assert_eq!(decoded.root(), Some(TimelineId::from_bytes([0; 16])));
         assert_eq!(decoded.digest_sum(), ancestry.digest_sum());
     }
 }

@@ -10,7 +10,7 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use bitacora_types::{
-    Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, Position, Timeline, Value,
+    Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, Position, Timeline, TimelineId, Value,
 };
 use bytes::BufMut;
 use imbl::OrdMap;
@@ -258,6 +258,12 @@ impl StateView {
     /// The last 1,000 timelines of the log, the oldest first.
     pub fn ancestry(&self) -> &[Timeline] {
         self.ancestry.timelines()
+    }
+
+    /// Names the history to which the indexes belong: the id of the first timeline. Unlike the
+    /// cluster id, a restore keeps it. `None` until the first leader of format 15.
+    pub fn history_id(&self) -> Option<TimelineId> {
+        self.ancestry.root()
     }
 
     /// The revision: the index of the last entry that changed a key; 0 before the first one.

@@ -34,8 +34,9 @@ use crate::store::ErrorCode::{
     ChangeInProgress, ChangeRefused, Compacted, DataDamaged, DiskFull, FaultsDisabled,
     IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld,
     MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded,
-    PreconditionFailed, RecordNotFound, ShuttingDown, StateFull, Timeout, TokenExists,
-    TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled, WriteNotFound, WrongNode,
+    OtherHistory, PreconditionFailed, RecordNotFound, ShuttingDown, StateFull, Timeout,
+    TokenExists, TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled,
+    WriteNotFound, WrongNode,
 };
 
 const BYTES: &str = "application/octet-stream";
@@ -228,6 +229,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     ])
     .response_headers(&[
         "Bitacora-Staleness-Ms",
+        "Bitacora-History-Id",
         "Cache-Control",
         "X-Accel-Buffering",
     ])
@@ -238,6 +240,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             Compacted,
             DataDamaged,
             NotReady,
+            OtherHistory,
             ShuttingDown,
             Timeout,
             Internal,
@@ -335,6 +338,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Bitacora-Index",
         "Bitacora-Next-Index",
         "Bitacora-Has-More",
+        "Bitacora-History-Id",
         "Cache-Control",
         "X-Accel-Buffering",
     ])
@@ -345,6 +349,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
             Compacted,
             DataDamaged,
             NotReady,
+            OtherHistory,
             ShuttingDown,
             Timeout,
             Internal,

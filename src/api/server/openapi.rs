@@ -72,6 +72,11 @@ const RESPONSE_HEADERS: &[ResponseHeader] = &[
         "The age of the state, without network delay.",
     ),
     ResponseHeader::new(
+        "Bitacora-History-Id",
+        "Text",
+        "The history to which the indexes belong. A restore keeps it.",
+    ),
+    ResponseHeader::new(
         "Bitacora-Next-Index",
         "Unsigned",
         "The `from` of the next page.",

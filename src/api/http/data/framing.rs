@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderValue};
-use bitacora_types::Index;
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use bitacora_types::{Index, TimelineId};
 use bytes::Bytes;
 use http_body::Frame;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use crate::api::common::error::ApiError;
 use crate::api::common::feed::MAX_STALENESS_DEFAULT;
 use crate::api::common::fields::to_json;
 use crate::api::http::params::{self, Param, ParamKind, Params};
-use crate::store::{ErrorCode, Store, StoreError, Subscriber};
+use crate::store::{ErrorCode, StateView, Store, StoreError, Subscriber};
 
 /// `max_staleness=` of a stream. A node that is cut off gets no new entries.
 pub(crate) const MAX_STALENESS: Param = Param::new(
@@ -20,6 +20,14 @@ pub(crate) const MAX_STALENESS: Param = Param::new(
     ParamKind::Text("Duration", Some("10s")),
     "A stream ends when the data of the node is older than this.",
 );
+
+/// `history_id=` of a stream.
+pub(crate) const HISTORY_ID: Param = Param::new(
+    "history_id",
+    ParamKind::Text("Text", None),
+    "The `Bitacora-History-Id` of the response from which `from` comes. An unrelated cluster refuses it.",
+);
+const HISTORY_ID_HEADER: HeaderName = HeaderName::from_static("bitacora-history-id");
 
 /// Header of a stream.
 pub(crate) const RESUME_HEADERS: &[Param] = &[Param::new(
@@ -94,6 +102,37 @@ pub(crate) fn take_max_staleness(params: &mut Params) -> Result<Duration, ApiErr
     Ok(params
         .duration(MAX_STALENESS.name)?
         .unwrap_or(MAX_STALENESS_DEFAULT))
+}
+
+/// Takes [`HISTORY_ID`], and returns the id of this node's history.
+///
+/// # Errors
+/// `other_history` if the client has named another one, and `not_ready` if this node has none yet.
+pub(crate) fn check_history_id(
+    params: &mut Params,
+    store: &Store,
+) -> Result<Option<TimelineId>, ApiError> {
+    let own = store.with_state(StateView::history_id);
+    let Some(given) = params.text(HISTORY_ID.name)? else {
+        return Ok(own);
+    };
+    let id = own.ok_or(StoreError::NoData)?;
+    if id.to_string() == given {
+        return Ok(own);
+    }
+    let detail = "the stream began in another cluster, and this one was not restored from its \
+                  backups, so its indexes mean nothing here. Check the URL, or start again from \
+                  the current keys";
+    Err(ApiError::new(ErrorCode::OtherHistory, detail))
+}
+
+/// Names the history to which the indexes of a response belong.
+pub(crate) fn set_history_id_header(headers: &mut HeaderMap, id: Option<TimelineId>) {
+    if let Some(id) = id
+        && let Ok(value) = HeaderValue::try_from(id.to_string())
+    {
+        headers.insert(HISTORY_ID_HEADER, value);
+    }
 }
 
 /// The index after `Last-Event-ID`, which a client sends when it reconnects to an event stream.

@@ -96,6 +96,7 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
         "Whether new records follow; `limit` is ignored.",
     ),
     framing::MAX_STALENESS,
+    framing::HISTORY_ID,
     params::TIMEOUT,
 ];
 
@@ -139,6 +140,7 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
         feed.app.store.wait_for_known_staleness().await;
     }
     feed.app.store.check_has_data()?;
+    let history_id = framing::check_history_id(&mut context.params, &feed.app.store)?;
     let keys = feed.filter.selection.keys.clone();
     let audit = &feed.app.caches.audit;
     audit.log_changes_read("log", &context.access, &keys.unwrap_or_else(KeyRange::all));
@@ -177,6 +179,7 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
         response.headers_mut().insert(INDEX, applied.get().into());
     }
     read::set_staleness_header(response.headers_mut(), staleness);
+    framing::set_history_id_header(response.headers_mut(), history_id);
     Ok(response)
 }
 

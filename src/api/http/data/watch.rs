@@ -54,6 +54,7 @@ pub(crate) const WATCH_PARAMS: &[Param] = &[
         "Adds what the key was before each change.",
     ),
     framing::MAX_STALENESS,
+    framing::HISTORY_ID,
 ];
 
 /// `GET /v1/watch`.
@@ -75,6 +76,7 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
     }
     context.app.store.wait_for_known_staleness().await;
     context.app.store.check_has_data()?;
+    let history_id = framing::check_history_id(&mut context.params, &context.app.store)?;
     // A browser reconnects with the same URL, and sends its last event id.
     let resumed = framing::resume_index(&context.head.headers)?.map(Moment::Index);
     let from = match resumed.or(from) {
@@ -120,6 +122,7 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
     let mut response =
         feed::stream_response(&app, budget, feed, None, subscriber, max_staleness, access);
     read::set_staleness_header(response.headers_mut(), staleness);
+    framing::set_history_id_header(response.headers_mut(), history_id);
     Ok(response)
 }
 
