@@ -1,6 +1,7 @@
 //! Reads of keys and of the log, with the consistency that the client requests.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use bitacora_admission::{Budget, Permit};
@@ -34,6 +35,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(64);
 
 /// How many changes a watch scans before others may run.
 const CHANGES_SCAN_MAX: usize = 4096;
+
+/// Changes with at most this many bytes are sent also while their tenant is short of memory.
+const SMALL_CHANGES_BYTES: usize = 16 << 10;
 
 /// How fresh the response must be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -518,6 +522,47 @@ impl Store {
             Ok((page, Some(permit)))
         };
         Box::pin(self.run_blocking(budget, Instant::now() + STREAM_READ_TIMEOUT, read)).await?
+    }
+
+    /// Whether the next page of changes is in memory, and small.
+    pub fn has_small_changes(&self, from: Index, keys: &KeyRange) -> bool {
+        self.changes(from, keys).is_ok_and(|page| {
+            page.large.is_none() && page.changes.content_bytes() <= SMALL_CHANGES_BYTES
+        })
+    }
+
+    /// The page of [`Self::read_changes`] that has covered these entries, once more. It may have
+    /// moved to several tables since. The caller must charge it before it awaits anything.
+    ///
+    /// # Errors
+    /// Those of [`Self::read_changes`], and [`StoreError::Exhausted`] near the memory limit.
+    pub async fn reread_changes(
+        &self,
+        budget: &Budget,
+        indexes: Range<Index>,
+        keys: &KeyRange,
+    ) -> Result<ChangePage, StoreError> {
+        let mut whole = ChangePage {
+            next: indexes.start,
+            ..ChangePage::default()
+        };
+        while whole.next < indexes.end {
+            budget.wait_for_memory().await?;
+            let (page, _permit) = self.read_changes(budget, whole.next, keys).await?;
+            if page.large.is_some_and(|index| indexes.contains(&index)) {
+                if whole.changes.is_empty() && page.next == indexes.end {
+                    return Ok(page);
+                }
+                let reason = "a large record was in a page with others".to_owned();
+                return Err(StoreError::Internal { reason });
+            }
+            let changes = page.changes.into_iter();
+            whole
+                .changes
+                .extend(changes.take_while(|change| change.index < indexes.end));
+            whole.next = page.next.min(indexes.end);
+        }
+        Ok(whole)
     }
 
     /// The items of a large record that `is_wanted` accepts. Reads each piece when the stream is

@@ -12,9 +12,9 @@ use serde_json::{Value as Json, json};
 
 use crate::support;
 use support::cluster::{Cluster, Node, SHORT_HISTORY, SLOW_ELECTIONS};
-use support::consistently;
 use support::grpc::{Client, Stream};
 use support::http::{DEFAULT_TIMEOUT, JsonStream, StreamItem, get, post, put};
+use support::{WAIT_TIMEOUT, consistently, eventually};
 
 /// gRPC's default limit for a message.
 const MESSAGE_MAX_BYTES: usize = 4 << 20;
@@ -244,4 +244,44 @@ fn a_client_that_pauses_gets_all_events_afterwards() {
     let is_open = || node.metric("bitacora_log_tails", "") == 1.0;
     consistently("the stream stays open", Duration::from_secs(15), is_open);
     assert!((0..300).all(|_| paused.next::<WatchResponse>().unwrap().events.len() == 1));
+}
+
+#[test]
+fn paused_watches_release_their_memory_and_continue_within_their_messages() {
+    let cluster = Cluster::start(1, &["--memory-max-bytes", "256MiB"]);
+    let node = &cluster.nodes[0];
+    let value = |number: usize| vec![u8::try_from(number).unwrap(); 900_000];
+    let mut healthy = watch(node, prefix("flag"));
+    // A client reads only while it waits for a response.
+    let mut paused: Vec<_> = (0..3).map(|_| watch(node, prefix("big"))).collect();
+    let first = write(node, "big/0", value(0));
+    let behind = WatchCreateRequest {
+        start_revision: first,
+        fragment: true,
+        ..prefix("big")
+    };
+    paused.extend((0..3).map(|_| watch(node, behind.clone())));
+    // More than the window of a client, and than the values that stay in memory.
+    for number in 1..12 {
+        let request = put(format!("/v1/kv/big/{number}"), value(number));
+        eventually("a write", WAIT_TIMEOUT, || {
+            (node.send(&request).status == 200).then_some(())
+        });
+    }
+
+    let is_released = || node.metric("bitacora_admission_memory_bytes", "") < 2e6;
+    eventually("the memory is released", WAIT_TIMEOUT, || {
+        is_released().then_some(())
+    });
+    write(node, "flag/a", "1");
+    assert_eq!(healthy.next::<WatchResponse>().unwrap().events.len(), 1);
+    for stream in &mut paused {
+        let mut number = 0;
+        while number < 12 {
+            for event in stream.next::<WatchResponse>().unwrap().events {
+                assert!(event.kv.unwrap().value == value(number), "event {number}");
+                number += 1;
+            }
+        }
+    }
 }

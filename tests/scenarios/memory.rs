@@ -1,6 +1,6 @@
 //! A node stays within `memory_max_bytes`. `tests/e2e/test_soak.py` tests that under a real limit.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::support::cluster::{Cluster, LEAST_MEMORY, Node, index_filler};
 use crate::support::http::{Connection, delete, get, post, put};
 use crate::support::{WAIT_TIMEOUT, eventually};
-use crate::tenants::{open_streams, open_streams_with_body, wait_until_shed};
+use crate::tenants::{open_streams, open_streams_with_body};
 
 const MEMORY: [&str; 2] = ["--memory-max-bytes", "134217728"];
 
@@ -90,31 +90,60 @@ fn a_snapshot_that_does_not_fit_beside_the_old_state_is_loaded_by_a_restart() {
 }
 
 #[test]
-fn unread_watches_of_the_state_are_charged() {
+fn unread_streams_hold_next_to_nothing() {
     let cluster = Cluster::start(1, &MEMORY);
     let node = &cluster.nodes[0];
     put_megabytes(node, 0..2);
-    let _held = open_streams(node, 160, "GET", "/v1/watch?state=true", "none");
-    wait_until_shed(node, "address:127.0.0.1");
-    // Each watch that waits is refused twenty times a second.
-    let is_settled = || node.metric("bitacora_admission_shed_total", "") > 5000.0;
-    eventually("the watches wait", WAIT_TIMEOUT, || {
-        is_settled().then_some(())
-    });
-    assert!(node.metric("bitacora_admission_memory_bytes", "") < 30e6);
-    assert_within_limit(node);
+    for path in [
+        "/v1/watch?state=true",
+        "/v1/watch?from=1",
+        "/v1/log?follow=true&prefix=k",
+    ] {
+        let mut held = open_streams(node, 10, "GET", path, "none");
+        read_beginnings(&mut held, 10);
+        let is_released = || node.metric("bitacora_admission_memory_bytes", "") < 2e6;
+        eventually(path, WAIT_TIMEOUT, || is_released().then_some(()));
+        assert_within_limit(node);
+    }
 }
 
-/// Reads frames of HTTP/2 until there were so many of the type HEADERS.
-fn read_response_heads(connection: &mut TcpStream, mut count: u32) {
-    while count > 0 {
+/// The types of the frames of HTTP/2.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const WINDOW_UPDATE: u8 = 8;
+
+/// Reads frames of HTTP/2 until one has this type. Returns its length.
+fn read_frame(connection: &mut TcpStream, kind: u8) -> u32 {
+    loop {
         let mut head = [0; 9];
         connection.read_exact(&mut head).unwrap();
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         connection
             .read_exact(&mut vec![0; length as usize])
             .unwrap();
-        count -= u32::from(head[3] == 1);
+        if head[3] == kind {
+            return length;
+        }
+    }
+}
+
+fn read_response_heads(connection: &mut TcpStream, count: u32) {
+    for _ in 0..count {
+        read_frame(connection, HEADERS);
+    }
+}
+
+/// Reads the first bytes of each response, so all of them have begun a large chunk.
+fn read_beginnings(connection: &mut TcpStream, count: u32) {
+    const BYTES: u32 = 1000;
+    for stream in (0..count).map(|number| 2 * number + 1) {
+        let head = [0, 0, 4, WINDOW_UPDATE, 0];
+        let frame = [&head[..], &stream.to_be_bytes(), &BYTES.to_be_bytes()].concat();
+        connection.write_all(&frame).unwrap();
+    }
+    let mut received = 0;
+    while received < count * BYTES {
+        received += read_frame(connection, DATA);
     }
 }
 

@@ -3,6 +3,7 @@
 //! A stream periodically reports its staleness, and ends with an error when its node has been
 //! partitioned for too long. Otherwise a client would assume that there is nothing new.
 
+use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -20,10 +21,12 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use tokio::time::{Instant, Sleep};
+use tokio::time::{Instant, Sleep, timeout};
 
 use super::app::{CachedChunk, FeedCache};
 use super::auth::access::Access;
+pub(crate) use super::replay::{Chunks, Replay};
+use super::replay::{SLICE_BYTES, release_while_unread};
 use crate::api::App;
 use crate::store::{KeyChange, StoreError, Subscriber, SubscriptionId};
 
@@ -38,10 +41,6 @@ const CACHED_CHUNK_MAX_BYTES: usize = 512 << 10;
 
 /// A stream loads at most this many bytes of values at a time.
 const LOADED_MAX_BYTES: usize = 4 << 20;
-
-/// Output that is produced lazily as the client reads it. An error after the first chunk may be
-/// within a message, so it breaks the stream.
-pub(crate) type Chunks = Output<Bytes>;
 
 /// Chunks, or what they are built from.
 pub(crate) type Output<T> = BoxStream<'static, Result<T, StoreError>>;
@@ -86,6 +85,16 @@ pub(crate) trait Feed: Send + 'static {
         std::future::ready(Ok(None))
     }
 
+    /// Whether the output of `respond` is always small.
+    fn has_small_responses(&self) -> bool {
+        false
+    }
+
+    /// Builds the output that `respond` has just returned again; `None` if that is not possible.
+    fn replay_response(&self) -> Option<Replay> {
+        None
+    }
+
     /// Whether nothing more can come.
     fn is_finished(&self) -> bool {
         false
@@ -102,6 +111,17 @@ pub(crate) trait Feed: Send + 'static {
         id: SubscriptionId,
         from: Index,
     ) -> impl Future<Output = Result<(Chunks, Option<Index>), StoreError>> + Send;
+
+    /// Whether the output of `read` would be so small that it need not wait for memory.
+    fn is_small_read(&self, _id: SubscriptionId, _from: Index) -> bool {
+        false
+    }
+
+    /// Builds the output that a subscription has just got for these entries again; `None` if that is
+    /// not possible.
+    fn replay_read(&self, _id: SubscriptionId, _indexes: Range<Index>) -> Option<Replay> {
+        None
+    }
 
     /// Reports up to which index nothing is missing, and how old that may be. The age is `None` if
     /// there is already more to read.
@@ -213,8 +233,7 @@ pub(crate) async fn wait_until_stale(app: &App, max: Duration) {
     }
 }
 
-/// The state of a stream. The client pulls one chunk at a time, so a slow client holds the memory
-/// of only one chunk.
+/// The state of a stream. The client pulls one chunk at a time.
 struct FeedStream<F> {
     feed: F,
     app: App,
@@ -344,32 +363,79 @@ impl<F: Feed> FeedStream<F> {
 
     /// Serves a request, or else one ready subscription.
     async fn produce(&mut self) -> Result<Chunks, StoreError> {
-        self.budget.wait_for_memory().await?;
-        let mut chunks = if self.feed.has_request(&self.subscriber) {
-            ready_chunks(self.feed.respond(&mut self.subscriber).await?).boxed()
-        } else if let Some((id, from)) = self.subscriber.take_ready() {
-            let end = self.app.store.next_index();
-            let (chunks, next) = self.read(id, from, end).await?;
-            match next {
-                Some(next) => self.subscriber.resume(id, next),
-                None => self.subscriber.unsubscribe(id),
-            }
-            let is_caught_up = next.is_some_and(|next| next >= end);
-            if is_caught_up {
-                self.pause = self.subscriber.read_interval(id);
-            }
-            chunks
+        let output = if self.feed.has_request(&self.subscriber) {
+            self.respond().await?
         } else {
-            no_chunks()
+            self.read_ready().await?
         };
-
-        let first = chunks.try_next().await?;
-        if first.is_none() {
-            // The caller asks again at once after an empty output. Without a yield, a stream that
-            // skips many entries would keep other tasks from running.
-            tokio::task::yield_now().await;
+        if let Some(chunks) = output {
+            return Ok(chunks);
         }
-        Ok(ready_chunks(first).chain(chunks).boxed())
+        // The caller asks again at once after an empty output. Without a yield, a stream that
+        // skips many entries would keep other tasks from running.
+        tokio::task::yield_now().await;
+        Ok(no_chunks())
+    }
+
+    /// Waits for the memory of a large output. False if there is none yet, so that the stream goes
+    /// on with its bookmarks, its checks and its other subscriptions.
+    async fn wait_for_memory(&mut self) -> Result<bool, StoreError> {
+        if let Ok(waited) = timeout(BOOKMARK_INTERVAL, self.budget.wait_for_memory()).await {
+            waited?;
+            return Ok(true);
+        }
+        self.budget.check_process_memory()?;
+        Ok(false)
+    }
+
+    async fn respond(&mut self) -> Result<Option<Chunks>, StoreError> {
+        if !self.feed.has_small_responses() && !self.wait_for_memory().await? {
+            return Ok(None);
+        }
+        let Some(chunk) = self.feed.respond(&mut self.subscriber).await? else {
+            return Ok(None);
+        };
+        Ok(Some(self.send(Begun::Whole(chunk), Feed::replay_response)))
+    }
+
+    async fn read_ready(&mut self) -> Result<Option<Chunks>, StoreError> {
+        let Some((id, from)) = self.subscriber.take_ready() else {
+            return Ok(None);
+        };
+        let may_read = self.budget.has_memory()
+            || (self.budget.check_process_memory().is_ok() && self.feed.is_small_read(id, from))
+            || self.wait_for_memory().await?;
+        if !may_read {
+            self.subscriber.resume(id, from);
+            return Ok(None);
+        }
+
+        let end = self.app.store.next_index();
+        let (output, next) = self.read(id, from, end).await?;
+        match next {
+            Some(next) => self.subscriber.resume(id, next),
+            None => self.subscriber.unsubscribe(id),
+        }
+        let is_caught_up = next.is_some_and(|next| next >= end);
+        if is_caught_up {
+            self.pause = self.subscriber.read_interval(id);
+        }
+        Ok(output.map(|output| self.send(output, |feed| feed.replay_read(id, from..next?))))
+    }
+
+    /// The chunks for the client. Unless they are small, they are dropped while it does not read.
+    fn send(&self, output: Begun, replay: impl FnOnce(&F) -> Option<Replay>) -> Chunks {
+        let chunks = match output {
+            Begun::Whole(chunk) if chunk.len() <= SLICE_BYTES => return single_chunk(chunk),
+            Begun::Whole(chunk) => single_chunk(chunk),
+            Begun::Partly(chunks) => chunks,
+        };
+        match replay(&self.feed) {
+            Some(replay) => {
+                release_while_unread(&self.app.tasks, self.budget.clone(), chunks, replay)
+            }
+            None => chunks,
+        }
     }
 
     /// Returns the next output of a subscription, from the cache if possible, and the index to
@@ -379,52 +445,80 @@ impl<F: Feed> FeedStream<F> {
         id: SubscriptionId,
         from: Index,
         end: Index,
-    ) -> Result<(Chunks, Option<Index>), StoreError> {
+    ) -> Result<(Option<Begun>, Option<Index>), StoreError> {
         let cache = &self.app.caches.feeds;
         let key = self.feed.cache_key(id);
         if let Some(cached) = key.and_then(|key| find_cached(cache, key, from, end)) {
-            let chunk = if cached.id == id {
-                cached.bytes
-            } else {
-                self.feed.with_id(cached.bytes, id)
-            };
-            return Ok((single_chunk(chunk), Some(cached.next)));
+            if cached.id == id {
+                return Ok((Some(Begun::Whole(cached.bytes)), Some(cached.next)));
+            }
+            // A replay would not give the bytes of an adapted chunk, so a large one is built anew.
+            if cached.bytes.len() <= SLICE_BYTES / 2 {
+                let chunk = self.feed.with_id(cached.bytes, id);
+                return Ok((Some(Begun::Whole(chunk)), Some(cached.next)));
+            }
         }
 
         // The key is asked for again after the read, which may change it. An etcd watch, for
         // example, has one only after it has caught up, but the output of that read is still its
         // own.
         let was_shareable = key.is_some();
-        let (mut chunks, next) = self.feed.read(id, from).await?;
-        let first = chunks.try_next().await?;
+        let (chunks, next) = self.feed.read(id, from).await?;
+        let output = Begun::new(chunks, &self.budget).await?;
 
-        // Only an output of one small chunk is cached; reading a second chunk shows whether there
-        // is more. The output must also advance the index, or the subscription would find the same
-        // chunk in the cache for ever.
-        let mut second = None;
+        // The output must advance the index, or the subscription would find the same chunk in the
+        // cache for ever.
         if was_shareable
             && let Some(key) = self.feed.cache_key(id)
-            && let Some(first) = first
-                .as_ref()
-                .filter(|chunk| chunk.len() <= CACHED_CHUNK_MAX_BYTES)
+            && let Some(Begun::Whole(bytes)) = &output
             && let Some(next) = next.filter(|next| *next > from)
         {
-            if let Some(chunk) = chunks.try_next().await? {
-                second = Some(self.budget.hold(chunk));
-            } else {
-                let chunk = CachedChunk {
-                    id,
-                    from,
-                    next,
-                    is_full: next < end,
-                    bytes: first.clone(),
-                };
-                insert_cached(cache, key, chunk);
-            }
+            let chunk = CachedChunk {
+                id,
+                from,
+                next,
+                is_full: next < end,
+                bytes: bytes.clone(),
+            };
+            insert_cached(cache, key, chunk);
         }
-        let taken = ready_chunks(first.into_iter().chain(second));
-        Ok((taken.chain(chunks).boxed(), next))
+        Ok((output, next))
     }
+}
+
+/// An output whose first chunk is built, so that an error in it can still end the stream properly.
+enum Begun {
+    /// It has only this chunk.
+    Whole(Bytes),
+    /// It may have more.
+    Partly(Chunks),
+}
+
+impl Begun {
+    /// `None` if the output is empty.
+    async fn new(mut chunks: Chunks, budget: &Budget) -> Result<Option<Self>, StoreError> {
+        let Some(first) = chunks.try_next().await? else {
+            return Ok(None);
+        };
+        // Only a small chunk is cached. Reading a second one shows whether there is more.
+        let mut second = None;
+        if first.len() <= CACHED_CHUNK_MAX_BYTES {
+            let Some(chunk) = chunks.try_next().await? else {
+                return Ok(Some(Self::Whole(first)));
+            };
+            second = Some(budget.hold(chunk));
+        }
+        let taken = ready_chunks([first].into_iter().chain(second));
+        Ok(Some(Self::Partly(taken.chain(chunks).boxed())))
+    }
+}
+
+/// A replay that gets its chunks from the future which `build` returns.
+pub(crate) fn replay_with<B>(build: impl Fn() -> B + Send + Sync + 'static) -> Replay
+where
+    B: Future<Output = Result<Chunks, StoreError>> + Send + 'static,
+{
+    Box::new(move || stream::once(build()).try_flatten().boxed())
 }
 
 /// The chunk that another stream has built from the same index, unless a new read would add to it.

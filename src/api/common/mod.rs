@@ -21,6 +21,7 @@ pub(crate) mod proposals;
 pub(crate) mod read;
 pub(crate) mod readiness;
 pub(crate) mod receipt;
+pub(crate) mod replay;
 pub(crate) mod request_trace;
 pub(crate) mod route;
 pub(crate) mod transfer;

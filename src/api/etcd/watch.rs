@@ -4,6 +4,7 @@
 //! - A response without changes has a revision up to which no more changes come.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -34,7 +35,7 @@ use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
 use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
+use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT, Replay};
 use crate::store::{ErrorCode, StateHead, StateView, StoreError, Subscriber, SubscriptionId};
 
 /// Memory of a watch and its subscription, besides the bounds of its range.
@@ -105,6 +106,21 @@ struct WatchStream {
     needs_leader: bool,
     /// The client has sent something that cannot be read.
     is_broken: bool,
+    /// The last read, if its watch was behind.
+    last_batch: Option<Batch>,
+    /// The watch and the first index of the last read, if a replay would give other bytes.
+    last_unrepeatable: Option<(i64, Index)>,
+}
+
+/// What shapes the response of a watch that is behind.
+#[derive(Clone, Copy)]
+struct Batch {
+    watch_id: i64,
+    from: Index,
+    /// See [`Events::batch_revision`].
+    revision: Index,
+    /// See [`Events::compacted`].
+    compacted: Option<Index>,
 }
 
 struct Watch {
@@ -138,6 +154,8 @@ impl WatchStream {
             wants_progress: false,
             needs_leader: false,
             is_broken: false,
+            last_batch: None,
+            last_unrepeatable: None,
         }
     }
 
@@ -297,21 +315,30 @@ impl WatchStream {
             revision,
             next_index,
         } = store.state_head();
-        let batch_revision = watch.is_behind.then_some(revision);
+        self.last_batch = watch.is_behind.then_some(Batch {
+            watch_id: id,
+            from,
+            revision,
+            compacted,
+        });
         // Once a watch has caught up, it never counts as behind again.
         watch.is_behind &= page.next < next_index;
-        let events = Events {
-            app: self.app.clone(),
-            budget: self.budget.clone(),
-            format: watch.format,
-            compacted,
-            batch_revision,
-        };
-        let responses = match page.large {
-            Some(index) => Box::pin(events.of_large_record(index, watch.keys.clone())).await?,
-            None => events.of_changes(page.changes).await,
-        };
-        Ok((responses, page.next))
+        let next = page.next;
+        let events = Self::events(&self.app, &self.budget, watch.format, self.last_batch);
+        let responses = events.of_page(page, &watch.keys).await?;
+        self.last_unrepeatable = (!responses.is_repeatable).then_some((id, from));
+        Ok((responses.chunks, next))
+    }
+
+    fn events(app: &App, budget: &Budget, format: EventFormat, batch: Option<Batch>) -> Events {
+        Events {
+            app: app.clone(),
+            budget: budget.clone(),
+            format,
+            header: header(app, Index::default()),
+            compacted: batch.and_then(|batch| batch.compacted),
+            batch_revision: batch.map(|batch| batch.revision),
+        }
     }
 
     /// Cancels a watch, because this node has forgotten the changes before `first`. The response
@@ -425,6 +452,10 @@ impl Feed for WatchStream {
         self.request.is_some() || (self.wants_progress && subscriber.caught_up_to().is_some())
     }
 
+    fn has_small_responses(&self) -> bool {
+        true
+    }
+
     async fn respond(&mut self, subscriber: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
         let response = match self.request.take() {
             Some(request) => match self.serve(request, subscriber) {
@@ -452,6 +483,33 @@ impl Feed for WatchStream {
             }
             Err(error) => Err(error),
         }
+    }
+
+    fn is_small_read(&self, id: SubscriptionId, from: Index) -> bool {
+        let watch = self.watches.get(&id);
+        watch.is_some_and(|watch| self.app.store.has_small_changes(from, &watch.keys))
+    }
+
+    fn replay_read(&self, id: SubscriptionId, indexes: Range<Index>) -> Option<Replay> {
+        // Some clients of the JSON gateway need each line in one chunk.
+        if self.encoding == Encoding::Json || self.last_unrepeatable == Some((id, indexes.start)) {
+            return None;
+        }
+        let watch = self.watches.get(&id)?;
+        let is_this_read = |batch: &Batch| batch.watch_id == id && batch.from == indexes.start;
+        let batch = self.last_batch.filter(is_this_read);
+        let events = Self::events(&self.app, &self.budget, watch.format, batch);
+        let keys = watch.keys.clone();
+        Some(feed::replay_with(move || {
+            let events = events.clone();
+            let keys = keys.clone();
+            let indexes = indexes.clone();
+            async move {
+                let store = &events.app.store;
+                let page = store.reread_changes(&events.budget, indexes, &keys).await?;
+                Ok(events.of_page(page, &keys).await?.chunks)
+            }
+        }))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {

@@ -7,19 +7,18 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bitacora_admission::Budget;
-use bitacora_state::HistoryItem;
 use bitacora_state::command::txn::KeyRange;
+use bitacora_state::{ChangePage, HistoryItem};
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry, KeyMetadata};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::call::header;
 use super::encoding::{Encoding, PREFIX_BYTES, frame_prefix};
 use super::large_message;
 use super::proto::event::EventType;
 use super::proto::watch_create_request::Filter;
-use super::proto::{Event, WatchCreateRequest, WatchResponse};
-use super::translate::range::{field_len, key_value_len, to_key_value, without_value};
+use super::proto::{Event, ResponseHeader, WatchCreateRequest, WatchResponse};
+use super::translate::range::{field_len, key_value_len, to_i64, to_key_value, without_value};
 use crate::api::App;
 use crate::api::common::feed::{self, Chunks, Output};
 use crate::store::{KeyChange, StoreError, into_batches};
@@ -89,11 +88,21 @@ pub(super) struct Events {
     pub(super) app: App,
     pub(super) budget: Budget,
     pub(super) format: EventFormat,
+    /// The header of each response, apart from its revision.
+    pub(super) header: ResponseHeader,
     /// The state before this compaction is gone, and Kubernetes expects that in `prev_kv` too.
     pub(super) compacted: Option<Index>,
     /// If set, all changes are in one response with this revision, instead of one response for each
     /// revision.
     pub(super) batch_revision: Option<Index>,
+}
+
+/// The responses to one read of a watch.
+pub(super) struct Responses {
+    pub(super) chunks: Chunks,
+    /// Whether another read gives the same bytes. The fragments of a large record depend on which
+    /// of its values are in memory.
+    pub(super) is_repeatable: bool,
 }
 
 /// What the first pass over a large record has found.
@@ -108,8 +117,32 @@ struct LargeRecord {
 }
 
 impl Events {
-    /// The responses for a page of changes.
-    pub(super) async fn of_changes(self, changes: Vec<KeyChange>) -> Chunks {
+    /// The responses for a page of the changes of `keys`.
+    pub(super) async fn of_page(
+        self,
+        page: ChangePage,
+        keys: &KeyRange,
+    ) -> Result<Responses, StoreError> {
+        let Some(index) = page.large else {
+            let chunks = self.of_changes(page.changes).await;
+            return Ok(Responses {
+                chunks,
+                is_repeatable: true,
+            });
+        };
+        // Reads the record twice, because a gRPC message begins with its length.
+        let record = Box::pin(self.measure(index, keys.clone())).await?;
+        let is_repeatable = !self.format.has_fragments
+            || record.event_count <= 1
+            || record.events_len <= FRAGMENT_BYTES;
+        let chunks = Box::pin(self.of_large_record(record)).await?;
+        Ok(Responses {
+            chunks,
+            is_repeatable,
+        })
+    }
+
+    async fn of_changes(self, changes: Vec<KeyChange>) -> Chunks {
         let mut changes = self.select(changes);
         for change in &mut changes {
             if self.is_previous_damaged(change).await {
@@ -119,14 +152,8 @@ impl Events {
         self.responses(changes, Continuation::Last)
     }
 
-    /// The responses for a record that is too large for a page. Reads the record twice, because a
-    /// gRPC message begins with its length.
-    pub(super) async fn of_large_record(
-        self,
-        index: Index,
-        keys: KeyRange,
-    ) -> Result<Chunks, StoreError> {
-        let record = self.measure(index, keys).await?;
+    /// The responses for a record that is too large for a page.
+    async fn of_large_record(self, record: LargeRecord) -> Result<Chunks, StoreError> {
         if record.event_count == 0 {
             return Ok(feed::no_chunks());
         }
@@ -287,8 +314,12 @@ impl Events {
 
     /// A response without its events.
     fn head(&self, revision: Index, continuation: Continuation) -> WatchResponse {
+        let revision = self.batch_revision.unwrap_or(revision);
         WatchResponse {
-            header: Some(header(&self.app, self.batch_revision.unwrap_or(revision))),
+            header: Some(ResponseHeader {
+                revision: to_i64(revision.get()).max(1),
+                ..self.header
+            }),
             watch_id: self.format.watch_id,
             fragment: continuation == Continuation::MoreFollow,
             ..WatchResponse::default()

@@ -24,7 +24,7 @@ use super::records::{Encoder, View, record_kind, record_outcome};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed};
+use crate::api::common::feed::{self, Chunks, Feed, Replay};
 use crate::api::common::headers::INDEX;
 use crate::api::common::read;
 use crate::api::http::extract::Context;
@@ -226,6 +226,7 @@ fn set_page_headers(headers: &mut HeaderMap, rest: &Range<Index>, order: Order) 
     );
 }
 
+#[derive(Clone)]
 struct LogFeed {
     app: App,
     budget: Budget,
@@ -432,6 +433,24 @@ impl LogFeed {
             .boxed()
     }
 
+    /// The lines of all these entries, however many pages they take now.
+    fn replay(self, indexes: Range<Index>) -> Chunks {
+        let pages = stream::try_unfold(indexes, move |indexes| {
+            let feed = self.clone();
+            async move {
+                if indexes.is_empty() {
+                    return Ok(None);
+                }
+                let page = feed
+                    .page(indexes, Order::OldestFirst, FOLLOW_PAGE_LEN)
+                    .await?;
+                let rest = page.rest.clone();
+                Ok::<_, StoreError>(Some((feed.encode(page), rest)))
+            }
+        });
+        pages.try_flatten().boxed()
+    }
+
     /// The response with one page. An error in its first two chunks becomes an error response. A
     /// later one breaks the connection.
     async fn page_response(&self, page: RecordPage) -> Result<Response, StoreError> {
@@ -473,6 +492,11 @@ impl Feed for LogFeed {
             .await?;
         let next = page.rest.start;
         Ok((self.encode(page), Some(next)))
+    }
+
+    fn replay_read(&self, _: SubscriptionId, indexes: Range<Index>) -> Option<Replay> {
+        let feed = self.clone();
+        Some(Box::new(move || feed.clone().replay(indexes.clone())))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {

@@ -1,6 +1,7 @@
 //! `GET /v1/watch`: the changes of keys, as they are applied.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use axum::http::HeaderValue;
@@ -8,8 +9,8 @@ use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::WatchEvent;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{HistoryItem, KeyChange};
-use bitacora_types::{Index, whole_ms};
+use bitacora_state::{ChangePage, HistoryItem, KeyChange};
+use bitacora_types::{Index, Key, whole_ms};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use http_body::Frame;
@@ -20,7 +21,7 @@ use super::moment::Moment;
 use super::records::{Encoder, View};
 use crate::api::App;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed};
+use crate::api::common::feed::{self, Chunks, Feed, Replay};
 use crate::api::common::fields::item;
 use crate::api::common::read;
 use crate::api::http::extract::Context;
@@ -113,6 +114,8 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
         with_prev,
         framing,
         unsent_state,
+        last_state_page: None,
+        last_large: None,
         start: next,
     };
     app.store
@@ -126,6 +129,7 @@ pub(crate) async fn watch(mut context: Context) -> Result<Response, ApiError> {
     Ok(response)
 }
 
+#[derive(Clone)]
 struct WatchFeed {
     app: App,
     budget: Budget,
@@ -137,6 +141,116 @@ struct WatchFeed {
     unsent_state: Option<KeyRange>,
     /// The first index that the client asked for.
     start: Index,
+    /// The keys from which the last page of the first state was read.
+    last_state_page: Option<KeyRange>,
+    /// The last record that was too large for a page. Its changes have another order.
+    last_large: Option<Index>,
+}
+
+/// A line of the first state, and the key at which the next one begins.
+struct StatePage {
+    line: Bytes,
+    next: Option<Key>,
+}
+
+impl WatchFeed {
+    /// Reads a page of the first state. It comes from the history: a view would keep all old values
+    /// for as long as the client reads. `None` if other streams have taken the memory meanwhile.
+    async fn state_page(&self, keys: &KeyRange) -> Result<Option<StatePage>, StoreError> {
+        let at = self.start.previous().unwrap_or_default();
+        let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+        let query = ListQuery {
+            keys: keys.clone(),
+            limit: STATE_LINE_KEYS,
+            folders_after: None,
+            at: Some(at),
+        };
+        let list = move |store: &Store| {
+            let page = store.list(&query, Consistency::Stale)?.value;
+            store.try_load(&page.items).map(|items| (items, page.next))
+        };
+        let (items, next) = self
+            .app
+            .store
+            .run_blocking(&self.budget, deadline, list)
+            .await??;
+        if !self.budget.has_memory() {
+            return Ok(None);
+        }
+
+        let items = items.iter().map(|(key, entry)| item(key, entry));
+        let state = WatchEvent {
+            state: Some(items.collect()),
+            ..WatchEvent::default()
+        };
+        let line = self.framing.event_frame("state", None, &state).into();
+        Ok(Some(StatePage { line, next }))
+    }
+
+    async fn replay_state_page(self, keys: KeyRange) -> Result<Chunks, StoreError> {
+        loop {
+            self.budget.wait_for_memory().await?;
+            if let Some(page) = self.state_page(&keys).await? {
+                return Ok(feed::single_chunk(page.line));
+            }
+        }
+    }
+
+    async fn replay_changes(self, indexes: Range<Index>) -> Result<Chunks, StoreError> {
+        if let Some(index) = self.last_large.filter(|index| indexes.contains(index)) {
+            return Ok(self.encode_large(index));
+        }
+        let page = self
+            .app
+            .store
+            .reread_changes(&self.budget, indexes, &self.keys)
+            .await?;
+        Ok(self.encode(page))
+    }
+
+    fn encoder(&self) -> Encoder {
+        Encoder {
+            store: self.app.store.clone(),
+            budget: self.budget.clone(),
+            framing: self.framing,
+            view: View::Watch,
+        }
+    }
+
+    fn encode(&self, page: ChangePage) -> Chunks {
+        if let Some(index) = page.large {
+            return self.encode_large(index);
+        }
+        let mut changes = page.changes;
+        changes
+            .sort_unstable_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
+        let items = changes
+            .into_iter()
+            .map(|change| to_item(change, self.with_prev));
+        self.encoder().lines(items.collect(), BTreeMap::new())
+    }
+
+    fn encode_large(&self, index: Index) -> Chunks {
+        let keys = self.keys.clone();
+        let with_prev = self.with_prev;
+        let is_wanted = move |item: &HistoryItem| item.is_within(&keys);
+        let pieces = self.app.store.record_pieces(&self.budget, index, is_wanted);
+        let pieces = pieces.map_ok(move |items| {
+            items
+                .into_iter()
+                .filter_map(HistoryItem::into_change)
+                .map(|change| to_item(change, with_prev))
+                .collect()
+        });
+        self.encoder().large_line(pieces.boxed(), BTreeMap::new())
+    }
+}
+
+fn to_item(mut change: KeyChange, with_prev: bool) -> HistoryItem {
+    if !with_prev {
+        change.before = None;
+    }
+    HistoryItem::Change(change)
 }
 
 impl Feed for WatchFeed {
@@ -156,41 +270,25 @@ impl Feed for WatchFeed {
         self.unsent_state.is_some()
     }
 
-    /// Sends a page of the first state. It comes from the history: a view would keep all old values
-    /// for as long as the client reads.
+    /// Sends a page of the first state.
     async fn respond(&mut self, _: &mut Subscriber) -> Result<Option<Bytes>, StoreError> {
         let Some(keys) = self.unsent_state.clone() else {
             return Ok(None);
         };
-        let at = self.start.previous().unwrap_or_default();
-        let deadline = Instant::now() + STREAM_READ_TIMEOUT;
-        let query = ListQuery {
-            keys: keys.clone(),
-            limit: STATE_LINE_KEYS,
-            folders_after: None,
-            at: Some(at),
-        };
-        let list = move |store: &Store| {
-            let page = store.list(&query, Consistency::Stale)?.value;
-            store.try_load(&page.items).map(|items| (items, page.next))
-        };
-        let (items, next) = self
-            .app
-            .store
-            .run_blocking(&self.budget, deadline, list)
-            .await??;
-        if !self.budget.has_memory() {
-            // Other streams have taken it during the read. The page is read again later.
+        let Some(StatePage { line, next }) = self.state_page(&keys).await? else {
             return Ok(None);
-        }
-
-        self.unsent_state = next.map(|next| keys.intersect(next.as_bytes().to_vec(), None));
-        let items = items.iter().map(|(key, entry)| item(key, entry));
-        let state = WatchEvent {
-            state: Some(items.collect()),
-            ..WatchEvent::default()
         };
-        Ok(Some(self.framing.event_frame("state", None, &state).into()))
+        self.last_state_page = Some(keys.clone());
+        self.unsent_state = next.map(|next| keys.intersect(next.as_bytes().to_vec(), None));
+        Ok(Some(line))
+    }
+
+    fn replay_response(&self) -> Option<Replay> {
+        let feed = self.clone();
+        let keys = self.last_state_page.clone()?;
+        Some(feed::replay_with(move || {
+            feed.clone().replay_state_page(keys.clone())
+        }))
     }
 
     async fn read(
@@ -200,38 +298,20 @@ impl Feed for WatchFeed {
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         let store = &self.app.store;
         let (page, _permit) = store.read_changes(&self.budget, from, &self.keys).await?;
-        let encoder = Encoder {
-            store: store.clone(),
-            budget: self.budget.clone(),
-            framing: self.framing,
-            view: View::Watch,
-        };
-        let with_prev = self.with_prev;
-        let to_item = move |mut change: KeyChange| {
-            if !with_prev {
-                change.before = None;
-            }
-            HistoryItem::Change(change)
-        };
-        if let Some(index) = page.large {
-            let keys = self.keys.clone();
-            let pieces =
-                store.record_pieces(&self.budget, index, move |item| item.is_within(&keys));
-            let pieces = pieces.map_ok(move |items| {
-                items
-                    .into_iter()
-                    .filter_map(HistoryItem::into_change)
-                    .map(to_item)
-                    .collect()
-            });
-            let line = encoder.large_line(pieces.boxed(), BTreeMap::new());
-            return Ok((line, Some(page.next)));
-        }
-        let mut changes = page.changes;
-        changes
-            .sort_unstable_by(|one, other| (one.index, &one.key).cmp(&(other.index, &other.key)));
-        let items = changes.into_iter().map(to_item).collect();
-        Ok((encoder.lines(items, BTreeMap::new()), Some(page.next)))
+        let next = page.next;
+        self.last_large = page.large;
+        Ok((self.encode(page), Some(next)))
+    }
+
+    fn is_small_read(&self, _: SubscriptionId, from: Index) -> bool {
+        self.app.store.has_small_changes(from, &self.keys)
+    }
+
+    fn replay_read(&self, _: SubscriptionId, indexes: Range<Index>) -> Option<Replay> {
+        let feed = self.clone();
+        Some(feed::replay_with(move || {
+            feed.clone().replay_changes(indexes.clone())
+        }))
     }
 
     fn bookmark(&self, subscriber: &Subscriber, age: Option<Duration>) -> Option<Bytes> {
