@@ -75,7 +75,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 72] = [
+const REQUIRED_COUNTERS: [&str; 73] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
@@ -139,6 +139,7 @@ const REQUIRED_COUNTERS: [&str; 72] = [
     "transfers",
     "waits_timed_out",
     "watch_lines",
+    "bookmark_ages",
     "watches_compacted",
     "writes_cancelled",
     "writes_refused",

@@ -68,6 +68,8 @@ struct Host {
     process: Option<SimulatedProcess>,
     /// Notifies the node that a peer has closed a connection.
     disconnects: Option<watch::Sender<u64>>,
+    /// When the last process began to listen.
+    listening_since_us: u64,
     /// A machine without power does not even refuse connections.
     has_power: bool,
     /// The keys of the running node, if the cluster has a secret.
@@ -260,13 +262,19 @@ impl Net {
         routes: watch::Receiver<Routes>,
     ) -> watch::Receiver<u64> {
         let (disconnects, receiver) = watch::channel(0);
+        let now_us = self.now_us();
         let mut inner = self.inner();
         let host = &mut inner.hosts[node];
+        host.listening_since_us = now_us;
         host.routes = Some(routes);
         host.process = Some(process);
         host.disconnects = Some(disconnects);
         host.has_power = true;
         receiver
+    }
+
+    pub fn listening_since_us(&self, node: usize) -> u64 {
+        self.inner().hosts[node].listening_since_us
     }
 
     pub fn stop_listening(&self, node: usize) {

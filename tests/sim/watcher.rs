@@ -1,7 +1,8 @@
 //! Clients that watch all keys, each time at a random node, and keep a copy of them. The former
 //! value of every change must be the one in the copy, so a gap or a duplicate is found at once. Now
 //! and then they read the past again: an old state, and the changes of a key. It must be what they
-//! saw then. They also watch through etcd's API, and compact and discard the history.
+//! saw then. They also watch through etcd's API, and compact and discard the history. And they check
+//! the age in bookmarks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -23,6 +24,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const FINAL_WATCHES_MAX: usize = 1_000;
 /// How many lines with changes a watcher remembers.
 const LINES_MAX: usize = 1_000;
+/// An age leaves out the time on the network. No message to a process is this much older than it.
+const TRANSIT_MAX_US: u64 = 2_000_000;
 
 /// All keys, each with its value and its numbers, as the API gives them.
 pub type Keys = BTreeMap<String, Value>;
@@ -38,6 +41,8 @@ pub struct Watcher {
     old_mirror: Option<(u64, Keys)>,
     /// The newest lines with changes. No change between them is missing.
     lines: VecDeque<Value>,
+    /// For each time at which a watch has ended, the index up to which entries were committed.
+    committed_at_us: BTreeMap<u64, u64>,
 }
 
 impl Watcher {
@@ -49,6 +54,7 @@ impl Watcher {
             mirror: None,
             old_mirror: None,
             lines: VecDeque::new(),
+            committed_at_us: BTreeMap::new(),
         }
     }
 
@@ -59,6 +65,7 @@ impl Watcher {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             let node = self.random.random_range(0..self.clients.plan.nodes());
             self.watch(node).await;
+            self.check_bookmark_ages().await;
             let node = self.random.random_range(0..self.clients.plan.nodes());
             match self.random.random_range(0..40) {
                 0..10 => self.check_past_read(node).await,
@@ -86,6 +93,41 @@ impl Watcher {
             "it never got past {next:?}, the log ends at {last}"
         ));
         Keys::new()
+    }
+
+    /// Watches at the node that has started last. It can know its age only from what it has heard
+    /// since then, so it must have all entries that were committed that long before its start.
+    async fn check_bookmark_ages(&mut self) {
+        let net = self.clients.net.clone();
+        if let Some((next @ 1.., _)) = self.mirror {
+            self.committed_at_us.insert(net.now_us(), next - 1);
+        }
+        let nodes = 0..self.clients.plan.nodes();
+        let node = nodes
+            .max_by_key(|node| net.listening_since_us(*node))
+            .unwrap();
+        let started_us = net.listening_since_us(node);
+        let Some(response) = self.get(node, "/v1/watch?key=unused").await else {
+            return;
+        };
+        for line in response.body.split(|byte| *byte == b'\n') {
+            let line: Value = serde_json::from_slice(line).unwrap_or_default();
+            let (Some(index), Some(age_ms)) =
+                (line["index"].as_u64(), line["staleness_ms"].as_u64())
+            else {
+                continue;
+            };
+            net.count("bookmark_ages");
+            // Twice the age, because the clock of a node may be slow.
+            let fresh_us = started_us.saturating_sub(2 * 1000 * age_ms + TRANSIT_MAX_US);
+            if let Some((_, committed)) = self.committed_at_us.range(..fresh_us).next_back()
+                && index < *committed
+            {
+                self.report_violation(&format!(
+                    "a bookmark is older than it says: {line} of node {node} lacks {committed}"
+                ));
+            }
+        }
     }
 
     async fn watch_via_etcd(&mut self, node: usize, next: u64) {
