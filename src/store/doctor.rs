@@ -22,6 +22,7 @@ use std::time::Duration;
 use bitacora_api::{Finding, HealthProblem, NodeRole, Report, Severity};
 use bitacora_consensus::members::plan::plan_stop;
 use bitacora_types::NodeName;
+use itertools::Itertools;
 
 use super::{ClusterHealth, Force, Liveness, Member, MemberStatus, SnapshotProgress};
 
@@ -400,6 +401,15 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
     let healthy = health.healthy_voters;
     let quorum = health.quorum;
     match health.failure_tolerance() {
+        0 if healthy == all && !health.learners.is_empty() => Severity::Warning.finding(
+            "no_fault_tolerance",
+            format!(
+                "the cluster cannot tolerate a failure yet: its learners ({}) do not vote",
+                health.learners.iter().join(", ")
+            ),
+            "wait: a learner becomes a voter when it has caught up. One with join_as = learner \
+             needs `bitacora cluster promote NAME`",
+        ),
         0 if all == 1 => Severity::Warning.finding(
             "single_voter",
             "there is only one voter; if it fails, the cluster stops",
@@ -432,7 +442,9 @@ fn fault_tolerance(health: &ClusterHealth) -> Finding {
 
 fn even_voters(input: &DiagnosisInput<'_>) -> Option<Finding> {
     let all = voters(input.members).count();
-    if !input.accepts_writes || all < 2 || !all.is_multiple_of(2) {
+    // A learner may be about to make the number odd.
+    let has_learners = all < input.members.len();
+    if !input.accepts_writes || has_learners || all < 2 || !all.is_multiple_of(2) {
         return None;
     }
     let fewer = all.saturating_sub(1);
@@ -1089,6 +1101,20 @@ mod tests {
             codes(&[member_report("n1")]),
             [("single_voter", Severity::Warning)]
         );
+    }
+
+    #[test]
+    fn nobody_is_told_to_add_or_remove_a_voter_while_one_is_joining() {
+        for voters in [1, 2] {
+            let mut members = three();
+            for learner in &mut members[voters..] {
+                Arc::make_mut(&mut learner.member).is_voter = false;
+                learner.leader_view.as_mut().unwrap().is_voter = false;
+            }
+            let found = diagnosis(&members).findings;
+            assert_eq!(summarize(&found), [UNSAFE_NOW]);
+            assert!(found[0].action.starts_with("wait"), "{found:?}");
+        }
     }
 
     #[test]

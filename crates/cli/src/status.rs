@@ -2,7 +2,9 @@
 //!
 //! The nodes make the diagnosis that `status` shows ([`super::doctor`]).
 
-use bitacora_api::{CatchUp, CatchUpPhase, DiagnosedMember, Diagnosis, NodeRole, Severity};
+use bitacora_api::{
+    CatchUp, CatchUpPhase, DiagnosedMember, Diagnosis, MemberRole, NodeRole, Severity,
+};
 use bitacora_client::tools::is_explicit_node_list;
 use bitacora_client::{Method, Request};
 
@@ -124,6 +126,9 @@ fn row(node: &DiagnosedMember, diagnosis: &Diagnosis) -> Vec<String> {
         None => missing,
         // A leader that has lost its majority keeps its role, but leads nobody.
         Some(NodeRole::Leader) if diagnosis.leader.as_ref() != Some(&node.name) => "no majority",
+        // The findings count voters by the membership, which the node may not have received yet.
+        Some(_) if node.role == MemberRole::Learner => "learner",
+        Some(NodeRole::Learner) if node.role == MemberRole::Voter => "follower",
         Some(role) => role.as_str(),
     };
     vec![

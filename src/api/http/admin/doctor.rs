@@ -262,7 +262,12 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
     let statuses = wait_for_acks(app, &responding, started, ACK_TIMEOUT.min(max_wait)).await;
     for report in &mut reports {
         let is_same_node = |status: &&MemberStatus| status.node == report.member.node;
-        report.leader_view = statuses.iter().flatten().find(is_same_node).cloned();
+        let status = statuses.iter().flatten().find(is_same_node);
+        // The members may have changed meanwhile. All findings are about those that were queried.
+        report.leader_view = status.map(|status| MemberStatus {
+            is_voter: report.member.is_voter,
+            ..status.clone()
+        });
     }
 
     // The reports took time, so the current status is judged.
