@@ -2,36 +2,38 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::{Arc, Mutex};
 
 use bitacora_admission::{Budget, Class, Exhausted, Resource};
 use bitacora_api::{self as api, ChangeOp, Item, Record, RecordKind, WatchEvent};
+use bitacora_os::lock;
 use bitacora_state::{
     Action, HistoryItem, ReadError, RecordExtras, RecordHeader, RecordOutcome, Salvage, Salvaged,
 };
 use bitacora_types::{Index, Key, NodeName};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::framing::Framing;
 use crate::api::common::feed::{self, Chunks, Output};
-use crate::api::common::fields::{item, key_item, metadata_item, to_json, token_json};
+use crate::api::common::fields::{item, json_len, key_item, metadata_item, to_json, token_json};
 use crate::store::{KeyChange, STREAM_READ_TIMEOUT, Store, StoreError, into_batches};
 
 /// Enough to compare most JSON documents by field. A multiple of 4, so that base64 stays valid.
 const SUMMARY_VALUE_BYTES: usize = 16 << 10;
-/// A batch with more bytes of values waits for memory again before it is encoded.
+/// A batch with more bytes of values is encoded on another thread.
 const LARGE_BATCH_BYTES: usize = 128 << 10;
 
-/// The length of the values, messages and rights.
-fn values_len(items: &[HistoryItem<Salvaged>]) -> usize {
+/// The length of the messages and rights, plus `measure` of each value.
+fn values_len(items: &[HistoryItem<Salvaged>], measure: fn(&[u8]) -> usize) -> usize {
     let headers: usize = items
         .iter()
         .map(|item| item.header().optional_bytes())
         .sum();
     let changes = items.iter().filter_map(HistoryItem::as_change);
     let length = |entry: &Salvaged| match entry {
-        Salvaged::Intact(entry) => entry.value().as_bytes().len(),
+        Salvaged::Intact(entry) => measure(entry.value().as_bytes()),
         Salvaged::Damaged(_) => 0,
     };
     let entries = changes.flat_map(|change| change.before.iter().chain(&change.after));
@@ -248,10 +250,8 @@ impl Encoder {
         let lengths = items
             .chunk_by(|item, next| item.index() == next.index())
             .map(<[_]>::len);
-        let mut lines = self.start(lengths.rev().collect(), extras);
-        self.load(items)
-            .map(move |batch| lines.encode(&batch?))
-            .boxed()
+        let lines = self.start(lengths.rev().collect(), extras);
+        self.encode(self.load(items), lines)
     }
 
     /// One line for the pieces of a large record.
@@ -261,14 +261,13 @@ impl Encoder {
         extras: BTreeMap<Index, RecordExtras>,
     ) -> Chunks {
         // The number of items is not known, so the line never ends by itself. `end` closes it.
-        let mut lines = self.start(vec![usize::MAX], extras);
+        let lines = self.start(vec![usize::MAX], extras);
         let end = format!("]}}{}", lines.line_end());
         let encoder = self.clone();
         let batches = pieces
             .map_ok(move |items| encoder.load(items))
             .try_flatten();
-        batches
-            .map(move |batch| lines.encode(&batch?))
+        self.encode(batches.boxed(), lines)
             .chain(feed::single_chunk(end))
             .boxed()
     }
@@ -287,26 +286,42 @@ impl Encoder {
     fn load(&self, items: Vec<HistoryItem>) -> Output<Vec<HistoryItem<Salvaged>>> {
         let hold = feed::hold_items(&self.budget, &items);
         let batches = into_batches(items.into_iter().map(Salvage).collect());
-        let budget = self.budget.clone();
-        let wait = move |batch| wait_to_encode(budget.clone(), batch);
-        let loaded = self.store.load_batches(&self.budget, batches);
-        hold(loaded.and_then(wait).boxed())
+        hold(self.store.load_batches(&self.budget, batches).boxed())
     }
-}
 
-/// Waits for memory before a large batch is encoded: a control character takes six bytes in JSON,
-/// but the reader was admitted for one. This waits with the highest priority, because the readers
-/// that wait here hold memory, and may fill the limits of the lower ones.
-async fn wait_to_encode(
-    budget: Budget,
-    batch: Vec<HistoryItem<Salvaged>>,
-) -> Result<Vec<HistoryItem<Salvaged>>, StoreError> {
-    if values_len(&batch) > LARGE_BATCH_BYTES {
-        let budget = budget.with_class(Class::Critical);
-        let waited = timeout(STREAM_READ_TIMEOUT, budget.wait_for_memory()).await;
-        waited.unwrap_or(Err(Exhausted(Resource::Memory)))?;
+    /// One chunk for each batch.
+    fn encode(&self, batches: Output<Vec<HistoryItem<Salvaged>>>, lines: Lines) -> Chunks {
+        let encoder = self.clone();
+        let lines = Arc::new(Mutex::new(lines));
+        let encode = move |batch| encoder.clone().encode_batch(lines.clone(), batch);
+        batches.and_then(encode).boxed()
     }
-    Ok(batch)
+
+    /// A control character takes six bytes in JSON. So a large batch may need much more memory than
+    /// its reader was admitted for, and so much time that it would hold up all other tenants.
+    async fn encode_batch(
+        self,
+        lines: Arc<Mutex<Lines>>,
+        batch: Vec<HistoryItem<Salvaged>>,
+    ) -> Result<Bytes, StoreError> {
+        if values_len(&batch, <[u8]>::len) <= LARGE_BATCH_BYTES {
+            return lock(&lines).encode(&batch);
+        }
+        // The highest priority, because the readers that wait here hold memory, and may fill the
+        // limits of the lower ones.
+        let critical = self.budget.with_class(Class::Critical);
+        let deadline = Instant::now() + STREAM_READ_TIMEOUT;
+        let waited = timeout_at(deadline, critical.wait_for_memory()).await;
+        waited.unwrap_or(Err(Exhausted(Resource::Memory)))?;
+        // The text is copied once.
+        let permit = self.budget.overdraw(2 * values_len(&batch, json_len));
+        let encode = move |_: &Store| (lock(&lines).encode(&batch), permit);
+        let (chunk, _permit) = self
+            .store
+            .run_blocking(&self.budget, deadline, encode)
+            .await?;
+        chunk
+    }
 }
 
 /// The state of the encoder between two batches, which may end within a line.

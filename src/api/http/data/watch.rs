@@ -22,7 +22,7 @@ use super::records::{Encoder, View};
 use crate::api::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, Replay};
-use crate::api::common::fields::item;
+use crate::api::common::fields::{item, json_len};
 use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
@@ -165,26 +165,35 @@ impl WatchFeed {
             folders_after: None,
             at: Some(at),
         };
-        let list = move |store: &Store| {
+        let budget = self.budget.clone();
+        let framing = self.framing;
+        let read = move |store: &Store| {
             let page = store.list(&query, Consistency::Stale)?.value;
-            store.try_load(&page.items).map(|items| (items, page.next))
+            let items = store.try_load(&page.items)?;
+            if !budget.has_memory() {
+                return Ok::<_, StoreError>(None);
+            }
+            let values = items.iter().map(|(_, entry)| entry.value().as_bytes());
+            let permit = budget.overdraw(values.map(json_len).sum());
+            let state = WatchEvent {
+                state: Some(items.iter().map(|(key, entry)| item(key, entry)).collect()),
+                ..WatchEvent::default()
+            };
+            let line = framing.event_frame("state", None, &state).into();
+            Ok(Some((
+                StatePage {
+                    line,
+                    next: page.next,
+                },
+                permit,
+            )))
         };
-        let (items, next) = self
+        let found = self
             .app
             .store
-            .run_blocking(&self.budget, deadline, list)
+            .run_blocking(&self.budget, deadline, read)
             .await??;
-        if !self.budget.has_memory() {
-            return Ok(None);
-        }
-
-        let items = items.iter().map(|(key, entry)| item(key, entry));
-        let state = WatchEvent {
-            state: Some(items.collect()),
-            ..WatchEvent::default()
-        };
-        let line = self.framing.event_frame("state", None, &state).into();
-        Ok(Some(StatePage { line, next }))
+        Ok(found.map(|(page, _permit)| page))
     }
 
     async fn replay_state_page(self, keys: KeyRange) -> Result<Chunks, StoreError> {
