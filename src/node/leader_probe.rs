@@ -82,7 +82,8 @@ async fn probe(raft: &Raft, proxy: &Proxy, bytes: usize) -> Option<ProbeFailure>
     let reason = format!(
         "this node receives heartbeats from {}, but cannot call it at {} ({error}); check the \
          firewall, DNS and the MTU in that direction",
-        leader.name, leader.url
+        leader.name,
+        leader.url.authority()
     );
     Some(ProbeFailure {
         leader: leader.node,

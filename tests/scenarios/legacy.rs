@@ -225,11 +225,15 @@ fn the_terminals_show_the_messages_in_spanish_with_keys_and_without_values() {
     cluster.nodes[2].kill();
     assert_first_node_accepts_writes(&cluster);
     wait_for_log(&cluster.nodes[0], &format!("Error al replicar a {third}: "));
-    wait_for_log(&cluster.nodes[0], &format!("node_3 ({third}) no responde"));
+    let address = format!("localhost:{}", cluster.nodes[2].port);
+    wait_for_log(
+        &cluster.nodes[0],
+        &format!("node_3 ({address}) no responde"),
+    );
     cluster.nodes[2].start();
     wait_for_log(
         &cluster.nodes[0],
-        &format!("node_3 ({third}) responde de nuevo"),
+        &format!("node_3 ({address}) responde de nuevo"),
     );
 
     cluster.nodes[0].kill();

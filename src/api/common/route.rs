@@ -347,7 +347,7 @@ fn lost_response_error(retry: Retry, leader: &Member, error: &PeerError) -> ApiE
     };
     let detail = format!(
         "the request was sent to the leader at {}, but the response was lost: {error}. {next}",
-        leader.url
+        leader.url.authority()
     );
     let error = ApiError::new(ErrorCode::Timeout, detail);
     if retry == Retry::Idempotent {

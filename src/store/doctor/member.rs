@@ -121,7 +121,7 @@ fn no_report(
     );
     let what = format!(
         "the node gives no report at {}: {reason}",
-        member_report.member.url
+        member_report.member.url.authority()
     );
     Warning.finding("unreachable", what, next)
 }
@@ -160,7 +160,7 @@ fn identity_mismatch(
     let found_cluster = report.cluster_id.as_deref().unwrap_or("none");
     let what = format!(
         "the node that responds at {} is {}{} of cluster {found_cluster}, not {}{} of cluster {}",
-        member.url,
+        member.url.authority(),
         report.node,
         report.raft_id.map(describe_id).unwrap_or_default(),
         member.name,
@@ -390,7 +390,7 @@ fn faults(member_report: &MemberReport, report: &Report) -> CheckResult {
         format!("faults are injected into the node: {}", faults.join("; ")),
         format!(
             "wait until the fault expires, or run bitacora fault heal {} (DELETE {}/v1/faults)",
-            member.name, member.url
+            member.name, member.client_url
         ),
     ))
 }

@@ -89,9 +89,10 @@ impl<'a> CheckRound<'a> {
     /// Names a voter that was not found, with the error if its address was silent.
     fn describe_missing(&self, voter: &Voter<'_>) -> String {
         let Voter { name, url, .. } = voter;
+        let address = url.authority();
         match self.silent.get(url) {
-            Some(error) => format!("{name} at {url} ({error})"),
-            None => format!("{name} at {url}"),
+            Some(error) => format!("{name} at {address} ({error})"),
+            None => format!("{name} at {address}"),
         }
     }
 }
@@ -460,7 +461,7 @@ impl Cluster {
             tracing::info!(
                 event = "member_found",
                 raft_id = node.get(),
-                %url,
+                address = url.authority(),
                 "a member responds at a new address"
             );
         }
@@ -544,13 +545,14 @@ impl Cluster {
             return Err(AddressRejection::DuplicateIdentity(old_url));
         }
 
-        let peer =
-            at_new_url.map_err(|error| AddressRejection::Unreachable(format!("{url}: {error}")))?;
+        let peer = at_new_url.map_err(|error| {
+            AddressRejection::Unreachable(format!("{}: {error}", url.authority()))
+        })?;
         if is_duplicate(&peer) {
             return Err(AddressRejection::DuplicateIdentity(url));
         }
         if !has_same_id(&peer) {
-            let why = format!("{} responds at {url}", peer.name);
+            let why = format!("{} responds at {}", peer.name, url.authority());
             return Err(AddressRejection::Unreachable(why));
         }
 
@@ -597,9 +599,9 @@ impl Cluster {
             Ok(_) => {
                 for member in moved {
                     let name = member.name;
-                    let url = member.url;
+                    let address = member.url.authority();
                     let client_url = member.client_url.map(|url| url.to_string());
-                    tracing::info!(event = "moved", %name, %url, client_url, "a member has moved");
+                    tracing::info!(event = "moved", %name, address, client_url, "a member has moved");
                 }
             }
             Err(error) => {
@@ -624,8 +626,8 @@ impl Cluster {
 /// Records that some members do not find this node at `address`, and logs new objections.
 fn record_objections(address: &MemberAddress, why: String, reconciler: &mut Reconciler) {
     if reconciler.objections.as_ref() != Some(&why) {
-        let url = &address.url;
-        tracing::warn!(event = "not_found", %url, %why, "{UNREACHABLE_HINT}");
+        let address = address.url.authority();
+        tracing::warn!(event = "not_found", address, %why, "{UNREACHABLE_HINT}");
         reconciler.objections = Some(why);
     }
     reconciler.agreed_address = None;

@@ -244,7 +244,7 @@ impl Cluster {
             .await?;
 
         let MemberNode { name, url, .. } = member;
-        tracing::info!(event = "admitted", %name, %url, raft_id = node.get(), "admitted a node");
+        tracing::info!(event = "admitted", %name, address = url.authority(), raft_id = node.get(), "admitted a node");
         Ok(index)
     }
 

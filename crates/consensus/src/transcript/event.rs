@@ -37,7 +37,8 @@ impl<'a> From<&'a Arc<Member>> for Peer<'a> {
 
 impl fmt::Display for Peer<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.name, self.url)
+        // Without the scheme, which is `http` also if the nodes use TLS.
+        write!(f, "{} ({})", self.name, self.url.authority())
     }
 }
 

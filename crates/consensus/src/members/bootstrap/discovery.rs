@@ -173,7 +173,7 @@ impl DiscoveryRound {
             Ok(response) => response,
             Err(error) => {
                 self.silent.push(url.clone());
-                self.absent.push(format!("{url} ({error})"));
+                self.absent.push(format!("{} ({error})", url.authority()));
                 return;
             }
         };
@@ -212,7 +212,7 @@ impl DiscoveryRound {
         }
         match peer.name.parse() {
             Ok(name) => self.record_peer_without_cluster(me, name, url, &response),
-            Err(error) => self.absent.push(format!("{url} ({error})")),
+            Err(error) => self.absent.push(format!("{} ({error})", url.authority())),
         }
     }
 

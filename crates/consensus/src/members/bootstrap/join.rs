@@ -31,7 +31,7 @@ impl Bootstrapper {
         &self,
         urls: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
-        let names: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
+        let names: Vec<_> = urls.iter().map(NodeUrl::authority).collect();
         self.report_progress(&format!("waiting for a cluster at {}", names.join(", ")));
         loop {
             let mut reasons = Vec::new();
@@ -40,7 +40,7 @@ impl Bootstrapper {
                 let peer = match response {
                     Ok(response) => response.responder,
                     Err(error) => {
-                        reasons.push(format!("{url}: {error}"));
+                        reasons.push(format!("{}: {error}", url.authority()));
                         continue;
                     }
                 };

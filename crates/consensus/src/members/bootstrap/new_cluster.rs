@@ -418,7 +418,7 @@ impl Bootstrapper {
         others: &[ExpectedPeer],
         optional_peers: &[NodeUrl],
     ) -> Result<Option<Identity>, BootstrapError> {
-        let names: Vec<_> = others.iter().map(|other| other.url.as_str()).collect();
+        let names: Vec<_> = others.iter().map(|other| other.url.authority()).collect();
         let waiting = format!(
             "waiting for the bootstrap of a cluster with {}",
             names.join(", ")
@@ -580,7 +580,7 @@ impl Bootstrapper {
             if urls.is_empty() || !round.misconfigured.is_empty() {
                 return None;
             }
-            let urls: Vec<_> = urls.iter().map(NodeUrl::as_str).collect();
+            let urls: Vec<_> = urls.iter().map(NodeUrl::authority).collect();
             Some(urls.join(", "))
         };
         let absent = list(&round.silent);

@@ -219,9 +219,9 @@ pub(super) async fn distribute_identities(
             return;
         };
         let name = &member.name;
-        let url = &member.url;
+        let address = member.url.authority();
         report(&format!(
-            "the cluster is not initialized: {name} at {url} has no identity yet ({error})"
+            "the cluster is not initialized: {name} at {address} has no identity yet ({error})"
         ));
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -57,7 +57,7 @@ impl Bootstrapper {
                         Ok(permit) => {
                             return Some(self.use_permit(identity, corruption, &url, &permit));
                         }
-                        Err(reason) => reasons.push(format!("{url}: {reason}")),
+                        Err(reason) => reasons.push(format!("{}: {reason}", url.authority())),
                     }
                 }
 
