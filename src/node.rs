@@ -187,6 +187,7 @@ async fn run_until_interrupted(
 
     // Decide whether to restart before stopping. The disk may also fail during the stop, and that
     // failure must not be taken for the cause.
+    let mut original = None;
     let restart = match interruption {
         Interruption::ShutdownRequested => {
             running.stop(node, Handover::Transfer, Duration::MAX).await;
@@ -203,6 +204,9 @@ async fn run_until_interrupted(
             } else {
                 Tables::Reused
             };
+            if let RemovalReason::DuplicateIdentity { original_url, .. } = &reason {
+                original.clone_from(original_url);
+            }
             node.handle_removal(reason, tables)
         }
         Interruption::Failed(error) => node.handle_failure(raft, error),
@@ -215,6 +219,10 @@ async fn run_until_interrupted(
         Duration::MAX
     };
     running.stop(node, Handover::None, drain_max).await;
+    // After the stop, because a task of the node writes the same file.
+    if let Some(url) = original {
+        node.record_address_of_original(&url);
+    }
     exit
 }
 
@@ -363,10 +371,7 @@ impl Node {
         let dir = self.config.node.data_dir.display().to_string();
         match reason {
             RemovalReason::Removed { cluster } => Err(NodeError::Removed { cluster, dir }),
-            RemovalReason::DuplicateIdentity { at, original_url } => {
-                if let Some(url) = original_url {
-                    self.record_address_of_original(&url);
-                }
+            RemovalReason::DuplicateIdentity { at, .. } => {
                 Err(NodeError::DuplicateIdentity { at, dir })
             }
             RemovalReason::Rejoin(plan) => {
