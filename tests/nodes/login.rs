@@ -3,7 +3,7 @@
 use crate::support;
 
 use std::fs;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -79,6 +79,29 @@ fn addresses(cluster: &Cluster) -> String {
         .map(address)
         .collect::<Vec<_>>()
         .join(",")
+}
+
+#[test]
+fn login_waits_for_a_node_that_has_not_started_yet() {
+    let admin = User::new(&[]);
+    admin.run_ok("secret new --file cluster.secret");
+    let mut cluster = secured_cluster(1, &admin.file("cluster.secret"));
+    cluster.nodes[0].kill();
+
+    let mut login = command(BITACORA)
+        .args(["login", &addresses(&cluster), "--secret", "cluster.secret"])
+        .current_dir(admin.home.path())
+        .env("XDG_CONFIG_HOME", admin.home.path())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut progress = BufReader::new(login.stderr.take().unwrap()).lines();
+    let line = progress.next().unwrap().unwrap();
+    assert!(line.starts_with("waiting up to"), "{line}");
+
+    cluster.nodes[0].start();
+    assert!(login.wait().unwrap().success());
 }
 
 #[test]

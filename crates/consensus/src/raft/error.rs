@@ -191,7 +191,18 @@ pub enum ReadLogError {
 
 #[cfg(test)]
 mod tests {
+    use openraft::errors::ForwardToLeader;
+
     use super::*;
+
+    #[test]
+    fn a_discarded_entry_has_an_unknown_outcome_in_plain_words() {
+        let discarded = ClientWriteError::LogEntryDiscarded(ForwardToLeader::empty());
+        let ProposeError::Unknown(reason) = ProposeError::from(discarded) else {
+            panic!("the entry may still be committed");
+        };
+        assert_eq!(reason, "the leader has changed before it was committed");
+    }
 
     #[test]
     fn snapshot_io_error_is_not_reported_as_corruption() {
