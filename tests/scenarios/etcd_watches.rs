@@ -263,7 +263,9 @@ fn paused_watches_release_their_memory_and_continue_within_their_messages() {
     paused.extend((0..3).map(|_| watch(node, behind.clone())));
     // More than the window of a client, and than the values that stay in memory.
     for number in 1..12 {
-        let request = put(format!("/v1/kv/big/{number}"), value(number));
+        // A write is refused until memory is released. Its retry must not make a second event.
+        let request = put(format!("/v1/kv/big/{number}"), value(number))
+            .header("Idempotency-Key", number.to_string());
         eventually("a write", WAIT_TIMEOUT, || {
             (node.send(&request).status == 200).then_some(())
         });
