@@ -102,6 +102,9 @@ impl Consensus {
 
     /// Proposes the upgrade, unless it has become needless or a member no longer supports it.
     async fn propose_upgrade(&self, format: Format, deadline: Instant) -> Result<(), ProposeError> {
+        // A new leader may not have applied the entry that has set the format.
+        let confirmed = self.raft.confirm_leadership().await;
+        confirmed.map_err(|why| ProposeError::NotProposed(why.to_string()))?;
         // The lock keeps a node with an older format from joining between the check and the entry.
         let guard = self.cluster.lock_membership(deadline).await;
         let _guard = guard.map_err(|why| ProposeError::NotProposed(why.to_string()))?;
