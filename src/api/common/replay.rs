@@ -12,7 +12,6 @@ use bitacora_admission::Budget;
 use bitacora_os::lock;
 use bitacora_tasks::{OnError, StopToken, Tasks, Worker};
 use bytes::Bytes;
-use futures_util::future::poll_immediate;
 use futures_util::stream::{BoxStream, Peekable};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
@@ -22,7 +21,7 @@ use crate::store::StoreError;
 /// A connection gets at most this much at a time, and keeps it while its client does not read.
 pub(crate) const SLICE_BYTES: usize = 32 << 10;
 /// An output is dropped after its client has read nothing for so long. This doubles each time, so a
-/// slow client causes few replays.
+/// slow client causes few replays, but only while other streams do not wait for the memory.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// Output that is produced lazily as the client reads it. An error after the first chunk may be
@@ -75,13 +74,10 @@ impl Unsent {
         Ok(Some(self.chunk.split_to(max_bytes.min(self.chunk.len()))))
     }
 
-    /// Whether it is known, without waiting, that nothing follows.
+    /// Whether nothing follows. A read that was begun and left would keep its place among the scans
+    /// of its tenant, so this waits for the next chunk.
     async fn is_at_end(&mut self) -> bool {
-        self.chunk.is_empty()
-            && matches!(
-                poll_immediate(Pin::new(&mut self.later).peek()).await,
-                Some(None)
-            )
+        self.chunk.is_empty() && Pin::new(&mut self.later).peek().await.is_none()
     }
 }
 
@@ -107,15 +103,16 @@ impl Sender {
             Some(unsent) => unsent,
             None => self.rebuild().await?,
         };
-        let Some(slice) = unsent.take(SLICE_BYTES).await? else {
+        // A copy, because the slice would keep its whole chunk in memory.
+        let taken = unsent.take(SLICE_BYTES).await?;
+        let Some(slice) = taken.map(|slice| Bytes::copy_from_slice(&slice)) else {
             return Ok(None);
         };
         self.sent.extend(&slice);
         self.is_finished = unsent.is_at_end().await;
         unsent.last_read = Instant::now();
         *lock(&self.slot) = Some(unsent);
-        // A copy, because the slice would keep its whole chunk in memory.
-        Ok(Some((Bytes::copy_from_slice(&slice), self)))
+        Ok(Some((slice, self)))
     }
 
     async fn rebuild(&self) -> Result<Unsent, StoreError> {
@@ -144,7 +141,7 @@ pub(crate) fn release_while_unread(
 ) -> Chunks {
     let slot = Arc::new(Mutex::new(Some(Unsent::new(chunks, budget.clone()))));
     // A connection does not poll a body that its client does not read, so this needs a task.
-    let release = release_after_pauses(Arc::downgrade(&slot), tasks.stop_token());
+    let release = release_after_pauses(Arc::downgrade(&slot), budget.clone(), tasks.stop_token());
     tasks.spawn_on(&Worker::current(), "unread-output", OnError::Log, release);
     let sender = Sender {
         slot,
@@ -156,11 +153,14 @@ pub(crate) fn release_while_unread(
     stream::try_unfold(sender, Sender::next_slice).boxed()
 }
 
-async fn release_after_pauses(slot: Weak<Slot>, stop: StopToken) {
+async fn release_after_pauses(slot: Weak<Slot>, budget: Budget, stop: StopToken) {
     let mut patience = PATIENCE;
-    while stop.sleep(patience).await
+    while stop.sleep(PATIENCE).await
         && let Some(slot) = slot.upgrade()
     {
+        if !budget.has_memory() {
+            patience = PATIENCE;
+        }
         let released = lock(&slot).take_if(|unsent| unsent.last_read.elapsed() >= patience);
         if released.is_some() {
             patience *= 2;
@@ -170,7 +170,19 @@ async fn release_after_pauses(slot: Weak<Slot>, stop: StopToken) {
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::Semaphore;
+
     use super::*;
+
+    fn sender(chunks: Chunks, replay: Replay) -> Sender {
+        Sender {
+            slot: Arc::new(Mutex::new(Some(Unsent::new(chunks, Budget::default())))),
+            sent: Prefix::default(),
+            is_finished: false,
+            replay,
+            budget: Budget::default(),
+        }
+    }
 
     /// Reads one slice of three, drops the rest, and reads on from a replay with these chunks.
     async fn read_with_a_pause(
@@ -178,16 +190,8 @@ mod tests {
         replayed: Vec<Bytes>,
     ) -> Result<Vec<u8>, StoreError> {
         let chunks = |chunks: Vec<Bytes>| stream::iter(chunks).map(Ok).boxed();
-        let sender = Sender {
-            slot: Arc::new(Mutex::new(Some(Unsent::new(
-                chunks(vec![original.clone()]),
-                Budget::default(),
-            )))),
-            sent: Prefix::default(),
-            is_finished: false,
-            replay: Box::new(move || chunks(replayed.clone())),
-            budget: Budget::default(),
-        };
+        let replay = Box::new(move || chunks(replayed.clone()));
+        let sender = sender(chunks(vec![original.clone()]), replay);
         let (first, sender) = sender.next_slice().await?.unwrap();
         lock(&sender.slot).take();
         let rest: Vec<_> = stream::try_unfold(sender, Sender::next_slice)
@@ -207,5 +211,18 @@ mod tests {
         for different in [original.slice(1..), original.slice(..7)] {
             assert!(read_with_a_pause(&original, vec![different]).await.is_err());
         }
+    }
+
+    #[tokio::test]
+    async fn no_read_is_in_progress_while_a_slice_waits_for_the_client() {
+        static SCANS: Semaphore = Semaphore::const_new(1);
+        let chunks = stream::iter(["first", "second"]).then(async |text| {
+            let _permit = SCANS.acquire().await;
+            tokio::task::yield_now().await;
+            Ok(Bytes::from(text))
+        });
+        let sender = sender(chunks.boxed(), Box::new(|| stream::empty().boxed()));
+        let _waiting = sender.next_slice().await.unwrap();
+        assert_eq!(SCANS.available_permits(), 1);
     }
 }
