@@ -125,7 +125,7 @@ impl AuditLog {
                 event = "range_read",
                 request,
                 token = name.as_str(),
-                "a client reads several keys"
+                "a client reads several keys; its further reads in the next minute are not logged"
             );
         }
     }
