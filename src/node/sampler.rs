@@ -143,7 +143,10 @@ impl ResourceSampler {
 
     fn sample_log(&self) {
         if let Ok(files) = self.files(LOG_DIR) {
-            self.set_size(StorageComponent::Log, total_bytes(&files));
+            let bytes = total_bytes(&files);
+            self.set_size(StorageComponent::Log, bytes);
+            let vitals = &self.metrics.vitals;
+            vitals.log_bytes.store(bytes, Ordering::Relaxed);
         }
     }
 

@@ -988,16 +988,34 @@ mod tests {
         report.disk_free_bytes = Some(10 << 20);
         report.disk_resume_bytes = 20 << 20;
         change(report);
-        let mut findings = diagnosis(&members).findings;
-        findings.retain(|finding| finding.node.as_deref() == Some("n3"));
-        assert_eq!(findings.len(), 1, "{findings:?}");
-        findings.remove(0).action
+        let findings = diagnosis(&members).findings.into_iter();
+        let mut actions = findings
+            .filter(|finding| finding.node.as_deref() == Some("n3"))
+            .map(|finding| finding.action);
+        actions.all_equal_value().unwrap()
+    }
+
+    /// Three members, of which the third is needed for a majority.
+    fn without_the_second() -> Vec<MemberReport> {
+        let mut members = three();
+        members[1].report = silent();
+        members
+    }
+
+    /// Three members, whose leader has this much data, and this much history in it.
+    fn with_data(data_mib: u64, history_mib: u64) -> Vec<MemberReport> {
+        let mut members = three();
+        let leader = members[0].report.as_mut().unwrap();
+        leader.role = NodeRole::Leader;
+        leader.data_bytes = data_mib << 20;
+        leader.history_bytes = Some(history_mib << 20);
+        members
     }
 
     #[test]
     fn a_full_disk_costs_keys_or_history_only_if_they_would_free_enough() {
         let advice = |data_mib: u64, history_mib: u64| {
-            let text = space_advice(three(), |report| {
+            let text = space_advice(without_the_second(), |report| {
                 report.data_bytes = data_mib << 20;
                 report.history_bytes = Some(history_mib << 20);
             });
@@ -1011,24 +1029,34 @@ mod tests {
 
     #[test]
     fn a_follower_is_to_replace_its_data_only_if_the_cluster_can_spare_it_and_the_snapshot_fits() {
-        let advice = |mut members: Vec<MemberReport>, cluster_mib: u64, data_mib: u64| {
-            let leader = members[0].report.as_mut().unwrap();
-            leader.role = NodeRole::Leader;
-            leader.data_bytes = cluster_mib << 20;
+        let advice = |members: Vec<MemberReport>, capacity_mib: u64| {
             let text = space_advice(members, |report| {
                 report.problems.extend([HealthProblem::ApplyNeedsSpace]);
-                report.data_bytes = data_mib << 20;
+                report.data_capacity_bytes = capacity_mib << 20;
                 report.snapshot_needed_bytes = Some(25 << 20);
             });
             assert!(text.starts_with("free 15 MiB"), "{text}");
-            ["replace", "discard"].map(|step| text.contains(step))
+            ["replace", "delete keys", "discard"].map(|step| text.contains(step))
         };
-        assert_eq!(advice(three(), 70, 80), [true, false]);
-        assert_eq!(advice(three(), 71, 80), [false, true]);
-        assert_eq!(advice(three(), 25, 5), [false, false]);
-        let mut members = three();
+        assert_eq!(advice(with_data(70, 10), 70), [true, false, false]);
+        assert_eq!(advice(with_data(70, 10), 60), [false, false, true]);
+        assert_eq!(advice(with_data(70, 10), 59), [false, true, true]);
+        assert_eq!(advice(with_data(70, 10), 0), [false, false, false]);
+        let mut members = with_data(70, 10);
         members[1].report = silent();
-        assert_eq!(advice(members, 70, 80), [false, false]);
+        assert_eq!(advice(members, 70), [false, false, false]);
+    }
+
+    #[test]
+    fn a_follower_without_configured_peers_is_to_join_when_it_replaces_its_data() {
+        for has_configured_peers in [true, false] {
+            let text = space_advice(with_data(70, 10), |report| {
+                report.data_capacity_bytes = 70 << 20;
+                report.has_configured_peers = has_configured_peers;
+            });
+            assert!(text.contains("replace its data"), "{text}");
+            assert_eq!(text.contains("--join"), !has_configured_peers, "{text}");
+        }
     }
 
     #[test]

@@ -64,6 +64,7 @@ pub use bitacora_backups::{Backup, BackupStatus, CORRUPT_BACKUP_ADVICE, Content,
 pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,
 };
+pub use bitacora_consensus::members::addresses::configured_peer_urls;
 pub use bitacora_consensus::members::bootstrap::new_cluster::StartupProgress;
 pub use bitacora_consensus::raft::{
     Ack, Activity, BlockedApply, OutcomeCapture, TimelineAck, WriteTimeline,
@@ -280,6 +281,12 @@ impl Store {
     /// Why this node does not apply the next entry, if it cannot.
     pub fn blocked_apply(&self) -> Option<BlockedApply> {
         self.inner.consensus.raft.blocked_apply()
+    }
+
+    /// The free space that the leader's snapshot needs, if it has not fitted on this node's disk.
+    pub fn snapshot_needed_bytes(&self) -> Option<u64> {
+        let storage = self.inner.consensus.raft.storage();
+        storage.wanted_bytes(self.next_index())
     }
 
     /// A sentence about the tenant that has recently written most; `None` unless this node leads.

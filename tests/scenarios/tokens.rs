@@ -371,4 +371,9 @@ fn a_token_that_was_made_anonymously_is_refused_until_an_administrator_keeps_it(
     );
     let list = issue(node, "list");
     assert!(list.contains("system:anonymous, kept by admin"), "{list}");
+
+    send("/web/rotate", json!({}), Some(&ana)).expect_status(200);
+    let (findings, _) = node.shell("bitacora doctor", 1);
+    assert!(findings.contains("escalated, indirect, late"), "{findings}");
+    assert!(!findings.contains("late, web"), "{findings}");
 }

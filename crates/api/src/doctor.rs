@@ -152,6 +152,12 @@ pub struct Report {
     pub disk_resume_bytes: u64,
     /// The size of its keys, values and history on that disk, without the log.
     pub data_bytes: u64,
+    /// The largest `data_bytes` with which it would accept writes, if it started with an empty
+    /// data directory.
+    pub data_capacity_bytes: u64,
+    /// Whether its options name other members. If not, it founds a new cluster when it starts with
+    /// an empty data directory.
+    pub has_configured_peers: bool,
     /// The free space that the leader's snapshot needs, if it does not fit on that disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_needed_bytes: Option<u64>,

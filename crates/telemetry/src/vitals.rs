@@ -62,6 +62,8 @@ pub struct Vitals {
     pub syncs: DurationWindow,
     /// Event loop lag of the main thread and the client threads.
     pub loop_lag: DurationWindow,
+    /// Size of the files of the log.
+    pub log_bytes: AtomicU64,
     /// Size of the data that the node has quarantined, because its disk lost entries.
     pub quarantined_bytes: AtomicU64,
     disk_space: Mutex<Option<Space>>,

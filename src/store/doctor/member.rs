@@ -75,7 +75,7 @@ pub(super) fn findings(input: &DiagnosisInput<'_>, member_report: &MemberReport)
             let problems = report.problems.problems();
             let checks = MEMBER_CHECKS.iter();
             problems
-                .filter_map(|problem| problem_finding(input, report, problem))
+                .map(|problem| problem_finding(input, report, problem))
                 .chain(checks.filter_map(|check| check(member_report, report)))
                 .collect()
         }
@@ -218,17 +218,13 @@ fn empty_disk(input: &DiagnosisInput<'_>, waiting_for: &str) -> Finding {
 }
 
 /// The finding for a problem that the node reports. The other fields of the report only add details.
-fn problem_finding(
-    input: &DiagnosisInput<'_>,
-    report: &Report,
-    problem: HealthProblem,
-) -> CheckResult {
+fn problem_finding(input: &DiagnosisInput<'_>, report: &Report, problem: HealthProblem) -> Finding {
     let describe = |detail: &Option<String>| {
         detail
             .clone()
             .unwrap_or_else(|| format!("the node {problem}"))
     };
-    Some(match problem {
+    match problem {
         HealthProblem::DiskFailed => Severity::Critical.finding(
             "disk_failed",
             describe(&None),
@@ -269,13 +265,7 @@ fn problem_finding(
              follow docs/runbooks/BitacoraDataDamaged.md",
         ),
         HealthProblem::ApplyNeedsSpace => disk_space::apply_blocked(input, report),
-        // The finding about the snapshot has the steps that help in that case.
-        HealthProblem::DiskFull | HealthProblem::DiskLow
-            if report.snapshot_needed_bytes.is_some() =>
-        {
-            return None;
-        }
-        HealthProblem::DiskFull | HealthProblem::DiskLow => disk_space::disk_full(report),
+        HealthProblem::DiskFull | HealthProblem::DiskLow => disk_space::disk_full(input, report),
         HealthProblem::LeaderUnreachable => Warning.finding(
             "leader_unreachable",
             describe(&report.leader_call_error),
@@ -287,7 +277,7 @@ fn problem_finding(
             describe(&None),
             "finish the upgrade, or read GET /v1/node of that node",
         ),
-    })
+    }
 }
 
 /// The state differs from that of another node, and no majority has decided which one is right.

@@ -14,7 +14,6 @@ use bitacora_security::keyring::{Expiries, Keyring};
 use bitacora_types::{Index, NodeUrl, RaftId, whole_ms};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use itertools::Itertools;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 use tokio::time::Instant;
@@ -26,7 +25,7 @@ use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param};
 use crate::api::{App, FaultInjector};
 use crate::store::doctor::{self, MemberReport, NoReport};
-use crate::store::{BlockedApply, Member, MemberStatus, SpaceLevel, StateView, Token};
+use crate::store::{Member, MemberStatus, SpaceLevel, StateView, Token, configured_peer_urls};
 
 /// Maximum time for the report of one member.
 pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,6 +37,8 @@ pub(crate) const DOCTOR_PARAMS: &[Param] = &[params::timeout("3s"), params::FORW
 const REPORT_WINDOW: Duration = Duration::from_secs(10);
 /// A report names at most this many tokens.
 const TOKENS_REPORTED_MAX: usize = 10;
+/// The files of a new log: the one in use, and the preallocated next one.
+const NEW_LOG_SEGMENTS: u64 = 2;
 /// How long a shortage is reported.
 const SHORTAGE_WINDOW: Duration = Duration::from_mins(1);
 /// How long a leader waits for acknowledgements after the diagnosis has begun. With the time for
@@ -90,7 +91,9 @@ pub(super) fn local_report(app: &App) -> Report {
         disk_free_bytes: space.map(|space| space.free),
         disk_resume_bytes: app.store.disk_space().enough,
         data_bytes: usage.total_bytes(),
-        snapshot_needed_bytes: snapshot_needed_bytes(app),
+        data_capacity_bytes: data_capacity_bytes(app, usage.total_bytes()),
+        has_configured_peers: !configured_peer_urls(&app.config.node).is_empty(),
+        snapshot_needed_bytes: app.store.snapshot_needed_bytes(),
         disk_full: app.store.disk_space().level != SpaceLevel::Enough,
         state_full: app.store.is_state_full(),
         backup_interval_ms: backups
@@ -140,11 +143,15 @@ pub(super) fn local_report(app: &App) -> Report {
     }
 }
 
-fn snapshot_needed_bytes(app: &App) -> Option<u64> {
-    match app.store.blocked_apply()? {
-        BlockedApply::Snapshot { needed_bytes } => Some(needed_bytes),
-        BlockedApply::Damaged(_) | BlockedApply::Flush(_) => None,
-    }
+/// See [`Report::data_capacity_bytes`].
+fn data_capacity_bytes(app: &App, data_bytes: u64) -> u64 {
+    let vitals = &app.metrics.vitals;
+    let available_bytes = vitals.disk_space().map_or(0, |space| space.free)
+        + data_bytes
+        + vitals.log_bytes.load(Ordering::Relaxed)
+        + vitals.quarantined_bytes.load(Ordering::Relaxed);
+    let new_log_bytes = NEW_LOG_SEGMENTS * app.config.log.segment_size_bytes;
+    available_bytes.saturating_sub(new_log_bytes + app.store.disk_space().enough)
 }
 
 fn leader_options(app: &App) -> BTreeMap<String, String> {
@@ -199,13 +206,14 @@ fn security(app: &App) -> Security {
         retired_key: keyring
             .and_then(Keyring::retired_key)
             .map(|id| id.to_string()),
+        // An older token of a name has been rotated, and expires by itself.
         anonymous_tokens: app
             .store
             .tokens()
-            .iter()
-            .filter(|token| token.is_anonymous())
-            .map(|token| token.name.to_string())
-            .dedup()
+            .chunk_by(|older, newer| older.name == newer.name)
+            .filter_map(<[_]>::last)
+            .filter(|newest| newest.is_anonymous())
+            .map(|newest| newest.name.to_string())
             .take(TOKENS_REPORTED_MAX)
             .collect(),
         expiring_tokens: expiring

@@ -28,12 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub enum BlockedApply {
     #[error("entry {0} needs a value that is damaged on this node's disk")]
     Damaged(Index),
-    #[error(
-        "entry {0} waits for the disk space that earlier values and records need. Free space on \
-         this node's disk. To give up all history of the cluster instead: bitacora discard --until \
-         {applied}",
-        applied = .0.previous().unwrap_or_default()
-    )]
+    #[error("entry {0} waits for the disk space that earlier values and records need")]
     Flush(Index),
     #[error("the leader's snapshot needs {} MiB of free disk space", .needed_bytes.div_ceil(1 << 20))]
     Snapshot { needed_bytes: u64 },
