@@ -2,6 +2,7 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bitacora_os::{LockGuard, lock};
@@ -143,6 +144,25 @@ impl Account {
             &tenant.unwrap_or(Tenant::Anonymous),
             Class::Critical,
         )
+    }
+
+    /// While other tenants are active, waits for a turn in the lane of the connection. A new HTTP/2
+    /// stream does so once, which keeps its tenant's connections from starting streams faster than
+    /// their lanes serve them. Later polls must not wait here: a keep-alive would be behind all
+    /// watches that an event has woken.
+    pub async fn wait_for_turn(&self) {
+        if !self.has_rivals() {
+            return;
+        }
+        let mut turn = self.scheduled();
+        std::future::poll_fn(|cx| turn.poll(cx, |_| Poll::Ready(()))).await;
+    }
+
+    /// Whether tenants other than that of the connection have recently sent a request.
+    fn has_rivals(&self) -> bool {
+        let mut ledger = self.ledger();
+        let tenant = ledger.entry(self.0.id).map(|entry| entry.tenant.clone());
+        tenant.is_some_and(|tenant| ledger.rivals(&tenant) > 0)
     }
 
     /// Releases all that the connection holds, and ends it.

@@ -178,6 +178,21 @@ async fn a_flood_of_polls_does_not_delay_another_tenant() {
     assert!(order[..5000].is_sorted());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_new_streams_does_not_delay_another_tenant() {
+    let admission = admission();
+    let (hog, ..) = request(&admission, "hog", Class::Regular);
+    let (app, ..) = request(&admission, "app", Class::Regular);
+    let polls = AtomicU32::new(0);
+    let run = async |account: &Account| {
+        account.wait_for_turn().await;
+        polls.fetch_add(1, Ordering::Relaxed)
+    };
+    let accounts = std::iter::repeat_n(&hog, 5000).chain([&app]);
+    let order = join_all(accounts.map(run)).await;
+    assert!(order[5000] < 1000, "{} polls came first", order[5000]);
+}
+
 /// How many turns of the runtime pass until each of many streams has been polled.
 async fn turns_of_fan_out(budget: &Budget) -> u32 {
     let streams = (0..5000).map(|_| async { budget.schedule(pin!(async {})).await });

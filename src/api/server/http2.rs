@@ -312,6 +312,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for LocalExecutor {
         let mut stream = Box::pin(stream);
         let account = self.account.clone();
         let task = async move {
+            account.wait_for_turn().await;
             if !send_with_timeout(stream.as_mut()).await {
                 // gRPC's clients retry after a lost connection, but not after a reset stream.
                 account.evict();
