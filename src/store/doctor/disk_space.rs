@@ -10,7 +10,7 @@ use super::DiagnosisInput;
 use super::member::MIB;
 
 const RUNBOOK: &str = "docs/runbooks/BitacoraDiskLow.md has the steps";
-const OTHER_FILES: &str = "Deleting data would not help: other files fill this disk";
+const TOO_LITTLE_DATA: &str = "Deleting keys or history would not free enough";
 
 /// The node refuses writes.
 pub(super) fn disk_full(input: &DiagnosisInput<'_>, report: &Report) -> Finding {
@@ -80,7 +80,7 @@ fn for_spare_follower(report: &Report, leader: &Leader<'_>) -> String {
     let capacity_bytes = report.data_capacity_bytes;
     let excess_bytes = leader.report.data_bytes.saturating_sub(capacity_bytes);
     if capacity_bytes == 0 {
-        return OTHER_FILES.to_owned();
+        return TOO_LITTLE_DATA.to_owned();
     }
     if excess_bytes == 0 {
         return replace_data(report, leader);
@@ -124,7 +124,7 @@ fn for_needed_node(report: &Report, missing_bytes: u64) -> String {
         );
     }
     if report.data_bytes < missing_bytes {
-        return OTHER_FILES.to_owned();
+        return TOO_LITTLE_DATA.to_owned();
     }
     give_up_data(report, missing_bytes)
 }

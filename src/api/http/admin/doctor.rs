@@ -277,6 +277,10 @@ async fn diagnose_cluster(app: &App, remaining: Duration) -> Diagnosis {
             ..status.clone()
         });
     }
+    if statuses.is_some() {
+        // The leader knows nothing about a member that was removed meanwhile.
+        reports.retain(|report| report.leader_view.is_some());
+    }
 
     // The reports took time, so the current status is judged.
     let status = app.store.status();
