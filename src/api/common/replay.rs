@@ -158,7 +158,8 @@ async fn release_after_pauses(slot: Weak<Slot>, budget: Budget, stop: StopToken)
     while stop.sleep(PATIENCE).await
         && let Some(slot) = slot.upgrade()
     {
-        if !budget.has_memory() {
+        // Asking for memory may evict a larger tenant, so only a stream that holds some does it.
+        if lock(&slot).is_some() && !budget.has_memory() {
             patience = PATIENCE;
         }
         let released = lock(&slot).take_if(|unsent| unsent.last_read.elapsed() >= patience);
