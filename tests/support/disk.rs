@@ -112,7 +112,7 @@ impl LoopDisk {
             .unwrap();
         let chunk = vec![7; 256 << 10];
         while self.free_bytes() > left {
-            let wanted = usize::try_from(self.free_bytes() - left)
+            let wanted = usize::try_from(self.free_bytes().saturating_sub(left))
                 .unwrap()
                 .clamp(4096, chunk.len());
             // If a write fails, the disk is as full as possible.
