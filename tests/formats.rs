@@ -17,8 +17,8 @@ use bitacora_state::command::txn::{
 };
 use bitacora_state::command::{
     Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, Maker, NewToken,
-    Precondition, Principal, Proposal, Retention, TokenChange, TokenExpiry, UnsupportedFormat,
-    decode_proposal, encode_proposal,
+    Precondition, Principal, Proposal, Retention, TokenChange, TokenExpiry, Typing,
+    UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
 use bitacora_types::{Index, Key, LeaseId, NodeName, Position, Rights, Term, TokenId, Value};
@@ -57,6 +57,7 @@ fn put(precondition: Precondition) -> Proposal {
     proposal(Command::Put {
         key: key("ruta/día"),
         value: value(b"\x00\xff text"),
+        typing: Typing::Exact,
         precondition,
         expiry: Expiry::Never,
     })
@@ -108,6 +109,7 @@ fn golden_batches() -> Vec<(&'static str, Proposal)> {
             TxnOp::Put {
                 key: key("clave"),
                 value: value(b"valor"),
+                typing: Typing::Exact,
                 expiry: Expiry::Never,
             },
             TxnOp::Delete {
@@ -155,11 +157,13 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
             TxnOp::Put {
                 key: key("clave"),
                 value: value(b"nuevo"),
+                typing: Typing::Exact,
                 expiry: LeaseId::new(7).into(),
             },
             TxnOp::Put {
                 key: key("otra"),
                 value: value(b""),
+                typing: Typing::Exact,
                 expiry: Expiry::Never,
             },
             TxnOp::Grant {
@@ -185,10 +189,16 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
         otherwise: vec![TxnOp::Txn(inner)],
         ..Txn::default()
     };
+    vec![("proposal-txn.bin", proposal(Command::Txn(txn)))]
+}
+
+/// Covers the options of a put, and the commands without keys.
+fn golden_commands() -> Vec<(&'static str, Proposal)> {
     let command = Box::new(put(Precondition::Absent).command);
     let put_with_ttl = Command::Put {
         key: key("sesión"),
         value: value(b"abierta"),
+        typing: Typing::Exact,
         precondition: Precondition::Absent,
         expiry: Expiry::After { ttl_ms: 30_000 },
     };
@@ -196,6 +206,7 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
     let put_page = Command::Put {
         key: Key::new(b"\xff\x00").unwrap(),
         value: page,
+        typing: Typing::Exact,
         precondition: Precondition::None,
         expiry: Expiry::Never,
     };
@@ -204,7 +215,6 @@ fn golden_txns() -> Vec<(&'static str, Proposal)> {
         command,
     };
     vec![
-        ("proposal-txn.bin", proposal(Command::Txn(txn))),
         ("proposal-put-ttl.bin", proposal(put_with_ttl)),
         ("proposal-put-page.bin", proposal(put_page)),
         (
@@ -295,16 +305,19 @@ fn golden_compaction() -> Vec<(&'static str, Proposal)> {
         TxnOp::Put {
             key: key("clave"),
             value: value(b"vieja"),
+            typing: Typing::Exact,
             expiry: Expiry::Never,
         },
         TxnOp::Update {
             key: key("clave"),
             value: Some(value(b"nueva")),
+            typing: Typing::Exact,
             lease: LeaseUpdate::Keep,
         },
         TxnOp::Update {
             key: key("clave"),
             value: None,
+            typing: Typing::Exact,
             lease: LeaseUpdate::Detach,
         },
         TxnOp::Compact {
@@ -326,6 +339,7 @@ fn golden_branches() -> Vec<(&'static str, Proposal)> {
     let put = |name| TxnOp::Put {
         key: key(name),
         value: value(b"valor"),
+        typing: Typing::Exact,
         expiry: Expiry::Never,
     };
     let then = vec![put("z"), TxnOp::Branch(vec![put("a")].into())];
@@ -397,6 +411,7 @@ fn golden_ttl_in_txn() -> (&'static str, Proposal) {
     let put = TxnOp::Put {
         key: key("sesión"),
         value: value(b"abierta"),
+        typing: Typing::Exact,
         expiry,
     };
     (
@@ -437,11 +452,29 @@ fn state_after(proposals: impl Iterator<Item = (&'static str, Proposal)>) -> Sta
     state
 }
 
+fn golden_json_keys() -> (&'static str, Proposal) {
+    let untyped = |bytes, typing| TxnOp::Put {
+        key: key("flag"),
+        value: value(bytes),
+        typing,
+        expiry: Expiry::Never,
+    };
+    let json_puts = vec![
+        untyped(b"true", Typing::KeepJson),
+        untyped(b"True", Typing::RefuseIfJson),
+    ];
+    (
+        "proposal-json-keys.bin",
+        proposal(Command::Txn(json_puts.into())),
+    )
+}
+
 fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
     format_12_proposals()
         .chain(golden_declarations())
         .chain([golden_retention(), golden_ttl_in_txn(), golden_annotation()])
         .chain(golden_makers())
+        .chain([golden_json_keys()])
 }
 
 /// Format 15.
@@ -470,6 +503,7 @@ fn format_12_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
         golden_proposals(),
         golden_batches(),
         golden_txns(),
+        golden_commands(),
         golden_tokens(),
         golden_compaction(),
         golden_branches(),
@@ -708,6 +742,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::Put {
                 key,
                 value,
+                typing: Typing::Exact,
                 precondition,
                 expiry: Expiry::Never,
             }

@@ -15,7 +15,7 @@ use bitacora_os::clock::rfc3339;
 use bitacora_state::ReadError;
 use bitacora_state::command::Denied;
 use bitacora_state::command::txn::TxnError;
-use bitacora_types::{Index, Key, LeaseId, NodeName, PrincipalName, TokenName};
+use bitacora_types::{Index, JsonError, Key, LeaseId, NodeName, PrincipalName, TokenName};
 
 use super::{DiskSpace, Receipt, UndoError};
 
@@ -77,6 +77,13 @@ pub enum StoreError {
     },
     #[error("{0}. Nothing was written")]
     TxnFailed(TxnError),
+    #[error(
+        "the value of {:?} must be JSON, but does not parse: {reason}. Nothing was written. To \
+         store something else, name its type: --content-type text/plain, the header Content-Type, \
+         or content_type in a transaction",
+        .key.to_string_lossy()
+    )]
+    NotJson { key: Key, reason: JsonError },
     #[error("{0}")]
     PermissionDenied(Denied),
     #[error("there is no token {0}; `bitacora token list` shows all")]
@@ -358,6 +365,9 @@ impl StoreError {
             }
             Self::TxnFailed(TxnError::NoSuchKey(_)) | Self::KeyNotFound => {
                 not_applied(ErrorCode::KeyNotFound)
+            }
+            Self::TxnFailed(TxnError::NotJson(_)) | Self::NotJson { .. } => {
+                not_applied(ErrorCode::NotJson)
             }
             Self::TxnFailed(_) => not_applied(ErrorCode::TxnFailed),
             Self::PermissionDenied(Denied::ExpiredOrRevoked) => {

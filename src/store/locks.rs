@@ -13,7 +13,7 @@ use std::time::Duration;
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp,
 };
-use bitacora_state::command::{Command, Principal};
+use bitacora_state::command::{Command, Principal, Typing};
 use bitacora_state::{ChangePage, KeyChange};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Value};
 use tokio::time::{Instant, sleep, timeout};
@@ -132,6 +132,7 @@ impl Store {
         let put = TxnOp::Put {
             key: key.clone(),
             value: request.value.clone(),
+            typing: Typing::Exact,
             expiry: lease.into(),
         };
         let then = grant.into_iter().chain([put]).collect();

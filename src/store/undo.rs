@@ -8,7 +8,7 @@ use bitacora_os::clock::rfc3339;
 use bitacora_state::command::txn::{
     Condition, Field, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
 };
-use bitacora_state::command::{Command, Denied, Expiry};
+use bitacora_state::command::{Command, Denied, Expiry, Typing};
 use bitacora_state::{Action, Detail, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right, Value};
 use tokio::time::Instant;
@@ -451,6 +451,7 @@ impl Planner {
             return Ok(TxnOp::Put {
                 key,
                 value,
+                typing: Typing::Exact,
                 expiry: client_lease.into(),
             });
         }
@@ -465,12 +466,14 @@ impl Planner {
             return Ok(TxnOp::Update {
                 key,
                 value: Some(value),
+                typing: Typing::Exact,
                 lease: LeaseUpdate::Keep,
             });
         }
         Ok(TxnOp::Put {
             key,
             value,
+            typing: Typing::Exact,
             expiry: Expiry::After {
                 ttl_ms: change.before_ttl_ms,
             },

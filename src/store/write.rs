@@ -7,14 +7,14 @@ use bitacora_consensus::error::ProposeError;
 use bitacora_consensus::raft::{CommittedProposal, VoterAcks};
 use bitacora_os::lock;
 use bitacora_state::TxnAbort;
-use bitacora_state::command::txn::Txn;
+use bitacora_state::command::txn::{Txn, TxnError};
 use bitacora_state::command::{
-    Annotation, Command, Format, Outcome, Principal, Proposal, StateGrowth,
+    Annotation, Command, Format, Outcome, Principal, Proposal, StateGrowth, Typing,
 };
 use bitacora_telemetry::metrics::WritePhase;
 use bitacora_telemetry::traces::TraceId;
 use bitacora_telemetry::{Span, TraceContext};
-use bitacora_types::{Index, NodeName, Position, RaftId, TokenId};
+use bitacora_types::{Index, JsonError, Key, NodeName, Position, RaftId, TokenId, check_json};
 use tokio::time::Instant;
 
 use super::error::{DiskShortage, StoreError};
@@ -116,7 +116,24 @@ fn command_rejection(command: &Command, outcome: &Outcome) -> Option<StoreError>
     if matches!(command, Command::Cancel { .. }) && !matches!(outcome, Outcome::Denied(_)) {
         return None;
     }
+    if let Outcome::TxnFailed(TxnError::NotJson(key)) = outcome
+        && let Some(reason) = json_error(command, key)
+    {
+        let key = key.clone();
+        return Some(StoreError::NotJson { key, reason });
+    }
     rejection_error(outcome)
+}
+
+/// Why the value that a command has for a JSON key does not parse.
+fn json_error(command: &Command, key: &Key) -> Option<JsonError> {
+    let mut error = None;
+    command.for_each_value(|put| {
+        if error.is_none() && put.key == key && put.typing == Typing::RefuseIfJson {
+            error = check_json(put.value.as_bytes()).err();
+        }
+    });
+    error
 }
 
 /// If the entry repeats an earlier write, replaces `outcome` with the outcome of that write, and
@@ -167,9 +184,7 @@ impl Store {
         }
         self.require_format(command.format().max(options.annotation.format()), deadline)
             .await?;
-        if matches!(command.without_write_id(), Command::Txn(_)) {
-            self.preload(command, options).await?;
-        }
+        self.preload(command, options).await?;
         let admitted = self.admit(command, options).await?;
         let written_bytes = admitted.written_bytes;
 
@@ -349,7 +364,8 @@ impl Store {
         format: Format,
         deadline: Instant,
     ) -> Result<(), StoreError> {
-        if format > Format::OLDEST {
+        // The first entry of this leader has raised the format that far.
+        if format > Format::TIMELINES {
             Box::pin(self.inner.consensus.ensure_cluster_format(format, deadline)).await?;
         }
         Ok(())

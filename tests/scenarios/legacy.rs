@@ -462,7 +462,7 @@ fn the_journal_shows_what_was_sent() {
         .map(|number| format!(r#""k{number}":0"#))
         .collect();
     let long = format!("{{{}}}", fields.join(","));
-    let json = |body| put("/v1/kv/j", body).header("Content-Type", "application/json");
+    let json = |body| put("/v1/kv/j?exact=true", body).header("Content-Type", "application/json");
     let writes = [
         (post("/replicar", typed), typed),
         (post("/replicar", long.clone()), &long),

@@ -1,12 +1,12 @@
 //! The workload of large values. Each write compares the old value and returns another key, so
 //! applying it reads from tables on every node. Reads at old indexes must return what was written.
+//! The values are JSON. Only the first write of a key says so, and the key must stay JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::Request;
 use bytes::Bytes;
-use rand::distr::{Alphanumeric, SampleString};
 use rand::prelude::*;
 use serde_json::json;
 
@@ -15,6 +15,7 @@ use crate::host::derive_seed;
 
 /// No other client changes these keys.
 pub const PREFIX: &str = "doc-";
+const JSON: &str = "application/json";
 
 /// Some keys change rarely, so that old tables keep some of their values.
 fn any_key(random: &mut StdRng) -> String {
@@ -35,13 +36,16 @@ pub async fn run(clients: ClientContext) {
         let key = any_key(&mut random);
         let other = any_key(&mut random);
         let length = random.random_range(250..400);
-        let value = Alphanumeric.sample_string(&mut random, length);
+        let value: String = (0..length)
+            .map(|_| random.random_range('1'..='9'))
+            .collect();
+        let content_type = (!current.contains_key(&key)).then_some(JSON);
         let unchanged = Vec::from_iter(
             current
                 .get(&key)
                 .map(|old| json!({"key": key, "value": old})),
         );
-        let then = json!([{"op": "get", "key": other}, {"key": key, "value": value}]);
+        let then = json!([{"op": "get", "key": other}, {"key": key, "value": value, "content_type": content_type}]);
         let body = json!({"if": unchanged, "then": then}).to_string();
         let request = Request::post("/v1/txn?timeout=900ms")
             .header("idempotency-key", format!("{PREFIX}{}", written.len()));
@@ -56,9 +60,24 @@ pub async fn run(clients: ClientContext) {
             current.get(&other)
         };
         if body["succeeded"] != true
-            || expected.is_some_and(|text| !body.to_string().contains(text))
+            || expected.is_some_and(|text| {
+                let found = body["results"].to_string();
+                !found.contains(text) || !found.contains(JSON)
+            })
         {
             return report(format!("documents: the write of {key} got {status} {body}"));
+        }
+        if random.random_range(0..8) == 0 {
+            let request = Request::put(format!("/v1/kv/{key}?timeout=200ms"));
+            let node = random.random_range(0..clients.plan.nodes());
+            let response = clients
+                .send_once(node, request.body("{,}".into()).unwrap())
+                .await;
+            if response.is_some_and(|response| response.status == 200) {
+                return report(format!(
+                    "documents: {key} has accepted a value that is not JSON"
+                ));
+            }
         }
         current.insert(key.clone(), value.clone());
         written.push((key, body["index"].as_u64().unwrap(), value));

@@ -430,7 +430,11 @@ function Key({ name, show }: Props & { name: Bytes }) {
         });
     const restore = (old?: Item) => {
         if (!old) return change(item, { op: 'delete' });
-        const value = { value_base64: toBase64(decodeValue(old)), content_type: old.content_type };
+        const value = {
+            value_base64: toBase64(decodeValue(old)),
+            content_type: old.content_type,
+            exact: true,
+        };
         setRestored(old);
         // A key that exists keeps its lease, and a deleted one gets its old lease back.
         return change(item, item ? { op: 'update', ...value } : { ...value, lease: old.lease });

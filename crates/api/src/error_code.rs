@@ -59,6 +59,7 @@ error_codes! {
     NoQuorum = 503 "no_quorum" "No majority";
     NotAnObject = 400 "not_an_object" "The body is not a JSON object";
     NotFollower = 403 "not_follower" "This node is the leader";
+    NotJson = 400 "not_json" "The value is not JSON";
     NotLeader = 307 "not_leader" "Another node leads";
     NotReady = 503 "not_ready" "This node is not ready";
     NotUpgraded = 503 "not_upgraded" "Not all nodes support this request";

@@ -48,6 +48,9 @@ pub struct Page {
     pub next_cursor: Option<String>,
     pub index: Option<u64>,
     pub cluster_id: String,
+    /// As in the header `Bitacora-History-Id`: unlike the id of the cluster, a restore keeps it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_id: Option<String>,
     /// The TTL of each lease of these keys.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lease_ttls_ms: BTreeMap<String, u64>,
@@ -98,7 +101,7 @@ pub struct KeyChange {
     pub op: ChangeOp,
     /// The key before the change. A watch has it only with `prev=true`.
     pub prev: Option<Item>,
-    /// Only in the plan of an undo: the key gets a new lease with this TTL.
+    /// Not in a watch: the key gets a new lease with this TTL.
     pub ttl_ms: Option<u64>,
     /// Only in a history. A record and a watch have the index, the time and the author once.
     pub index: Option<u64>,

@@ -16,7 +16,7 @@ use bitacora_os::fake::MemDisk;
 use bitacora_peer::envelope::{NodeIdentity, open, seal};
 use bitacora_state::command::txn::TxnOp;
 use bitacora_state::command::{
-    Annotation, Command, NewToken, Precondition, Proposal, TokenChange, TokenExpiry,
+    Annotation, Command, NewToken, Precondition, Proposal, TokenChange, TokenExpiry, Typing,
     decode_proposal, encode_proposal,
 };
 use bitacora_state::{State, snapshot};
@@ -331,6 +331,7 @@ fn take_proposal(input: &mut &[u8]) -> Option<Proposal> {
         _ => Command::Put {
             key,
             value,
+            typing: Typing::Exact,
             precondition,
             expiry: bitacora_state::command::Expiry::Never,
         },

@@ -93,6 +93,7 @@ fn merge_by_key(changes: &mut Vec<KeyChange>) {
         let is_same = next.key == kept.key;
         if is_same {
             kept.after = next.after.take();
+            kept.new_ttl_ms = next.new_ttl_ms;
         }
         is_same
     });

@@ -6,7 +6,7 @@ use crate::command::Command;
 use crate::command::txn::{Condition, KeyRange, Operand, Txn, TxnOp};
 use crate::entry_codec::REFERENCE_BYTES;
 use crate::kv::{StateView, inline_len};
-use crate::txn::READ_MAX_BYTES;
+use crate::txn::{READ_MAX_BYTES, comparison_cost};
 use crate::values::INLINE_VALUE_MAX_BYTES;
 
 /// Reading or writing this many bytes costs as much as changing one key.
@@ -31,6 +31,10 @@ impl StateView {
             Command::Discard(_) => estimate.add(self.writes.len() as u64),
             _ => {}
         }
+        command.for_each_value(|put| {
+            let large = self.typed_entry(put).filter(|it| it.reference().is_some());
+            estimate.add(large.map_or(0, comparison_cost));
+        });
         estimate.units.clamp(1, max.max(1))
     }
 
@@ -63,9 +67,9 @@ impl StateView {
 
     fn op_grows_index(&self, op: &TxnOp) -> bool {
         match op {
-            TxnOp::Put { key, value, expiry } => {
-                expiry.grants_lease() || self.value_grows_index(key, value)
-            }
+            TxnOp::Put {
+                key, value, expiry, ..
+            } => expiry.grants_lease() || self.value_grows_index(key, value),
             TxnOp::Update {
                 key,
                 value: Some(value),

@@ -25,6 +25,8 @@ impl Format {
     pub const TIMELINES: Self = Self(15);
     /// The same format adds the maker of a token.
     pub const TOKEN_MAKERS: Self = Self::TIMELINES;
+    /// It also adds puts that keep the type of a JSON key, and the new TTL in the change of a key.
+    pub const JSON_KEYS: Self = Self::TIMELINES;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::TIMELINES;
 

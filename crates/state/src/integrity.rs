@@ -112,7 +112,7 @@ mod tests {
 
     use super::*;
     use crate::State;
-    use crate::command::{Annotation, Command, Expiry, Precondition, Proposal};
+    use crate::command::{Annotation, Command, Expiry, Precondition, Proposal, Typing};
 
     fn put(state: &mut State, key: &Key) {
         let expiry = Expiry::After { ttl_ms: 5000 };
@@ -120,6 +120,7 @@ mod tests {
         let command = Command::Put {
             key: key.clone(),
             value: Value::from(1),
+            typing: Typing::Exact,
             precondition,
             expiry,
         };

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bitacora_types::{
-    Index, IndexEntry, Key, LeaseId, Position, Term, Timeline, TimelineId, TimelineOrigin, Value,
-    WriteId,
+    Index, IndexEntry, Key, LeaseId, Position, Term, Timeline, TimelineId, TimelineOrigin, WriteId,
 };
 
 use crate::changes::{ChangeHistory, ChangeSource};
 use crate::command::txn::{Txn, TxnKind, TxnOp, TxnResult};
-use crate::command::{Command, Expiry, Format, Outcome, Precondition, Proposal, command_hash};
+use crate::command::{
+    Command, Expiry, Format, Outcome, Precondition, Proposal, PutValue, command_hash,
+};
 use crate::entry::EntryContent;
 use crate::kv::{StateView, insert_ascending};
 use crate::leases::Lease;
@@ -81,7 +82,7 @@ impl State {
     /// keeps the buffers of the values.
     ///
     /// # Errors
-    /// A transaction needs a large value that cannot be read: see [`crate::Values::load`]. The
+    /// The entry needs a large value that cannot be read: see [`crate::Values::load`]. The
     /// state is then unchanged, and the entry can be applied again.
     pub fn apply(
         &mut self,
@@ -222,7 +223,7 @@ impl State {
 
     /// Changes the value of a key but not its digest, as faulty memory does.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn corrupt_value(&mut self, key: &Key, value: Value) {
+    pub fn corrupt_value(&mut self, key: &Key, value: bitacora_types::Value) {
         if let Some(entry) = self.current.map.get_mut(key) {
             let digest = entry.digest();
             *entry = IndexEntry::inline(value, entry.metadata());
@@ -275,10 +276,15 @@ impl State {
             Command::Put {
                 key,
                 value,
+                typing,
                 precondition,
                 expiry,
             } => match self.check_precondition(key, *precondition) {
-                Ok(()) => self.put(source, key, value, *expiry),
+                Ok(()) => {
+                    let typing = *typing;
+                    let put = PutValue { key, value, typing };
+                    outcome_or_failure(self.put(source, put, *expiry))?
+                }
                 Err(rejected) => rejected,
             },
             Command::Delete { key, precondition } => {
@@ -351,13 +357,17 @@ impl State {
         }
     }
 
-    fn put(&mut self, source: ChangeSource, key: &Key, value: &Value, expiry: Expiry) -> Outcome {
-        match self.current.leases.lease_for_put(source, key, expiry) {
-            Ok(lease) => Outcome::Put {
-                previous: self.current.set(source, key, value.clone(), lease),
-            },
-            Err(error) => Outcome::TxnFailed(error),
-        }
+    fn put(
+        &mut self,
+        source: ChangeSource,
+        put: PutValue<'_>,
+        expiry: Expiry,
+    ) -> Result<Outcome, TxnAbort> {
+        let value = self.current.value_to_store(put)?;
+        let lease = self.current.leases.lease_for_put(source, put.key, expiry)?;
+        Ok(Outcome::Put {
+            previous: self.current.set(source, put.key, value, lease),
+        })
     }
 
     /// Executes a transaction, and rolls it back if it ends early.
@@ -368,11 +378,7 @@ impl State {
         if outcome.is_err() {
             self.current = before;
         }
-        match outcome {
-            Ok(outcome) => Ok(outcome),
-            Err(TxnAbort::Failed(error)) => Ok(Outcome::TxnFailed(error)),
-            Err(TxnAbort::Unreadable(error)) => Err(error),
-        }
+        outcome_or_failure(outcome)
     }
 
     /// The outcome of a transaction that has run to its end. Its form depends on the kind.
@@ -432,6 +438,15 @@ impl State {
     /// The index of the last change of a key, if the key exists.
     fn modify_index(&self, key: &Key) -> Option<Index> {
         Some(self.current.get(key)?.metadata().modify_index)
+    }
+}
+
+/// A failure is an outcome too. A value that this node cannot read is not.
+fn outcome_or_failure(result: Result<Outcome, TxnAbort>) -> Result<Outcome, ReadError> {
+    match result {
+        Ok(outcome) => Ok(outcome),
+        Err(TxnAbort::Failed(error)) => Ok(Outcome::TxnFailed(error)),
+        Err(TxnAbort::Unreadable(error)) => Err(error),
     }
 }
 

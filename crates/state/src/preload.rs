@@ -1,4 +1,4 @@
-//! Reads the values that a transaction may need, before it is proposed. An entry that needs a
+//! Reads the values that a command may need, before it is proposed. An entry that needs a
 //! damaged value would stop the node from applying.
 
 use bitacora_types::{IndexEntry, Key};
@@ -99,13 +99,13 @@ impl StateView {
     /// Those of [`Values::load`]. On a view that must not block, also [`ReadError::NotCached`] if
     /// there is much to read, or if a table is known to be damaged.
     pub fn preload(&self, command: &Command) -> Result<(), ReadError> {
-        let Command::Txn(txn) = command.without_write_id() else {
-            return Ok(());
-        };
         let Some(tables) = &self.values.tables else {
             return Ok(());
         };
-        let mut reads = Vec::new();
+        let mut reads = self.content_type_reads(command);
+        let Command::Txn(txn) = command.without_write_id() else {
+            return self.preload_ranges(&reads).map(drop);
+        };
         collect_reads(txn, &mut reads);
 
         let is_complete = self.preload_ranges(&reads)?;
@@ -117,6 +117,19 @@ impl StateView {
             self.preload_suspects(&reads)?;
         }
         Ok(())
+    }
+
+    /// The keys whose content type the puts of a command need.
+    fn content_type_reads(&self, command: &Command) -> Vec<ValueRead<'static>> {
+        let mut reads = Vec::new();
+        command.for_each_value(|put| {
+            reads.extend(self.typed_entry(put).map(|_| ValueRead {
+                keys: put.key.into(),
+                limit: 1,
+                condition: None,
+            }));
+        });
+        reads
     }
 
     /// Loads the values in the ranges. Returns false if it has left some out, because there are

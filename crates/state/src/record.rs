@@ -157,6 +157,9 @@ pub struct KeyChange<E = IndexEntry> {
     pub before: Option<E>,
     /// The TTL of the lease of `before` in milliseconds, or 0. The lease itself may be gone.
     pub before_ttl_ms: u64,
+    /// The TTL in milliseconds that the entry has given the key with `ttl=`, or 0. Always 0 before
+    /// [`Format::JSON_KEYS`].
+    pub new_ttl_ms: u64,
     /// The key after the entry; `None` if the entry removed it.
     pub after: Option<E>,
 }

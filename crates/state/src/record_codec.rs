@@ -41,6 +41,8 @@ const ACTION_RESTORE: u8 = 15;
 const HAS_BEFORE: u8 = 1;
 const HAS_AFTER: u8 = 2;
 const HAS_BOTH: u8 = HAS_BEFORE | HAS_AFTER;
+/// The new TTL follows the old one.
+const HAS_NEW_TTL: u8 = 4;
 
 impl HistoryItem {
     /// Appends it as a record of a history table.
@@ -58,8 +60,16 @@ impl HistoryItem {
             0
         };
         let after = if change.after.is_some() { HAS_AFTER } else { 0 };
-        out.put_u8(before | after);
+        let new_ttl = if change.new_ttl_ms > 0 {
+            HAS_NEW_TTL
+        } else {
+            0
+        };
+        out.put_u8(before | after | new_ttl);
         out.put_u64_le(change.before_ttl_ms);
+        if change.new_ttl_ms > 0 {
+            out.put_u64_le(change.new_ttl_ms);
+        }
         for entry in change.entries() {
             put_header(out, entry);
             put_content(out, entry);
@@ -79,8 +89,12 @@ impl HistoryItem {
         }
         let flags = input.try_get_u8().ok()?;
         let before_ttl_ms = input.try_get_u64_le().ok()?;
+        let new_ttl_ms = match flags & HAS_NEW_TTL {
+            0 => 0,
+            _ => input.try_get_u64_le().ok().filter(|ttl_ms| *ttl_ms > 0)?,
+        };
         let mut next_entry = || get_entry(&mut input, &key);
-        let (before, after) = match flags {
+        let (before, after) = match flags & !HAS_NEW_TTL {
             HAS_BEFORE => (Some(next_entry()?), None),
             HAS_AFTER => (None, Some(next_entry()?)),
             HAS_BOTH => (Some(next_entry()?), Some(next_entry()?)),
@@ -93,6 +107,7 @@ impl HistoryItem {
             key,
             before,
             before_ttl_ms,
+            new_ttl_ms,
             after,
         };
         input.is_empty().then_some(Self::Change(change))

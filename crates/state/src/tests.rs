@@ -25,7 +25,7 @@ use crate::command::txn::{
 };
 use crate::command::{
     Annotation, Command, Denied, Expiry, Format, Maker, NewToken, Outcome, Precondition, Principal,
-    Proposal, TokenChange, TokenExpiry, TokenOutcome, UnsupportedFormat, decode_proposal,
+    Proposal, TokenChange, TokenExpiry, TokenOutcome, Typing, UnsupportedFormat, decode_proposal,
     encode_proposal,
 };
 use crate::snapshot::{Form, encoded_len, in_turn};
@@ -59,6 +59,7 @@ fn put(name: &str, text: &str, precondition: Precondition) -> Option<Proposal> {
     Some(proposal(Command::Put {
         key: key(name),
         value: value(text),
+        typing: Typing::Exact,
         precondition,
         expiry: Expiry::Never,
     }))
@@ -173,6 +174,7 @@ fn a_batch_of_an_old_log_has_its_old_outcome() {
     let set = |name| TxnOp::Put {
         key: key(name),
         value: value("1"),
+        typing: Typing::Exact,
         expiry: Expiry::Never,
     };
     let absent = |name| Condition {
@@ -374,6 +376,7 @@ fn a_branch_checks_the_state_before_its_entry() {
     let put = TxnOp::Put {
         key: key("a"),
         value: value("1"),
+        typing: Typing::Exact,
         expiry: Expiry::Never,
     };
     let ops = vec![
@@ -406,6 +409,7 @@ fn a_scan_has_the_keys_at_its_point_of_the_transaction() {
     let put = |name| TxnOp::Put {
         key: key(name),
         value: value(""),
+        typing: Typing::Exact,
         expiry: Expiry::Never,
     };
     let delete = TxnOp::Delete {
@@ -440,6 +444,7 @@ fn revoked_keys_count_as_deleted_ones() {
         let put = |number| TxnOp::Put {
             key: key(&format!("{lease:?}{number}")),
             value: value(""),
+            typing: Typing::Exact,
             expiry: lease.into(),
         };
         let ops = [TxnOp::Grant { lease, ttl_ms: 1 }]
@@ -519,6 +524,7 @@ fn a_transaction_scans_a_limited_number_of_keys_and_bytes() {
     let update = |key: &str| TxnOp::Update {
         key: key.parse().unwrap(),
         value: None,
+        typing: Typing::Exact,
         lease: LeaseUpdate::Keep,
     };
     let all = |keys: &[&str]| {
@@ -638,6 +644,20 @@ impl Model {
     }
 
     /// A lease of a single key ends with the key.
+    fn typed(&self, key: &Key, value: &Value, typing: Typing) -> Result<Value, TxnError> {
+        let old_type = self
+            .keys
+            .get(key)
+            .map_or("", |old| old.value().content_type());
+        match typing {
+            Typing::KeepJson if old_type == "a/b+json" => {
+                Ok(Value::with_content_type(value, old_type).unwrap())
+            }
+            Typing::RefuseIfJson if old_type == "a/b+json" => Err(TxnError::NotJson(key.clone())),
+            _ => Ok(value.clone()),
+        }
+    }
+
     fn remove(&mut self, key: &Key) -> Option<KeyEntry> {
         let entry = self.keys.remove(key)?;
         self.remove_implicit_lease(entry.metadata().lease);
@@ -820,7 +840,13 @@ fn model_txn(
     let mut results = Vec::new();
     for op in ops {
         results.push(match op {
-            TxnOp::Put { key, value, expiry } => {
+            TxnOp::Put {
+                key,
+                value,
+                typing,
+                expiry,
+            } => {
+                let value = &model.typed(key, value, *typing)?;
                 let lease = &match *expiry {
                     Expiry::Never => None,
                     Expiry::WithLease(lease) => Some(lease),
@@ -856,7 +882,12 @@ fn model_txn(
                 count: model.remove_all(|key, _| in_range(keys, key)),
             },
             TxnOp::Get { .. } | TxnOp::List { .. } | TxnOp::Scan { .. } => model_read(model, op),
-            TxnOp::Update { key, value, lease } => {
+            TxnOp::Update {
+                key,
+                value,
+                typing,
+                lease,
+            } => {
                 let Some(found) = model.keys.get(key).cloned() else {
                     return Err(TxnError::NoSuchKey(key.clone()));
                 };
@@ -869,7 +900,8 @@ fn model_txn(
                     LeaseUpdate::Attach(lease) => Some(*lease),
                     LeaseUpdate::Detach => None,
                 };
-                model.set(index, key, value.as_ref().unwrap_or(found.value()), lease);
+                let value = model.typed(key, value.as_ref().unwrap_or(found.value()), *typing)?;
+                model.set(index, key, &value, lease);
                 TxnOpResult::Put { created: false }
             }
             TxnOp::Compact { .. } => unreachable!("the model has no history"),
@@ -900,6 +932,7 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
         Command::Put {
             key,
             value,
+            typing,
             precondition,
             expiry,
         } => match holds(model, key, *precondition) {
@@ -908,6 +941,10 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
                 actual,
             },
             (previous, true) => {
+                let value = &match model.typed(key, value, *typing) {
+                    Ok(value) => value,
+                    Err(error) => return Outcome::TxnFailed(error),
+                };
                 let lease = match model.resolve_lease(index, *expiry) {
                     Ok(lease) => lease,
                     Err(error) => return Outcome::TxnFailed(error),
@@ -1088,6 +1125,7 @@ fn a_rejection_stays_a_rejection_when_its_reason_is_evicted_wr2() {
         txn(TxnOp::Update {
             key: key(name),
             value: None,
+            typing: Typing::Exact,
             lease: LeaseUpdate::Keep,
         })
     };
@@ -1155,6 +1193,7 @@ fn a_lease_needs_the_right_to_write_all_its_keys_or_its_owner_tn4() {
         then(TxnOp::Put {
             key: key(name),
             value: value(""),
+            typing: Typing::Exact,
             expiry: Expiry::WithLease(lease),
         })
     };
@@ -1593,6 +1632,7 @@ fn a_command_changes_nothing_if_its_token_lacks_a_right_or_is_revoked_tn3() {
         Some(proposal(Command::Put {
             key,
             value,
+            typing: Typing::Exact,
             precondition,
             expiry,
         }))
@@ -1736,8 +1776,12 @@ fn any_key() -> impl Strategy<Value = Key> {
 
 fn any_value() -> impl Strategy<Value = Value> {
     let plain = vec(any::<u8>(), 0..20).prop_map(|bytes| Value::new(bytes).unwrap());
-    (plain, "|a/b|text/plain")
+    (plain, r"|a/b\+json|text/plain")
         .prop_map(|(value, media)| Value::with_content_type(value, &media).unwrap())
+}
+
+fn any_typing() -> impl Strategy<Value = Typing> {
+    select(&[Typing::Exact, Typing::KeepJson, Typing::RefuseIfJson])
 }
 
 fn any_precondition() -> impl Strategy<Value = Precondition> {
@@ -1802,15 +1846,32 @@ fn any_expiry() -> impl Strategy<Value = Expiry> {
 
 fn any_txn() -> impl Strategy<Value = Txn> {
     let op = prop_oneof![
-        (any_key(), any_number(), option::of(any_lease())).prop_map(|(key, value, lease)| {
-            TxnOp::Put {
+        (
+            any_key(),
+            any_number(),
+            any_typing(),
+            option::of(any_lease())
+        )
+            .prop_map(|(key, value, typing, lease)| TxnOp::Put {
                 key,
                 value,
+                typing,
                 expiry: lease.into(),
-            }
-        }),
-        (any_key(), option::of(any_number()), any_lease_update())
-            .prop_map(|(key, value, lease)| TxnOp::Update { key, value, lease }),
+            }),
+        (
+            any_key(),
+            option::of((any_number(), any_typing())),
+            any_lease_update()
+        )
+            .prop_map(|(key, value, lease)| {
+                let (value, typing) = value.unzip();
+                TxnOp::Update {
+                    key,
+                    value,
+                    typing: typing.unwrap_or_default(),
+                    lease,
+                }
+            }),
         option::of(any_lease()).prop_map(|lease| TxnOp::Grant {
             lease,
             ttl_ms: 1000
@@ -1845,14 +1906,20 @@ fn any_txn() -> impl Strategy<Value = Txn> {
 fn any_entry() -> impl Strategy<Value = Option<Proposal>> {
     let command = prop_oneof![
         vec((any_key(), any_value()), 0..5).prop_map(Command::put_all),
-        (any_key(), any_value(), any_precondition(), any_expiry()).prop_map(
-            |(key, value, precondition, expiry)| Command::Put {
+        (
+            any_key(),
+            any_value(),
+            any_typing(),
+            any_precondition(),
+            any_expiry()
+        )
+            .prop_map(|(key, value, typing, precondition, expiry)| Command::Put {
                 key,
                 value,
+                typing,
                 precondition,
                 expiry
-            }
-        ),
+            }),
         (any_key(), any_precondition())
             .prop_map(|(key, precondition)| Command::Delete { key, precondition }),
         any_txn().prop_map(Command::Txn),
@@ -2176,6 +2243,7 @@ fn written_bytes_count_operands_and_copies_but_not_reads() {
     let copy = |name| TxnOp::Update {
         key: key(name),
         value: None,
+        typing: Typing::Exact,
         lease: LeaseUpdate::Keep,
     };
     assert!(written(vec![copy("large")].into()) > 100_000);
@@ -2186,6 +2254,7 @@ fn written_bytes_count_operands_and_copies_but_not_reads() {
     let new = TxnOp::Put {
         key: key("new"),
         value: value(&large),
+        typing: Typing::Exact,
         expiry: Expiry::Never,
     };
     assert!(written(vec![new, copy("new"), copy("new")].into()) > 300_000);

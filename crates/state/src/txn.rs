@@ -3,14 +3,14 @@
 //! While a transaction runs, all other requests wait. So the number of keys and bytes that it reads
 //! is limited. All nodes have the same limits, because all nodes must get the same outcome.
 
-use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, LeaseId, Value};
+use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, LeaseId, Value, is_json_type};
 
 use crate::changes::ChangeSource;
-use crate::command::Expiry;
 use crate::command::txn::{
     Condition, Field, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnError, TxnOp, TxnOpResult,
     TxnResult,
 };
+use crate::command::{Expiry, PutValue, Typing};
 use crate::kv::StateView;
 use crate::leases::Lease;
 use crate::tables::ReadError;
@@ -45,13 +45,19 @@ impl Condition {
 
     /// The cost of checking one key.
     pub(crate) fn cost(&self, entry: &IndexEntry) -> u64 {
-        match entry.reference() {
-            Some(value) if self.needs_value(entry) => {
-                LARGE_COMPARISON_COST + u64::from(value.value_len / 1024)
-            }
-            _ => 1,
+        if self.needs_value(entry) {
+            comparison_cost(entry)
+        } else {
+            1
         }
     }
+}
+
+/// The cost of comparing the value of an entry, or its content type.
+pub(crate) fn comparison_cost(entry: &IndexEntry) -> u64 {
+    entry.reference().map_or(1, |value| {
+        LARGE_COMPARISON_COST + u64::from(value.value_len / 1024)
+    })
 }
 
 /// Why a transaction has ended early.
@@ -94,6 +100,33 @@ impl StateView {
     pub fn dry_run_txn(&self, txn: &Txn) -> Result<TxnResult, TxnAbort> {
         let source = ChangeSource::anonymous(self.next_index());
         execute(&mut self.clone(), self, source, txn)
+    }
+
+    /// The entry whose content type the put needs. That of a large value is stored with the value.
+    pub(crate) fn typed_entry(&self, put: PutValue<'_>) -> Option<&IndexEntry> {
+        if put.typing == Typing::Exact {
+            return None;
+        }
+        self.get(put.key)
+            .filter(|entry| entry.stored_len() > entry.value_len())
+    }
+
+    /// The value with the type that its key gets.
+    pub(crate) fn value_to_store(&self, put: PutValue<'_>) -> Result<Value, TxnAbort> {
+        let Some(entry) = self.typed_entry(put) else {
+            return Ok(put.value.clone());
+        };
+        let current = self.values.load(put.key, entry)?;
+        let content_type = current.value().content_type();
+        if !is_json_type(content_type) {
+            return Ok(put.value.clone());
+        }
+        let not_json = || TxnError::NotJson(put.key.clone()).into();
+        if put.typing == Typing::RefuseIfJson {
+            return Err(not_json());
+        }
+        // Cannot fail: both parts come from valid values.
+        Value::with_content_type(put.value, content_type).map_err(|_| not_json())
     }
 }
 
@@ -152,8 +185,18 @@ impl Executor<'_> {
 
     fn op(&mut self, op: &TxnOp) -> Result<TxnOpResult, TxnAbort> {
         Ok(match op {
-            TxnOp::Put { key, value, expiry } => self.put(key, value, *expiry)?,
-            TxnOp::Update { key, value, lease } => self.update(key, value.as_ref(), *lease)?,
+            TxnOp::Put {
+                key,
+                value,
+                typing,
+                expiry,
+            } => self.put(key, value, *typing, *expiry)?,
+            TxnOp::Update {
+                key,
+                value,
+                typing,
+                lease,
+            } => self.update(key, value.as_ref(), *typing, *lease)?,
             TxnOp::Compact { before } => self.compact(*before)?,
             TxnOp::Grant { lease, ttl_ms } => self.grant(*lease, *ttl_ms)?,
             TxnOp::Revoke { lease, granted } => self.revoke(*lease, *granted)?,
@@ -167,18 +210,33 @@ impl Executor<'_> {
         })
     }
 
-    fn put(&mut self, key: &Key, value: &Value, expiry: Expiry) -> Result<TxnOpResult, TxnError> {
+    fn put(
+        &mut self,
+        key: &Key,
+        value: &Value,
+        typing: Typing,
+        expiry: Expiry,
+    ) -> Result<TxnOpResult, TxnAbort> {
+        let value = self.value_to_store(PutValue { key, value, typing })?;
         let lease = self.state.leases.lease_for_put(self.source, key, expiry)?;
-        let previous = self.state.set(self.source, key, value.clone(), lease);
+        let previous = self.state.set(self.source, key, value, lease);
         Ok(TxnOpResult::Put {
             created: previous.is_none(),
         })
+    }
+
+    fn value_to_store(&mut self, put: PutValue<'_>) -> Result<Value, TxnAbort> {
+        let cost = self.state.typed_entry(put).map_or(0, comparison_cost);
+        let left = self.compared_left.checked_sub(cost);
+        self.compared_left = left.ok_or(TxnError::TooManyKeys(COMPARED_MAX))?;
+        self.state.value_to_store(put)
     }
 
     fn update(
         &mut self,
         key: &Key,
         value: Option<&Value>,
+        typing: Typing,
         lease: LeaseUpdate,
     ) -> Result<TxnOpResult, TxnAbort> {
         let Some(entry) = self.state.get(key).cloned() else {
@@ -193,7 +251,7 @@ impl Executor<'_> {
             }
         };
         let value = match value {
-            Some(value) => value.clone(),
+            Some(value) => self.value_to_store(PutValue { key, value, typing })?,
             None => self.load(key, &entry)?.value().clone(),
         };
         self.state.set(self.source, key, value, lease);

@@ -250,6 +250,7 @@ impl KeyChange {
             key: self.key.clone(),
             before: self.before.as_ref().map(&convert).transpose()?,
             before_ttl_ms: self.before_ttl_ms,
+            new_ttl_ms: self.new_ttl_ms,
             after: self.after.as_ref().map(&convert).transpose()?,
         })
     }

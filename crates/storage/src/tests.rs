@@ -12,7 +12,9 @@ use bitacora_os::{Os, disk};
 use bitacora_state::command::txn::{
     Condition, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnOp,
 };
-use bitacora_state::command::{Annotation, Command, Expiry, Outcome, Precondition, Proposal};
+use bitacora_state::command::{
+    Annotation, Command, Expiry, Outcome, Precondition, Proposal, Typing,
+};
 use bitacora_state::{
     Detail, KeyChange, Load, ReadError, RecordPage, RecordScan, State, StateView, borrowed,
 };
@@ -56,6 +58,7 @@ fn any_command(random: &mut StdRng) -> Command {
     let put = TxnOp::Put {
         key: key.clone(),
         value: value.clone(),
+        typing: Typing::Exact,
         expiry: Expiry::Never,
     };
     let ops = match random.random_range(0..20) {
@@ -73,6 +76,7 @@ fn any_command(random: &mut StdRng) -> Command {
             TxnOp::Update {
                 key,
                 value: None,
+                typing: Typing::Exact,
                 lease: LeaseUpdate::Keep,
             },
         ],
@@ -91,6 +95,7 @@ fn any_command(random: &mut StdRng) -> Command {
             return Command::Put {
                 key,
                 value,
+                typing: Typing::Exact,
                 precondition: Precondition::None,
                 expiry: Expiry::After { ttl_ms },
             };

@@ -3,6 +3,7 @@
 //! All modules use them. A value of one of these types is always valid, so input is checked once,
 //! where it enters the program.
 
+mod json;
 mod key;
 mod message;
 mod timeline;
@@ -16,6 +17,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::json::{JsonError, check_json, is_json_type};
 pub use self::key::Key;
 pub use self::message::Message;
 pub use self::timeline::{RestoreRecord, Timeline, TimelineEnd, TimelineId, TimelineOrigin};

@@ -286,6 +286,7 @@ impl From<StoreError> for ApiError {
             | StoreError::LockHeld { .. }
             | StoreError::AmbiguousTime { .. }
             | StoreError::AmbiguousAge(_)
+            | StoreError::NotJson { .. }
             | StoreError::Internal { .. } => converted,
         }
     }

@@ -83,6 +83,11 @@ pub(crate) const PUT: &[Param] = &[
         ParamKind::Text("Duration", None),
         "Removes the key after this time, unless it is set again: `1s` to 365 days.",
     ),
+    Param::new(
+        "exact",
+        ParamKind::Flag(false),
+        "Stores exactly these bytes and this content type, or none. JSON is neither kept nor checked.",
+    ),
     ACKS,
     TIMEOUT,
     FORWARD,

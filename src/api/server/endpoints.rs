@@ -33,9 +33,9 @@ use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
     ChangeInProgress, ChangeRefused, Compacted, DataDamaged, DiskFull, FaultsDisabled,
     IdempotencyKeyReused, Internal, KeyNotFound, KeyTooLarge, LeaseNotFound, LockHeld,
-    MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotLeader, NotReady, NotUpgraded,
-    OtherHistory, PreconditionFailed, RecordNotFound, ShuttingDown, StateFull, Timeout,
-    TokenExists, TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled,
+    MemberNotFound, NoLeader, NoQuorum, NotAnObject, NotFollower, NotJson, NotLeader, NotReady,
+    NotUpgraded, OtherHistory, PreconditionFailed, RecordNotFound, ShuttingDown, StateFull,
+    Timeout, TokenExists, TokenNotFound, TxnFailed, UndoRefused, ValueTooLarge, WriteCancelled,
     WriteNotFound, WrongNode,
 };
 
@@ -170,7 +170,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         WRITE_ERRORS,
         KEY_ERRORS,
         TXN_ERRORS,
-        &[PreconditionFailed],
+        &[PreconditionFailed, NotJson],
     ]),
     delete(
         "/v1/kv/{key}",
@@ -318,7 +318,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         WRITE_ERRORS,
         KEY_ERRORS,
         TXN_ERRORS,
-        &[BadJson],
+        &[BadJson, NotJson],
     ]),
     get(
         "/v1/log",

@@ -157,7 +157,7 @@ fn range() -> Json {
 fn update() -> Json {
     let fields = json!({
         "op": {"const": "update"}, "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
-        "content_type?": ref_to("ContentType"),
+        "content_type?": ref_to("ContentType"), "exact?": boolean(),
         "lease?": {"anyOf": [ref_to("LeaseId"), {"const": "0"}]},
     });
     // A content type is allowed only together with a value.
@@ -206,7 +206,7 @@ fn txns() -> Json {
     let put = json!({
         "op?": {"const": "put"}, "value?": ref_to("Value"), "value_base64?": ref_to("Base64"),
         "content_type?": ref_to("ContentType"), "lease?": ref_to("LeaseId"),
-        "ttl?": ref_to("Duration"),
+        "ttl?": ref_to("Duration"), "exact?": boolean(),
     });
     let put = strict_object(with_keywords(key_fields(), put));
     let ttl = ref_to("Duration");

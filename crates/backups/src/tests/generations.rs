@@ -108,6 +108,7 @@ fn a_lease_that_has_long_expired_ends_only_by_an_entry() {
     cluster.apply(Command::Put {
         key,
         value,
+        typing: Typing::Exact,
         precondition,
         expiry: Expiry::After { ttl_ms: 1000 },
     });

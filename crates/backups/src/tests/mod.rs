@@ -17,7 +17,7 @@ use bitacora_consensus::archive::{StateCopy, decode_entry};
 use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 use bitacora_state::command::{
-    Annotation, Command, Cutoff, Expiry, Precondition, Proposal, encode_proposal,
+    Annotation, Command, Cutoff, Expiry, Precondition, Proposal, Typing, encode_proposal,
 };
 use bitacora_state::{Detail, HistoryItem, Load, RecordScan, Salvage, Salvaged, State, StateView};
 use bitacora_storage::Storage;
@@ -58,6 +58,7 @@ fn put(key: &str, value: &str) -> Command {
     Command::Put {
         key: Key::new(key).unwrap(),
         value: Value::new(value).unwrap(),
+        typing: Typing::Exact,
         precondition: Precondition::None,
         expiry: Expiry::Never,
     }

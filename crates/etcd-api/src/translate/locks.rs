@@ -1,7 +1,7 @@
 //! Locks and elections as transactions. A client is queued with the key `NAME/LEASE`.
 
 use bitacora_state::command::txn::{Condition, Field, Operand, Relation, Txn, TxnOp};
-use bitacora_state::command::{Command, Expiry, Precondition};
+use bitacora_state::command::{Command, Expiry, Precondition, Typing};
 use bitacora_types::{Index, IndexEntry, Key, ValidationError, Value};
 
 use super::range::to_lease_id;
@@ -25,6 +25,7 @@ impl CampaignRequest {
         let command = Command::Put {
             key: key.clone(),
             value: Value::new(&self.value)?,
+            typing: Typing::Exact,
             precondition: Precondition::None,
             expiry: to_lease_id(self.lease).map_or(Expiry::Never, Expiry::WithLease),
         };

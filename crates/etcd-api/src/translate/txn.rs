@@ -7,7 +7,7 @@ use bitacora_state::command::txn::{
     Condition, Field, KeyRange, KeySnapshot, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn,
     TxnOp, TxnOpResult, TxnResult,
 };
-use bitacora_state::command::{Command, Precondition};
+use bitacora_state::command::{Command, Precondition, Typing};
 use bitacora_types::{Key, ValidationError, Value};
 
 use super::range::{self, to_i64};
@@ -130,12 +130,15 @@ impl PutRequest {
         }
         let key = Key::new(&self.key)?;
         let value = Value::new(&self.value)?;
+        // With `ignore_value` the value is empty, which is not JSON.
+        let typing = Typing::keep_or_drop(&value);
         let lease = range::to_lease_id(self.lease);
         Ok(if self.ignore_value || self.ignore_lease {
             let value = (!self.ignore_value).then_some(value);
             TxnOp::Update {
                 key,
                 value,
+                typing,
                 lease: if self.ignore_lease {
                     LeaseUpdate::Keep
                 } else {
@@ -146,6 +149,7 @@ impl PutRequest {
             TxnOp::Put {
                 key,
                 value,
+                typing,
                 expiry: lease.into(),
             }
         })
@@ -161,9 +165,15 @@ impl PutRequest {
             return Ok(Command::Txn(self.to_ops()?.into()));
         }
         Ok(match self.to_op()? {
-            TxnOp::Put { key, value, expiry } => Command::Put {
+            TxnOp::Put {
                 key,
                 value,
+                typing,
+                expiry,
+            } => Command::Put {
+                key,
+                value,
+                typing,
                 precondition: Precondition::None,
                 expiry,
             },

@@ -24,7 +24,7 @@ use bitacora_types::{Index, Key, Message, PrincipalName, TokenId, Value};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::fields::{Decoder, put_key, put_lease, put_text, put_value};
+use self::fields::{Decoder, put_key, put_lease, put_text, put_value_and_typing};
 use super::txn::{Txn, TxnKind};
 use super::{
     Annotation, Command, Cutoff, Expiry, Precondition, Principal, Proposal, Retention, TokenChange,
@@ -160,6 +160,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
         Command::Put {
             key,
             value,
+            typing,
             precondition,
             expiry,
         } => {
@@ -175,7 +176,7 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             }
             put_precondition(out, *precondition);
             put_key(out, key);
-            put_value(out, value);
+            put_value_and_typing(out, value, *typing);
         }
         Command::Delete { key, precondition } => {
             put_precondition(out, *precondition);
@@ -367,9 +368,11 @@ impl Decoder<'_> {
     fn put(&mut self, expiry: Expiry) -> Result<Command, DecodeError> {
         let precondition = self.precondition()?;
         let key = self.key()?;
+        let (value, typing) = self.value_and_typing()?;
         Ok(Command::Put {
             key,
-            value: self.value()?,
+            value,
+            typing,
             precondition,
             expiry,
         })

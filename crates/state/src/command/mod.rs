@@ -10,6 +10,7 @@ mod outcome;
 mod rights;
 mod token;
 pub mod txn;
+mod typing;
 
 pub use self::codec::{
     DecodeError, command_hash, decode_outcome, decode_proposal, decode_token, encode_outcome,
@@ -23,6 +24,7 @@ pub use self::rights::Denied;
 pub use self::token::{
     Maker, NewToken, Principal, TokenChange, TokenExpiry, TokenOutcome, certificate_token_ids,
 };
+pub use self::typing::{PutValue, Typing};
 pub use crate::format::{Format, UnsupportedFormat};
 pub use crate::retention::{Cutoff, HistoryLimit, Retention};
 
@@ -88,6 +90,7 @@ pub enum Command {
         key: Key,
         /// The new value.
         value: Value,
+        typing: Typing,
         /// The command changes nothing if this does not hold.
         precondition: Precondition,
         /// When the key expires.
@@ -129,6 +132,7 @@ impl Command {
         let then = pairs.into_iter().map(|(key, value)| TxnOp::Put {
             key,
             value,
+            typing: Typing::Exact,
             expiry: Expiry::Never,
         });
         Self::Txn(Txn {
@@ -141,8 +145,14 @@ impl Command {
     /// The format that the cluster must have before this command is proposed.
     pub fn format(&self) -> Format {
         let has_ttl = |op: &TxnOp| matches!(op, TxnOp::Put { expiry, .. } if expiry.grants_lease());
+        let reads_type = |op: &TxnOp| {
+            op.put_value()
+                .is_some_and(|put| put.typing != Typing::Exact)
+        };
         match self {
             Self::Idempotent { command, .. } => command.format(),
+            Self::Put { typing, .. } if *typing != Typing::Exact => Format::JSON_KEYS,
+            Self::Txn(txn) if txn.has_op(reads_type) => Format::JSON_KEYS,
             Self::Txn(txn) if txn.has_op(has_ttl) => Format::TTL_IN_TXN,
             Self::Token(change) => change.format(),
             Self::Retention(_) => Format::RETENTION,
@@ -185,6 +195,21 @@ impl Command {
             _ => {}
         }
         keys
+    }
+
+    /// Calls `visit` with each value that it may store, whichever conditions hold.
+    pub fn for_each_value<'a>(&'a self, mut visit: impl FnMut(PutValue<'a>)) {
+        match self.without_write_id() {
+            Self::Put {
+                key, value, typing, ..
+            } => visit(PutValue {
+                key,
+                value,
+                typing: *typing,
+            }),
+            Self::Txn(txn) => txn.for_each_value(&mut visit),
+            _ => {}
+        }
     }
 
     /// How much space it may need.

@@ -217,7 +217,7 @@ mod tests {
 
     use super::*;
     use crate::command::txn::{Condition, Field, Operand, Relation};
-    use crate::command::{Expiry, TokenChange};
+    use crate::command::{Expiry, TokenChange, Typing};
 
     fn key(text: &str) -> Key {
         text.parse().unwrap()
@@ -239,6 +239,7 @@ mod tests {
         Command::Put {
             key: key("a/1"),
             value: Value::default(),
+            typing: Typing::Exact,
             precondition,
             expiry: Expiry::Never,
         }
@@ -305,6 +306,7 @@ mod tests {
         let set = TxnOp::Put {
             key: one.clone(),
             value: Value::default(),
+            typing: Typing::Exact,
             expiry: Expiry::Never,
         };
         let add = TxnOp::Add {
@@ -314,6 +316,7 @@ mod tests {
         let update = TxnOp::Update {
             key: one.clone(),
             value: None,
+            typing: Typing::Exact,
             lease: LeaseUpdate::Keep,
         };
         let grant = TxnOp::Grant {

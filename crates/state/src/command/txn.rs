@@ -12,6 +12,7 @@ use bitacora_types::{Index, Key, KeyEntry, LeaseId, Value, names};
 
 use super::expiry::Expiry;
 use super::growth::StateGrowth;
+use super::typing::{PutValue, Typing};
 
 /// Maximum nesting depth of transactions.
 pub const NESTING_MAX: u32 = 8;
@@ -104,6 +105,15 @@ impl Txn {
             .unwrap_or_default()
     }
 
+    pub(super) fn for_each_value<'a>(&'a self, visit: &mut impl FnMut(PutValue<'a>)) {
+        for op in self.then.iter().chain(&self.otherwise) {
+            match op {
+                TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.for_each_value(visit),
+                op => op.put_value().into_iter().for_each(&mut *visit),
+            }
+        }
+    }
+
     /// Adds the single keys that either branch sets or removes.
     pub(super) fn collect_written_keys(&self, keys: &mut BTreeSet<Key>) {
         for op in self.then.iter().chain(&self.otherwise) {
@@ -190,6 +200,7 @@ pub enum TxnOp {
         key: Key,
         /// The new value.
         value: Value,
+        typing: Typing,
         /// Replaces the lease that the key had.
         expiry: Expiry,
     },
@@ -198,6 +209,8 @@ pub enum TxnOp {
         key: Key,
         /// The new value; `None`: the key keeps its value.
         value: Option<Value>,
+        /// [`Typing::Exact`] if there is no value.
+        typing: Typing,
         lease: LeaseUpdate,
     },
     /// Adds a number to the value of a key. The value must be an integer, written as text. If
@@ -246,6 +259,28 @@ pub enum TxnOp {
     Txn(Txn),
     /// Like `Txn`, but its conditions see the state before the whole entry, as in etcd.
     Branch(Txn),
+}
+
+impl TxnOp {
+    /// The value of a put or an update.
+    pub(crate) const fn put_value(&self) -> Option<PutValue<'_>> {
+        match self {
+            Self::Put {
+                key, value, typing, ..
+            }
+            | Self::Update {
+                key,
+                value: Some(value),
+                typing,
+                ..
+            } => Some(PutValue {
+                key,
+                value,
+                typing: *typing,
+            }),
+            _ => None,
+        }
+    }
 }
 
 /// What [`TxnOp::Update`] does to the lease of its key.
@@ -366,6 +401,9 @@ pub enum TxnError {
     /// An `Update` changes only keys that exist.
     #[error("there is no key {:?}, so no part of it can change; use put", .0.to_string_lossy())]
     NoSuchKey(Key),
+    /// See [`Typing::RefuseIfJson`].
+    #[error("the key {:?} is JSON, and the value is not", .0.to_string_lossy())]
+    NotJson(Key),
     /// The index is already compacted, or in the future.
     #[error("the changes before {0} are already compacted, or the index is in the future")]
     InvalidCompactionIndex(Index),

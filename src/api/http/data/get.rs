@@ -7,9 +7,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
 use bitacora_api::{Folder, Item, Page};
+use bitacora_state::StateView;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;
-use bitacora_types::{ClusterId, Index, IndexEntry, Key, Value};
+use bitacora_types::{ClusterId, Index, IndexEntry, Key, TimelineId, Value};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::{Instant, timeout};
 
@@ -394,6 +395,7 @@ async fn list_response(
         ..
     } = context;
     let cluster = app.store.identity().cluster;
+    let history = app.store.with_state(StateView::history_id);
     let folders = read.value.folders.iter().map(|(prefix, _)| prefix.len());
     let bytes = read.value.items.content_bytes() + folders.sum::<usize>();
     let next = read.value.next.as_ref().map(fields::page_cursor);
@@ -404,7 +406,7 @@ async fn list_response(
         if format.is_ndjson {
             items.iter().map(|item| to_json(item) + "\n").collect()
         } else {
-            encode_json(&read, items, format, cluster)
+            encode_json(&read, items, format, cluster, history)
         }
     };
     let text = if bytes > INLINE_MAX_BYTES {
@@ -460,6 +462,7 @@ fn encode_json(
     items: Vec<Item>,
     format: PageFormat,
     cluster: ClusterId,
+    history: Option<TimelineId>,
 ) -> String {
     let ListPage {
         ttls_ms,
@@ -488,6 +491,7 @@ fn encode_json(
         next_cursor: read.value.next.as_ref().map(fields::page_cursor),
         index: read.index.map(Index::get),
         cluster_id: cluster.to_string(),
+        history_id: history.map(|id| id.to_string()),
         lease_ttls_ms: ttls.collect(),
         implicit_leases: implicit_leases.iter().map(ToString::to_string).collect(),
         folders: format.has_folders.then(|| folders.collect()),

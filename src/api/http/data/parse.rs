@@ -5,13 +5,14 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_types::{Key, Value};
+use bitacora_state::command::Typing;
+use bitacora_types::{Key, Value, check_json, is_json_type};
 use serde_json::value::RawValue;
 
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::BASE64_CURSOR;
 use crate::api::http::params;
-use crate::store::ErrorCode;
+use crate::store::{ErrorCode, StoreError};
 
 /// Parses `key` or `key_base64`; `None` if both are missing.
 pub(super) fn parse_key(
@@ -61,6 +62,21 @@ pub(super) fn parse_value(
         bytes,
         content_type.unwrap_or_default(),
     )?)
+}
+
+/// What the put of a value does to a JSON key, unless the client asks for `exact`. Refuses a value
+/// whose own type is JSON, and which does not parse.
+pub(super) fn typing(key: &Key, value: &Value) -> Result<Typing, ApiError> {
+    if value.content_type().is_empty() {
+        return Ok(Typing::keep_or_refuse(value));
+    }
+    if is_json_type(value.content_type())
+        && let Err(reason) = check_json(value.as_bytes())
+    {
+        let key = key.clone();
+        return Err(StoreError::NotJson { key, reason }.into());
+    }
+    Ok(Typing::Exact)
 }
 
 /// The first key of the page at this cursor.

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use axum::http::{HeaderMap, header};
-use bitacora_state::command::Command;
+use bitacora_state::command::{Command, Typing};
 use bitacora_types::{Key, ValidationError, Value};
 use bytes::Bytes;
 use serde::de::MapAccess;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::parse::json_to_text;
+use super::parse::{self, json_to_text};
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Follower, WriteRequest};
@@ -46,6 +46,7 @@ pub(crate) async fn put(
 ) -> Result<Written, ApiError> {
     let headers = &write.context.head.headers;
     let expiry = write.context.params.lease_or_ttl()?;
+    let is_exact = write.context.params.flag("exact", false)?;
     let key = key.unchecked_for_command();
     let precondition = params::precondition(headers)?;
     if write.body.is_empty() && !has_body(headers) {
@@ -54,9 +55,15 @@ pub(crate) async fn put(
         return Err(ApiError::new(ErrorCode::BadRequest, detail));
     }
     let value = Value::with_content_type(&write.body, content_type(headers)?)?;
+    let typing = if is_exact {
+        Typing::Exact
+    } else {
+        parse::typing(&key, &value)?
+    };
     let command = Command::Put {
         key,
         value,
+        typing,
         precondition,
         expiry,
     };

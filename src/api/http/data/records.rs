@@ -80,6 +80,7 @@ pub(super) fn change_json<E>(change: &KeyChange<E>, item: fn(&Key, &E) -> Item) 
             ChangeOp::Delete
         },
         prev: before.as_ref().map(item),
+        ttl_ms: Some(change.new_ttl_ms).filter(|ttl_ms| *ttl_ms > 0),
         ..api::KeyChange::default()
     }
 }

@@ -3,7 +3,7 @@
 use bitacora_state::command::txn::{
     Condition, Field, KeyRange, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn, TxnOp,
 };
-use bitacora_state::command::{Command, Expiry};
+use bitacora_state::command::{Command, Expiry, Typing};
 use bitacora_types::{Index, Key, LeaseId, Right, Value, parse_duration};
 use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
@@ -162,6 +162,7 @@ struct OpJson<'a> {
     #[serde(default, deserialize_with = "not_null")]
     value_base64: Option<String>,
     content_type: Option<String>,
+    exact: Option<bool>,
     amount: Option<i64>,
     limit: Option<u32>,
     cursor: Option<String>,
@@ -409,6 +410,7 @@ impl OpJson<'_> {
         check("value", self.value.is_some(), WITH_VALUE)?;
         check("value_base64", self.value_base64.is_some(), WITH_VALUE)?;
         check("content_type", self.content_type.is_some(), WITH_VALUE)?;
+        check("exact", self.exact.is_some(), WITH_VALUE)?;
         check("amount", self.amount.is_some(), &[Op::Add])?;
         check("limit", self.limit.is_some(), &[Op::List])?;
         check("cursor", self.cursor.is_some(), &[Op::List])?;
@@ -448,6 +450,13 @@ impl OpJson<'_> {
         )
     }
 
+    fn typing(&self, key: &Key, value: Option<&Value>) -> Result<Typing, ApiError> {
+        match value {
+            Some(value) if self.exact != Some(true) => parse::typing(key, value),
+            _ => Ok(Typing::Exact),
+        }
+    }
+
     /// The value of an `update`, which may leave the value as it is.
     fn take_optional_value(&mut self) -> Result<Option<Value>, ApiError> {
         if self.value.is_some() || self.value_base64.is_some() {
@@ -482,16 +491,20 @@ fn parse_op(
     let op = match document.op {
         Op::Put => {
             let value = document.take_value()?;
+            let key = keys.key()?;
             TxnOp::Put {
-                key: keys.key()?,
+                typing: document.typing(&key, Some(&value))?,
+                key,
                 value,
                 expiry: expiry(lease, document.ttl)?,
             }
         }
         Op::Update => {
             let value = document.take_optional_value()?;
+            let key = keys.key()?;
             TxnOp::Update {
-                key: keys.key()?,
+                typing: document.typing(&key, value.as_ref())?,
+                key,
                 value,
                 lease: if document.lease.is_some() {
                     LeaseUpdate::replace_with(lease)

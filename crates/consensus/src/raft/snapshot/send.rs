@@ -250,7 +250,7 @@ mod tests {
     use bitacora_peer::envelope::{self, NodeIdentity};
     use bitacora_peer::{Message, Transport};
     use bitacora_state::State;
-    use bitacora_state::command::{Annotation, Command, Precondition, Proposal};
+    use bitacora_state::command::{Annotation, Command, Precondition, Proposal, Typing};
     use bitacora_types::{ClusterId, Index, Key, NodeUrl, Position, RaftId, Term, Value};
     use openraft::network::RaftNetworkFactory;
     use tokio::time::Instant;
@@ -326,6 +326,7 @@ mod tests {
                         .collect::<Vec<_>>(),
                 )
                 .unwrap(),
+                typing: Typing::Exact,
                 precondition: Precondition::None,
             };
             let origin = "node1".parse().unwrap();

@@ -5,11 +5,15 @@ use std::str::FromStr;
 use bitacora_types::{Index, Key, LeaseId, ValidationError, Value};
 use bytes::{BufMut, BytesMut};
 
+use crate::command::Typing;
 use crate::command::txn::NESTING_MAX;
 use crate::format::{Format, UnsupportedFormat};
 
 /// Set in the length of a value that has a content type.
 const HAS_CONTENT_TYPE: u32 = 1 << 31;
+/// At most one of these is set in the length of the value of a put. They stand for its [`Typing`].
+const KEEP_JSON: u32 = 1 << 30;
+const REFUSE_IF_JSON: u32 = 1 << 29;
 
 /// Why bytes cannot be decoded as a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -72,7 +76,16 @@ pub(super) fn put_key(out: &mut BytesMut, key: &Key) {
 }
 
 pub(super) fn put_value(out: &mut BytesMut, value: &Value) {
-    let length = u32::try_from(value.as_bytes().len()).unwrap_or(u32::MAX);
+    put_value_and_typing(out, value, Typing::Exact);
+}
+
+pub(super) fn put_value_and_typing(out: &mut BytesMut, value: &Value, typing: Typing) {
+    let flag = match typing {
+        Typing::Exact => 0,
+        Typing::KeepJson => KEEP_JSON,
+        Typing::RefuseIfJson => REFUSE_IF_JSON,
+    };
+    let length = flag | u32::try_from(value.as_bytes().len()).unwrap_or(u32::MAX);
     match u8::try_from(value.content_type().len()).unwrap_or(u8::MAX) {
         0 => out.put_u32_le(length),
         content_type_len => {
@@ -205,11 +218,26 @@ impl<'a> Decoder<'a> {
     }
 
     pub(super) fn value(&mut self) -> Result<Value, DecodeError> {
+        let length = self.u32("value's length")?;
+        self.value_after_length(length)
+    }
+
+    pub(super) fn value_and_typing(&mut self) -> Result<(Value, Typing), DecodeError> {
+        let length = self.u32("value's length")?;
+        let (flag, typing) = match length & (KEEP_JSON | REFUSE_IF_JSON) {
+            KEEP_JSON => (KEEP_JSON, Typing::KeepJson),
+            REFUSE_IF_JSON => (REFUSE_IF_JSON, Typing::RefuseIfJson),
+            // With both flags, the length is invalid.
+            _ => (0, Typing::Exact),
+        };
+        Ok((self.value_after_length(length & !flag)?, typing))
+    }
+
+    fn value_after_length(&mut self, length: u32) -> Result<Value, DecodeError> {
         let invalid = |source| DecodeError::Invalid {
             what: "value",
             source,
         };
-        let length = u32::from_le_bytes(self.array("value's length")?);
         let mut content_type_len = 0;
         if length & HAS_CONTENT_TYPE != 0 {
             content_type_len = self.u8("content type's length")?;

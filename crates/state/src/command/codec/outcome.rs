@@ -41,6 +41,7 @@ const ERROR_EVICTED: u8 = 7;
 const ERROR_LEASE_FULL: u8 = 8;
 const ERROR_NO_SUCH_KEY: u8 = 9;
 const ERROR_INVALID_COMPACTION_INDEX: u8 = 10;
+const ERROR_NOT_JSON: u8 = 11;
 
 const RESULT_PUT: u8 = 1;
 const RESULT_ADDED: u8 = 2;
@@ -158,6 +159,10 @@ fn put_txn_error(out: &mut BytesMut, error: &TxnError) {
             out.put_u8(ERROR_NO_SUCH_KEY);
             put_key(out, key);
         }
+        TxnError::NotJson(key) => {
+            out.put_u8(ERROR_NOT_JSON);
+            put_key(out, key);
+        }
         TxnError::InvalidCompactionIndex(index) => {
             out.put_u8(ERROR_INVALID_COMPACTION_INDEX);
             out.put_u64_le(index.get());
@@ -250,6 +255,7 @@ impl Decoder<'_> {
             ERROR_EVICTED => TxnError::Evicted,
             ERROR_LEASE_FULL => TxnError::LeaseFull(self.lease()?),
             ERROR_NO_SUCH_KEY => TxnError::NoSuchKey(self.key()?),
+            ERROR_NOT_JSON => TxnError::NotJson(self.key()?),
             ERROR_INVALID_COMPACTION_INDEX => {
                 TxnError::InvalidCompactionIndex(Index::new(self.u64("index")?))
             }

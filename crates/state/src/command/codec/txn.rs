@@ -16,7 +16,9 @@
 use bitacora_types::Index;
 use bytes::{BufMut, BytesMut};
 
-use super::fields::{DecodeError, Decoder, put_count, put_index, put_key, put_lease, put_value};
+use super::fields::{
+    DecodeError, Decoder, put_count, put_index, put_key, put_lease, put_value, put_value_and_typing,
+};
 use crate::command::Expiry;
 use crate::command::txn::{
     Condition, Field, KeyRange, LeaseUpdate, NESTING_MAX, Operand, Relation, Txn, TxnOp,
@@ -107,7 +109,12 @@ fn put_condition(out: &mut BytesMut, condition: &Condition) {
 
 fn put_op(out: &mut BytesMut, op: &TxnOp) {
     match op {
-        TxnOp::Put { key, value, expiry } => {
+        TxnOp::Put {
+            key,
+            value,
+            typing,
+            expiry,
+        } => {
             match *expiry {
                 Expiry::Never => out.put_u8(PUT),
                 Expiry::WithLease(lease) => {
@@ -120,14 +127,19 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
                 }
             }
             put_key(out, key);
-            put_value(out, value);
+            put_value_and_typing(out, value, *typing);
         }
-        TxnOp::Update { key, value, lease } => {
+        TxnOp::Update {
+            key,
+            value,
+            typing,
+            lease,
+        } => {
             out.put_u8(UPDATE);
             put_key(out, key);
             out.put_u8(u8::from(value.is_some()));
             if let Some(value) = value {
-                put_value(out, value);
+                put_value_and_typing(out, value, *typing);
             }
             out.put_u8(u8::from(*lease != LeaseUpdate::Keep));
             match *lease {
@@ -292,11 +304,7 @@ impl Decoder<'_> {
                 lease: self.lease()?,
                 granted: self.index()?,
             },
-            UPDATE => TxnOp::Update {
-                key: self.key()?,
-                value: self.optional("value", Self::value)?,
-                lease: self.lease_update()?,
-            },
+            UPDATE => self.update_op()?,
             COMPACT => TxnOp::Compact {
                 before: Index::new(self.u64("index")?),
             },
@@ -334,10 +342,24 @@ impl Decoder<'_> {
 
     /// Reads the key and the value of a put, which follow its expiry.
     fn put_op(&mut self, expiry: Expiry) -> Result<TxnOp, DecodeError> {
+        let key = self.key()?;
+        let (value, typing) = self.value_and_typing()?;
         Ok(TxnOp::Put {
-            key: self.key()?,
-            value: self.value()?,
+            key,
+            value,
+            typing,
             expiry,
+        })
+    }
+
+    fn update_op(&mut self) -> Result<TxnOp, DecodeError> {
+        let key = self.key()?;
+        let (value, typing) = self.optional("value", Self::value_and_typing)?.unzip();
+        Ok(TxnOp::Update {
+            key,
+            value,
+            typing: typing.unwrap_or_default(),
+            lease: self.lease_update()?,
         })
     }
 
