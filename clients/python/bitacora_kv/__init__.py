@@ -1,7 +1,7 @@
 """Client of bitacora, a replicated key-value store."""
 
 from ._async import AsyncClient, AsyncTransaction, connect_async
-from ._errors import Conflict, Error, LockLost, NotAllowed, NotApplied, Unknown
+from ._errors import Conflict, Error, InvalidValue, LockLost, NotAllowed, NotApplied, Unknown
 from ._sessions import Lease, Lock
 from ._sync import Client, Transaction, connect
 from ._values import Ack, At, Change, Item, Receipt, Record, Value, Version
@@ -15,6 +15,7 @@ __all__ = [
     "Client",
     "Conflict",
     "Error",
+    "InvalidValue",
     "Item",
     "Lease",
     "Lock",

@@ -33,3 +33,7 @@ class Unknown(Error):
 
 class LockLost(Unknown):
     """The lock expired inside its block, so another client may have held it meanwhile."""
+
+
+class InvalidValue(Error, ValueError):
+    """A value has the content type JSON, but does not parse."""

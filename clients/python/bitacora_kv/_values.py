@@ -10,16 +10,23 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import Any, TypeAlias
 
+from ._errors import InvalidValue
+
 Json: TypeAlias = dict[str, Any]
 Value: TypeAlias = str | bytes | bool | int | float | Mapping[str, Any] | Sequence[Any] | None
 """A storable value: text, bytes, or anything that `json.dumps` takes."""
 At: TypeAlias = int | datetime | timedelta
 """An earlier state: after an index, at a time, or this long ago."""
+TEXT_TYPES = ("text/", "application/yaml", "application/toml")
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)
 class Item:
-    """A key at one moment. For a missing or deleted key, `exists` is false and `value` is None."""
+    """A key at one moment. For a missing or deleted key, `exists` is false and `value` is None.
+
+    Reading `value` raises `InvalidValue` if it should be JSON and does not parse. So such a value
+    does not keep you from reading the other items of a history or a log.
+    """
 
     key: str
     value: Any
@@ -27,8 +34,18 @@ class Item:
     """The position in the log of the key's last change. 0: there is no such key."""
     exists: bool = True
 
+    def __getattribute__(self, name: str) -> Any:
+        found = super().__getattribute__(name)
+        if isinstance(found, InvalidValue):
+            raise found
+        return found
 
-@dataclass(frozen=True, kw_only=True)
+    def __repr__(self) -> str:
+        fields = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
+        return f"{type(self).__name__}({fields})"
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
 class Version(Item):
     """A key after one of its changes, with the author and the time of that change."""
 
@@ -148,7 +165,11 @@ def item(document: Json, index: int = 0) -> Item:
     index = document.get("modify_index", index)
     if document.get("damaged"):
         return Item(key, None, index)
-    return Item(key, _decode(_data(document, "value"), document.get("content_type", "")), index)
+    try:
+        value = _decode(_data(document, "value"), document.get("content_type", ""))
+    except (ValueError, RecursionError) as error:
+        value = InvalidValue(f"the value of {key!r} is not valid JSON: {error}. Write a valid one")
+    return Item(key, value, index)
 
 
 def record(document: Json) -> Record:
@@ -201,14 +222,11 @@ def _data(document: Json, name: str) -> bytes:
 
 def _decode(data: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
-    is_json = kind == "application/json" or kind.endswith("+json")
-    if kind and not is_json and not kind.startswith("text/"):
+    if kind == "application/json" or kind.endswith("+json"):
+        return json.loads(data.decode())
+    if kind and not kind.startswith(TEXT_TYPES):
         return data
     try:
-        text = data.decode()
+        return data.decode()
     except UnicodeDecodeError:
         return data
-    try:
-        return json.loads(text) if is_json else text
-    except (ValueError, RecursionError):
-        return text

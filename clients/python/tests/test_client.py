@@ -12,7 +12,7 @@ import pytest
 from cluster import TIMEOUT_S, Cluster, eventually
 
 import bitacora_kv
-from bitacora_kv import Client, Conflict, Item, LockLost, NotApplied, Value
+from bitacora_kv import Client, Conflict, InvalidValue, Item, LockLost, NotApplied, Value
 
 
 @pytest.mark.parametrize(
@@ -36,6 +36,23 @@ def test_a_value_comes_back_with_its_type(kv: Client, value: Value) -> None:
     assert kv["key"] == value
     assert type(kv["key"]) is type(value)
     assert dict(kv.items()) == {"key": value}
+
+
+def test_json_that_does_not_parse_is_an_error_only_where_it_is_read(
+    kv: Client, cluster: Cluster
+) -> None:
+    url = f"{cluster.urls[0]}/v1/kv/flag?exact=true"
+    put = urllib.request.Request(url, b"False", {"Content-Type": "application/json"}, method="PUT")
+    urllib.request.urlopen(put, timeout=5).close()
+    for read in (lambda: kv.get("flag", True), lambda: dict(kv.items()), lambda: next(kv.mirror())):
+        with pytest.raises(InvalidValue, match=r"'flag'.*line 1 column 1"):
+            read()  # type: ignore[no-untyped-call]
+
+    kv["flag"] = False
+    new, old = kv.history("flag")
+    assert new.value is False
+    with pytest.raises(InvalidValue):
+        _ = old.value
 
 
 def test_a_value_that_was_stored_without_a_type_is_text_or_bytes(
