@@ -15,7 +15,8 @@ x-node: &node
   # most.
   stop_grace_period: 30s
   read_only: true
-  tmpfs: [ "/tmp:size=16m" ]
+  # For the temporary files of commands, such as a rollback.
+  tmpfs: [ "/tmp:size=64m" ]
   cap_drop: [ ALL ]
   security_opt: [ "no-new-privileges:true" ]
   # A node sizes itself by this limit (docs/reference/limits.md).

@@ -92,6 +92,10 @@ spec:
                 name: bitacora
           # $(NAME) works only for variables defined above it.
           env:
+            # For commands such as `bitacora rollback`. An emptyDir would keep `kubectl drain` from
+            # evicting the pod.
+            - name: TMPDIR
+              value: /dev/shm
             - name: POD_NAME
               valueFrom:
                 fieldRef:

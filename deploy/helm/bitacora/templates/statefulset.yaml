@@ -82,6 +82,10 @@ spec:
             {{- end }}
           # $(NAME) works only for variables defined above it.
           env:
+            # For commands such as `bitacora rollback`. An emptyDir would keep `kubectl drain` from
+            # evicting the pod.
+            - name: TMPDIR
+              value: /dev/shm
             - name: POD_NAME
               valueFrom:
                 fieldRef:
