@@ -10,13 +10,18 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["up", "serve", "cluster"]),
     (
         "Read and write keys",
-        &["put", "get", "del", "list", "write", "txn", "lease", "lock"],
+        &[
+            "put", "get", "edit", "del", "list", "write", "txn", "lease", "lock",
+        ],
     ),
     (
         "Follow and undo changes",
         &["log", "undo", "rollback", "watch", "discard"],
     ),
-    ("Diagnose", &["status", "doctor", "probe", "check"]),
+    (
+        "Diagnose",
+        &["status", "doctor", "probe", "check", "version"],
+    ),
     (
         "Back up and restore",
         &["backup", "restore", "export", "import"],

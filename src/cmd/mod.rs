@@ -92,6 +92,8 @@ enum CliCommand {
     ///
     /// Example: bitacora man ~/.local/share/man/man1
     Man(completions::ManArgs),
+    /// Print the version, as --version does
+    Version,
 }
 
 fn command() -> clap::Command {
@@ -178,6 +180,10 @@ fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
             }
             CliCommand::Completions(args) => Ok(completions::completions(&args, command())),
             CliCommand::Man(args) => completions::man(&args, command()),
+            CliCommand::Version => {
+                output::print_line(command().render_version().trim_end());
+                Ok(Exit::Ok)
+            }
             CliCommand::Client(command) => command.run().await,
         }
     });
@@ -232,7 +238,10 @@ mod tests {
         let mut found = Vec::new();
         cli.build();
         without_json(&cli, &mut found);
-        assert_eq!(found, ["up", "demo", "serve", "completions", "man"]);
+        assert_eq!(
+            found,
+            ["up", "demo", "serve", "completions", "man", "version"]
+        );
     }
 
     #[test]

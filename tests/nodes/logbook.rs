@@ -259,7 +259,7 @@ fn a_rollback_puts_keys_back_in_one_write_that_can_be_undone() {
     node.shell(&rollback, 64);
     let (diff, _) = node.shell(&format!("{rollback} --dry-run"), 0);
     assert!(
-        diff.contains(" rollout: 100 → 10\n") && diff.contains("never → ttl 1h"),
+        diff.contains("~rollout: 100 → 10\n") && diff.contains("never → ttl 1h"),
         "{diff}"
     );
     node.send(&get("/v1/kv/offer")).expect_status(404);

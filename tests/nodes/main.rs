@@ -20,6 +20,7 @@ mod availability;
 mod backup;
 mod cli;
 mod client_certificates;
+mod configuration;
 mod credentials;
 mod doctor;
 mod etcd;

@@ -23,7 +23,7 @@ fn check_format_9(mut cluster: Cluster, release: &Path) {
     node.start();
     cluster.wait_until_ready();
     let script = format!(
-        "bitacora import '{}/export.ndjson' && bitacora get colour | grep blue",
+        "bitacora import '{}/export.ndjson' --include-leased && bitacora get colour | grep blue",
         release.display()
     );
     cluster.nodes[0].shell(&script, 0);

@@ -343,7 +343,7 @@ fn a_lease_is_granted_renewed_and_revoked_and_watch_and_history_show_its_key() {
         );
     }
     let watched = [
-        ("table", "lamp/1 deleted; it was off"),
+        ("table", "lamp/1 deleted (was off)"),
         ("json", "\"prev\":{"),
     ];
     let watched = watched.map(|(format, end)| {

@@ -271,7 +271,7 @@ fn a_rollback_and_an_import_leave_the_keys_of_leases_alone() {
         "import saved",
     ] {
         write(node, &put("/v1/kv/db/config", "wrong"));
-        let (shown, _) = node.shell(&format!("bitacora {command} --prune 2>&1"), 0);
+        let (shown, _) = node.shell(&format!("bitacora {command} --prune 2>&1"), 6);
         for key in ["joined", "leader", "left"] {
             assert!(shown.contains(&format!("db/{key}: skipped")), "{shown}");
         }
@@ -279,7 +279,7 @@ fn a_rollback_and_an_import_leave_the_keys_of_leases_alone() {
     }
     node.shell(
         &format!("bitacora rollback db/leader --to {index} --yes"),
-        5,
+        6,
     );
 }
 

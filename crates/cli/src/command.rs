@@ -6,8 +6,8 @@ use crate::error::CliError;
 use crate::exit::{Exit, run_until_signal};
 use crate::options::{ClientArgs, OutputArgs};
 use crate::{
-    bench, cluster, doctor, export, fault, import, kv, lease, lock, log, login, rollback, secret,
-    status, token, verify, watch,
+    bench, cluster, doctor, edit, export, fault, import, kv, lease, lock, log, login, rollback,
+    secret, status, token, verify, watch,
 };
 
 // Not a doc comment: clap would take it for the description of the whole program.
@@ -25,7 +25,7 @@ pub enum ClientCommand {
     Put(kv::PutArgs),
     /// Print the value of a key
     ///
-    /// Prints the raw value, without a trailing newline; on a terminal, with escapes. With -o json
+    /// Prints the raw value; on a terminal, with escapes and a newline. With -o json
     /// it prints the value with its key, index and version.
     ///
     /// Example: bitacora get photo > photo.jpg
@@ -37,7 +37,15 @@ pub enum ClientCommand {
     /// Example: bitacora del colour
     ///
     /// Example: bitacora del --prefix app/
+    #[command(visible_aliases = ["rm", "delete"])]
     Del(kv::DelArgs),
+    /// Change the value of a key in your editor
+    ///
+    /// Opens $VISUAL or $EDITOR, checks JSON, YAML and TOML by the type of the key, shows the diff,
+    /// and writes unless another client has changed the key. After an error the draft is kept.
+    ///
+    /// Example: bitacora edit config/app.yaml
+    Edit(edit::EditArgs),
     /// Set several keys atomically from a JSON object
     ///
     /// The object becomes one log entry. Each field sets one key.
@@ -54,18 +62,24 @@ pub enum ClientCommand {
     /// List keys in order, with their values
     ///
     /// Example: bitacora list app/ --limit 20
+    #[command(visible_alias = "ls")]
     List(kv::ListArgs),
-    /// Write the keys with a prefix to stdout, for `bitacora import`
+    /// Write the keys with a prefix to stdout, or to files
     ///
-    /// One JSON object per line, with the bytes, content type and TTL of a key. All keys are read
-    /// at one index.
+    /// Prints one JSON object per line, with the bytes, content type and TTL of a key, for `bitacora
+    /// import`. With --dir, each key becomes a file instead. All keys are read at one index.
     ///
     /// Example: bitacora export app/ > app.ndjson
-    Export(export::ExportArgs),
-    /// Write the keys of an export to the cluster
     ///
-    /// Reads and checks the whole export first, and then writes the keys that differ. Skips keys
-    /// that have or had a client's lease. The exit code is not 0 if any line fails.
+    /// Example: bitacora export nginx/ --dir /etc/nginx/conf.d --follow -- nginx -s reload
+    Export(export::ExportArgs),
+    /// Write the files of a directory, or the keys of an export
+    ///
+    /// Reads and checks all of them first, and then writes the keys that differ. A directory shows
+    /// its diff, and becomes one record. Skips hidden files, and keys that have or had a client's
+    /// lease.
+    ///
+    /// Example: bitacora import config --prefix app/ --prune
     ///
     /// Example: bitacora import app.ndjson --dry-run
     Import(import::ImportArgs),
@@ -77,6 +91,7 @@ pub enum ClientCommand {
     /// Example: bitacora log app/price --since 1d --diff
     ///
     /// Example: bitacora log --follow
+    #[command(visible_alias = "history")]
     Log(log::LogArgs),
     /// Revert one write
     ///
@@ -84,11 +99,14 @@ pub enum ClientCommand {
     /// undone, nothing is written.
     ///
     /// Example: bitacora undo 42 --dry-run
+    ///
+    /// Example: bitacora undo --key app/price
+    #[command(visible_alias = "revert")]
     Undo(log::UndoArgs),
     /// Put keys back as they were at an index or a time
     ///
-    /// Shows the diff, and asks. Skips keys that have or had a client's lease, such as locks. Keys
-    /// that were created since stay, unless you pass --prune.
+    /// Shows the diff, and asks. Skips keys that have or had a client's lease, such as locks, and
+    /// then exits with 6. Keys that were created since stay, unless you pass --prune.
     ///
     /// Example: bitacora rollback app/price --to 42
     ///
@@ -194,6 +212,7 @@ impl ClientCommand {
             Self::Put(args) => kv::put(args).await,
             Self::Get(args) => kv::get(args).await,
             Self::Del(args) => kv::del(args).await,
+            Self::Edit(args) => edit::edit(args).await,
             Self::Write(args) => kv::send_json_write("/write", args).await,
             Self::Txn(args) => kv::send_json_write("/v1/txn", args).await,
             Self::List(args) => kv::list(args).await,

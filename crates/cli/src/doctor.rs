@@ -89,7 +89,7 @@ pub async fn run_diagnosis(
 
     match args.output {
         OutputFormat::Json => output::print_line(&json),
-        OutputFormat::Table => output::print_message(&render(&diagnosis, client.urls())),
+        OutputFormat::Table => output::print_findings(&render(&diagnosis, client.urls())),
     };
     Ok(match exit_code(&diagnosis) {
         Exit::Ok if has_other_cluster => Exit::Error,

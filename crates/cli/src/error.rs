@@ -7,6 +7,7 @@ use std::io;
 use bitacora_api::{ErrorCode, Outcome};
 use bitacora_client::{Error, RequestKind};
 use bitacora_os::disk;
+use bitacora_types::Key;
 use serde_json::{Map, Value as Json, json};
 
 use super::exit::Exit;
@@ -46,6 +47,9 @@ pub enum CliError {
     /// Another client has changed what a write depends on.
     #[error("{0}")]
     Conflict(String),
+    /// What the command names does not exist.
+    #[error("{0}")]
+    NotFound(String),
     /// Any other error.
     #[error("{0}")]
     Other(String),
@@ -58,6 +62,18 @@ impl CliError {
             context: context.into(),
             source,
         }
+    }
+
+    /// Names the key in the first line of a refusal. Its JSON stays that of the server.
+    #[must_use]
+    pub fn about_key(mut self, key: &Key) -> Self {
+        if let Self::Request(Error::Refused { problem, .. }) = &mut self {
+            if problem.detail.eq_ignore_ascii_case(&problem.title) {
+                problem.detail.clear();
+            }
+            problem.title = format!("{}: {:?}", problem.title, key.to_string_lossy());
+        }
+        self
     }
 
     /// What is known about the write or the change that failed; `None` for any other error.
@@ -98,6 +114,7 @@ impl CliError {
             Self::Io { .. } => "machine",
             Self::NotRun(_) => "not_run",
             Self::Conflict(_) => "precondition_failed",
+            Self::NotFound(_) => "key_not_found",
             Self::Other(_) => "failed",
         };
         let mut document = json!({"code": code, "detail": self.to_string()});
@@ -131,6 +148,7 @@ impl CliError {
             Self::Request(error) if is_denied(error) => Exit::Denied,
             Self::Usage(_) | Self::Request(Error::NotSent(_)) => Exit::Usage,
             Self::Conflict(_) => Exit::ConditionFailed,
+            Self::NotFound(_) => Exit::NotFound,
             Self::CorruptBackup { .. } | Self::IncompleteBackup(_) => Exit::Corrupt,
             Self::NotRun(_) | Self::Request(Error::LockLost(_)) => Exit::NotRun,
             Self::Io { source, .. } if disk::is_disk_failure(source) => Exit::Disk,

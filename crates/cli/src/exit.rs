@@ -20,6 +20,10 @@ pub enum Exit {
     Partial,
     /// 5: a condition of the write did not hold.
     ConditionFailed,
+    /// 6: some keys were skipped, and still differ. The others are done.
+    Skipped,
+    /// 7: `import --dry-run --exit-code` has found keys that differ.
+    Drift,
     /// 64: invalid command line; nothing was sent.
     Usage,
     /// 69: `lock` did not get the lock, or lost it before its command ended.
@@ -36,7 +40,7 @@ pub enum Exit {
     Interrupted,
     /// 143: SIGTERM ended the command.
     Terminated,
-    /// The exit code of the command that `lock` has run.
+    /// The exit code of the command that `lock` or `export` has run.
     Other(u8),
 }
 
@@ -50,6 +54,8 @@ impl Exit {
             Self::NotFound => 3,
             Self::Partial => 4,
             Self::ConditionFailed => 5,
+            Self::Skipped => 6,
+            Self::Drift => 7,
             Self::Usage => 64,
             Self::NotRun => 69,
             Self::Corrupt => 74,
@@ -116,6 +122,8 @@ Exit codes:
   3   the key does not exist
   4   the write happened, but on fewer nodes than --acks requested
   5   a condition did not hold
+  6   rollback, import or export has skipped keys that differ
+  7   import --dry-run --exit-code: keys differ
   64  invalid command line
   69  lock: held by another client, or lost before the command finished
   74  corrupt data directory or backup
@@ -139,6 +147,8 @@ mod tests {
             Exit::NotFound,
             Exit::Partial,
             Exit::ConditionFailed,
+            Exit::Skipped,
+            Exit::Drift,
             Exit::Usage,
             Exit::NotRun,
             Exit::Corrupt,

@@ -1,5 +1,6 @@
 //! The commands for keys: `put`, `get`, `del`, `write`, `txn` and `list`.
 
+use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use base64::Engine;
@@ -16,7 +17,7 @@ use serde_json::json;
 use super::curl::{BodySource, curl_command_with_body};
 use super::error::{CliError, is_denied};
 use super::exit::Exit;
-use super::options::{ClientArgs, MessageArgs, parse_acks};
+use super::options::{ClientArgs, MessageArgs, PrefixArgs, parse_acks};
 use super::output::{self, OutputFormat, count, escape_and_truncate, or_dash};
 use super::reconcile::ATOMIC_KEYS_MAX;
 use super::token::whoami_request;
@@ -59,9 +60,13 @@ pub struct PutArgs {
     key: Key,
     #[command(flatten)]
     body: BodyArgs,
-    /// Media type of the value, e.g. application/json. Returned by `GET`
+    /// Media type of the value, e.g. application/json [default: a JSON key keeps its type; others
+    /// have none]
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
+    /// Store exactly these bytes and this type, or none. JSON is neither kept nor checked
+    #[arg(long)]
+    exact: bool,
     /// Set the key only if its modify index matches (see `bitacora list`)
     #[arg(long, value_name = "INDEX", conflicts_with = "if_absent")]
     if_match: Option<u64>,
@@ -144,8 +149,8 @@ pub struct GetArgs {
 /// `bitacora list`.
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
-    /// List only keys with this prefix
-    prefix: Option<String>,
+    #[command(flatten)]
+    prefix: PrefixArgs,
     /// Start of the key range (inclusive)
     #[arg(long)]
     start: Option<String>,
@@ -222,10 +227,12 @@ pub async fn put(args: PutArgs) -> Result<Exit, CliError> {
         .header("If-None-Match", args.if_absent.then_some("*"))
         .header("Content-Type", args.content_type)
         .query("ttl", args.ttl)
-        .query("lease", args.lease);
+        .query("lease", args.lease)
+        .query("exact", args.exact.then_some(true));
     args.write
         .send(request, Some(args.body.into()), describe_receipt)
-        .await?;
+        .await
+        .map_err(|error| error.about_key(&args.key))?;
     Ok(Exit::Ok)
 }
 
@@ -239,7 +246,12 @@ pub async fn del(args: DelArgs) -> Result<Exit, CliError> {
     };
     let request = Request::new(Method::DELETE, checked_key_path(key)?)
         .header("If-Match", args.if_match.map(etag));
-    args.write.send(request, None, describe_receipt).await?;
+    let receipt = args.write.send(request, None, describe_receipt).await;
+    let receipt = receipt.map_err(|error| error.about_key(key))?;
+    let was_missing = receipt.is_some_and(|receipt| receipt.effect.deleted == Some(false));
+    if was_missing && key.as_bytes().ends_with(b"/") {
+        output::print_stderr("to delete the keys below it, use --prefix");
+    }
     Ok(Exit::Ok)
 }
 
@@ -367,16 +379,21 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
     if let Some(exit) = read.client.print_curl_if_requested(&request)? {
         return Ok(exit);
     }
-    let response = read.client.client()?.send(&request).await?;
+    let response = read.client.client()?.send(&request).await;
+    let response = response.map_err(|error| CliError::from(error).about_key(&key))?;
     if read.client.output == OutputFormat::Table {
         output::print_bytes(&response.body);
+        // The prompt needs a line of its own.
+        if std::io::stdout().is_terminal() && !response.body.ends_with(b"\n") {
+            output::print_line("");
+        }
         return Ok(Exit::Ok);
     }
     let page: Page = response.json()?;
     let Some(item) = page.items.first() else {
-        let reason = "there is no such key";
+        let reason = format!("there is no such key: {:?}", key.to_string_lossy());
         output::print_line(&json!({"code": "key_not_found", "detail": reason}).to_string());
-        output::print_stderr(reason);
+        output::print_stderr_verbatim(&reason);
         return Ok(Exit::NotFound);
     };
     output::print_line(&json!(item).to_string());
@@ -390,7 +407,7 @@ pub async fn get(GetArgs { key, read }: GetArgs) -> Result<Exit, CliError> {
 /// their keys instead of an error.
 pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
     let limit = args.limit.unwrap_or(u64::MAX);
-    let first = args.request(args.prefix.as_deref(), limit, args.read.at.as_ref());
+    let first = args.request(args.prefix.get(), limit, args.read.at.as_ref());
     if let Some(exit) = args.read.client.print_curl_if_requested(&first)? {
         return Ok(exit);
     }
@@ -402,8 +419,10 @@ pub async fn list(args: ListArgs) -> Result<Exit, CliError> {
         at: args.read.at.clone(),
         heading: Heading::Shown,
     };
-    let denied = match lister.print(args.prefix.as_deref()).await {
-        Err(error) if is_denied(&error) && args.prefix.is_none() && lister.is_at_start() => error,
+    let denied = match lister.print(args.prefix.get()).await {
+        Err(error) if is_denied(&error) && args.prefix.get().is_none() && lister.is_at_start() => {
+            error
+        }
         listed => return Ok(listed.map(|()| Exit::Ok)?),
     };
     let prefixes = readable_prefixes(&lister.client).await?;
@@ -496,7 +515,10 @@ impl Lister<'_> {
                 .query("cursor", cursor);
             let page: Page = self.client.send(&request).await?.json()?;
             self.left = self.left.saturating_sub(page.items.len() as u64);
-            let text = format_page(&page, args.format(), self.heading);
+            let mut text = format_page(&page, args.format(), self.heading);
+            if args.format() == ListFormat::Table {
+                text = output::fit(&text, output::terminal_width());
+            }
             self.heading = Heading::Omitted;
             if !text.is_empty() && !output::print_line(&text) {
                 self.left = 0;
@@ -654,7 +676,7 @@ fn etag(index: u64) -> String {
     format!("\"{index}\"")
 }
 
-fn checked_key_path(key: &Key) -> Result<String, CliError> {
+pub(super) fn checked_key_path(key: &Key) -> Result<String, CliError> {
     key_path(key.as_bytes()).ok_or_else(|| {
         let reason = "the keys . and .. cannot be in a URL; `bitacora write` can set them";
         CliError::Usage(reason.to_owned())

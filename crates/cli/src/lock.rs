@@ -44,10 +44,7 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
 /// Fails if the lock is not acquired, if the command cannot be started, or if the lock is lost
 /// before the command ends. `--curl` is a usage error.
 pub async fn run_with_lock(args: LockArgs) -> Result<Exit, CliError> {
-    if args.client.curl {
-        let reason = "a lock takes many requests, so there is no curl command for it";
-        return Err(CliError::Usage(reason.to_owned()));
-    }
+    args.client.refuse_curl("a lock")?;
     let lock = args.client.client()?.lock(args.name.as_bytes())?;
     let mut lock = lock
         .ttl(args.ttl)

@@ -5,24 +5,22 @@
 
 mod format;
 
-use std::time::Duration;
-
 use bitacora_api::{
-    ChangeOp, ErrorCode, KeyChange, LogEvent, PAGE_MAX, Receipt, RecordOutcome, UndoPlan,
+    ErrorCode, History, LogEvent, PAGE_MAX, Receipt, Record, RecordOutcome, UndoPlan,
 };
 use bitacora_client::tools::{
     HISTORY_ID_HEADER, ResumableStream, StreamEvent, is_explicit_node_list,
 };
 use bitacora_client::{Client, Error, Method, Request, RequestKind, Response};
-use bitacora_types::{Key, format_duration};
+use bitacora_types::Key;
 
 pub(crate) use self::format::{ChangeFormat, format_record};
 use super::diff::{format_change, format_diff};
 use super::error::CliError;
 use super::exit::Exit;
-use super::kv::{MOMENT, WriteArgs, parse_prefix};
+use super::kv::{MOMENT, WriteArgs, checked_key_path, parse_prefix};
 use super::options::ClientArgs;
-use super::output::{self, OutputFormat};
+use super::output::{self, OutputFormat, Stream, shell_quote};
 
 /// A warning is printed if the node's data may be staler than this.
 const STALENESS_WARNING_MS: u64 = 2_000;
@@ -79,9 +77,14 @@ pub struct LogArgs {
 
 /// `bitacora undo`.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("target").required(true))]
 pub struct UndoArgs {
     /// The index of the write (see `bitacora log`)
-    index: u64,
+    #[arg(group = "target")]
+    index: Option<u64>,
+    /// Revert the last write that has changed this key, unless it has changed others too
+    #[arg(long, group = "target")]
+    key: Option<Key>,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
@@ -200,7 +203,7 @@ impl LogArgs {
         from: Position,
     ) -> Result<Exit, CliError> {
         let print = |StreamEvent { url, text }| match self.format_line(&text, &url)? {
-            Some(record) => Ok(output::print_line(&record)),
+            Some(record) => Ok(output::print_diff(Stream::Stdout, &record)),
             None => Ok(true),
         };
         let lines = ResumableStream::new(client, request.query("follow", Some(true)), from.index)
@@ -219,8 +222,14 @@ impl LogArgs {
         };
         Ok(Some(match self.client.output {
             OutputFormat::Json => String::from_utf8_lossy(line).into_owned(),
-            OutputFormat::Table if self.diff => format_record(&record, ChangeFormat::Diff),
-            OutputFormat::Table => format_record(&record, ChangeFormat::Inline),
+            OutputFormat::Table => {
+                let format = if self.diff {
+                    ChangeFormat::Diff
+                } else {
+                    ChangeFormat::Inline
+                };
+                format_record(&record, format, output::terminal_width())
+            }
         }))
     }
 }
@@ -300,7 +309,7 @@ impl<'a> Pages<'a> {
                 printed = Printed::Records;
                 if !self.is_in_display_order() {
                     newest_first.push(record);
-                } else if !output::print_line(&record) {
+                } else if !output::print_diff(Stream::Stdout, &record) {
                     return Ok(Printed::StdoutClosed);
                 }
             }
@@ -311,7 +320,7 @@ impl<'a> Pages<'a> {
         }
 
         for record in newest_first.iter().rev() {
-            if !output::print_line(record) {
+            if !output::print_diff(Stream::Stdout, record) {
                 return Ok(Printed::StdoutClosed);
             }
         }
@@ -384,26 +393,29 @@ fn warn_if_stale(response: &Response) {
 pub async fn undo(args: UndoArgs) -> Result<Exit, CliError> {
     let UndoArgs {
         index,
+        key,
         dry_run,
         write,
     } = args;
-    let request = Request::new(Method::POST, format!("/v1/log/{index}/undo"));
-    let plan_request = request
-        .clone()
-        .query("dry_run", Some(true))
-        .timeout(write.client.timeout)
-        .with_kind(RequestKind::Read);
+    let index = match key {
+        Some(key) => last_write(&key, &write.client).await?,
+        // clap requires one of the two.
+        None => index.unwrap_or_default(),
+    };
+    let request = undo_request(index);
+    let plan_request = plan_request(index, &write.client);
     let with_urls = |error| add_url_option(error, &write.client);
     if dry_run {
-        let format = |plan: &UndoPlan| {
-            let diffs = plan.changes.iter().map(format_planned_diff);
-            diffs.collect::<Vec<_>>().join("\n")
+        if let Some(exit) = write.client.print_curl_if_requested(&plan_request)? {
+            return Ok(exit);
+        }
+        let response = write.client.client()?.send(&plan_request).await;
+        let response = response.map_err(|error| with_urls(error.into()))?;
+        let plan: UndoPlan = response.json()?;
+        match write.client.output {
+            OutputFormat::Json => output::print_line(response.text().trim_end()),
+            OutputFormat::Table => output::print_diff(Stream::Stdout, &format_diff(&plan.changes)),
         };
-        write
-            .client
-            .send_and_print(&plan_request, format)
-            .await
-            .map_err(with_urls)?;
         output::print_stderr("this was a dry run: nothing was changed");
         return Ok(Exit::Ok);
     }
@@ -417,38 +429,75 @@ pub async fn undo(args: UndoArgs) -> Result<Exit, CliError> {
     let effect = |_: &Receipt| Some(format!("index {index} is undone"));
     write.send(request, None, effect).await.map_err(with_urls)?;
     for change in &plan.changes {
-        let line = format_change(change);
-        match new_expiry(change) {
-            Some(expiry) => output::print_line(&format!("  {line}, {expiry}")),
-            None => output::print_line(&format!("  {line}")),
-        };
+        output::print_line(&format!("  {}", format_change(change)));
     }
     Ok(Exit::Ok)
 }
 
-fn format_planned_diff(change: &KeyChange) -> String {
-    let diff = format_diff(std::slice::from_ref(change));
-    match new_expiry(change) {
-        Some(expiry) => format!("{diff}\n\\ {expiry}"),
-        None => diff,
-    }
+fn undo_request(index: u64) -> Request {
+    Request::new(Method::POST, format!("/v1/log/{index}/undo"))
 }
 
-/// How an undo changes the expiry of a key.
-fn new_expiry(change: &KeyChange) -> Option<String> {
-    if let Some(ttl_ms) = change.ttl_ms {
-        let ttl = format_duration(Duration::from_millis(ttl_ms));
-        return Some(format!("expires in {ttl}"));
+fn plan_request(index: u64, args: &ClientArgs) -> Request {
+    undo_request(index)
+        .query("dry_run", Some(true))
+        .timeout(args.timeout)
+        .with_kind(RequestKind::Read)
+}
+
+/// The index of the last write that has changed `key`. Fails if it has changed other keys too.
+async fn last_write(key: &Key, args: &ClientArgs) -> Result<u64, CliError> {
+    let client = args.client()?;
+    let name = key.to_string_lossy();
+    let history = Request::new(
+        Method::GET,
+        checked_key_path(key)?.replacen("/v1/kv/", "/v1/history/", 1),
+    )
+    .query("limit", Some(1))
+    .timeout(args.timeout);
+    let history: History = client.send(&history).await?.json()?;
+    let Some(index) = history.changes.first().and_then(|change| change.index) else {
+        return Err(CliError::NotFound(format!(
+            "the history has no change of {name:?}"
+        )));
+    };
+    let others = if let Some(record) = find_record(&client, key, index).await? {
+        record.other_keys.unwrap_or_default()
+    } else {
+        // That node lags. The plan is never stale, but fails if one of the keys has changed since.
+        let plan: UndoPlan = client.send(&plan_request(index, args)).await?.json()?;
+        (plan.changes.len() as u64).saturating_sub(1)
+    };
+    if others == 0 {
+        return Ok(index);
     }
-    let old_lease = change.prev.as_ref().and_then(|prev| prev.lease.as_ref());
-    let new_lease = change.item.lease.as_ref();
-    if change.op == ChangeOp::Delete || new_lease == old_lease {
-        return None;
-    }
-    Some(match new_lease {
-        Some(lease) => format!("expires with lease {lease}"),
-        None => "no longer expires".to_owned(),
-    })
+    let urls = args.url_option();
+    Err(CliError::Conflict(format!(
+        "the last write of {name:?} has also changed {}, so nothing was undone.\n  \
+         To revert all of them: bitacora undo {index}{urls}\n  \
+         To put back only this one: bitacora rollback --prune --to {}{urls} -- {}",
+        output::count(others, "other key"),
+        index.saturating_sub(1),
+        shell_quote(&name)
+    )))
+}
+
+/// The summary of the record `index`, with its change of `key`; `None` if the node lacks it.
+pub(crate) async fn find_record(
+    client: &Client,
+    key: &Key,
+    index: u64,
+) -> Result<Option<Record>, Error> {
+    let request = Request::new(Method::GET, "/v1/log")
+        .query("key", Some(key.to_string_lossy()))
+        .query("from", Some(index))
+        .query("summary", Some(true))
+        .query("limit", Some(1));
+    let response = client.send(&request).await?;
+    Ok(response
+        .json::<Record>()
+        .ok()
+        .filter(|record| record.index == index))
 }
 
 /// Makes the `rollback` command in a refusal use the same nodes.

@@ -63,6 +63,23 @@ impl MessageArgs {
     }
 }
 
+/// A prefix as an argument, or as `--prefix` like in the commands whose argument is a key.
+#[derive(Debug, Clone, clap::Args)]
+pub struct PrefixArgs {
+    /// Only keys with this prefix [default: all keys]
+    prefix: Option<String>,
+    /// The same as the argument
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
+    prefix_option: Option<String>,
+}
+
+impl PrefixArgs {
+    /// The prefix, if there is one.
+    pub fn get(&self) -> Option<&str> {
+        self.prefix.as_deref().or(self.prefix_option.as_deref())
+    }
+}
+
 /// The node URLs, the timeout and the output format.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
@@ -144,6 +161,19 @@ impl ClientArgs {
         }
         output::print_line(&curl_command(request, &self.client()?));
         Ok(Some(Exit::Ok))
+    }
+
+    /// Refuses `--curl` for a command that is not one request. `what` is like "an import".
+    ///
+    /// # Errors
+    /// Returns [`CliError::Usage`] if `--curl` is set.
+    pub fn refuse_curl(&self, what: &str) -> Result<(), CliError> {
+        if !self.curl {
+            return Ok(());
+        }
+        Err(CliError::Usage(format!(
+            "{what} takes many requests, so there is no curl command for it"
+        )))
     }
 
     /// Sends a request and prints the response, as JSON or formatted by the callback. Returns

@@ -8,6 +8,10 @@ use std::fmt::{Display, Write as _};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
 
+use console::{Style, Term};
+
+use crate::error::CliError;
+
 static IS_COMMAND: OnceLock<fn(&str) -> bool> = OnceLock::new();
 
 /// Sets how to recognise a subcommand. In messages, `bitacora COMMAND` then gets the path with
@@ -36,13 +40,135 @@ pub fn print_line(text: &str) -> bool {
 /// Writes bytes to stdout: unchanged, unless it is a terminal. Returns `false` if stdout accepts no
 /// more output.
 pub fn print_bytes(bytes: &[u8]) -> bool {
+    if io::stdout().is_terminal() {
+        return write_stdout(for_terminal(bytes).as_bytes());
+    }
+    write_stdout(bytes)
+}
+
+fn write_stdout(bytes: &[u8]) -> bool {
     let mut stdout = io::stdout().lock();
-    let written = if stdout.is_terminal() {
-        stdout.write_all(for_terminal(bytes).as_bytes())
-    } else {
-        stdout.write_all(bytes)
+    record_stdout_result(stdout.write_all(bytes).and_then(|()| stdout.flush()))
+}
+
+/// Where text goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stream {
+    Stdout,
+    Stderr,
+}
+
+impl Stream {
+    /// For what precedes the result of a command. With JSON, stdout has only that result.
+    pub const fn for_details(format: OutputFormat) -> Self {
+        match format {
+            OutputFormat::Table => Self::Stdout,
+            OutputFormat::Json => Self::Stderr,
+        }
+    }
+
+    /// Prints a line that may have keys and values. Returns `false` if stdout accepts no more.
+    pub fn print(self, text: &str) -> bool {
+        if self == Self::Stdout {
+            return print_line(text);
+        }
+        print_stderr_verbatim(text);
+        true
+    }
+
+    /// Whether it is a terminal with colours, and `NO_COLOR` is empty (<https://no-color.org>).
+    fn has_colour(self) -> bool {
+        let is_terminal = match self {
+            Self::Stdout => io::stdout().is_terminal(),
+            Self::Stderr => io::stderr().is_terminal(),
+        };
+        is_terminal
+            && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+            && std::env::var_os("TERM").is_none_or(|name| name != "dumb")
+    }
+
+    /// Like [`Self::print`]. On a terminal, `paint` adds colours to each line after it is escaped.
+    fn print_painted(self, text: &str, paint: fn(&str) -> String) -> bool {
+        if !self.has_colour() {
+            return self.print(text);
+        }
+        let mut painted = String::new();
+        for line in for_terminal(text.as_bytes()).split('\n') {
+            painted.push_str(&paint(line));
+            painted.push('\n');
+        }
+        if self == Self::Stdout {
+            return write_stdout(painted.as_bytes());
+        }
+        let _ = io::stderr().write_all(painted.as_bytes());
+        true
+    }
+}
+
+fn styled(style: Style, text: &str) -> String {
+    style.force_styling(true).apply_to(text).to_string()
+}
+
+/// Prints a diff, in the colours of git. Returns `false` if stdout accepts no more output.
+pub fn print_diff(stream: Stream, diff: &str) -> bool {
+    stream.print_painted(diff, |line| {
+        let style = match line.chars().next() {
+            Some('-') => Style::new().red(),
+            Some('+') => Style::new().green(),
+            Some('@') => Style::new().cyan(),
+            Some('\\' | '~') => Style::new().yellow(),
+            _ => Style::new(),
+        };
+        styled(style, line)
+    })
+}
+
+/// Like [`print_message`], with a colour for the severity with which a line begins.
+pub fn print_findings(text: &str) -> bool {
+    Stream::Stdout.print_painted(&with_invocation_path(text), |line| {
+        let word = line
+            .trim_start()
+            .split([' ', ':'])
+            .next()
+            .unwrap_or_default();
+        let style = match word {
+            "ok" => Style::new().green(),
+            "warning" => Style::new().yellow(),
+            "critical" => Style::new().red(),
+            _ => return line.to_owned(),
+        };
+        line.replacen(word, &styled(style, word), 1)
+    })
+}
+
+/// The number of columns of stdout; `None` unless it is a terminal.
+pub fn terminal_width() -> Option<usize> {
+    let (_, columns) = Term::stdout().size_checked()?;
+    Some(columns.into())
+}
+
+/// Cuts each line to `width` columns. Without a width, the text stays as it is.
+pub fn fit(text: &str, width: Option<usize>) -> String {
+    let Some(width) = width else {
+        return text.to_owned();
     };
-    record_stdout_result(written.and_then(|()| stdout.flush()))
+    let lines = text
+        .split('\n')
+        .map(|line| console::truncate_str(line, width, "…"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Asks a question on stderr. Only `y` or `yes` on stdin agrees.
+///
+/// # Errors
+/// Fails if stdin cannot be read.
+pub fn ask(question: &str) -> Result<bool, CliError> {
+    print_stderr_verbatim(&format!("{question} [y/N]"));
+    let mut answer = String::new();
+    io::stdin()
+        .read_line(&mut answer)
+        .map_err(|error| CliError::io("cannot read stdin", error))?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Makes bytes safe to show on a terminal: escapes hidden characters other than line ends and tabs.

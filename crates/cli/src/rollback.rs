@@ -1,6 +1,5 @@
 //! `bitacora rollback`: an export of some keys at an earlier index, and its import.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -10,7 +9,7 @@ use std::rc::Rc;
 use bitacora_api::{Receipt, Record};
 use bitacora_client::{Client, Method, Request};
 use bitacora_types::Key;
-use globset::{Candidate, Glob, GlobSet};
+use globset::Glob;
 
 use super::error::CliError;
 use super::exit::Exit;
@@ -20,7 +19,10 @@ use super::log::{ChangeFormat, format_record};
 use super::options::{ClientArgs, MessageArgs};
 use super::output::{self, shell_quote};
 use super::progress::Progress;
-use super::reconcile::{ExtraKeys, LeasedKeys, Plan, Policy, Preview, Summary, Writer};
+use super::reconcile::{
+    BATCHES_WARNING, ExtraKeys, Filter, LeasedKeys, Plan, Policy, Preview, Summary, Writer,
+    parse_glob,
+};
 use super::spool::{self, Spool};
 
 /// `bitacora rollback`.
@@ -83,7 +85,7 @@ struct OldKeys {
 pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     args.check()?;
     let client = args.message.add_to_client(args.client.client()?);
-    let filter = Rc::new(Filter::new(&args)?);
+    let filter = Rc::new(Filter::new(&args.include, &args.exclude)?);
     let mut old = args.read_old_keys(&client, &filter).await?;
     let index = old.header.index;
     let repeat = args.command(index);
@@ -99,12 +101,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
         policy,
     )
     .await?;
-    for glob in filter.unused_excludes(&args.exclude) {
-        output::print_stderr(&format!(
-            "bitacora: --exclude {} matches no key",
-            shell_quote(glob.glob())
-        ));
-    }
+    filter.warn_of_unused_excludes();
 
     let summary = plan.summary;
     let matched_keys = plan.len() + summary.unchanged + summary.skipped + summary.kept;
@@ -116,19 +113,19 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
         return Ok(Exit::NotFound);
     }
     if !plan.is_atomic() {
-        output::print_stderr(
-            "this exceeds one transaction, so it is written in batches: others see it in parts, \
-             and one `bitacora undo` cannot revert it",
-        );
+        output::print_stderr(BATCHES_WARNING);
     }
     if args.dry_run || plan.len() == 0 {
         let label = if args.dry_run {
             "dry run: "
+        } else if summary.skipped > 0 {
+            "nothing was changed: "
         } else {
             "nothing to change: "
         };
         summary.print(args.client.output, label);
-        return Ok(args.exit(&summary));
+        summary.print_lease_advice(&args.client);
+        return Ok(summary.exit());
     }
 
     let Summary {
@@ -151,7 +148,7 @@ async fn print_target(client: &Client, index: u64) {
     if let Ok(response) = client.send(&request).await
         && let Ok(record) = response.json::<Record>()
     {
-        let line = format_record(&record, ChangeFormat::Inline);
+        let line = format_record(&record, ChangeFormat::Inline, None);
         output::print_stderr_verbatim(&format!(
             "the last record until then: {}",
             line.trim_start()
@@ -172,10 +169,7 @@ impl RollbackArgs {
     }
 
     fn check(&self) -> Result<(), CliError> {
-        if self.client.curl {
-            let reason = "a rollback takes many requests, so there is no curl command for it";
-            return Err(CliError::Usage(reason.to_owned()));
-        }
+        self.client.refuse_curl("a rollback")?;
         if !self.yes && !self.dry_run && !io::stdin().is_terminal() {
             let reason = "there is no terminal to ask on: look at --dry-run, then pass --yes";
             return Err(CliError::Usage(reason.to_owned()));
@@ -184,26 +178,10 @@ impl RollbackArgs {
     }
 
     fn confirm(&self, question: &str) -> Result<(), CliError> {
-        if self.yes {
+        if self.yes || output::ask(question)? {
             return Ok(());
         }
-        output::print_stderr(&format!("{question} [y/N]"));
-        let mut answer = String::new();
-        io::stdin()
-            .read_line(&mut answer)
-            .map_err(|error| CliError::io("cannot read stdin", error))?;
-        match answer.trim().to_lowercase().as_str() {
-            "y" | "yes" => Ok(()),
-            _ => Err(CliError::Other("cancelled: nothing was changed".to_owned())),
-        }
-    }
-
-    /// The exit code. It is no success to skip a key that the user has named.
-    fn exit(&self, summary: &Summary) -> Exit {
-        match summary.exit() {
-            Exit::Ok if summary.skipped > 0 && !self.range.keys.is_empty() => Exit::ConditionFailed,
-            exit => exit,
-        }
+        Err(CliError::Other("cancelled: nothing was changed".to_owned()))
     }
 
     const fn policy(&self) -> Policy {
@@ -267,21 +245,14 @@ impl RollbackArgs {
         plan: &mut Plan,
         old: &mut OldKeys,
     ) -> Result<Exit, CliError> {
-        // Saves the old values in a file first, because the writes of a large rollback can push
-        // them out of the history.
-        let copy = old.save().map_err(spool::failed)?;
         let mut writer = Writer::new(client, self.client.timeout, plan);
         let mut receipt = None;
         if plan.is_atomic() {
-            receipt = self
-                .try_atomically(&mut writer, plan)
-                .await
-                .inspect_err(|_| remove_copy(&copy))?;
+            receipt = self.try_atomically(&mut writer, plan).await?;
         }
-        let was_written_atomically = receipt.is_some();
-        if was_written_atomically {
-            remove_copy(&copy);
-        } else {
+        if receipt.is_none() {
+            // The first batches can push the old values out of the history.
+            let copy = old.save().map_err(spool::failed)?;
             self.apply_in_batches(&mut writer, plan, &copy).await?;
         }
 
@@ -294,10 +265,11 @@ impl RollbackArgs {
         if let Some(Receipt { index, .. }) = receipt {
             self.client.print_undo_hint(index);
         }
-        Ok(self.exit(&summary))
+        summary.print_lease_advice(&self.client);
+        Ok(summary.exit())
     }
 
-    /// Writes the plan in one transaction. Returns `None` if the cluster has no room for that, and
+    /// Writes the plan in one transaction. Returns `None` if that exceeds a limit of the node, and
     /// the user agrees to batches.
     async fn try_atomically(
         &self,
@@ -328,7 +300,7 @@ impl RollbackArgs {
              history no longer has them, run: {import}"
         ));
         let written = writer.write_in_batches(plan).await;
-        if written.is_ok() && writer.summary.exit() == Exit::Ok {
+        if written.is_ok() && matches!(writer.summary.exit(), Exit::Ok | Exit::Skipped) {
             remove_copy(copy);
         } else {
             output::print_stderr(&format!(
@@ -436,53 +408,5 @@ fn remove_copy(path: &Path) {
             "bitacora: cannot delete {}: {error}",
             path.display()
         ));
-    }
-}
-
-fn parse_glob(text: &str) -> Result<Glob, globset::Error> {
-    if text.ends_with('/') {
-        Glob::new(&format!("{text}*"))
-    } else {
-        Glob::new(text)
-    }
-}
-
-/// Selects keys by `--include` and `--exclude`.
-struct Filter {
-    include: GlobSet,
-    exclude: GlobSet,
-    /// The positions of the `--exclude` patterns that have matched a key.
-    used_excludes: RefCell<BTreeSet<usize>>,
-}
-
-impl Filter {
-    fn new(args: &RollbackArgs) -> Result<Self, CliError> {
-        let compile = |globs: &[Glob]| {
-            GlobSet::new(globs).map_err(|error| CliError::Usage(error.to_string()))
-        };
-        Ok(Self {
-            include: compile(&args.include)?,
-            exclude: compile(&args.exclude)?,
-            used_excludes: RefCell::default(),
-        })
-    }
-
-    fn selects(&self, key: &[u8]) -> bool {
-        let key = Candidate::from_bytes(key);
-        let excluded_by = self.exclude.matches_candidate(&key);
-        self.used_excludes.borrow_mut().extend(&excluded_by);
-        excluded_by.is_empty() && (self.include.is_empty() || self.include.is_match_candidate(&key))
-    }
-
-    /// The `--exclude` patterns that have matched no key. They are reported, because a mistyped
-    /// pattern would protect nothing.
-    fn unused_excludes<'a>(&self, globs: &'a [Glob]) -> Vec<&'a Glob> {
-        let used = self.used_excludes.borrow();
-        globs
-            .iter()
-            .enumerate()
-            .filter(|(position, _)| !used.contains(position))
-            .map(|(_, glob)| glob)
-            .collect()
     }
 }

@@ -5,19 +5,20 @@ use bitacora_client::tools::{ResumableStream, StreamEvent};
 use bitacora_client::{Error, Method, Request};
 use bitacora_types::Key;
 
+use super::diff;
 use super::error::CliError;
 use super::exit::Exit;
 use super::kv::{MOMENT, VALUE_CHARS_SHOWN, format_key, format_value};
-use super::options::ClientArgs;
+use super::options::{ClientArgs, PrefixArgs};
 use super::output::{self, OutputFormat};
 
 /// `bitacora watch`.
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// Watch only keys with this prefix [default: all keys]
-    prefix: Option<String>,
+    #[command(flatten)]
+    prefix: PrefixArgs,
     /// Watch only this key
-    #[arg(long, conflicts_with = "prefix")]
+    #[arg(long, conflicts_with = "PrefixArgs")]
     key: Option<Key>,
     /// Start at this index, this long ago (1h), or at this date or time [default: the next index]
     #[arg(long, value_name = MOMENT)]
@@ -25,7 +26,7 @@ pub struct WatchArgs {
     /// Print the current keys first
     #[arg(long, conflicts_with = "from")]
     state: bool,
-    /// Also print the previous value of each key
+    /// Also print what has changed: the previous value, the JSON fields or the line
     #[arg(long)]
     prev: bool,
     #[command(flatten)]
@@ -47,7 +48,7 @@ pub async fn watch(args: WatchArgs) -> Result<Exit, CliError> {
 impl WatchArgs {
     fn request(&self) -> Request {
         Request::new(Method::GET, "/v1/watch")
-            .query("prefix", self.prefix.as_ref())
+            .query("prefix", self.prefix.get())
             .query("key", self.key.as_ref().map(Key::to_string_lossy))
             .query("from", self.from.as_ref())
             .query("state", self.state.then_some(true))
@@ -76,29 +77,31 @@ impl WatchArgs {
             .changes
             .iter()
             .map(|change| format_change(line.index.unwrap_or_default(), line.time_ms, change));
-        Ok(state.chain(changes).all(|line| output::print_line(&line)))
+        let width = output::terminal_width();
+        Ok(state
+            .chain(changes)
+            .all(|line| output::print_line(&output::fit(&line, width))))
     }
 }
 
 fn format_change(index: u64, time_ms: Option<u64>, change: &KeyChange) -> String {
-    let before = change
-        .prev
-        .as_ref()
-        .map(|prev| format!("; it was {}", format_item_value(prev)));
-    format_item(index, time_ms, &change.item, change.op.as_str()) + &before.unwrap_or_default()
+    if change.prev.is_none() {
+        return format_item(index, time_ms, &change.item, change.op.as_str());
+    }
+    format_row(index, time_ms, &diff::format_change(change))
+}
+
+fn format_row(index: u64, time_ms: Option<u64>, text: &str) -> String {
+    let time = output::or_dash(time_ms.map(output::format_utc));
+    format!("{index:>8}  {time:<20}  {text}")
 }
 
 fn format_item(index: u64, time_ms: Option<u64>, item: &Item, op: &str) -> String {
     let key = format_key(item);
-    let time = output::or_dash(time_ms.map(output::format_utc));
     let what = if op == "delete" {
         "deleted".to_owned()
     } else {
-        format!("= {}", format_item_value(item))
+        format!("= {}", format_value(item, VALUE_CHARS_SHOWN))
     };
-    format!("{index:>8}  {time:<20}  {key} {what}")
-}
-
-fn format_item_value(item: &Item) -> String {
-    format_value(item, VALUE_CHARS_SHOWN)
+    format_row(index, time_ms, &format!("{key} {what}"))
 }

@@ -5,6 +5,7 @@ mod json;
 use std::time::Duration;
 
 use bitacora_api::{ChangeOp, Item, KeyChange};
+use bitacora_types::format_duration;
 use similar::algorithms::{Capture, Compact, Replace, myers};
 use similar::{DiffOp, group_diff_ops};
 use tokio::time::Instant;
@@ -24,8 +25,41 @@ const CONTEXT_LINES: usize = 3;
 const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 const NONE: &str = "(none)";
 
-/// One line, like `price = 12 (was 10)` or `flag: rollout: 10 → 100`.
+/// One line, like `price = 12 (was 10)` or `flag: rollout: 10 → 100`. It also says if the content
+/// type, the lease or the TTL changes.
 pub(crate) fn format_change(change: &KeyChange) -> String {
+    let mut parts = vec![format_value_change(change)];
+    if let (Some(prev), ChangeOp::Put) = (&change.prev, change.op) {
+        parts.extend(describe_type_change(prev, &change.item));
+    }
+    parts.extend(describe_expiry_change(change));
+    parts.join(", ")
+}
+
+fn describe_type_change(old: &Item, new: &Item) -> Option<String> {
+    // The type is stored with the value.
+    let is_known = [old, new].iter().all(|item| item.damaged != Some(true));
+    let [old, new] = [old, new].map(|item| escape(item.content_type.as_deref().unwrap_or(NONE)));
+    (is_known && old != new).then(|| format!("content type: {old} → {new}"))
+}
+
+fn describe_expiry_change(change: &KeyChange) -> Option<String> {
+    if let Some(ttl_ms) = change.ttl_ms {
+        let ttl = format_duration(Duration::from_millis(ttl_ms));
+        return Some(format!("expires in {ttl}"));
+    }
+    let old_lease = change.prev.as_ref().and_then(|prev| prev.lease.as_ref());
+    let new_lease = change.item.lease.as_ref();
+    if change.op == ChangeOp::Delete || new_lease == old_lease {
+        return None;
+    }
+    Some(match new_lease {
+        Some(lease) => format!("expires with lease {lease}"),
+        None => "no longer expires".to_owned(),
+    })
+}
+
+fn format_value_change(change: &KeyChange) -> String {
     let KeyChange { item, op, prev, .. } = change;
     let key = format_key(item);
     let Some(prev) = prev else {
@@ -45,8 +79,48 @@ pub(crate) fn format_change(change: &KeyChange) -> String {
     if let (Some(old_bytes), Some(new_bytes)) = (prev.value_bytes, item.value_bytes) {
         return format!("{key} = ({new_bytes} bytes) (was {old_bytes} bytes; see --diff)");
     }
+    // The end of a value that is cut would look like a change.
+    let is_whole = prev.value_bytes.is_none() && item.value_bytes.is_none();
+    if is_whole && let Some(lines) = summarize_lines(old, new) {
+        return format!("{key}: {lines}");
+    }
     let [old, new] = excerpts(old, new);
     format!("{key} = {new} (was {old})")
+}
+
+/// The first line that differs, like `line 8: pool: 10 → pool: 20`. `None` for values of one line,
+/// and if only the newline at the end differs.
+fn summarize_lines(old: &str, new: &str) -> Option<String> {
+    let old_lines: Vec<_> = old.split_terminator('\n').collect();
+    let new_lines: Vec<_> = new.split_terminator('\n').collect();
+    if old_lines.len().max(new_lines.len()) < 2 {
+        return None;
+    }
+    let mut edits = compare(&old_lines, &new_lines);
+    edits.retain(|op| !matches!(op, DiffOp::Equal { .. }));
+    let first = edits.first()?;
+    let removed = first
+        .old_range()
+        .next()
+        .and_then(|at| old_lines.get(at).copied());
+    let added = first
+        .new_range()
+        .next()
+        .and_then(|at| new_lines.get(at).copied());
+    let trimmed = [removed, added].map(|line| line.map(str::trim_start));
+    // The indentation is shown only if nothing else differs.
+    let [removed, added] = match trimmed {
+        [old, new] if old == new => [removed, added],
+        trimmed => trimmed,
+    };
+    let [removed, added] = excerpts(removed.unwrap_or(NONE), added.unwrap_or(NONE));
+    let line = format!("line {}: {removed} → {added}", first.old_range().start + 1);
+
+    let length = |op: &DiffOp| op.old_range().len().max(op.new_range().len());
+    Some(match edits.iter().map(length).sum::<usize>() - 1 {
+        0 => line,
+        more => format!("{line}; and {more} more"),
+    })
 }
 
 fn summarize_fields(fields: &[FieldChange<'_>]) -> String {
@@ -90,8 +164,13 @@ fn excerpts(old: &str, new: &str) -> [String; 2] {
 
 /// Like a unified diff, but for people: it is no input for `patch`.
 pub(crate) fn format_diff(changes: &[KeyChange]) -> String {
-    let diff = |KeyChange { item, op, prev, .. }: &KeyChange| {
-        diff_key(prev.as_ref(), (*op != ChangeOp::Delete).then_some(item))
+    let diff = |change: &KeyChange| {
+        let KeyChange { item, op, prev, .. } = change;
+        let diff = diff_key(prev.as_ref(), (*op != ChangeOp::Delete).then_some(item));
+        match describe_expiry_change(change) {
+            Some(expiry) => format!("{diff}\n\\ {expiry}"),
+            None => diff,
+        }
     };
     changes.iter().map(diff).collect::<Vec<_>>().join("\n")
 }
@@ -128,11 +207,7 @@ fn diff_values(old: &Item, new: &Item) -> Vec<String> {
         }
         _ => [whole_value('-', old), whole_value('+', new)].concat(),
     };
-    if old.content_type != new.content_type {
-        let [old, new] =
-            [old, new].map(|item| escape(item.content_type.as_deref().unwrap_or(NONE)));
-        lines.push(format!(r"\ content type: {old} → {new}"));
-    }
+    lines.extend(describe_type_change(old, new).map(|change| format!(r"\ {change}")));
     lines
 }
 
@@ -143,7 +218,7 @@ fn diff_texts(old: &str, new: &str) -> Vec<String> {
     }
     let line = |FieldChange { path, old, new }| {
         escape(&format!(
-            " {path}: {} → {}",
+            "~{path}: {} → {}",
             old.unwrap_or(NONE),
             new.unwrap_or(NONE)
         ))
@@ -236,7 +311,7 @@ mod tests {
         }
         assert_eq!(
             format_diff(&[change(r#"{"a":1}"#, "{}")]),
-            "--- k\n+++ k\n a: 1 → (none)"
+            "--- k\n+++ k\n~a: 1 → (none)"
         );
     }
 
@@ -245,6 +320,24 @@ mod tests {
         let [old, new] = ["4MB", "4GB"].map(|size| format!("{} work_mem={size}", "x".repeat(99)));
         let expected = "k = …xxxxx work_mem=4GB (was …xxxxx work_mem=4MB)";
         assert_eq!(format_change(&change(&old, &new)), expected);
+    }
+
+    #[test]
+    fn a_text_shows_its_first_changed_line() {
+        for (new, expected) in [
+            ("a:\n  b: 2\nc:\n", "k: line 2: b: 1 → b: 2"),
+            ("a:\nb: 1\nc:\n", "k: line 2:   b: 1 → b: 1"),
+            (
+                "a:\n  b: 1\nc:\nd:\ne:\n",
+                "k: line 4: (none) → d:; and 1 more",
+            ),
+            (
+                "a:\n  b: 1\nc:",
+                r"k = a:\n  b: 1\nc: (was a:\n  b: 1\nc:\n)",
+            ),
+        ] {
+            assert_eq!(format_change(&change("a:\n  b: 1\nc:\n", new)), expected);
+        }
     }
 
     #[test]

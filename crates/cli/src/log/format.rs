@@ -22,8 +22,9 @@ pub(crate) enum ChangeFormat {
     Diff,
 }
 
-/// A record as one line, which a diff may follow.
-pub(crate) fn format_record(record: &Record, format: ChangeFormat) -> String {
+/// A record as one line, which a diff may follow. If that line is longer than `width`, the changes
+/// and the message get lines of their own, which are cut to it.
+pub(crate) fn format_record(record: &Record, format: ChangeFormat, width: Option<usize>) -> String {
     let mut columns = Vec::new();
     let description = describe_record(record, format);
     if !description.is_empty() {
@@ -41,7 +42,12 @@ pub(crate) fn format_record(record: &Record, format: ChangeFormat) -> String {
     let index = record.index;
     let time = output::format_utc(record.time_ms);
     let author = escape_and_truncate(&record.author, AUTHOR_CHARS_SHOWN);
-    let line = format!("{index:>8}  {time}  {author:<16}  {}", columns.join("  "));
+    let head = format!("{index:>8}  {time}  {author:<16}");
+    let mut line = format!("{head}  {}", columns.join("  "));
+    if width.is_some_and(|width| console::measure_text_width(&line) > width) {
+        columns.insert(0, head.trim_end().to_owned());
+        line = output::fit(&columns.join("\n          "), width);
+    }
     if format == ChangeFormat::Diff && !record.changes.is_empty() {
         return format!("{}\n{}", line.trim_end(), format_diff(&record.changes));
     }
@@ -156,6 +162,7 @@ mod tests {
         let line = format_record(
             &serde_json::from_value(fields).unwrap(),
             ChangeFormat::Inline,
+            None,
         );
         line.strip_prefix("      42  1970-01-01 00:00:01Z  ana")
             .unwrap()

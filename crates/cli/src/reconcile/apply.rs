@@ -49,7 +49,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Sends one transaction. `None` if the cluster has no room for it: then batches may succeed.
+    /// Sends one transaction. `None` if it exceeds a limit of the node: then batches may succeed.
     ///
     /// # Errors
     /// Returns [`CliError::Conflict`] if a key has changed since the comparison.
@@ -68,8 +68,7 @@ impl<'a> Writer<'a> {
                  Repeat the command, or leave that key out"
                     .to_owned(),
             )),
-            Err(Error::Refused { problem, .. })
-                if [CONTENT_TOO_LARGE, INSUFFICIENT_STORAGE].contains(&problem.status) =>
+            Err(Error::Refused { problem, .. }) if problem.status == CONTENT_TOO_LARGE =>
             {
                 self.progress.print_stderr(&format!(
                     "bitacora: one transaction was refused ({}), but batches may fit",
@@ -177,17 +176,21 @@ impl<'a> Writer<'a> {
             return json!({"op": "delete", "key_base64": key_base64});
         };
         let mut fields = BTreeMap::from([
-            ("key_base64", key_base64.clone()),
-            ("value_base64", put.value_base64.clone()),
-            ("content_type", put.content_type.clone()),
+            ("key_base64", json!(key_base64)),
+            ("value_base64", json!(put.value_base64)),
+            ("content_type", json!(put.content_type)),
+            ("exact", json!(true)),
         ]);
         match &put.expiry {
             Expiry::Never => {}
             Expiry::Ttl { ttl_ms } => {
-                fields.insert("ttl", format_ttl(*ttl_ms));
+                fields.insert("ttl", json!(format_ttl(*ttl_ms)));
             }
             Expiry::Lease { id, .. } => {
-                fields.insert("lease", self.leases.get(id).cloned().unwrap_or_default());
+                fields.insert(
+                    "lease",
+                    json!(self.leases.get(id).map_or("", String::as_str)),
+                );
             }
         }
         json!(fields)

@@ -8,16 +8,23 @@
 //! - A key never loses its expiry. Its TTL starts again.
 
 mod apply;
+mod filter;
 mod plan;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 pub(crate) use self::apply::Writer;
+pub(crate) use self::filter::{Filter, parse_glob};
 pub(crate) use self::plan::{ATOMIC_KEYS_MAX, ExtraKeys, LeasedKeys, Plan, Policy, Preview};
 use crate::exit::Exit;
 use crate::export::Expiry;
+use crate::options::ClientArgs;
 use crate::output::{self, OutputFormat};
+
+/// The warning for a plan that is not [atomic](Plan::is_atomic).
+pub(crate) const BATCHES_WARNING: &str = "this exceeds one transaction, so it is written in batches: \
+    others see it in parts, and one `bitacora undo` cannot revert it";
 
 /// A conditional write of one key.
 #[derive(Serialize, Deserialize)]
@@ -44,7 +51,7 @@ pub(crate) struct Summary {
     pub written: usize,
     pub deleted: usize,
     pub unchanged: usize,
-    /// Keys that have or had a client's lease.
+    /// Keys that differ, but have or had a client's lease.
     pub skipped: usize,
     /// Keys that were created since, and are not deleted.
     pub kept: usize,
@@ -90,11 +97,28 @@ impl Summary {
         });
     }
 
+    /// Says how to go on, if keys were skipped for their leases.
+    pub(crate) fn print_lease_advice(&self, client: &ClientArgs) {
+        if self.skipped == 0 {
+            return;
+        }
+        output::print_stderr(&format!(
+            "bitacora: the result differs in {}, because of leases. --exclude leaves a key out on \
+             purpose. If a key has a lease that it should not have, run `bitacora lease revoke \
+             LEASE{}`, and repeat this command. That deletes all keys of the lease, and takes a \
+             lock from its holder",
+            output::count(self.skipped, "key"),
+            client.url_option()
+        ));
+    }
+
     pub(crate) const fn exit(&self) -> Exit {
         if self.failed > 0 {
             Exit::Error
         } else if self.conflicts > 0 {
             Exit::ConditionFailed
+        } else if self.skipped > 0 {
+            Exit::Skipped
         } else {
             Exit::Ok
         }

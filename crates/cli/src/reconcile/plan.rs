@@ -4,6 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_api::Item;
+use bitacora_client::Client;
 use bitacora_types::Key;
 
 use super::{Change, Put, Summary};
@@ -11,7 +12,8 @@ use crate::diff::diff_key;
 use crate::error::CliError;
 use crate::export::{Entry, Expiry, KeyLine, KeyReader};
 use crate::kv::format_key;
-use crate::output::{self, OutputFormat};
+use crate::log::find_record;
+use crate::output::{self, OutputFormat, Stream, escape};
 use crate::progress::Progress;
 use crate::spool::Spool;
 
@@ -94,11 +96,12 @@ impl Plan {
             plan,
             policy,
             progress,
+            client: current.client(),
         };
         while let Some(key) = smaller_key(next_wanted.as_ref(), next_current.as_ref()) {
             let new = next_wanted.take_if(|entry| entry.key == key);
             let old = next_current.take_if(|entry| entry.key == key);
-            planner.add(old.as_ref(), new.as_ref())?;
+            planner.add(old.as_ref(), new.as_ref()).await?;
             if new.is_some() {
                 next_wanted = decode(wanted.next().transpose()?)?;
             }
@@ -132,15 +135,16 @@ fn decode(line: Option<KeyLine>) -> Result<Option<Entry>, CliError> {
         .map_err(CliError::Other)
 }
 
-struct Planner {
+struct Planner<'a> {
+    client: &'a Client,
     plan: Plan,
     policy: Policy,
     progress: Progress,
 }
 
-impl Planner {
+impl Planner<'_> {
     /// Decides what happens to one key. `old` is the key now, and `new` what it should be.
-    fn add(&mut self, old: Option<&Entry>, new: Option<&Entry>) -> Result<(), CliError> {
+    async fn add(&mut self, old: Option<&Entry>, new: Option<&Entry>) -> Result<(), CliError> {
         self.progress.advance(1);
         let Some(entry) = new.or(old) else {
             return Ok(());
@@ -158,25 +162,53 @@ impl Planner {
 
         if is_comparable && is_equal {
             self.plan.summary.unchanged += 1;
-        } else if is_leased && self.policy.leased_keys == LeasedKeys::Skip {
-            self.plan.summary.skipped += 1;
-            self.show_key(
-                self.plan.summary.skipped,
-                "skipped, because it has or had a client's lease",
-                &entry.item,
-            );
         } else if new.is_none() && self.policy.extra_keys == ExtraKeys::List {
             self.plan.summary.kept += 1;
-            self.show_key(
-                self.plan.summary.kept,
-                "created since; --prune would delete it",
-                &entry.item,
-            );
+            let reason = if is_leased {
+                "created since, with a client's lease"
+            } else {
+                "created since; --prune would delete it"
+            };
+            self.show_key(self.plan.summary.kept, reason, &entry.item);
+        } else if is_leased && self.policy.leased_keys == LeasedKeys::Skip {
+            self.plan.summary.skipped += 1;
+            let reason = self.describe_lease(old, new).await;
+            self.show_key(self.plan.summary.skipped, &reason, &entry.item);
         } else {
             self.queue_change(entry, old, new)?;
             self.show_diff(old, new);
         }
         Ok(())
+    }
+
+    /// Why a key is skipped: the lease that it has or had, and who has written it.
+    async fn describe_lease(&self, old: Option<&Entry>, new: Option<&Entry>) -> String {
+        let lease = |entry: Option<&Entry>| match &entry?.expiry {
+            Expiry::Lease { id, .. } => Some(id.clone()),
+            Expiry::Never | Expiry::Ttl { .. } => None,
+        };
+        let reason = match lease(old) {
+            Some(id) => format!("skipped, because it has lease {id}"),
+            None => format!(
+                "skipped, because it had lease {}",
+                lease(new).unwrap_or_default()
+            ),
+        };
+        // Each author takes a request.
+        let Some(old) = old.filter(|_| self.plan.summary.skipped <= SHOWN_MAX) else {
+            return reason;
+        };
+        let index = old.item.modify_index.unwrap_or_default();
+        match find_record(self.client, &old.key, index).await {
+            Ok(Some(record)) => format!(
+                "{reason}; written by {} at index {index}",
+                escape(&record.author)
+            ),
+            // The history may no longer have the record.
+            Ok(None) | Err(_) => {
+                format!("{reason}; written at index {index}, by an unknown author")
+            }
+        }
     }
 
     /// Adds the change from `old` to `new` to the plan. `entry` is either of them, and gives the
@@ -244,24 +276,30 @@ impl Planner {
         if self.policy.preview == Preview::None || !self.is_shown(self.plan.len()) {
             return;
         }
-        self.print(&diff_key(
+        let mut lines = vec![diff_key(
             old.map(|entry| &entry.item),
             new.map(|entry| &entry.item),
-        ));
+        )];
         let old_expiry = old.map_or(&Expiry::Never, |old| &old.expiry);
         if let Some(new) = new.filter(|new| new.expiry != *old_expiry) {
-            self.print(&format!(r"\ expiry: {old_expiry} → {}", new.expiry));
+            lines.push(format!(r"\ expiry: {old_expiry} → {}", new.expiry));
         }
+        self.progress.suspend(|| {
+            output::print_diff(self.stream(), &lines.join("\n"));
+        });
     }
 
     fn print(&self, text: &str) {
         self.progress.suspend(|| {
-            if self.policy.output == OutputFormat::Json || self.policy.preview == Preview::None {
-                output::print_stderr_verbatim(text);
-            } else {
-                output::print_line(text);
-            }
+            self.stream().print(text);
         });
+    }
+
+    const fn stream(&self) -> Stream {
+        match self.policy.preview {
+            Preview::None => Stream::Stderr,
+            Preview::First | Preview::All => Stream::for_details(self.policy.output),
+        }
     }
 
     fn finish(self) -> Plan {

@@ -1,8 +1,12 @@
 //! `bitacora export`, and the format of an export, which `docs/internals/formats.md` describes.
 
+mod directory;
+mod files;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine;
@@ -15,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::error::CliError;
 use super::exit::Exit;
 use super::kv::{AT_HELP, format_key};
-use super::options::ClientArgs;
+use super::options::{ClientArgs, PrefixArgs};
 use super::output;
 use super::progress::Progress;
 
@@ -30,12 +34,22 @@ const OUTPUT_BUFFER_BYTES: usize = 64 << 10;
 /// `bitacora export`.
 #[derive(Debug, clap::Args)]
 pub struct ExportArgs {
-    /// Export only keys with this prefix [default: all keys]
-    prefix: Option<String>,
+    #[command(flatten)]
+    prefix: PrefixArgs,
     #[arg(long, value_name = "INDEX|AGE|TIME", help = AT_HELP)]
     at: Option<String>,
+    /// Write each key to a file in this directory, and delete the files of deleted keys. Files that
+    /// it has not written stay as they are. The prefix must end with a slash
+    #[arg(long, value_name = "DIRECTORY")]
+    dir: Option<PathBuf>,
+    /// Keep the files current, until Ctrl-C
+    #[arg(long, short, requires = "dir", conflicts_with = "at")]
+    follow: bool,
     #[command(flatten)]
     client: ClientArgs,
+    /// A command to run after files have changed, such as the reload of a server
+    #[arg(last = true, value_name = "COMMAND", requires = "dir")]
+    command: Vec<String>,
 }
 
 /// The first line of an export.
@@ -225,6 +239,8 @@ pub(super) struct KeyReader<'a> {
     lines: VecDeque<KeyLine>,
     /// The id of the cluster, which is known after the first page.
     cluster_id: String,
+    /// The id of its history, which is known after the first page.
+    history_id: Option<String>,
     /// The index at which all keys are read, which is known after the first page.
     index: u64,
 }
@@ -243,6 +259,7 @@ impl<'a> KeyReader<'a> {
             is_selected: Box::new(|_| true),
             lines: VecDeque::new(),
             cluster_id: String::new(),
+            history_id: None,
             index: 0,
         }
     }
@@ -261,6 +278,10 @@ impl<'a> KeyReader<'a> {
             self.read_page(request).await?;
         }
         Ok(self.lines.pop_front())
+    }
+
+    pub(super) const fn client(&self) -> &'a Client {
+        self.client
     }
 
     /// The id of the cluster. It is empty until [`Self::next`] has been called.
@@ -287,6 +308,12 @@ impl<'a> KeyReader<'a> {
             .send(&request.clone().query("at", self.at.as_ref()))
             .await?;
         let mut page: Page = response.json()?;
+        if !self.cluster_id.is_empty() && self.cluster_id != page.cluster_id {
+            return Err(Error::InvalidResponse {
+                url: response.url,
+                reason: "it belongs to another cluster than the node before".to_owned(),
+            });
+        }
         for item in std::mem::take(&mut page.items) {
             let line = KeyLine::new(item, &page);
             let invalid = |reason| Error::InvalidResponse {
@@ -306,17 +333,21 @@ impl<'a> KeyReader<'a> {
         self.index = page.index.unwrap_or_default();
         self.at = Some(self.index.to_string());
         self.cluster_id = page.cluster_id;
+        self.history_id = page.history_id;
         Ok(())
     }
 }
 
-/// Prints an export to stdout.
+/// Prints an export to stdout, or writes files.
 ///
 /// # Errors
 /// Fails if a page of keys cannot be read. The output then lacks its last line, so that `import`
-/// refuses it.
+/// refuses it. With `--dir`, also fails if a file cannot be written.
 pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
-    let prefix = args.prefix.unwrap_or_default();
+    let prefix = args.prefix.get().unwrap_or_default().to_owned();
+    if let Some(path) = &args.dir {
+        return files::export(&args, &prefix, path).await;
+    }
     let list = Request::new(Method::GET, "/v1/kv").query("prefix", Some(&prefix));
     let list = list.timeout(args.client.timeout);
     let first_page = list.clone().query("at", args.at.as_ref());

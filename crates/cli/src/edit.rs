@@ -1,0 +1,235 @@
+//! `bitacora edit`: changes the value of a key in a text editor.
+//!
+//! The draft is a file whose path is printed first. It is deleted only if it is unchanged or has
+//! been written, so no error and no signal loses it.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, IsTerminal, Write};
+use std::path::Path;
+use std::process::Command;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_api::{Item, Page};
+use bitacora_client::{Client, Method, Request};
+use bitacora_types::Key;
+use serde_json::json;
+
+use super::diff::diff_key;
+use super::error::CliError;
+use super::exit::Exit;
+use super::options::{ClientArgs, MessageArgs};
+use super::output::{self, OutputFormat, Stream, shell_quote};
+use super::spool;
+use super::syntax::Syntax;
+
+/// `bitacora edit`.
+#[derive(Debug, clap::Args)]
+pub struct EditArgs {
+    /// The key. A new one gets the type of its extension
+    key: Key,
+    #[command(flatten)]
+    message: MessageArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// A key as the editor gets it.
+struct Original {
+    key: String,
+    /// `None` if the key does not exist.
+    item: Option<Item>,
+    text: String,
+    content_type: Option<String>,
+}
+
+/// Edits a key.
+///
+/// # Errors
+/// Fails if the value is not text, if the editor fails, if the new value does not parse, or if the
+/// write fails. Returns [`CliError::Conflict`] if the key has changed meanwhile.
+pub async fn edit(args: EditArgs) -> Result<Exit, CliError> {
+    args.client.refuse_curl("an edit")?;
+    let client = args.message.add_to_client(args.client.client()?);
+    let original = args.read(&client).await?;
+    let draft = original.create_draft().map_err(spool::failed)?;
+    output::print_stderr_verbatim(&format!("editing {}", draft.display()));
+
+    let result = args.edit_and_write(&client, &original, &draft).await;
+    let is_unchanged = fs::read(&draft).is_ok_and(|bytes| bytes == original.text.as_bytes());
+    if result.is_ok() || is_unchanged {
+        // A draft that stays behind does no harm.
+        let _ = fs::remove_file(&draft);
+    } else {
+        args.print_draft_hint(&original, &draft);
+    }
+    result.map(|()| Exit::Ok)
+}
+
+impl EditArgs {
+    async fn read(&self, client: &Client) -> Result<Original, CliError> {
+        let key = self.key.to_string_lossy().into_owned();
+        let request = Request::new(Method::GET, "/v1/kv")
+            .query("key", Some(&key))
+            .timeout(self.client.timeout);
+        let mut page: Page = client.send(&request).await?.json()?;
+        let Some(item) = page.items.pop() else {
+            let syntax = Syntax::from_name(&key);
+            return Ok(Original {
+                key,
+                item: None,
+                text: String::new(),
+                content_type: syntax.map(|syntax| syntax.content_type().to_owned()),
+            });
+        };
+        let Some(text) = item.value.clone() else {
+            return Err(CliError::Other(format!(
+                "the value of {key:?} is not text; use `bitacora get` and `bitacora put --file`"
+            )));
+        };
+        Ok(Original {
+            key,
+            text,
+            content_type: item.content_type.clone(),
+            item: Some(item),
+        })
+    }
+
+    async fn edit_and_write(
+        &self,
+        client: &Client,
+        original: &Original,
+        draft: &Path,
+    ) -> Result<(), CliError> {
+        let Some(text) = original.edit_until_valid(draft)? else {
+            match self.client.output {
+                OutputFormat::Json => output::print_line(&json!({"changed": false}).to_string()),
+                OutputFormat::Table => output::print_line("no change"),
+            };
+            return Ok(());
+        };
+        let new = Item {
+            key: original.key.clone(),
+            value: Some(text.clone()),
+            content_type: original.content_type.clone(),
+            ..Item::default()
+        };
+        let stream = Stream::for_details(self.client.output);
+        output::print_diff(stream, &diff_key(original.item.as_ref(), Some(&new)));
+
+        let receipt = client.txn(&original.transaction(&text)).await?;
+        if receipt.effect.succeeded != Some(true) {
+            return Err(CliError::Conflict(format!(
+                "another client has changed {:?} meanwhile, so nothing was written. See its \
+                 change: bitacora log -n 1 --diff{} -- {}",
+                original.key,
+                self.client.url_option(),
+                shell_quote(&original.key)
+            )));
+        }
+        output::print_line(&match self.client.output {
+            OutputFormat::Json => json!({"changed": true, "index": receipt.index}).to_string(),
+            OutputFormat::Table => format!("written at index {}", receipt.index),
+        });
+        self.client.print_undo_hint(receipt.index);
+        Ok(())
+    }
+
+    fn print_draft_hint(&self, original: &Original, draft: &Path) {
+        let path = shell_quote(&draft.to_string_lossy());
+        let content_type = original.content_type.as_deref().map(shell_quote);
+        let option = content_type.map(|it| format!(" --content-type {it}"));
+        output::print_stderr(&format!(
+            "your draft is kept. To write it: bitacora put --file {path}{}{} -- {}",
+            option.unwrap_or_default(),
+            self.client.url_option(),
+            shell_quote(&original.key)
+        ));
+    }
+}
+
+impl Original {
+    fn syntax(&self) -> Option<Syntax> {
+        Syntax::from_content_type(self.content_type.as_deref()?)
+    }
+
+    /// A file that only this user can read. Editors choose their highlighting by its extension.
+    fn create_draft(&self) -> io::Result<std::path::PathBuf> {
+        let extension = self.syntax().map_or("txt", Syntax::extension);
+        let mut file = tempfile::Builder::new()
+            .prefix("bitacora-edit-")
+            .suffix(&format!(".{extension}"))
+            .tempfile()?;
+        file.write_all(self.text.as_bytes())?;
+        Ok(file.into_temp_path().keep()?)
+    }
+
+    /// The new value; `None` if it is unchanged.
+    fn edit_until_valid(&self, draft: &Path) -> Result<Option<String>, CliError> {
+        loop {
+            run_editor(draft)?;
+            let text = self.read_draft(draft)?;
+            if text == self.text {
+                return Ok(None);
+            }
+            let Some(Err(reason)) = self.syntax().map(|syntax| syntax.check(text.as_bytes()))
+            else {
+                return Ok(Some(text));
+            };
+            let reason = format!("the draft of {:?} is {reason}", self.key);
+            if !io::stdin().is_terminal() || !output::ask(&format!("{reason}. Edit it again?"))? {
+                return Err(CliError::Other(format!("{reason}. Nothing was written")));
+            }
+        }
+    }
+
+    fn read_draft(&self, draft: &Path) -> Result<String, CliError> {
+        let mut text = fs::read_to_string(draft)
+            .map_err(|error| CliError::io(format!("cannot read {}", draft.display()), error))?;
+        // Most editors add a newline at the end, which would change a value such as `blue`.
+        if !self.text.is_empty() && !self.text.ends_with('\n') && text.ends_with('\n') {
+            text.pop();
+        }
+        Ok(text)
+    }
+
+    /// Writes the value if nobody else has meanwhile. The key keeps its lease or its TTL.
+    fn transaction(&self, text: &str) -> serde_json::Value {
+        let modify_index = self.item.as_ref().and_then(|item| item.modify_index);
+        json!({
+            "if": [{"key": self.key, "modify_index": modify_index.unwrap_or(0)}],
+            "then": [{
+                "op": if self.item.is_some() { "update" } else { "put" },
+                "key": self.key,
+                "value_base64": BASE64.encode(text),
+                "content_type": self.content_type,
+            }],
+        })
+    }
+}
+
+/// Runs `$VISUAL`, `$EDITOR` or `vi` in a shell, as git does: the variable may have arguments.
+fn run_editor(draft: &Path) -> Result<(), CliError> {
+    let editor = ["VISUAL", "EDITOR"]
+        .into_iter()
+        .filter_map(std::env::var_os)
+        .find(|editor| !editor.is_empty())
+        .unwrap_or_else(|| OsString::from("vi"));
+    let mut script = editor.clone();
+    script.push(r#" "$@""#);
+    let status = Command::new("sh")
+        .arg("-c")
+        .arg(script)
+        .arg("sh")
+        .arg(draft)
+        .status();
+    let status = status.map_err(|error| CliError::io("cannot start sh for the editor", error))?;
+    if status.success() {
+        return Ok(());
+    }
+    Err(CliError::Other(format!(
+        "the editor {} has failed ({status}), so nothing was written. EDITOR chooses another one",
+        editor.display()
+    )))
+}

@@ -1,0 +1,268 @@
+//! A directory whose files mirror keys, and the manifest that says which files these are.
+//!
+//! # Invariants
+//! - No link below the directory is followed, so no path leads outside of it.
+//! - Only the files in the manifest are overwritten or deleted. A file is in the manifest on disk
+//!   before it is created, so this also holds after a crash.
+//! - A file is replaced by a rename, so readers see the old content or the new one.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Metadata, Permissions, TryLockError};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+pub(super) const MANIFEST_NAME: &str = ".bitacora-export.json";
+/// No key can have this name, because it is hidden.
+const TEMPORARY_NAME: &str = ".bitacora-export.tmp";
+const NAME_MAX_BYTES: usize = 255;
+/// Before the umask.
+const FILE_MODE: Mode = Mode::from_raw_mode(0o666);
+const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o777);
+const OWNER_ONLY_MODE: Mode = Mode::from_raw_mode(0o600);
+const PERMISSION_BITS: u32 = 0o777;
+
+/// What the exports to a directory have written (`docs/internals/formats.md`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub prefix: String,
+    /// Empty before the first export.
+    pub history_id: String,
+    /// Whether files may have changed since the command has last succeeded.
+    #[serde(rename = "command_pending")]
+    pub is_command_pending: bool,
+    pub files: BTreeSet<RelativePath>,
+    pub directories: BTreeSet<RelativePath>,
+}
+
+/// A path below the directory. None of its names is empty or hidden.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct RelativePath(String);
+
+impl TryFrom<String> for RelativePath {
+    type Error = &'static str;
+
+    fn try_from(path: String) -> Result<Self, &'static str> {
+        for name in path.split('/') {
+            if name.is_empty() {
+                return Err("its path has an empty name");
+            }
+            if name.starts_with('.') {
+                return Err("a name in its path begins with a dot");
+            }
+            if name.len() > NAME_MAX_BYTES || name.contains('\0') {
+                return Err("a name in its path is too long, or has a null character");
+            }
+        }
+        Ok(Self(path))
+    }
+}
+
+impl RelativePath {
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    fn name(&self) -> &str {
+        self.0.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// The directories that contain it, the outermost first.
+    pub(super) fn parents(&self) -> impl DoubleEndedIterator<Item = Self> {
+        let ends = self.0.match_indices('/');
+        ends.filter_map(|(end, _)| Some(Self(self.0.get(..end)?.to_owned())))
+    }
+}
+
+/// What is at a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    Nothing,
+    File,
+    /// A directory, a link or a special file; or a parent of the path is not a directory.
+    Obstacle,
+}
+
+/// An open directory, which no other export can use meanwhile.
+pub(super) struct Directory {
+    root: File,
+    pub manifest: Manifest,
+    /// The manifest as it is on disk.
+    saved: Manifest,
+}
+
+impl Directory {
+    /// Creates the directory if it is missing.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        fs::create_dir_all(path)?;
+        let root = File::open(path)?;
+        root.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => io::Error::other("another export is using it"),
+            TryLockError::Error(error) => error,
+        })?;
+        let manifest = match open_file(&root, MANIFEST_NAME) {
+            Ok(file) => serde_json::from_reader(io::BufReader::new(file)).map_err(|error| {
+                io::Error::other(format!(
+                    "{MANIFEST_NAME} is invalid ({error}); use an empty directory"
+                ))
+            })?,
+            Err(Errno::NOENT) => Manifest::default(),
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Self {
+            root,
+            saved: manifest.clone(),
+            manifest,
+        })
+    }
+
+    /// Makes the manifest durable, unless it is.
+    pub(super) fn save_manifest(&mut self) -> io::Result<()> {
+        if self.manifest != self.saved {
+            let json = serde_json::to_vec_pretty(&self.manifest)?;
+            replace_file(&self.root, MANIFEST_NAME, &json)?;
+            self.saved = self.manifest.clone();
+        }
+        Ok(())
+    }
+
+    pub(super) fn find(&self, path: &RelativePath) -> io::Result<Found> {
+        let found = self
+            .open_parent(path)
+            .and_then(|parent| statat(parent, path.name(), AtFlags::SYMLINK_NOFOLLOW));
+        match found {
+            Ok(stat) if FileType::from_raw_mode(stat.st_mode).is_file() => Ok(Found::File),
+            Ok(_) | Err(Errno::NOTDIR | Errno::LOOP) => Ok(Found::Obstacle),
+            Err(Errno::NOENT) => Ok(Found::Nothing),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) fn has_content(&self, path: &RelativePath, bytes: &[u8]) -> io::Result<bool> {
+        let file = open_file(&self.open_parent(path)?, path.name())?;
+        let mut content = Vec::new();
+        file.take(bytes.len() as u64 + 1)
+            .read_to_end(&mut content)?;
+        Ok(content == bytes)
+    }
+
+    /// Writes a file of the saved manifest, and creates its directories.
+    pub(super) fn write(&mut self, path: &RelativePath, bytes: &[u8]) -> io::Result<()> {
+        debug_assert!(
+            self.saved.files.contains(path),
+            "{path:?} is not in the manifest"
+        );
+        let mut parent = self.root.try_clone()?;
+        for directory in path.parents() {
+            match mkdirat(&parent, directory.name(), DIRECTORY_MODE) {
+                Ok(()) => {
+                    parent.sync_all()?;
+                    self.manifest.directories.insert(directory.clone());
+                }
+                Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+            parent = open_directory(&parent, directory.name())?;
+        }
+        replace_file(&parent, path.name(), bytes)
+    }
+
+    /// Deletes a file of the manifest, and those directories of the manifest that become empty.
+    /// Returns `false` if the file is gone already, or something else is in its place.
+    pub(super) fn delete(&mut self, path: &RelativePath) -> io::Result<bool> {
+        let is_file = self.find(path)? == Found::File;
+        if is_file {
+            let parent = self.open_parent(path)?;
+            unlinkat(&parent, path.name(), AtFlags::empty())?;
+            parent.sync_all()?;
+        }
+        self.manifest.files.remove(path);
+        for directory in path.parents().rev() {
+            let remove = |parent| unlinkat(parent, directory.name(), AtFlags::REMOVEDIR);
+            // The usual error is that the directory is not empty.
+            if !self.manifest.directories.contains(&directory)
+                || self.open_parent(&directory).and_then(remove).is_err()
+            {
+                break;
+            }
+            self.manifest.directories.remove(&directory);
+        }
+        Ok(is_file)
+    }
+
+    fn open_parent(&self, path: &RelativePath) -> Result<File, Errno> {
+        let mut parent = open_directory(&self.root, ".")?;
+        for directory in path.parents() {
+            parent = open_directory(&parent, directory.name())?;
+        }
+        Ok(parent)
+    }
+}
+
+fn open_directory(parent: &File, name: &str) -> Result<File, Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    openat(parent, name, flags, Mode::empty()).map(File::from)
+}
+
+fn open_file(parent: &File, name: &str) -> Result<File, Errno> {
+    // Without `NONBLOCK`, opening a named pipe would wait for its writer.
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    openat(parent, name, flags, Mode::empty()).map(File::from)
+}
+
+/// Writes a file atomically and durably. It keeps the mode and the owner of the old one.
+fn replace_file(parent: &File, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let old = match open_file(parent, name) {
+        Ok(file) => Some(file.metadata()?),
+        Err(Errno::NOENT) => None,
+        Err(error) => return Err(error.into()),
+    };
+    // A crash may have left it.
+    let remove_temporary = || unlinkat(parent, TEMPORARY_NAME, AtFlags::empty());
+    let _ = remove_temporary();
+    let replaced = write_temporary(parent, bytes, old.as_ref())
+        .and_then(|()| Ok(renameat(parent, TEMPORARY_NAME, parent, name)?));
+    if replaced.is_err() {
+        let _ = remove_temporary();
+    }
+    replaced?;
+    parent.sync_all()
+}
+
+fn write_temporary(parent: &File, bytes: &[u8], old: Option<&Metadata>) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    // Until it has the old mode, nobody may open it whom that mode keeps out.
+    let mode = old.map_or(FILE_MODE, |_| OWNER_ONLY_MODE);
+    let mut file = File::from(openat(parent, TEMPORARY_NAME, flags, mode)?);
+    if let Some(old) = old {
+        let new = file.metadata()?;
+        if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+            fchown(&file, Some(old.uid()), Some(old.gid()))?;
+        }
+        file.set_permissions(Permissions::from_mode(old.mode() & PERMISSION_BITS))?;
+    }
+    file.write_all(bytes)?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_path_is_hidden_or_leaves_the_directory() {
+        let long = "x".repeat(256);
+        for path in ["", "/a", "a/", "a//b", "..", "a/../b", "a/.b", "a\0", &long] {
+            assert!(RelativePath::try_from(path.to_owned()).is_err(), "{path}");
+        }
+        assert!(serde_json::from_str::<RelativePath>(r#""../a""#).is_err());
+        let path = RelativePath::try_from("a/b./c".to_owned()).unwrap();
+        let parents: Vec<_> = path.parents().map(|parent| parent.0).collect();
+        assert_eq!(parents, ["a", "a/b."]);
+    }
+}

@@ -1,0 +1,394 @@
+//! `bitacora export --dir`: keeps files equal to the keys of a prefix.
+//!
+//! Each round reads all keys at one index before it changes a file, and runs the command after the
+//! last one. A watch only says when the next round is due.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use bitacora_api::WatchEvent;
+use bitacora_client::tools::ResumableStream;
+use bitacora_client::{Client, Method, Request};
+use serde_json::json;
+use tokio::process::Command;
+
+use super::directory::{Directory, Found, MANIFEST_NAME, RelativePath};
+use super::{ExportArgs, KeyLine, KeyReader};
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::kv::format_key;
+use crate::output::{self, OutputFormat, escape};
+use crate::spool::{Offset, Spool};
+
+/// The pause before a round that follows an error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const NOT_OURS: &str = "a file that this export has not written is in its place";
+const OBSTRUCTED: &str = "a directory, a link or the file of another key is in its way";
+
+/// The keys at one index.
+struct Snapshot {
+    index: u64,
+    history_id: String,
+    lines: Spool<KeyLine>,
+    offsets: BTreeMap<RelativePath, Offset>,
+    /// The keys that cannot be files, as they are shown, and why.
+    skipped: BTreeMap<String, &'static str>,
+}
+
+/// What a round has done.
+#[derive(Default)]
+struct Counts {
+    written: usize,
+    deleted: usize,
+    unchanged: usize,
+}
+
+/// Why a round has changed no file.
+enum ReadFailure {
+    /// A later round may succeed.
+    Unavailable(CliError),
+    Fatal(CliError),
+}
+
+struct Exporter<'a> {
+    args: &'a ExportArgs,
+    prefix: &'a str,
+    path: &'a Path,
+    client: Client,
+    directory: Directory,
+    /// The skipped keys of the last round, which need no second report. `None` before the first.
+    reported: Option<BTreeMap<String, &'static str>>,
+}
+
+/// Writes the files once, or with `--follow` until a signal arrives.
+pub(super) async fn export(args: &ExportArgs, prefix: &str, path: &Path) -> Result<Exit, CliError> {
+    if !prefix.ends_with('/') {
+        let reason = "with --dir, the prefix must end with a slash, like config/";
+        return Err(CliError::Usage(reason.to_owned()));
+    }
+    args.client.refuse_curl("an export to a directory")?;
+    let client = args.client.client()?;
+    let directory = Directory::open(path)
+        .map_err(|error| CliError::io(format!("cannot use {}", path.display()), error))?;
+    let other = &directory.manifest.prefix;
+    if !other.is_empty() && other != prefix {
+        return Err(CliError::Other(format!(
+            "{} has the export of the prefix {other:?}; use another directory",
+            path.display()
+        )));
+    }
+    let mut exporter = Exporter {
+        args,
+        prefix,
+        path,
+        client,
+        directory,
+        reported: None,
+    };
+    if args.follow {
+        return exporter.follow().await;
+    }
+    match exporter.read_keys().await {
+        Ok(mut snapshot) => exporter.apply(&mut snapshot).await,
+        Err(ReadFailure::Unavailable(error) | ReadFailure::Fatal(error)) => Err(error),
+    }
+}
+
+impl Exporter<'_> {
+    async fn follow(&mut self) -> Result<Exit, CliError> {
+        let mut last_failure = None;
+        loop {
+            match self.read_keys().await {
+                Ok(mut snapshot) => {
+                    if last_failure.take().is_some() {
+                        self.reported = None;
+                    }
+                    self.apply(&mut snapshot).await?;
+                    self.wait_for_change(snapshot.index, snapshot.history_id)
+                        .await;
+                }
+                Err(ReadFailure::Fatal(error)) => return Err(error),
+                Err(ReadFailure::Unavailable(error)) => {
+                    let kind = std::mem::discriminant(&error);
+                    if last_failure.replace(kind) != Some(kind) {
+                        output::print_stderr(&format!(
+                            "bitacora: the files stay as they are, and may become stale: {error}"
+                        ));
+                    }
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Also returns if the watch fails. The next round then reports the reason, if it persists.
+    async fn wait_for_change(&self, index: u64, history_id: String) {
+        let request = Request::new(Method::GET, "/v1/watch").query("prefix", Some(self.prefix));
+        let mut events = ResumableStream::new(self.client.clone(), request, Some(index + 1))
+            .with_history_id(Some(history_id));
+        while let Ok(event) = events.next().await {
+            match serde_json::from_slice::<WatchEvent>(&event.text) {
+                Ok(event) if event.changes.is_empty() => {}
+                Ok(_) => return,
+                Err(_) => break,
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+
+    async fn read_keys(&self) -> Result<Snapshot, ReadFailure> {
+        let list = Request::new(Method::GET, "/v1/kv")
+            .query("prefix", Some(self.prefix))
+            .timeout(self.args.client.timeout);
+        let mut reader = KeyReader::new(&self.client, vec![list], self.args.at.clone());
+        let mut lines = Spool::new();
+        let mut offsets = BTreeMap::new();
+        let mut skipped = BTreeMap::new();
+        while let Some(line) = reader.next().await.map_err(classify)? {
+            match self.path_of(&line) {
+                Ok(path) => {
+                    offsets.insert(path, lines.push(&line).map_err(ReadFailure::Fatal)?);
+                }
+                Err(reason) => {
+                    let entry = line.decode().map_err(CliError::Other);
+                    skipped.insert(format_key(&entry.map_err(ReadFailure::Fatal)?.item), reason);
+                }
+            }
+        }
+        let history_id = self.check_history(reader.history_id.take());
+        Ok(Snapshot {
+            index: reader.index,
+            history_id: history_id.map_err(ReadFailure::Unavailable)?,
+            lines,
+            offsets,
+            skipped,
+        })
+    }
+
+    fn path_of(&self, line: &KeyLine) -> Result<RelativePath, &'static str> {
+        let key = line.key.as_deref().ok_or("it is not UTF-8")?;
+        let path = key.strip_prefix(self.prefix).ok_or("it lacks the prefix")?;
+        path.to_owned().try_into()
+    }
+
+    /// Refuses the keys of a cluster that is unrelated to the one of the files.
+    fn check_history(&self, found: Option<String>) -> Result<String, CliError> {
+        let Some(found) = found else {
+            let reason = "the cluster does not name its history; upgrade it to this release";
+            return Err(CliError::Other(reason.to_owned()));
+        };
+        let expected = &self.directory.manifest.history_id;
+        if expected.is_empty() || *expected == found {
+            return Ok(found);
+        }
+        Err(CliError::Other(format!(
+            "the files in {} are from another cluster, and this one was not restored from its \
+             backups. Check the URL. To accept this cluster, stop the export, and delete the \
+             exported files and {MANIFEST_NAME}",
+            self.path.display()
+        )))
+    }
+
+    /// Updates the files, prints the result, and runs the command if it is due.
+    async fn apply(&mut self, snapshot: &mut Snapshot) -> Result<Exit, CliError> {
+        let manifest = &mut self.directory.manifest;
+        self.prefix.clone_into(&mut manifest.prefix);
+        manifest.history_id.clone_from(&snapshot.history_id);
+
+        let mut counts = Counts::default();
+        self.delete_obsolete(snapshot, &mut counts)?;
+        let outdated = self.find_outdated(snapshot, &mut counts)?;
+        self.write_files(snapshot, outdated, &mut counts)?;
+        self.save_manifest()?;
+        self.report(snapshot, &counts);
+
+        let exit = self.run_command().await?;
+        if exit == Exit::Ok && !snapshot.skipped.is_empty() {
+            return Ok(Exit::Skipped);
+        }
+        Ok(exit)
+    }
+
+    /// Comes first, because a key may need a directory in the place of a file, or the reverse.
+    fn delete_obsolete(
+        &mut self,
+        snapshot: &Snapshot,
+        counts: &mut Counts,
+    ) -> Result<(), CliError> {
+        let mut obsolete = self.directory.manifest.files.clone();
+        obsolete.retain(|path| !snapshot.offsets.contains_key(path));
+        if !obsolete.is_empty() {
+            self.begin_change()?;
+        }
+        for path in obsolete {
+            let deleted = self.directory.delete(&path);
+            counts.deleted +=
+                usize::from(deleted.map_err(|error| self.failed(path.as_str(), error))?);
+        }
+        Ok(())
+    }
+
+    /// The files to write, with what is in their place now.
+    fn find_outdated(
+        &mut self,
+        snapshot: &mut Snapshot,
+        counts: &mut Counts,
+    ) -> Result<BTreeMap<RelativePath, Found>, CliError> {
+        let mut outdated = BTreeMap::new();
+        let mut blocked = BTreeSet::new();
+        for (path, offset) in &snapshot.offsets {
+            let failed = |error| self.failed(path.as_str(), error);
+            let found = self.directory.find(path).map_err(failed)?;
+            let reason = match found {
+                Found::Obstacle => OBSTRUCTED,
+                Found::File if !self.directory.manifest.files.contains(path) => NOT_OURS,
+                Found::File | Found::Nothing => {
+                    let bytes = value(&mut snapshot.lines, *offset)?;
+                    if found == Found::File
+                        && self.directory.has_content(path, &bytes).map_err(failed)?
+                    {
+                        counts.unchanged += 1;
+                    } else {
+                        outdated.insert(path.clone(), found);
+                    }
+                    continue;
+                }
+            };
+            snapshot.skipped.insert(self.key_of(path), reason);
+            blocked.insert(path);
+        }
+        self.directory
+            .manifest
+            .files
+            .retain(|path| !blocked.contains(path));
+        Ok(outdated)
+    }
+
+    fn write_files(
+        &mut self,
+        snapshot: &mut Snapshot,
+        outdated: BTreeMap<RelativePath, Found>,
+        counts: &mut Counts,
+    ) -> Result<(), CliError> {
+        if !outdated.is_empty() {
+            self.directory
+                .manifest
+                .files
+                .extend(outdated.keys().cloned());
+            self.begin_change()?;
+        }
+        for (path, expected) in outdated {
+            let Some(offset) = snapshot.offsets.get(&path) else {
+                continue;
+            };
+            let found = self.directory.find(&path);
+            // An earlier key may have taken the place: `a` that of `a/b`, or on macOS that of `A`.
+            if ![expected, Found::Nothing]
+                .contains(&found.map_err(|error| self.failed(path.as_str(), error))?)
+            {
+                self.directory.manifest.files.remove(&path);
+                snapshot.skipped.insert(self.key_of(&path), OBSTRUCTED);
+                continue;
+            }
+            let bytes = value(&mut snapshot.lines, *offset)?;
+            let written = self.directory.write(&path, &bytes);
+            written.map_err(|error| self.failed(path.as_str(), error))?;
+            counts.written += 1;
+        }
+        Ok(())
+    }
+
+    /// Records that the command is due, so that it also runs if this process dies first.
+    fn begin_change(&mut self) -> Result<(), CliError> {
+        self.directory.manifest.is_command_pending = true;
+        self.save_manifest()
+    }
+
+    fn save_manifest(&mut self) -> Result<(), CliError> {
+        let saved = self.directory.save_manifest();
+        saved.map_err(|error| self.failed(MANIFEST_NAME, error))
+    }
+
+    fn report(&mut self, snapshot: &Snapshot, counts: &Counts) {
+        let Counts {
+            written,
+            deleted,
+            unchanged,
+        } = counts;
+        let Snapshot { index, skipped, .. } = snapshot;
+        let reported = self.reported.replace(skipped.clone());
+        for (key, reason) in skipped {
+            if reported.as_ref().and_then(|reported| reported.get(key)) != Some(reason) {
+                output::print_stderr_verbatim(&format!("{key}: skipped, because {reason}"));
+            }
+        }
+        if written + deleted == 0 && reported.as_ref() == Some(skipped) {
+            return;
+        }
+        let skipped = skipped.len();
+        output::print_line(&match self.args.client.output {
+            OutputFormat::Json => json!({
+                "index": index, "written": written, "deleted": deleted, "unchanged": unchanged,
+                "skipped": skipped,
+            })
+            .to_string(),
+            OutputFormat::Table => format!(
+                "index {index}: {written} written, {deleted} deleted, {unchanged} unchanged, {skipped} skipped"
+            ),
+        });
+    }
+
+    /// Runs the command if files have changed since it has last succeeded, and returns its status.
+    async fn run_command(&mut self) -> Result<Exit, CliError> {
+        let Some((program, arguments)) = self.args.command.split_first() else {
+            return Ok(Exit::Ok);
+        };
+        if !self.directory.manifest.is_command_pending {
+            return Ok(Exit::Ok);
+        }
+        let status = Command::new(program)
+            .args(arguments)
+            .kill_on_drop(true)
+            .status()
+            .await;
+        let status =
+            status.map_err(|error| CliError::io(format!("cannot run {program}"), error))?;
+        if !status.success() {
+            output::print_stderr_verbatim(&format!(
+                "bitacora: the files are current, but {program} has failed ({status}). It runs \
+                 again after the next change or start"
+            ));
+            return Ok(Exit::from_exit_status(status));
+        }
+        self.directory.manifest.is_command_pending = false;
+        self.save_manifest()?;
+        Ok(Exit::Ok)
+    }
+
+    fn key_of(&self, path: &RelativePath) -> String {
+        escape(&format!("{}{}", self.prefix, path.as_str()))
+    }
+
+    fn failed(&self, name: &str, error: io::Error) -> CliError {
+        let path = self.path.join(name);
+        let context = format!("the export is incomplete: cannot update {}", path.display());
+        CliError::io(context, error)
+    }
+}
+
+fn value(lines: &mut Spool<KeyLine>, offset: Offset) -> Result<bytes::Bytes, CliError> {
+    let entry = lines.get(offset)?.decode().map_err(CliError::Other)?;
+    Ok(entry.value.to_bytes())
+}
+
+/// Only a wrong command line or token ends `--follow`. An unrelated cluster may refuse a good
+/// token, but then the operator has to act too.
+fn classify(error: bitacora_client::Error) -> ReadFailure {
+    let error = CliError::from(error);
+    match error.exit_code() {
+        Exit::Usage | Exit::Denied => ReadFailure::Fatal(error),
+        _ => ReadFailure::Unavailable(error),
+    }
+}
