@@ -78,9 +78,9 @@ pub enum StoreError {
     #[error("{0}. Nothing was written")]
     TxnFailed(TxnError),
     #[error(
-        "the value of {:?} must be JSON, but does not parse: {reason}. Nothing was written. To \
-         store something else, name its type: --content-type text/plain, the header Content-Type, \
-         or content_type in a transaction",
+        "the value of {:?} must be JSON, but does not parse: {reason}. Nothing was written. \
+         Correct it. If the key should hold something other than JSON, name that type: \
+         --content-type text/plain, the header Content-Type, or content_type in a transaction",
         .key.to_string_lossy()
     )]
     NotJson { key: Key, reason: JsonError },
@@ -224,7 +224,7 @@ pub enum StoreError {
     AmbiguousAge(ClockSkew),
     #[error(
         "{0}. The node repairs it if another member has it: try again, or ask another node. \
-         Otherwise overwrite or delete the key, and run bitacora doctor"
+         Otherwise delete the key, or overwrite it with exact=true, and run bitacora doctor"
     )]
     Damaged(ReadError),
     /// A bug or a failing disk.

@@ -46,7 +46,7 @@ def test_json_that_does_not_parse_is_an_error_only_where_it_is_read(
     urllib.request.urlopen(put, timeout=5).close()
     for read in (lambda: kv.get("flag", True), lambda: dict(kv.items()), lambda: next(kv.mirror())):
         with pytest.raises(InvalidValue, match=r"'flag'.*line 1 column 1"):
-            read()  # type: ignore[no-untyped-call]
+            read()
 
     kv["flag"] = False
     new, old = kv.history("flag")

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bitacora_types::{Position, TimelineId};
 
-use crate::command::txn::{Txn, TxnKind, TxnOp, TxnResult};
+use crate::command::txn::{Txn, TxnError, TxnKind, TxnOp, TxnResult};
 use crate::command::{Command, Outcome, Proposal, TokenChange, TokenOutcome};
 use crate::format::Format;
 use crate::kv::StateView;
@@ -91,6 +91,7 @@ impl RecordHeader {
             (_, Outcome::Cancelled) => Rejected(Rejection::WriteCancelled),
             (_, Outcome::WriteIdConflict) => Rejected(Rejection::IdempotencyKeyReused),
             (_, Outcome::Denied(_)) => Rejected(Rejection::PermissionDenied),
+            (_, Outcome::TxnFailed(TxnError::NotJson(_))) => Rejected(Rejection::NotJson),
             (_, Outcome::TxnFailed(_)) => Rejected(Rejection::TxnFailed),
             (Command::Txn(txn), Outcome::Txn(result)) if is_rejected(txn, result) => {
                 Rejected(Rejection::PreconditionFailed)

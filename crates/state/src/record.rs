@@ -138,6 +138,7 @@ names! {
     Rejection {
         PreconditionFailed = "precondition_failed",
         TxnFailed = "txn_failed",
+        NotJson = "not_json",
         PermissionDenied = "permission_denied",
         WriteCancelled = "write_cancelled",
         IdempotencyKeyReused = "idempotency_key_reused",

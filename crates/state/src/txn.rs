@@ -53,7 +53,7 @@ impl Condition {
     }
 }
 
-/// The cost of comparing the value of an entry, or its content type.
+/// The cost of reading the value of an entry, for a comparison or for its content type.
 pub(crate) fn comparison_cost(entry: &IndexEntry) -> u64 {
     entry.reference().map_or(1, |value| {
         LARGE_COMPARISON_COST + u64::from(value.value_len / 1024)
@@ -226,7 +226,9 @@ impl Executor<'_> {
     }
 
     fn value_to_store(&mut self, put: PutValue<'_>) -> Result<Value, TxnAbort> {
-        let cost = self.state.typed_entry(put).map_or(0, comparison_cost);
+        // The number of operations is limited already, so only the bytes count.
+        let read_bytes = self.state.typed_entry(put).map_or(0, IndexEntry::value_len);
+        let cost = read_bytes as u64 / 1024;
         let left = self.compared_left.checked_sub(cost);
         self.compared_left = left.ok_or(TxnError::TooManyKeys(COMPARED_MAX))?;
         self.state.value_to_store(put)

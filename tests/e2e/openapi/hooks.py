@@ -22,6 +22,7 @@ RULES = [
     "gives the current keys, so it needs no from=",
     "must be from 1s to 365 days",
     "is in the future",
+    "must be JSON, but does not parse",
     # A node may be older than the `max_staleness` with which these hooks end a stream.
     "ms old: the node is cut off or behind",
     # The limit is for all parameters together.
