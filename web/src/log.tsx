@@ -288,7 +288,29 @@ function More({ row: { more, other_keys: others } }: { row: Row }) {
     );
 }
 
+/** How a put changes the content type, the lease or the TTL of its key. */
+function describeMetadata({ op, prev, content_type: type, lease, ttl_ms, damaged }: Change) {
+    if (op === 'delete') return '';
+    const parts = [];
+    if (prev && !prev.damaged && !damaged && prev.content_type !== type) {
+        parts.push(`${t('type', 'tipo')}: ${prev.content_type ?? '–'} → ${type ?? '–'}`);
+    }
+    if (ttl_ms) parts.push(`TTL: ${ttl_ms / 1000} s`);
+    else if (prev?.lease !== lease) parts.push(`lease: ${prev?.lease ?? '–'} → ${lease ?? '–'}`);
+    return parts.join(', ');
+}
+
 function ChangeLine({ change }: { change: Change }) {
+    const metadata = describeMetadata(change);
+    return (
+        <>
+            <ValueLine change={change} />
+            {metadata && <div class="hint">{metadata}</div>}
+        </>
+    );
+}
+
+function ValueLine({ change }: { change: Change }) {
     const head = (
         <>
             <span class="hint">{change.op}</span> <KeyLink pair={change} />

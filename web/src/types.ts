@@ -102,6 +102,8 @@ export interface Change extends Item {
     time_ms: number;
     author: string;
     prev?: Item;
+    /** The TTL that this change has given the key. */
+    ttl_ms?: number;
 }
 
 export interface History {
