@@ -165,6 +165,7 @@ fn a_directory_is_one_record_and_only_its_own_valid_files_are_read() {
     let files = r#"mkdir -p in/..v1 in/sub empty; echo 'a: 1' > in/..v1/a.yaml; ln -s ..v1 in/..data
         ln -s ..data/a.yaml in/a.yaml; printf '\377' > in/sub/bytes; printf true > in/f.json
         echo secret > outside; ln -s ../outside in/out; ln -s .. in/sub/loop; mkfifo in/pipe
+        echo secret > in/.env; ln -s .env in/env
         bitacora write '{"app/out":"kept","app/sub/loop/x":"kept","app/old":"x"}'"#;
     let first = run(node, &format!("{files}; {import}"), 0);
     assert_contains(&first, &["+a: 1", "3 written, 1 deleted", "to undo:"]);
@@ -260,6 +261,42 @@ fn an_export_changes_only_its_own_files_and_runs_its_command_until_that_succeeds
     );
     assert_contains(&changed, &["1 written", "reloaded", "-rw-r-----"]);
     run(node, "bitacora export other/ --dir out", 1);
+}
+
+#[test]
+fn an_export_that_has_failed_claims_only_the_files_that_it_has_written() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let keys = json!({"app/a": "1", "app/d/large": "x".repeat(20_000), "app/z": "1"});
+    node.send(&post("/write", keys.to_string()))
+        .expect_status(200);
+    let failed = run(
+        node,
+        "ulimit -f 8; bitacora export app/ --dir out || true",
+        0,
+    );
+    assert_contains(&failed, &["the export is incomplete"]);
+
+    let script = "printf theirs > out/z; bitacora del --prefix app/; bitacora put app/d 2
+        bitacora export app/ --dir out; ls out; cat out/d out/z";
+    assert_contains(&run(node, script, 0), &["\nd\nz\n2theirs", "1 deleted"]);
+}
+
+#[test]
+fn a_file_without_an_extension_keeps_its_key_json() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let import = "bitacora import out --prefix app/";
+    let export = "bitacora put app/flag true --content-type application/json
+        bitacora put app/text x --content-type text/plain; bitacora export app/ --dir out";
+    run(
+        node,
+        &format!("{export}; {import} --dry-run --exit-code"),
+        0,
+    );
+    run(node, &format!("printf False > out/flag; {import}"), 1);
+    run(node, &format!("printf false > out/flag; {import}"), 0);
+    assert_eq!(read(node, "app/flag"), ["false", JSON]);
 }
 
 #[test]

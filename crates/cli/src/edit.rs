@@ -7,14 +7,16 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
-use std::process::Command;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_api::{Item, Page};
 use bitacora_client::{Client, Method, Request};
+use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::Key;
 use serde_json::json;
+use tokio::process::Command;
+use tokio::sync::oneshot;
 
 use super::diff::diff_key;
 use super::error::CliError;
@@ -54,7 +56,16 @@ pub async fn edit(args: EditArgs) -> Result<Exit, CliError> {
     let client = args.message.add_to_client(args.client.client()?);
     let original = args.read(&client).await?;
     let draft = original.create_draft().map_err(spool::failed)?;
-    output::print_stderr_verbatim(&format!("editing {}", draft.display()));
+    let which = if original.item.is_some() {
+        ""
+    } else {
+        "the new key "
+    };
+    output::print_stderr_verbatim(&format!(
+        "editing {which}{:?} in {}",
+        original.key,
+        draft.display()
+    ));
 
     let result = args.edit_and_write(&client, &original, &draft).await;
     let is_unchanged = fs::read(&draft).is_ok_and(|bytes| bytes == original.text.as_bytes());
@@ -102,7 +113,7 @@ impl EditArgs {
         original: &Original,
         draft: &Path,
     ) -> Result<(), CliError> {
-        let Some(text) = original.edit_until_valid(draft)? else {
+        let Some(text) = original.edit_until_valid(draft).await? else {
             match self.client.output {
                 OutputFormat::Json => output::print_line(&json!({"changed": false}).to_string()),
                 OutputFormat::Table => output::print_line("no change"),
@@ -122,7 +133,7 @@ impl EditArgs {
         if receipt.effect.succeeded != Some(true) {
             return Err(CliError::Conflict(format!(
                 "another client has changed {:?} meanwhile, so nothing was written. See its \
-                 change: bitacora log -n 1 --diff{} -- {}",
+                 change: bitacora log --outcome applied -n 1 --diff{} -- {}",
                 original.key,
                 self.client.url_option(),
                 shell_quote(&original.key)
@@ -138,20 +149,24 @@ impl EditArgs {
 
     fn print_draft_hint(&self, original: &Original, draft: &Path) {
         let path = shell_quote(&draft.to_string_lossy());
-        let content_type = original.content_type.as_deref().map(shell_quote);
-        let option = content_type.map(|it| format!(" --content-type {it}"));
+        let urls = self.client.url_option();
+        let key = shell_quote(&original.key);
+        let editor = shell_quote(&format!("cp {path}"));
         output::print_stderr(&format!(
-            "your draft is kept. To write it: bitacora put --file {path}{}{} -- {}",
-            option.unwrap_or_default(),
-            self.client.url_option(),
-            shell_quote(&original.key)
+            "your draft is kept in {path}. Once it is right, this replaces the current value with \
+             it: VISUAL={editor} bitacora edit{urls} -- {key}"
         ));
     }
 }
 
 impl Original {
+    /// The format of its type, or else that of its extension, unless the value is a template.
     fn syntax(&self) -> Option<Syntax> {
-        Syntax::from_content_type(self.content_type.as_deref()?)
+        match &self.content_type {
+            Some(content_type) => Syntax::from_content_type(content_type),
+            None => Syntax::from_name(&self.key)
+                .filter(|syntax| syntax.check(self.text.as_bytes()).is_ok()),
+        }
     }
 
     /// A file that only this user can read. Editors choose their highlighting by its extension.
@@ -166,9 +181,9 @@ impl Original {
     }
 
     /// The new value; `None` if it is unchanged.
-    fn edit_until_valid(&self, draft: &Path) -> Result<Option<String>, CliError> {
+    async fn edit_until_valid(&self, draft: &Path) -> Result<Option<String>, CliError> {
         loop {
-            run_editor(draft)?;
+            run_editor(draft).await?;
             let text = self.read_draft(draft)?;
             if text == self.text {
                 return Ok(None);
@@ -178,7 +193,7 @@ impl Original {
                 return Ok(Some(text));
             };
             let reason = format!("the draft of {:?} is {reason}", self.key);
-            if !io::stdin().is_terminal() || !output::ask(&format!("{reason}. Edit it again?"))? {
+            if !io::stdin().is_terminal() || !ask(format!("{reason}. Edit it again?")).await {
                 return Err(CliError::Other(format!("{reason}. Nothing was written")));
             }
         }
@@ -210,21 +225,33 @@ impl Original {
 }
 
 /// Runs `$VISUAL`, `$EDITOR` or `vi` in a shell, as git does: the variable may have arguments.
-fn run_editor(draft: &Path) -> Result<(), CliError> {
+async fn run_editor(draft: &Path) -> Result<(), CliError> {
     let editor = ["VISUAL", "EDITOR"]
         .into_iter()
         .filter_map(std::env::var_os)
         .find(|editor| !editor.is_empty())
         .unwrap_or_else(|| OsString::from("vi"));
-    let mut script = editor.clone();
+    // What Ctrl-C means is up to the editor, so the shell and this process ignore it.
+    let mut script = OsString::from("trap : INT; ");
+    script.push(&editor);
     script.push(r#" "$@""#);
-    let status = Command::new("sh")
+    let failed = |error| CliError::io("cannot run sh for the editor", error);
+    let mut shell = Command::new("sh")
         .arg("-c")
         .arg(script)
         .arg("sh")
         .arg(draft)
-        .status();
-    let status = status.map_err(|error| CliError::io("cannot start sh for the editor", error))?;
+        .spawn()
+        .map_err(failed)?;
+    let status = loop {
+        // Both branches are cancel-safe.
+        tokio::select! {
+            status = shell.wait() => break status.map_err(failed)?,
+            Ok(signal) = wait_for_stop_signal() => if signal == StopSignal::Terminate {
+                return Err(CliError::Other("terminated, so nothing was written".to_owned()));
+            },
+        }
+    };
     if status.success() {
         return Ok(());
     }
@@ -232,4 +259,18 @@ fn run_editor(draft: &Path) -> Result<(), CliError> {
         "the editor {} has failed ({status}), so nothing was written. EDITOR chooses another one",
         editor.display()
     )))
+}
+
+/// Like [`output::ask`], but a signal declines. After the editor, signals no longer end the process.
+async fn ask(question: String) -> bool {
+    let (sender, answer) = oneshot::channel();
+    // Without the thread, the sender is dropped, which declines.
+    let _ = std::thread::Builder::new()
+        .name("question".to_owned())
+        .spawn(move || sender.send(output::ask(&question).unwrap_or(false)));
+    // Cancel-safe: the process ends after a refusal.
+    tokio::select! {
+        answer = answer => answer.unwrap_or(false),
+        Ok(_) = wait_for_stop_signal() => false,
+    }
 }

@@ -515,10 +515,7 @@ impl Lister<'_> {
                 .query("cursor", cursor);
             let page: Page = self.client.send(&request).await?.json()?;
             self.left = self.left.saturating_sub(page.items.len() as u64);
-            let mut text = format_page(&page, args.format(), self.heading);
-            if args.format() == ListFormat::Table {
-                text = output::fit(&text, output::terminal_width());
-            }
+            let text = format_page(&page, args.format(), self.heading, output::terminal_width());
             self.heading = Heading::Omitted;
             if !text.is_empty() && !output::print_line(&text) {
                 self.left = 0;
@@ -536,19 +533,20 @@ impl Lister<'_> {
     }
 }
 
-fn format_page(page: &Page, format: ListFormat, heading: Heading) -> String {
+fn format_page(page: &Page, format: ListFormat, heading: Heading, width: Option<usize>) -> String {
     let items = page.items.iter();
     let lines: Vec<String> = match format {
         ListFormat::Json => items.map(|item| json!(item).to_string()).collect(),
         ListFormat::Keys => items.map(format_key).collect(),
-        ListFormat::Table => return format_items_table(&page.items, heading),
+        ListFormat::Table => return format_items_table(&page.items, heading, width),
     };
     lines.join("\n")
 }
 
-fn format_items_table(items: &[Item], heading: Heading) -> String {
-    let rows: Vec<_> = items.iter().map(item_row).collect();
+fn format_items_table(items: &[Item], heading: Heading, width: Option<usize>) -> String {
+    let rows: Vec<_> = items.iter().map(|item| item_row(item, width)).collect();
     let table = output::format_table(&["KEY", "INDEX", "VERSION", "VALUE"], &rows);
+    let table = output::fit(&table, width);
     match heading {
         Heading::Shown => table,
         Heading::Omitted => table
@@ -558,9 +556,10 @@ fn format_items_table(items: &[Item], heading: Heading) -> String {
     }
 }
 
-fn item_row(item: &Item) -> Vec<String> {
+fn item_row(item: &Item, width: Option<usize>) -> Vec<String> {
     vec![
-        format_key(item),
+        // One long key would push all values out of the terminal.
+        output::fit(&format_key(item), width.map(|width| width / 2)),
         or_dash(item.modify_index),
         or_dash(item.version),
         format_value(item, VALUE_CHARS_SHOWN),
@@ -752,18 +751,18 @@ mod tests {
             items: serde_json::from_value(items).unwrap(),
             ..Page::default()
         };
-        let text = format_page(&page, ListFormat::Table, Heading::Omitted);
+        let text = format_page(&page, ListFormat::Table, Heading::Omitted, None);
         assert_eq!(
             text,
             "a     4      1        x\\u{1b}\nb%FF  5      2        (1 bytes, not text)"
         );
-        assert!(format_page(&page, ListFormat::Table, Heading::Shown).starts_with("KEY"));
+        assert!(format_page(&page, ListFormat::Table, Heading::Shown, None).starts_with("KEY"));
         assert_eq!(
-            format_page(&page, ListFormat::Keys, Heading::Shown),
+            format_page(&page, ListFormat::Keys, Heading::Shown, None),
             "a\nb%FF"
         );
         assert_eq!(
-            format_page(&page, ListFormat::Json, Heading::Shown)
+            format_page(&page, ListFormat::Json, Heading::Shown, None)
                 .lines()
                 .count(),
             2

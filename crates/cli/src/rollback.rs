@@ -20,8 +20,8 @@ use super::options::{ClientArgs, MessageArgs};
 use super::output::{self, shell_quote};
 use super::progress::Progress;
 use super::reconcile::{
-    BATCHES_WARNING, ExtraKeys, Filter, LeasedKeys, Plan, Policy, Preview, Summary, Writer,
-    parse_glob,
+    BATCHES_WARNING, ExtraKeys, Filter, LeasedKeys, Plan, Policy, Preview, Summary, UntypedValues,
+    Writer, parse_glob,
 };
 use super::spool::{self, Spool};
 
@@ -186,6 +186,7 @@ impl RollbackArgs {
 
     const fn policy(&self) -> Policy {
         Policy {
+            untyped_values: UntypedValues::Exact,
             extra_keys: if self.prune {
                 ExtraKeys::Delete
             } else {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use self::json::{FieldChange, changed_fields};
 use crate::kv::{format_key, format_value};
-use crate::output::{escape, escape_and_truncate};
+use crate::output::{count, escape, escape_and_truncate};
 
 /// A line shows this many fields of a key, and this many characters of each value.
 const FIELDS_SHOWN: usize = 3;
@@ -119,7 +119,7 @@ fn summarize_lines(old: &str, new: &str) -> Option<String> {
     let length = |op: &DiffOp| op.old_range().len().max(op.new_range().len());
     Some(match edits.iter().map(length).sum::<usize>() - 1 {
         0 => line,
-        more => format!("{line}; and {more} more"),
+        more => format!("{line} (and {})", count(more, "more line")),
     })
 }
 
@@ -242,7 +242,8 @@ fn diff_lines(old: &str, new: &str) -> Vec<String> {
     }
     lines.extend(fold(old_lines.len().saturating_sub(shown_end)));
     if old.ends_with('\n') != new.ends_with('\n') {
-        lines.push(r"\ only one of the values ends with a newline".to_owned());
+        let which = if old.ends_with('\n') { "old" } else { "new" };
+        lines.push(format!(r"\ only the {which} value ends with a newline"));
     }
     lines
 }
@@ -329,7 +330,7 @@ mod tests {
             ("a:\nb: 1\nc:\n", "k: line 2:   b: 1 → b: 1"),
             (
                 "a:\n  b: 1\nc:\nd:\ne:\n",
-                "k: line 4: (none) → d:; and 1 more",
+                "k: line 4: (none) → d: (and 1 more line)",
             ),
             (
                 "a:\n  b: 1\nc:",

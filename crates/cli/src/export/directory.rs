@@ -2,19 +2,21 @@
 //!
 //! # Invariants
 //! - No link below the directory is followed, so no path leads outside of it.
-//! - Only the files in the manifest are overwritten or deleted. A file is in the manifest on disk
-//!   before it is created, so this also holds after a crash.
+//! - Only the files in the manifest are overwritten or deleted. While a file is created or deleted,
+//!   the manifest has its hash instead. So after a crash, another file in its place is not adopted.
 //! - A file is replaced by a rename, so readers see the old content or the new one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata, Permissions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
+use bitacora_types::VALUE_MAX_BYTES;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
 pub(super) const MANIFEST_NAME: &str = ".bitacora-export.json";
 /// No key can have this name, because it is hidden.
@@ -36,7 +38,10 @@ pub(super) struct Manifest {
     #[serde(rename = "command_pending")]
     pub is_command_pending: bool,
     pub files: BTreeSet<RelativePath>,
-    pub directories: BTreeSet<RelativePath>,
+    /// Files that are being created or deleted, with the hash of their content.
+    pending_files: BTreeMap<RelativePath, String>,
+    /// Those that an export has created, or is about to.
+    directories: BTreeSet<RelativePath>,
 }
 
 /// A path below the directory. None of its names is empty or hidden.
@@ -73,7 +78,7 @@ impl RelativePath {
     }
 
     /// The directories that contain it, the outermost first.
-    pub(super) fn parents(&self) -> impl DoubleEndedIterator<Item = Self> {
+    fn parents(&self) -> impl Iterator<Item = Self> {
         let ends = self.0.match_indices('/');
         ends.filter_map(|(end, _)| Some(Self(self.0.get(..end)?.to_owned())))
     }
@@ -114,10 +119,27 @@ impl Directory {
             Err(Errno::NOENT) => Manifest::default(),
             Err(error) => return Err(error.into()),
         };
-        Ok(Self {
+        let mut directory = Self {
             root,
             saved: manifest.clone(),
             manifest,
+        };
+        for (path, expected) in std::mem::take(&mut directory.manifest.pending_files) {
+            if directory.find(&path)? == Found::File && hash(&directory.read(&path)?) == expected {
+                directory.manifest.files.insert(path);
+            }
+        }
+        Ok(directory)
+    }
+
+    /// Whether `path` still leads to this directory.
+    pub(super) fn is_at(&self, path: &Path) -> bool {
+        let id = |metadata: Metadata| (metadata.dev(), metadata.ino());
+        let opened = self.root.metadata().map(id);
+        opened.is_ok_and(|opened| {
+            fs::metadata(path)
+                .map(id)
+                .is_ok_and(|found| found == opened)
         })
     }
 
@@ -143,56 +165,81 @@ impl Directory {
         }
     }
 
-    pub(super) fn has_content(&self, path: &RelativePath, bytes: &[u8]) -> io::Result<bool> {
+    /// The content of a file, up to one byte more than a value can have.
+    pub(super) fn read(&self, path: &RelativePath) -> io::Result<Vec<u8>> {
         let file = open_file(&self.open_parent(path)?, path.name())?;
         let mut content = Vec::new();
-        file.take(bytes.len() as u64 + 1)
+        file.take(VALUE_MAX_BYTES as u64 + 1)
             .read_to_end(&mut content)?;
-        Ok(content == bytes)
+        Ok(content)
+    }
+
+    /// Notes that a file with this content is about to be created or deleted. Save the manifest
+    /// before that.
+    pub(super) fn mark_pending(&mut self, path: &RelativePath, content: &[u8]) -> io::Result<()> {
+        self.forget(path);
+        self.manifest
+            .pending_files
+            .insert(path.clone(), hash(content));
+        for directory in path.parents() {
+            if self.find(&directory)? == Found::Nothing {
+                self.manifest.directories.insert(directory);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a file from the manifest.
+    pub(super) fn forget(&mut self, path: &RelativePath) {
+        self.manifest.files.remove(path);
+        self.manifest.pending_files.remove(path);
     }
 
     /// Writes a file of the saved manifest, and creates its directories.
     pub(super) fn write(&mut self, path: &RelativePath, bytes: &[u8]) -> io::Result<()> {
         debug_assert!(
-            self.saved.files.contains(path),
+            self.saved.files.contains(path) || self.saved.pending_files.contains_key(path),
             "{path:?} is not in the manifest"
         );
         let mut parent = self.root.try_clone()?;
         for directory in path.parents() {
             match mkdirat(&parent, directory.name(), DIRECTORY_MODE) {
-                Ok(()) => {
-                    parent.sync_all()?;
-                    self.manifest.directories.insert(directory.clone());
-                }
+                Ok(()) => parent.sync_all()?,
                 Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
             parent = open_directory(&parent, directory.name())?;
         }
-        replace_file(&parent, path.name(), bytes)
+        replace_file(&parent, path.name(), bytes)?;
+        self.forget(path);
+        self.manifest.files.insert(path.clone());
+        Ok(())
     }
 
-    /// Deletes a file of the manifest, and those directories of the manifest that become empty.
-    /// Returns `false` if the file is gone already, or something else is in its place.
-    pub(super) fn delete(&mut self, path: &RelativePath) -> io::Result<bool> {
-        let is_file = self.find(path)? == Found::File;
-        if is_file {
-            let parent = self.open_parent(path)?;
-            unlinkat(&parent, path.name(), AtFlags::empty())?;
-            parent.sync_all()?;
-        }
-        self.manifest.files.remove(path);
-        for directory in path.parents().rev() {
-            let remove = |parent| unlinkat(parent, directory.name(), AtFlags::REMOVEDIR);
+    /// Deletes a pending file.
+    pub(super) fn delete(&mut self, path: &RelativePath) -> io::Result<()> {
+        let parent = self.open_parent(path)?;
+        unlinkat(&parent, path.name(), AtFlags::empty())?;
+        parent.sync_all()?;
+        self.forget(path);
+        Ok(())
+    }
+
+    /// Deletes the empty directories of the manifest, the innermost first.
+    pub(super) fn delete_empty_directories(&mut self) {
+        for directory in self.manifest.directories.clone().into_iter().rev() {
+            let deleted = self.open_parent(&directory).and_then(|parent| {
+                remove_temporary(&open_directory(&parent, directory.name())?);
+                unlinkat(parent, directory.name(), AtFlags::REMOVEDIR)
+            });
             // The usual error is that the directory is not empty.
-            if !self.manifest.directories.contains(&directory)
-                || self.open_parent(&directory).and_then(remove).is_err()
-            {
-                break;
+            if matches!(
+                deleted,
+                Ok(()) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)
+            ) {
+                self.manifest.directories.remove(&directory);
             }
-            self.manifest.directories.remove(&directory);
         }
-        Ok(is_file)
     }
 
     fn open_parent(&self, path: &RelativePath) -> Result<File, Errno> {
@@ -202,6 +249,15 @@ impl Directory {
         }
         Ok(parent)
     }
+}
+
+fn hash(content: &[u8]) -> String {
+    format!("{:032x}", xxh3_128(content))
+}
+
+/// A crash or an error may have left the temporary file.
+fn remove_temporary(parent: &File) {
+    let _ = unlinkat(parent, TEMPORARY_NAME, AtFlags::empty());
 }
 
 fn open_directory(parent: &File, name: &str) -> Result<File, Errno> {
@@ -222,13 +278,11 @@ fn replace_file(parent: &File, name: &str, bytes: &[u8]) -> io::Result<()> {
         Err(Errno::NOENT) => None,
         Err(error) => return Err(error.into()),
     };
-    // A crash may have left it.
-    let remove_temporary = || unlinkat(parent, TEMPORARY_NAME, AtFlags::empty());
-    let _ = remove_temporary();
+    remove_temporary(parent);
     let replaced = write_temporary(parent, bytes, old.as_ref())
         .and_then(|()| Ok(renameat(parent, TEMPORARY_NAME, parent, name)?));
     if replaced.is_err() {
-        let _ = remove_temporary();
+        remove_temporary(parent);
     }
     replaced?;
     parent.sync_all()
@@ -242,7 +296,12 @@ fn write_temporary(parent: &File, bytes: &[u8], old: Option<&Metadata>) -> io::R
     if let Some(old) = old {
         let new = file.metadata()?;
         if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-            fchown(&file, Some(old.uid()), Some(old.gid()))?;
+            fchown(&file, Some(old.uid()), Some(old.gid())).map_err(|error| {
+                io::Error::other(format!(
+                    "this user cannot keep its owner and its group ({error}); change them, or \
+                     delete the file"
+                ))
+            })?;
         }
         file.set_permissions(Permissions::from_mode(old.mode() & PERMISSION_BITS))?;
     }

@@ -3,7 +3,7 @@
 //! Each round reads all keys at one index before it changes a file, and runs the command after the
 //! last one. A watch only says when the next round is due.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -45,6 +45,15 @@ struct Counts {
     unchanged: usize,
 }
 
+/// What happens to the file of a key.
+enum Step {
+    Keep,
+    /// With what is in its place now.
+    Write(Found),
+    /// With the reason.
+    Skip(&'static str),
+}
+
 /// Why a round has changed no file.
 enum ReadFailure {
     /// A later round may succeed.
@@ -73,7 +82,7 @@ pub(super) async fn export(args: &ExportArgs, prefix: &str, path: &Path) -> Resu
     let directory = Directory::open(path)
         .map_err(|error| CliError::io(format!("cannot use {}", path.display()), error))?;
     let other = &directory.manifest.prefix;
-    if !other.is_empty() && other != prefix {
+    if !directory.manifest.files.is_empty() && other != prefix {
         return Err(CliError::Other(format!(
             "{} has the export of the prefix {other:?}; use another directory",
             path.display()
@@ -193,6 +202,12 @@ impl Exporter<'_> {
 
     /// Updates the files, prints the result, and runs the command if it is due.
     async fn apply(&mut self, snapshot: &mut Snapshot) -> Result<Exit, CliError> {
+        if !self.directory.is_at(self.path) {
+            return Err(CliError::Other(format!(
+                "{} has been moved or deleted; start the export again",
+                self.path.display()
+            )));
+        }
         let manifest = &mut self.directory.manifest;
         self.prefix.clone_into(&mut manifest.prefix);
         manifest.history_id.clone_from(&snapshot.history_id);
@@ -219,15 +234,34 @@ impl Exporter<'_> {
     ) -> Result<(), CliError> {
         let mut obsolete = self.directory.manifest.files.clone();
         obsolete.retain(|path| !snapshot.offsets.contains_key(path));
-        if !obsolete.is_empty() {
+        let mut existing = Vec::new();
+        for path in obsolete {
+            let marked = self.mark_if_file(&path);
+            if marked.map_err(|error| self.failed(path.as_str(), error))? {
+                existing.push(path);
+            }
+        }
+        if !existing.is_empty() {
             self.begin_change()?;
         }
-        for path in obsolete {
+        for path in existing {
             let deleted = self.directory.delete(&path);
-            counts.deleted +=
-                usize::from(deleted.map_err(|error| self.failed(path.as_str(), error))?);
+            deleted.map_err(|error| self.failed(path.as_str(), error))?;
+            counts.deleted += 1;
         }
+        self.directory.delete_empty_directories();
         Ok(())
+    }
+
+    /// Marks a file for its deletion. `false` if it is gone, or something else is in its place.
+    fn mark_if_file(&mut self, path: &RelativePath) -> io::Result<bool> {
+        if self.directory.find(path)? != Found::File {
+            self.directory.forget(path);
+            return Ok(false);
+        }
+        let content = self.directory.read(path)?;
+        self.directory.mark_pending(path, &content)?;
+        Ok(true)
     }
 
     /// The files to write, with what is in their place now.
@@ -237,33 +271,35 @@ impl Exporter<'_> {
         counts: &mut Counts,
     ) -> Result<BTreeMap<RelativePath, Found>, CliError> {
         let mut outdated = BTreeMap::new();
-        let mut blocked = BTreeSet::new();
         for (path, offset) in &snapshot.offsets {
-            let failed = |error| self.failed(path.as_str(), error);
-            let found = self.directory.find(path).map_err(failed)?;
-            let reason = match found {
-                Found::Obstacle => OBSTRUCTED,
-                Found::File if !self.directory.manifest.files.contains(path) => NOT_OURS,
-                Found::File | Found::Nothing => {
-                    let bytes = value(&mut snapshot.lines, *offset)?;
-                    if found == Found::File
-                        && self.directory.has_content(path, &bytes).map_err(failed)?
-                    {
-                        counts.unchanged += 1;
-                    } else {
-                        outdated.insert(path.clone(), found);
-                    }
-                    continue;
+            let bytes = value(&mut snapshot.lines, *offset)?;
+            let step = self.plan_file(path, &bytes);
+            match step.map_err(|error| self.failed(path.as_str(), error))? {
+                Step::Keep => counts.unchanged += 1,
+                Step::Write(found) => {
+                    outdated.insert(path.clone(), found);
                 }
-            };
-            snapshot.skipped.insert(self.key_of(path), reason);
-            blocked.insert(path);
+                Step::Skip(reason) => {
+                    self.directory.forget(path);
+                    snapshot.skipped.insert(self.key_of(path), reason);
+                }
+            }
         }
-        self.directory
-            .manifest
-            .files
-            .retain(|path| !blocked.contains(path));
         Ok(outdated)
+    }
+
+    /// Decides what happens to one file, and marks it if it is new.
+    fn plan_file(&mut self, path: &RelativePath, bytes: &[u8]) -> io::Result<Step> {
+        Ok(match self.directory.find(path)? {
+            Found::Obstacle => Step::Skip(OBSTRUCTED),
+            Found::File if !self.directory.manifest.files.contains(path) => Step::Skip(NOT_OURS),
+            Found::File if self.directory.read(path)? == bytes => Step::Keep,
+            Found::File => Step::Write(Found::File),
+            Found::Nothing => {
+                self.directory.mark_pending(path, bytes)?;
+                Step::Write(Found::Nothing)
+            }
+        })
     }
 
     fn write_files(
@@ -273,10 +309,6 @@ impl Exporter<'_> {
         counts: &mut Counts,
     ) -> Result<(), CliError> {
         if !outdated.is_empty() {
-            self.directory
-                .manifest
-                .files
-                .extend(outdated.keys().cloned());
             self.begin_change()?;
         }
         for (path, expected) in outdated {
@@ -288,7 +320,7 @@ impl Exporter<'_> {
             if ![expected, Found::Nothing]
                 .contains(&found.map_err(|error| self.failed(path.as_str(), error))?)
             {
-                self.directory.manifest.files.remove(&path);
+                self.directory.forget(&path);
                 snapshot.skipped.insert(self.key_of(&path), OBSTRUCTED);
                 continue;
             }
@@ -326,6 +358,9 @@ impl Exporter<'_> {
         }
         if written + deleted == 0 && reported.as_ref() == Some(skipped) {
             return;
+        }
+        if snapshot.offsets.is_empty() && skipped.is_empty() {
+            output::print_stderr_verbatim(&format!("no key has the prefix {:?}", self.prefix));
         }
         let skipped = skipped.len();
         output::print_line(&match self.args.client.output {

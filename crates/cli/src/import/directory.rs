@@ -5,6 +5,7 @@
 //! - Each entry becomes a key, is excluded, is named as skipped, or is an error.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -172,6 +173,16 @@ impl Reader<'_> {
         };
         if !real_path.starts_with(self.root) {
             return Ok(Target::Skipped("it links to outside of the directory"));
+        }
+        // The links of a mounted ConfigMap lead through `..data`.
+        let is_hidden =
+            |name: &OsStr| name.as_bytes().starts_with(b".") && !name.as_bytes().starts_with(b"..");
+        if real_path
+            .iter()
+            .skip(self.root.iter().count())
+            .any(is_hidden)
+        {
+            return Ok(Target::Skipped("it links to a hidden path"));
         }
         if self.ancestors.contains(&real_path) {
             return Ok(Target::Skipped("it links to a directory that contains it"));

@@ -23,8 +23,8 @@ use super::options::{ClientArgs, MessageArgs};
 use super::output;
 use super::progress::Progress;
 use super::reconcile::{
-    BATCHES_WARNING, ExtraKeys, Filter, LeasedKeys, Plan, Policy, Preview, Summary, Writer,
-    parse_glob,
+    BATCHES_WARNING, ExtraKeys, Filter, LeasedKeys, Plan, Policy, Preview, Summary, UntypedValues,
+    Writer, parse_glob,
 };
 use super::spool::{Offset, Spool};
 
@@ -208,6 +208,13 @@ impl ImportArgs {
 
     const fn policy(&self) -> Policy {
         Policy {
+            untyped_values: if self.no_check {
+                UntypedValues::KeepOrDrop
+            } else if self.is_directory() {
+                UntypedValues::KeepOrRefuse
+            } else {
+                UntypedValues::Exact
+            },
             extra_keys: if self.prune {
                 ExtraKeys::Delete
             } else {

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_api::Item;
 use bitacora_client::Client;
-use bitacora_types::Key;
+use bitacora_types::{Key, Value, check_json, is_json_type};
 
 use super::{Change, Put, Summary};
 use crate::diff::diff_key;
@@ -48,7 +48,20 @@ pub(crate) enum Preview {
     All,
 }
 
+/// What a wanted value without a type means for a key that has one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UntypedValues {
+    /// The key loses its type.
+    Exact,
+    /// As with a put, a JSON key stays JSON, and refuses a value that does not parse. Any key keeps
+    /// its type if its bytes stay the same.
+    KeepOrRefuse,
+    /// The same, but a value that does not parse makes the key untyped.
+    KeepOrDrop,
+}
+
 pub(crate) struct Policy {
+    pub untyped_values: UntypedValues,
     pub extra_keys: ExtraKeys,
     pub leased_keys: LeasedKeys,
     pub preview: Preview,
@@ -99,8 +112,11 @@ impl Plan {
             client: current.client(),
         };
         while let Some(key) = smaller_key(next_wanted.as_ref(), next_current.as_ref()) {
-            let new = next_wanted.take_if(|entry| entry.key == key);
+            let mut new = next_wanted.take_if(|entry| entry.key == key);
             let old = next_current.take_if(|entry| entry.key == key);
+            if let (Some(old), Some(new)) = (&old, &mut new) {
+                planner.policy.untyped_values.keep_type(old, new)?;
+            }
             planner.add(old.as_ref(), new.as_ref()).await?;
             if new.is_some() {
                 next_wanted = decode(wanted.next().transpose()?)?;
@@ -120,6 +136,37 @@ impl Plan {
     /// Whether it fits into one transaction that can be undone.
     pub(crate) const fn is_atomic(&self) -> bool {
         self.len() <= ATOMIC_KEYS_MAX && self.bytes <= ATOMIC_MAX_BYTES
+    }
+}
+
+impl UntypedValues {
+    /// Gives `new` the type of `old`, if it has none and should.
+    fn keep_type(self, old: &Entry, new: &mut Entry) -> Result<(), CliError> {
+        let content_type = old.value.content_type();
+        let bytes = new.value.as_bytes();
+        if self == Self::Exact || !new.value.content_type().is_empty() {
+            return Ok(());
+        }
+        if bytes != old.value.as_bytes() {
+            if !is_json_type(content_type) {
+                return Ok(());
+            }
+            match check_json(bytes) {
+                Ok(()) => {}
+                Err(_) if self == Self::KeepOrDrop => return Ok(()),
+                Err(reason) => {
+                    return Err(CliError::Other(format!(
+                        "the key {} is JSON, but its file does not parse: {reason}. Nothing was \
+                         imported. With --no-check, the key loses its type",
+                        format_key(&new.item)
+                    )));
+                }
+            }
+        }
+        new.value = Value::with_content_type(bytes, content_type)
+            .map_err(|error| CliError::Other(error.to_string()))?;
+        new.item.content_type.clone_from(&old.item.content_type);
+        Ok(())
     }
 }
 
