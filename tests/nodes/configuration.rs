@@ -260,6 +260,14 @@ fn an_export_changes_only_its_own_files_and_runs_its_command_until_that_succeeds
         0,
     );
     assert_contains(&changed, &["1 written", "reloaded", "-rw-r-----"]);
+    let replace =
+        r#"bitacora txn '{"then":[{"op":"delete","key":"app/a/b"},{"key":"app/a/c","value":""}]}'"#;
+    let listed = run(
+        node,
+        &format!("chmod 700 out/a; {replace}; {export}; ls -ld out/a"),
+        0,
+    );
+    assert_contains(&listed, &["drwx------"]);
     run(node, "bitacora export other/ --dir out", 1);
 }
 
@@ -277,9 +285,10 @@ fn an_export_that_has_failed_claims_only_the_files_that_it_has_written() {
     );
     assert_contains(&failed, &["the export is incomplete"]);
 
-    let script = "printf theirs > out/z; bitacora del --prefix app/; bitacora put app/d 2
+    let script =
+        "printf 1 > out/z; printf edited > out/a; bitacora del --prefix app/; bitacora put app/d 2
         bitacora export app/ --dir out; ls out; cat out/d out/z";
-    assert_contains(&run(node, script, 0), &["\nd\nz\n2theirs", "1 deleted"]);
+    assert_contains(&run(node, script, 0), &["\nd\nz\n21", "1 deleted"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `bitacora edit`: changes the value of a key in a text editor.
 //!
-//! The draft is a file whose path is printed first. It is deleted only if it is unchanged or has
-//! been written, so no error and no signal loses it.
+//! The draft is a file whose path is printed first. It is deleted only after a success, so no
+//! error and no signal loses it.
 
 use std::ffi::OsString;
 use std::fs;
@@ -68,8 +68,7 @@ pub async fn edit(args: EditArgs) -> Result<Exit, CliError> {
     ));
 
     let result = args.edit_and_write(&client, &original, &draft).await;
-    let is_unchanged = fs::read(&draft).is_ok_and(|bytes| bytes == original.text.as_bytes());
-    if result.is_ok() || is_unchanged {
+    if result.is_ok() {
         // A draft that stays behind does no harm.
         let _ = fs::remove_file(&draft);
     } else {

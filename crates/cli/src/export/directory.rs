@@ -124,12 +124,23 @@ impl Directory {
             saved: manifest.clone(),
             manifest,
         };
-        for (path, expected) in std::mem::take(&mut directory.manifest.pending_files) {
-            if directory.find(&path)? == Found::File && hash(&directory.read(&path)?) == expected {
-                directory.manifest.files.insert(path);
+        directory.resolve_pending()?;
+        Ok(directory)
+    }
+
+    /// After an interruption, adopts the pending files that exist with their content.
+    pub(super) fn resolve_pending(&mut self) -> io::Result<()> {
+        for (path, expected) in self.manifest.pending_files.clone() {
+            let is_ours = self.find(&path)? == Found::File
+                && self
+                    .read(&path)
+                    .is_ok_and(|content| hash(&content) == expected);
+            self.forget(&path);
+            if is_ours {
+                self.manifest.files.insert(path);
             }
         }
-        Ok(directory)
+        Ok(())
     }
 
     /// Whether `path` still leads to this directory.
@@ -225,9 +236,14 @@ impl Directory {
         Ok(())
     }
 
-    /// Deletes the empty directories of the manifest, the innermost first.
-    pub(super) fn delete_empty_directories(&mut self) {
-        for directory in self.manifest.directories.clone().into_iter().rev() {
+    /// Deletes the empty directories of the manifest, the innermost first. Those that the
+    /// `wanted` files need stay, and so keep their modes.
+    pub(super) fn delete_empty_directories<'a>(
+        &mut self,
+        wanted: impl Iterator<Item = &'a RelativePath>,
+    ) {
+        let needed = wanted.flat_map(RelativePath::parents).collect();
+        for directory in (&self.manifest.directories - &needed).into_iter().rev() {
             let deleted = self.open_parent(&directory).and_then(|parent| {
                 remove_temporary(&open_directory(&parent, directory.name())?);
                 unlinkat(parent, directory.name(), AtFlags::REMOVEDIR)

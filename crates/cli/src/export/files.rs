@@ -212,10 +212,13 @@ impl Exporter<'_> {
         self.prefix.clone_into(&mut manifest.prefix);
         manifest.history_id.clone_from(&snapshot.history_id);
 
-        let mut counts = Counts::default();
-        self.delete_obsolete(snapshot, &mut counts)?;
-        let outdated = self.find_outdated(snapshot, &mut counts)?;
-        self.write_files(snapshot, outdated, &mut counts)?;
+        let counts = self.update_files(snapshot).inspect_err(|_| {
+            // If this fails too, the next export does the same.
+            let _ = self
+                .directory
+                .resolve_pending()
+                .and_then(|()| self.directory.save_manifest());
+        })?;
         self.save_manifest()?;
         self.report(snapshot, &counts);
 
@@ -224,6 +227,14 @@ impl Exporter<'_> {
             return Ok(Exit::Skipped);
         }
         Ok(exit)
+    }
+
+    fn update_files(&mut self, snapshot: &mut Snapshot) -> Result<Counts, CliError> {
+        let mut counts = Counts::default();
+        self.delete_obsolete(snapshot, &mut counts)?;
+        let outdated = self.find_outdated(snapshot, &mut counts)?;
+        self.write_files(snapshot, outdated, &mut counts)?;
+        Ok(counts)
     }
 
     /// Comes first, because a key may need a directory in the place of a file, or the reverse.
@@ -249,7 +260,8 @@ impl Exporter<'_> {
             deleted.map_err(|error| self.failed(path.as_str(), error))?;
             counts.deleted += 1;
         }
-        self.directory.delete_empty_directories();
+        self.directory
+            .delete_empty_directories(snapshot.offsets.keys());
         Ok(())
     }
 
@@ -259,7 +271,8 @@ impl Exporter<'_> {
             self.directory.forget(path);
             return Ok(false);
         }
-        let content = self.directory.read(path)?;
+        // A file can be deleted without the right to read it.
+        let content = self.directory.read(path).unwrap_or_default();
         self.directory.mark_pending(path, &content)?;
         Ok(true)
     }
