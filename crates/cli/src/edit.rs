@@ -13,10 +13,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bitacora_api::{Item, Page};
 use bitacora_client::{Client, Method, Request};
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
+use bitacora_tasks::Tasks;
 use bitacora_types::Key;
 use serde_json::json;
 use tokio::process::Command;
-use tokio::sync::oneshot;
 
 use super::diff::diff_key;
 use super::error::CliError;
@@ -262,14 +262,10 @@ async fn run_editor(draft: &Path) -> Result<(), CliError> {
 
 /// Like [`output::ask`], but a signal declines. After the editor, signals no longer end the process.
 async fn ask(question: String) -> bool {
-    let (sender, answer) = oneshot::channel();
-    // Without the thread, the sender is dropped, which declines.
-    let _ = std::thread::Builder::new()
-        .name("question".to_owned())
-        .spawn(move || sender.send(output::ask(&question).unwrap_or(false)));
+    let answer = Tasks::new().spawn_blocking("question", move || output::ask(&question));
     // Cancel-safe: the process ends after a refusal.
     tokio::select! {
-        answer = answer => answer.unwrap_or(false),
+        answer = answer => matches!(answer, Ok(Ok(true))),
         Ok(_) = wait_for_stop_signal() => false,
     }
 }
