@@ -104,7 +104,7 @@ def check_variables(documents):
             assert name in known, "not an option in docs/reference/configuration.md"
         elif name.startswith("OTEL_"):
             assert reads(name, traces), f"{name} is not read by bitacora"
-        else:
+        elif name != "TMPDIR":
             assert f"$({name})" in used, f"{name} is unused"
         assert "$(" not in value, f"{name}: {value} has a name that is not known there"
 

@@ -259,7 +259,11 @@ impl Watcher {
                 return;
             };
             if let Some(items) = line["state"].as_array() {
-                state.extend(items.iter().map(|item| (key(item), item.clone())));
+                state.extend(
+                    items
+                        .iter()
+                        .map(|item| (key(item), without_type(item.clone()))),
+                );
             } else if let Some(index) = line["index"].as_u64() {
                 let (next, keys) = self
                     .mirror
@@ -297,7 +301,10 @@ impl Watcher {
         {
             let list: Value = serde_json::from_slice(&response.body).unwrap();
             let items = list["items"].as_array().unwrap();
-            let then: Keys = items.iter().map(|item| (key(item), item.clone())).collect();
+            let then: Keys = items
+                .iter()
+                .map(|item| (key(item), without_type(item.clone())))
+                .collect();
             if then != *keys {
                 self.report_violation(&format!("at {index} it saw {keys:?}, and now {then:?}"));
             }
@@ -382,10 +389,18 @@ fn key(item: &Value) -> String {
     item["key"].as_str().unwrap().to_owned()
 }
 
+/// etcd's API shows no content type, so the mirror has none. `documents` checks the types.
+fn without_type(mut item: Value) -> Value {
+    if let Some(fields) = item.as_object_mut() {
+        fields.remove("content_type");
+    }
+    item
+}
+
 /// An item as a node shows it that cannot read its value.
 fn as_damaged(mut item: Value) -> Value {
     let fields = item.as_object_mut().unwrap();
-    for name in ["value", "value_base64", "content_type"] {
+    for name in ["value", "value_base64"] {
         fields.remove(name);
     }
     fields.insert("damaged".to_owned(), true.into());
@@ -397,13 +412,15 @@ fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
     for change in changes {
         let mut item = change.as_object().unwrap().clone();
         let op = item.remove("op").unwrap();
-        let prev = item.remove("prev");
+        let prev = item.remove("prev").map(without_type);
+        // It describes the change, and not the key.
+        item.remove("ttl_ms");
         let key = key(change);
         let before = if op == "put" {
             if item["modify_index"] != index {
                 return Some("a change has another index".to_owned());
             }
-            keys.insert(key, item.into())
+            keys.insert(key, without_type(item.into()))
         } else {
             keys.remove(&key)
         };

@@ -101,7 +101,7 @@ pub struct KeyChange {
     pub op: ChangeOp,
     /// The key before the change. A watch has it only with `prev=true`.
     pub prev: Option<Item>,
-    /// Not in a watch: the key gets a new lease with this TTL.
+    /// The key gets a new lease with this TTL.
     pub ttl_ms: Option<u64>,
     /// Only in a history. A record and a watch have the index, the time and the author once.
     pub index: Option<u64>,
