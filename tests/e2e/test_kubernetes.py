@@ -331,6 +331,11 @@ def test_install_with_kustomize(cluster):
     assert (
         installation.sh("b put key value >/dev/null; POD=bitacora-2 b get key").strip() == "value"
     )
+    # A rollback in batches needs a temporary file.
+    keys = json.dumps({f"many/{number}": 0 for number in range(2100)})
+    index = json.loads(installation.sh(f"b write '{keys}' -o json"))["index"]
+    rollback = f"b del --prefix many/; b rollback --prefix many/ --to {index} --yes"
+    assert "2100 written" in installation.sh(rollback)
     cluster.sh(f"rm cluster.secret; kubectl delete namespace {installation.namespace} --wait=false")
 
 

@@ -114,8 +114,10 @@ def test_a_rollback_repairs_two_wrong_edits_after_a_switchover(tmp_path):
         assert 'postgresql.parameters.work_mem: "4MB" → "4GB"' in run("log", f"{PREFIX}config")
 
         leader = run("get", f"{PREFIX}leader", "-o", "json")
-        printed = run("rollback", "--prefix", PREFIX, "--to", good, "--yes")
-        assert f"{PREFIX}leader: skipped" in printed
+        with pytest.raises(subprocess.CalledProcessError) as skipped:
+            run("rollback", "--prefix", PREFIX, "--to", good, "--yes")
+        assert skipped.value.returncode == 6
+        assert f"{PREFIX}leader: skipped" in skipped.value.output
         for member in (old, new):
             member.wait_for_work_mem("4MB")
         assert run("get", f"{PREFIX}leader", "-o", "json") == leader
