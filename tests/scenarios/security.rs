@@ -86,6 +86,7 @@ const ALLOWED_TOKENS: [(&str, &[&str]); 10] = [
             "GET /v1/node/activity",
             "GET /v1/cluster/activity",
             "GET /v1/cluster",
+            "GET /v1/cluster/ok-to-stop",
             "GET /v1/cluster/doctor",
         ],
     ),

@@ -76,7 +76,7 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     );
     let (_, advice) = node.shell("bitacora del --prefix app/", 0);
     let rollback = advice.strip_prefix("to undo: ").unwrap().trim_end();
-    let (shown, _) = node.shell(&format!("{rollback} --yes"), 0);
+    let (shown, _) = node.shell(&format!("{rollback} --yes"), 6);
     assert!(shown.contains("app/worker: skipped"), "{shown}");
     node.shell(
         &format!("bitacora export app/ --at {time} | bitacora import - --include-leased"),
@@ -89,7 +89,7 @@ fn a_prefix_is_put_back_as_it_was_with_its_bytes_types_and_expiry() {
     );
 
     node.shell(
-        "bitacora put app/new 1 && bitacora put app/many/7 x && bitacora put apple 1",
+        "bitacora put app/new 1 && bitacora put app/many/7 x --exact && bitacora put apple 1",
         0,
     );
     let undo = format!("bitacora rollback --prefix app/ --to {time} --prune -o json");
@@ -142,10 +142,12 @@ fn undo_works_when_new_keys_or_longer_values_have_filled_the_state() {
                 .code(),
             "state_full"
         );
-        node.shell(
-            &format!("bitacora rollback --prefix app/ --to {index} --prune --yes"),
-            0,
-        );
+        let rollback = format!("bitacora rollback --prefix app/ --to {index} --prune --yes");
+        let full = contents(node, "app/");
+        node.shell(&rollback, 1);
+        assert_eq!(contents(node, "app/"), full);
+        // Without the one key that grows, the rollback only frees space.
+        node.shell(&format!("{rollback} --exclude app/config && {rollback}"), 0);
         assert_eq!(contents(node, "app/"), before);
     }
 }
