@@ -318,6 +318,11 @@ impl<T: Load> Load for Vec<T> {
     }
 
     fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError> {
-        self.iter().map(|item| item.load(values)).collect()
+        // Collecting results would not know the length, and copy the items at each reallocation.
+        let mut loaded = Vec::with_capacity(self.len());
+        for item in self {
+            loaded.push(item.load(values)?);
+        }
+        Ok(loaded)
     }
 }
