@@ -406,18 +406,8 @@ pub async fn undo(args: UndoArgs) -> Result<Exit, CliError> {
     let plan_request = plan_request(index, &write.client);
     let with_urls = |error| add_url_option(error, &write.client);
     if dry_run {
-        if let Some(exit) = write.client.print_curl_if_requested(&plan_request)? {
-            return Ok(exit);
-        }
-        let response = write.client.client()?.send(&plan_request).await;
-        let response = response.map_err(|error| with_urls(error.into()))?;
-        let plan: UndoPlan = response.json()?;
-        match write.client.output {
-            OutputFormat::Json => output::print_line(response.text().trim_end()),
-            OutputFormat::Table => output::print_diff(Stream::Stdout, &format_diff(&plan.changes)),
-        };
-        output::print_stderr("this was a dry run: nothing was changed");
-        return Ok(Exit::Ok);
+        let printed = print_plan(&plan_request, &write.client).await;
+        return printed.map_err(with_urls);
     }
 
     // The record determines the changes, so the undo makes exactly these, or none.
@@ -443,6 +433,21 @@ fn plan_request(index: u64, args: &ClientArgs) -> Request {
         .query("dry_run", Some(true))
         .timeout(args.timeout)
         .with_kind(RequestKind::Read)
+}
+
+/// Prints what an undo would change, as a diff.
+async fn print_plan(request: &Request, args: &ClientArgs) -> Result<Exit, CliError> {
+    if let Some(exit) = args.print_curl_if_requested(request)? {
+        return Ok(exit);
+    }
+    let response = args.client()?.send(request).await?;
+    let plan: UndoPlan = response.json()?;
+    match args.output {
+        OutputFormat::Json => output::print_line(response.text().trim_end()),
+        OutputFormat::Table => output::print_diff(Stream::Stdout, &format_diff(&plan.changes)),
+    };
+    output::print_stderr("this was a dry run: nothing was changed");
+    Ok(Exit::Ok)
 }
 
 /// The index of the last write that has changed `key`. Fails if it has changed other keys too.

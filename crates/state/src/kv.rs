@@ -444,20 +444,26 @@ impl StateView {
             lease_id.is_some(),
             "KL1: a key had the unknown lease {lease_id:?}"
         );
-        let new_lease = after
-            .as_ref()
-            .and_then(|entry| self.leases.by_id.get(&entry.metadata().lease?))
-            .filter(|lease| lease.is_implicit && lease.granted == source.index)
-            .filter(|_| self.format >= Format::JSON_KEYS);
         self.changes.push(KeyChange {
             index: source.index,
             header: self.changes.entry_header.clone(),
             key: key.clone(),
             before,
             before_ttl_ms: lease.map_or(0, |lease| lease.ttl_ms),
-            new_ttl_ms: new_lease.map_or(0, |lease| lease.ttl_ms),
+            new_ttl_ms: self.new_ttl_ms(source, after.as_ref()),
             after,
         });
+    }
+
+    /// See [`KeyChange::new_ttl_ms`].
+    fn new_ttl_ms(&self, source: ChangeSource, after: Option<&IndexEntry>) -> u64 {
+        if self.format < Format::JSON_KEYS {
+            return 0;
+        }
+        after
+            .and_then(|entry| self.leases.by_id.get(&entry.metadata().lease?))
+            .filter(|lease| lease.is_implicit && lease.granted == source.index)
+            .map_or(0, |lease| lease.ttl_ms)
     }
 
     /// Adds a key that does not exist yet. `entry` has its digest. Also used to load a snapshot.

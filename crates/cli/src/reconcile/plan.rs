@@ -242,7 +242,10 @@ impl Planner<'_> {
             ),
         };
         // Each author takes a request.
-        let Some(old) = old.filter(|_| self.plan.summary.skipped <= SHOWN_MAX) else {
+        if self.plan.summary.skipped > SHOWN_MAX {
+            return reason;
+        }
+        let Some(old) = old else {
             return reason;
         };
         let index = old.item.modify_index.unwrap_or_default();
