@@ -351,6 +351,33 @@ fn a_followed_export_keeps_its_files_while_the_cluster_is_away_or_another_one() 
 }
 
 #[test]
+fn a_followed_export_with_one_url_fails_over_to_the_other_members() {
+    let mut cluster = Cluster::start_three();
+    let lost = cluster.followers()[0];
+    let survivor = cluster.followers()[1];
+    let directory = cluster.path().join("out");
+    let mut export = command(BITACORA);
+    export
+        .args(["export", "app/", "--follow", "--url"])
+        .arg(cluster.nodes[lost].url())
+        .arg("--dir")
+        .arg(&directory);
+    let _export = Process::start(export, &cluster.path().join("export.log"));
+    let put_and_wait = |node: &Node, value: &str| {
+        run(node, &format!("bitacora put app/a {value}"), 0);
+        eventually(value, WAIT_TIMEOUT, || {
+            (fs::read_to_string(directory.join("a")).ok()? == value).then_some(())
+        });
+    };
+    put_and_wait(&cluster.nodes[survivor], "first");
+    // A second round follows a watch, which has discovered the members.
+    put_and_wait(&cluster.nodes[survivor], "second");
+
+    cluster.nodes[lost].kill();
+    put_and_wait(&cluster.nodes[survivor], "third");
+}
+
+#[test]
 fn an_edit_is_conditional_and_keeps_a_draft_that_it_has_not_written() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

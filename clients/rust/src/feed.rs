@@ -126,6 +126,12 @@ impl ResumableStream {
         Self { history_id, ..self }
     }
 
+    /// Its client, which has the members that the stream has discovered, and tries a node that has
+    /// failed last.
+    pub fn into_client(self) -> Client {
+        self.client
+    }
+
     /// The request that continues the stream.
     pub fn request(&self) -> Request {
         let mut request = self.request.clone();

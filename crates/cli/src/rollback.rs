@@ -305,8 +305,8 @@ impl RollbackArgs {
             remove_copy(copy);
         } else {
             output::print_stderr(&format!(
-                "bitacora: the rollback is incomplete ({}). Repeat it: it skips the keys that are \
-                 equal. Then delete {}",
+                "bitacora: the rollback may be incomplete (confirmed: {}). Repeat it: it skips the \
+                 keys that are equal. Then delete {}",
                 writer.summary.describe(),
                 copy.display()
             ));

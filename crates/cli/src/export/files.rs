@@ -133,18 +133,16 @@ impl Exporter<'_> {
     }
 
     /// Also returns if the watch fails. The next round then reports the reason, if it persists.
-    async fn wait_for_change(&self, index: u64, history_id: String) {
+    async fn wait_for_change(&mut self, index: u64, history_id: String) {
         let request = Request::new(Method::GET, "/v1/watch").query("prefix", Some(self.prefix));
         let mut events = ResumableStream::new(self.client.clone(), request, Some(index + 1))
             .with_history_id(Some(history_id));
-        while let Ok(event) = events.next().await {
-            match serde_json::from_slice::<WatchEvent>(&event.text) {
-                Ok(event) if event.changes.is_empty() => {}
-                Ok(_) => return,
-                Err(_) => break,
-            }
+        let has_changed = next_change(&mut events).await.is_some();
+        // The next round must fail over as the watch has.
+        self.client = events.into_client();
+        if !has_changed {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
 
     async fn read_keys(&self) -> Result<Snapshot, ReadFailure> {
@@ -423,6 +421,17 @@ impl Exporter<'_> {
         let path = self.path.join(name);
         let context = format!("the export is incomplete: cannot update {}", path.display());
         CliError::io(context, error)
+    }
+}
+
+/// Skips bookmarks. `None` if the watch fails.
+async fn next_change(events: &mut ResumableStream) -> Option<WatchEvent> {
+    loop {
+        let line = events.next().await.ok()?;
+        let event: WatchEvent = serde_json::from_slice(&line.text).ok()?;
+        if !event.changes.is_empty() {
+            return Some(event);
+        }
     }
 }
 

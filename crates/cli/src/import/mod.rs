@@ -193,8 +193,8 @@ impl ImportArgs {
         drop(writer);
         if let Err(error) = written {
             output::print_stderr(&format!(
-                "bitacora: the import stops after {} keys written and {} deleted. Repeat it: it \
-                 skips the keys that are equal",
+                "bitacora: the import may be incomplete (confirmed: {} written, {} deleted). Repeat \
+                 it: it skips the keys that are equal",
                 summary.written, summary.deleted
             ));
             return Err(error);
