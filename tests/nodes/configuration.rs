@@ -278,7 +278,7 @@ fn an_export_that_has_failed_claims_only_the_files_that_it_has_written() {
     let keys = json!({"app/a": "1", "app/d/large": "x".repeat(20_000), "app/z": "1"});
     node.send(&post("/write", keys.to_string()))
         .expect_status(200);
-    let failed = run(node, "ulimit -f 8; bitacora export app/ --dir out", 1);
+    let failed = run(node, "ulimit -f 8; bitacora export app/ --dir out", 75);
     assert_contains(&failed, &["the export is incomplete"]);
 
     let script =
