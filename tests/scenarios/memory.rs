@@ -99,10 +99,15 @@ fn unread_streams_hold_next_to_nothing() {
         "/v1/watch?from=1",
         "/v1/log?follow=true&prefix=k",
     ] {
-        let mut held = open_streams(node, 10, "GET", path, "none");
-        read_beginnings(&mut held, 10);
-        let is_released = || node.metric("bitacora_admission_memory_bytes", "") < 2e6;
-        eventually(path, WAIT_TIMEOUT, || is_released().then_some(()));
+        let mut held = Vec::new();
+        // One at a time, because the node may refuse a request while others hold much memory.
+        for _ in 0..5 {
+            let mut connection = open_streams(node, 1, "GET", path, "none");
+            read_beginning(&mut connection);
+            held.push(connection);
+            let is_released = || node.metric("bitacora_admission_memory_bytes", "") < 1e6;
+            eventually(path, WAIT_TIMEOUT, || is_released().then_some(()));
+        }
         assert_within_limit(node);
     }
 }
@@ -133,16 +138,14 @@ fn read_response_heads(connection: &mut TcpStream, count: u32) {
     }
 }
 
-/// Reads the first bytes of each response, so all of them have begun a large chunk.
-fn read_beginnings(connection: &mut TcpStream, count: u32) {
+/// Reads the first bytes of the only response, so it has begun a large chunk.
+fn read_beginning(connection: &mut TcpStream) {
     const BYTES: u32 = 1000;
-    for stream in (0..count).map(|number| 2 * number + 1) {
-        let head = [0, 0, 4, WINDOW_UPDATE, 0];
-        let frame = [&head[..], &stream.to_be_bytes(), &BYTES.to_be_bytes()].concat();
-        connection.write_all(&frame).unwrap();
-    }
+    let head = [0, 0, 4, WINDOW_UPDATE, 0, 0, 0, 0, 1];
+    let frame = [&head[..], &BYTES.to_be_bytes()].concat();
+    connection.write_all(&frame).unwrap();
     let mut received = 0;
-    while received < count * BYTES {
+    while received < BYTES {
         received += read_frame(connection, DATA);
     }
 }
