@@ -54,7 +54,7 @@ pub use self::members::{
     ChangeError, ChangePlan, ClusterHealth, Force, Liveness, MemberStatus, MembershipChange,
     TransferError,
 };
-pub use self::read::{Consistency, ListPage, ListQuery, ReadOutput, StateHead};
+pub use self::read::{Consistency, KeySearch, ListPage, ListQuery, ReadOutput, StateHead};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::tokens::GRACE_DEFAULT;

@@ -81,6 +81,8 @@ pub struct ListQuery {
     /// Keys with a slash after so many bytes are counted in folders, and not listed. This scans
     /// all of them.
     pub folders_after: Option<usize>,
+    /// Lists only the keys that match. This may scan all of them.
+    pub search: Option<KeySearch>,
     /// Lists the keys as they were after this entry, which must be applied here.
     pub at: Option<Index>,
 }
@@ -91,6 +93,28 @@ impl ListQuery {
         let start = self.folders_after?;
         let slash = memchr::memchr(b'/', key.as_bytes().get(start..)?)?;
         key.as_bytes().get(..=start + slash)
+    }
+}
+
+/// Finds a text in keys. Letters of ASCII match in either case.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeySearch {
+    lowercase_text: Vec<u8>,
+    prefix_len: usize,
+}
+
+impl KeySearch {
+    /// A search that ignores the first `prefix_len` bytes of each key.
+    pub fn new(text: &[u8], prefix_len: usize) -> Self {
+        Self {
+            lowercase_text: text.to_ascii_lowercase(),
+            prefix_len,
+        }
+    }
+
+    fn matches(&self, key: &Key) -> bool {
+        let name = key.as_bytes().get(self.prefix_len..).unwrap_or_default();
+        memchr::memmem::find(&name.to_ascii_lowercase(), &self.lowercase_text).is_some()
     }
 }
 
@@ -162,6 +186,9 @@ fn build_page<'a>(
     let mut bytes = 0_usize;
     for found in keys {
         let (key, entry) = found?;
+        if query.search.as_ref().is_some_and(|it| !it.matches(&key)) {
+            continue;
+        }
         let folder = query.folder(&key);
         if let Some((prefix, count)) = page.folders.last_mut()
             && folder == Some(prefix.as_slice())

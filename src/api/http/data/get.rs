@@ -30,7 +30,8 @@ use crate::api::http::params::{
 };
 use crate::api::http::response;
 use crate::store::{
-    Consistency, ErrorCode, ListPage, ListQuery, Load, ReadError, ReadOutput, Store, StoreError,
+    Consistency, ErrorCode, KeySearch, ListPage, ListQuery, Load, ReadError, ReadOutput, Store,
+    StoreError,
 };
 
 pub(crate) const MAX_STALENESS: Param = Param::new(
@@ -94,6 +95,11 @@ pub(crate) const LIST_PARAMS: &[Param] = &[
         "folders",
         ParamKind::Flag(false),
         "Counts the keys that have a slash after `prefix` in `folders`, instead of listing them.",
+    ),
+    Param::new(
+        "search",
+        ParamKind::Text("Text", None),
+        "Only keys that have this text after `prefix`. Letters of ASCII match in either case.",
     ),
     CONSISTENCY,
     MAX_STALENESS,
@@ -245,6 +251,7 @@ async fn get_at(
         keys: key.into(),
         limit: 1,
         folders_after: None,
+        search: None,
         at: Some(at),
     };
     let read = read_page(context, query, consistency).await?;
@@ -326,12 +333,15 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
     let limit = params.limit()?;
     let keys_only = params.flag("keys_only", false)?;
     let has_folders = params.flag("folders", false)?;
+    let search = params.bytes("search").filter(|text| !text.is_empty());
     let Context { app, head, .. } = &context;
     let audit = &app.caches.audit;
     match (keys_only, has_folders) {
         (true, _) => {}
         // A folder has the values of only one level.
         (false, true) => audit.log_range_read("list", &context.access),
+        // A search may match all keys.
+        (false, false) if search.is_some() => audit.log_read("search", &context.access, &keys),
         (false, false) => audit.log_read("list", &context.access, &keys),
     }
     let is_ndjson = !has_folders && params::accepts(&head.headers, "application/x-ndjson");
@@ -343,6 +353,7 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
         keys,
         limit,
         folders_after: has_folders.then_some(prefix_len),
+        search: search.map(|text| KeySearch::new(&text, prefix_len)),
         at,
     };
     let read = read_page(&context, query, consistency).await?;
@@ -584,7 +595,7 @@ async fn read_page(
         deadline,
         ..
     } = context;
-    let may_scan = query.at.is_some() || query.folders_after.is_some();
+    let may_scan = query.at.is_some() || query.folders_after.is_some() || query.search.is_some();
     let is_short = !may_scan || query.keys.single_key().is_some();
     let list = move |store: &Store| store.list(&query, consistency);
     if is_short {

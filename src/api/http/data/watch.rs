@@ -163,6 +163,7 @@ impl WatchFeed {
             keys: keys.clone(),
             limit: STATE_LINE_KEYS,
             folders_after: None,
+            search: None,
             at: Some(at),
         };
         let budget = self.budget.clone();
