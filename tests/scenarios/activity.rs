@@ -139,6 +139,13 @@ fn only_the_pages_of_members_may_use_another_node() {
     for origin in [member.url(), format!("http://localhost:{}", member.port)] {
         assert_eq!(send(&origin), [(200, true); 2], "{origin}");
     }
+    let preflight = Request::new("OPTIONS", "/v1/kv/a")
+        .header("Origin", member.url())
+        .header("Access-Control-Request-Method", "PUT")
+        .header("Access-Control-Request-Headers", "authorization");
+    let allowed = node.send(&preflight);
+    let headers = allowed.header("access-control-allow-headers");
+    assert_eq!(headers, Some("authorization"));
     let other_scheme = member.url().replace("http", "https");
     for origin in [
         "http://127.0.0.1:1",

@@ -64,6 +64,9 @@ pub struct Token {
     /// Null if the client needs no token.
     #[serialize_always]
     pub name: Option<String>,
+    /// Only if the client needs no token, but has sent a valid one: its name, which is the author of
+    /// the client's writes.
+    pub author: Option<String>,
     pub read: Option<Vec<TokenPrefix>>,
     pub write: Option<Vec<TokenPrefix>>,
     pub metrics: Option<bool>,

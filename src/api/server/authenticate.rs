@@ -112,8 +112,8 @@ fn refuse(
 /// Whether [`identify_author`] has anything to do.
 pub(super) fn has_optional_token(app: &App, request: &Request) -> bool {
     !app.auth.requires_auth()
-        && !request.method().is_safe()
         && request.headers().contains_key(header::AUTHORIZATION)
+        && (!request.method().is_safe() || request.uri().path() == "/v1/token")
 }
 
 /// Stores the [`OptionalToken`] of a request in its extensions.

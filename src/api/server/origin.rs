@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bitacora_types::NodeUrl;
-use tower_http::cors::{Any, CorsLayer};
+use tower_http::cors::{AllowHeaders, Any, CorsLayer};
 
 use crate::api::App;
 use crate::api::common::auth::policy::AuthPolicy;
@@ -47,7 +47,8 @@ pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<Co
         .allow_origin([origin])
         .max_age(PREFLIGHT_MAX_AGE)
         .allow_methods(Any)
-        .allow_headers(Any)
+        // By the Fetch standard, the wildcard would not allow `Authorization`.
+        .allow_headers(AllowHeaders::mirror_request())
         .expose_headers(Any);
     Some(layer)
 }

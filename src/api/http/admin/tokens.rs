@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::Json;
+use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bitacora_api::{
@@ -17,7 +18,7 @@ use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_du
 use bytes::Bytes;
 
 use crate::api::App;
-use crate::api::common::annotation::{OptionalToken, annotation};
+use crate::api::common::annotation::{OptionalToken, annotation, author_only};
 use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::token_json;
@@ -211,9 +212,10 @@ pub(crate) async fn list(context: Context) -> Result<Served<Json<Tokens>>, ApiEr
 }
 
 /// `GET /v1/token`.
-pub(crate) async fn current_token(access: Access) -> Json<api::Token> {
+pub(crate) async fn current_token(access: Access, head: Parts) -> Json<api::Token> {
     let admin = api::Token {
         admin: true,
+        author: author_only(&head).author.map(|name| name.to_string()),
         ..api::Token::default()
     };
     Json(match access {
