@@ -23,6 +23,11 @@ fn a_browser_gets_the_web_ui_even_from_an_unready_node_and_curl_gets_json() {
             policy.starts_with("default-src 'none'") && !policy.contains("unsafe"),
             "{policy}"
         );
+        let scripts = policy
+            .split("; ")
+            .find_map(|it| it.strip_prefix("script-src "));
+        let mut sources = scripts.unwrap().split(' ');
+        assert!(sources.all(|it| it.starts_with("'sha256-")), "{policy}");
     }
     let curl_request = get("/").header("Accept", "*/*");
     assert_eq!(

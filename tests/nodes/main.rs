@@ -47,3 +47,4 @@ mod traces;
 mod txns;
 mod upgrades;
 mod watches;
+mod web_ui;

@@ -1,205 +1,184 @@
-// The app: the headline, and one of five sections. Two of them are beside the diagram.
+// The app: who is signed in, which sections they get, and the page of the URL.
 
+import { KeyRound, Network, ScrollText, Wrench, Zap } from 'lucide';
 import { render } from 'preact';
-import { useEffect, useReducer, useState } from 'preact/hooks';
-import { isAuthError, type Problem, setToken, token } from './api';
-import { Faults } from './faults';
-import { type Frame, useFrames } from './frames';
-import { Keys } from './keys';
-import { currentSection } from './location';
-import { Log } from './log';
-import { Operate } from './operate';
-import { Command, Form, ErrorNotice } from './components';
-import { Diagram } from './diagram';
-import { Timeline, type TimelineProps } from './timeline';
-import { Try } from './try';
-import { Summary, FailoverNotice, Nodes } from './summary';
-import { formatTime, language, switchLanguage, t } from './i18n';
+import { useEffect, useLayoutEffect, useReducer, useState } from 'preact/hooks';
+import { Account, IgnoredTokenNotice, Login } from './app/account';
+import { Bar, type Section } from './app/bar';
+import { HealthBanner, HealthMark, useReadiness } from './app/health';
+import { allowsFaults, useFrames } from './cluster/frames';
+import { ClusterPage } from './cluster/page';
+import { ErrorNotice, Loading } from './components/controls';
+import { Announcements, ErrorBoundary, Title } from './components/page';
+import { ComparePage } from './keys/compare';
+import { loadDrafts } from './keys/drafts';
+import { EditPage } from './keys/edit';
+import { AllowedPrefixes, FolderPage } from './keys/folder';
+import { KeyPage } from './keys/key';
+import { fetchJson, type Problem, setToken, usePolling, withTimeout } from './lib/api';
+import { NO_BYTES } from './lib/bytes';
+import { language, t } from './lib/i18n';
+import { currentParams, currentSection, indexParam, replaceHash, toHash } from './lib/location';
+import { type Scope, Session, SessionContext, useSession } from './lib/session';
+import type { Token } from './lib/types';
+import { Log } from './log/log';
+import { RecordPage } from './log/record';
 
-const sections = () => ({
-    '#try': t('Try it', 'Probar'),
-    '#break': t('Break it', 'Romper'),
-    '#keys': t('Keys', 'Claves'),
-    '#log': t('Log', 'Registro'),
-    '#operate': t('Operate', 'Operar'),
-});
+/** How soon the page notices that its token has been revoked. */
+const SESSION_POLL_MS = 5000;
 
-function Login({ problem, enter }: { problem?: Problem; enter: (token: string) => void }) {
-    const [text, setText] = useState('');
-    return (
-        <section class="card login" aria-labelledby="login">
-            <h2 id="login">
-                {token
-                    ? t(
-                          'This token is not valid, or has expired',
-                          'Este token no es válido o ha caducado',
-                      )
-                    : t('This cluster needs a token', 'Este clúster pide un token')}
-            </h2>
-            <Form submit={() => enter(text.trim())}>
-                <label class="field">
-                    <span>Token</span>
-                    <input
-                        type="password"
-                        autocomplete="off"
-                        required
-                        pattern="\s*[!-~]+\s*"
-                        onInput={(event) => setText(event.currentTarget.value)}
-                    />
-                </label>
-                <button class="main">{t('Use the token', 'Usar el token')}</button>
-            </Form>
-            {token && <ErrorNotice problem={problem} />}
-            <p class="hint">
-                {t(
-                    'The page keeps it in memory only. An administrator creates one that allows everything for an hour:',
-                    'La página solo lo guarda en memoria. Un administrador crea uno que lo permite todo durante una hora:',
-                )}
-            </p>
-            <Command line="bitacora token create page --admin --ttl 1h" />
-        </section>
-    );
+interface Props {
+    signIn: (token: string) => void;
+    redraw: () => void;
 }
 
-/** Why there is no diagram. */
-function NoCluster({ problem }: { problem?: Problem }) {
-    if (!problem)
-        return <p class="empty">{t('Querying the nodes…', 'Preguntando a los nodos…')}</p>;
-    if (!isAuthError(problem) && problem.code !== 'not_ready')
-        return <ErrorNotice problem={problem} />;
-    return (
-        <p class="notice warn" role="status">
-            <strong>
-                {isAuthError(problem)
-                    ? t(
-                          'This token may not see the cluster.',
-                          'Este token no puede ver el clúster.',
-                      )
-                    : t(
-                          'This node is not in a cluster yet.',
-                          'Este nodo aún no está en un clúster.',
-                      )}
-            </strong>{' '}
-            <span lang="en">{problem.detail}</span>
-        </p>
-    );
+function sectionsOf(session: Session, hasFaults: boolean) {
+    const { readable, maySeeCluster, isAdmin } = session;
+    const prefix = readable.length === 1 ? readable[0] : undefined;
+    const sections: (Section | false)[] = [
+        (readable.length > 0 || !maySeeCluster) && {
+            hash: toHash('#keys', { prefix }),
+            name: t('Keys', 'Claves'),
+            icon: KeyRound,
+        },
+        readable.length > 0 && { hash: '#log', name: t('Log', 'Bitácora'), icon: ScrollText },
+        maySeeCluster && { hash: '#try', name: t('Cluster', 'Clúster'), icon: Network },
+        isAdmin && hasFaults && { hash: '#break', name: t('Break it', 'Romper'), icon: Zap },
+        maySeeCluster && { hash: '#operate', name: t('Operate', 'Operar'), icon: Wrench },
+    ];
+    return sections.filter((it) => it !== false);
 }
 
-function Headline({ frames, past, setPast }: TimelineProps) {
-    const frame = past ?? frames.at(-1)!;
+/** A page of keys or of the log. With another `key`, it starts afresh. */
+function dataPage(section: string, session: Session) {
+    const { key, prefix = NO_BYTES, at, from, to, record } = currentParams();
+    const scope: Scope = key ? { key } : { prefix };
+    const id = toHash(section, { ...scope, at });
+    const recordIndex = indexParam(record);
+    const fromIndex = indexParam(from);
+    if (section === '#log') {
+        return recordIndex === undefined ? (
+            <Log />
+        ) : (
+            <RecordPage key={recordIndex} index={recordIndex} />
+        );
+    }
+    const isAllowed =
+        section === '#edit' ? session.mayEditSome(scope) : session.mayRead(key ?? prefix);
+    const right = section === '#edit' ? 'editable' : 'readable';
+    if (!isAllowed) return <AllowedPrefixes scope={scope} right={right} />;
+    if (section === '#edit') return <EditPage key={id} scope={scope} />;
+    if (section === '#compare' && fromIndex !== undefined) {
+        return <ComparePage key={id} scope={scope} from={fromIndex} to={indexParam(to)} />;
+    }
+    return key ? <KeyPage key={id} name={key} /> : <FolderPage key={id} prefix={prefix} />;
+}
+
+/** Why there is nothing to show yet. */
+function Waiting({ problem }: { problem?: Problem }) {
     return (
-        <div class="top">
-            {past && (
-                <p class="notice warn past">
+        <>
+            <Title text={t('Connecting', 'Conectando')} isHidden />
+            {!problem && <Loading text={t('Querying the nodes…', 'Preguntando a los nodos…')} />}
+            {problem?.code === 'not_ready' ? (
+                <p class="notice warn" role="status">
                     <strong>
                         {t(
-                            `This is the past: ${formatTime(past.time)}.`,
-                            `Esto es el pasado: ${formatTime(past.time)}.`,
+                            'This node is not in a cluster yet.',
+                            'Este nodo aún no está en un clúster.',
                         )}
                     </strong>{' '}
-                    <button onClick={() => setPast(undefined)}>
-                        {t('Show the present', 'Ver el presente')}
-                    </button>
+                    <span lang="en">{problem.detail}</span>
                 </p>
+            ) : (
+                <ErrorNotice problem={problem} />
             )}
-            {!frame.isOffline && <Summary frame={frame} />}
-            <FailoverNotice frame={frames.at(-1)!} />
-        </div>
+        </>
     );
 }
 
-function Cluster(props: TimelineProps) {
-    const frame = props.past ?? props.frames.at(-1)!;
+function Console({ signIn, redraw }: Props) {
+    const session = useSession();
+    const { frames, problem, show } = useFrames(session.maySeeCluster);
+    const isReady = useReadiness(!session.maySeeCluster);
+    const frame = frames.at(-1);
+    const hasFaults = frames.some(allowsFaults);
+    const sections = sectionsOf(session, hasFaults);
+    const wanted = currentSection();
+    const parent = wanted === '#edit' || wanted === '#compare' ? '#keys' : wanted;
+    const section = sections.find((it) => it.hash.split('?')[0] === parent);
+    const knowsSections = Boolean(!session.maySeeCluster || frame || problem);
+    useEffect(() => {
+        if (!section && knowsSections) replaceHash(hasFaults ? '#try' : sections[0]!.hash);
+    });
+
+    const isAboutCluster = parent === '#try' || parent === '#break' || parent === '#operate';
+    const content = () => {
+        if (!section || (isAboutCluster && !frame)) return <Waiting problem={problem} />;
+        if (isAboutCluster)
+            return <ClusterPage section={parent} title={section.name} {...{ frames, show }} />;
+        return dataPage(wanted, session);
+    };
     return (
-        <div class="left">
-            <section class="card" aria-label={t('The cluster', 'El clúster')}>
-                <h2 class="sr-only">{t('The cluster', 'El clúster')}</h2>
-                <Diagram frame={frame} />
-                <Nodes frame={frame} />
-            </section>
-            <Timeline {...props} />
-        </div>
+        <>
+            <Bar
+                {...{ sections, redraw }}
+                current={parent}
+                health={<HealthMark frame={frame} isReady={isReady} />}
+                account={<Account signIn={signIn} />}
+            />
+            <main class={parent === '#try' || parent === '#break' ? 'wide' : undefined}>
+                {!isAboutCluster && <HealthBanner frame={frame} isReady={isReady} />}
+                <IgnoredTokenNotice />
+                <Announcements />
+                <ErrorBoundary>{content()}</ErrorBoundary>
+            </main>
+        </>
+    );
+}
+
+function SignedIn(props: Props) {
+    const [session, setSession] = useState<Session>();
+    const poll = async (signal: AbortSignal, onSuccess: () => void) => {
+        const found = await fetchJson<Token>({ path: '/v1/token' }, withTimeout(signal));
+        signal.throwIfAborted();
+        loadDrafts(found.name ?? '');
+        const isSame = (it?: Session) => JSON.stringify(it?.token) === JSON.stringify(found);
+        setSession((known) => (isSame(known) ? known : new Session(found)));
+        onSuccess();
+    };
+    const problem = usePolling(poll, SESSION_POLL_MS, []);
+    if (session && problem?.status !== 401) {
+        return (
+            <SessionContext value={session}>
+                <Console {...props} />
+            </SessionContext>
+        );
+    }
+    return (
+        <>
+            <Bar sections={[]} redraw={props.redraw} />
+            <main>
+                {problem?.status === 401 ? (
+                    <Login problem={problem} signIn={props.signIn} />
+                ) : (
+                    <Waiting problem={problem} />
+                )}
+            </main>
+        </>
     );
 }
 
 function App() {
     const [, draw] = useReducer<number, void>((count) => count + 1, 0);
-    const { frames, problem, show } = useFrames();
-    const now = frames.at(-1);
-    useEffect(() => addEventListener('hashchange', () => draw()), []);
-    useEffect(() => {
-        document.documentElement.lang = language;
-        document.title = now ? `${now.servedBy} · bitacora` : 'bitacora';
-    }, [language, now?.servedBy]);
-    const enter = (text: string) => (setToken(text), draw());
-    const names = sections();
-    const open = (currentSection() in names ? currentSection() : '#try') as keyof typeof names;
-    const hasDiagram = open === '#try' || open === '#break';
-    const [past, setPast] = useState<Frame>();
-    const timeline = { frames, past: hasDiagram ? past : undefined, setPast };
-    const needsToken = problem?.status === 401;
-    const content = {
-        '#try': <Try show={show} />,
-        '#keys': <Keys show={show} />,
-        '#log': <Log show={show} />,
-        '#break': now ? <Faults frame={now} /> : <NoCluster problem={problem} />,
-        '#operate': now ? <Operate frame={now} /> : <NoCluster problem={problem} />,
+    const [signIns, setSignIns] = useState(0);
+    useLayoutEffect(() => addEventListener('hashchange', () => draw()), []);
+    useEffect(() => void (document.documentElement.lang = language), [language]);
+    const signIn = (text: string) => {
+        setToken(text);
+        setSignIns(signIns + 1);
     };
-    return (
-        <>
-            <header>
-                <h1>bitacora</h1>
-                {!needsToken && (
-                    <nav aria-label={t('Sections', 'Secciones')}>
-                        {Object.entries(names).map(([hash, name]) => (
-                            <a href={hash} aria-current={hash === open ? 'page' : undefined}>
-                                {name}
-                            </a>
-                        ))}
-                    </nav>
-                )}
-                <span class="hint grow connection">
-                    {now &&
-                        !now.isOffline &&
-                        t(`Connected to ${now.servedBy}`, `Conectado a ${now.servedBy}`)}
-                </span>
-                {token && !needsToken && (
-                    <button onClick={() => location.reload()}>
-                        {t('Forget the token', 'Olvidar el token')}
-                    </button>
-                )}
-                <button lang={t('es', 'en')} onClick={() => (switchLanguage(), draw())}>
-                    {t('Español', 'English')}
-                </button>
-            </header>
-            <main>
-                {needsToken ? (
-                    <Login problem={problem} enter={enter} />
-                ) : (
-                    <>
-                        {now && <Headline {...timeline} />}
-                        {hasDiagram && now && <Cluster {...timeline} />}
-                        {open === '#try' && !now && (
-                            <div class="left">
-                                <NoCluster problem={problem} />
-                            </div>
-                        )}
-                        {(now || problem) && (
-                            <section
-                                class={hasDiagram ? 'card section' : 'card section full'}
-                                aria-labelledby="section"
-                            >
-                                <h2 id="section" class="sr-only">
-                                    {names[open]}
-                                </h2>
-                                {content[open]}
-                            </section>
-                        )}
-                    </>
-                )}
-            </main>
-        </>
-    );
+    return <SignedIn key={signIns} signIn={signIn} redraw={() => draw()} />;
 }
 
 render(<App />, document.body.appendChild(document.createElement('div')));

@@ -1,14 +1,14 @@
-// What must hold in a small and in a large window: the headline, the picture and the sections.
+// What must hold in a small and in a large window: the headline and the diagram.
 
 import { expect, type Page } from '@playwright/test';
-import { animation, button, checkPage, headline, type Node, open } from './support';
-import { run, section, send, summary, test } from './support';
+import { animation, button, checkPage, headline, type Node } from './support';
+import { section, send, summary, test } from './support';
 
 test('a write is animated with the timings of its receipt', async ({ page, cluster }) => {
     await cluster.start(3);
     const [leader] = await cluster.byRole();
     await page.emulateMedia({ reducedMotion: 'no-preference' });
-    await page.goto(leader.url);
+    await page.goto(`${leader.url}/#try`);
     await expect(headline(page)).toHaveText('3 of 3 nodes are up; writes work');
     await expect(summary(page)).toContainText(`${leader.name} leads in term`);
     await expect(page.locator('circle.heartbeat')).toHaveCount(2);
@@ -30,7 +30,7 @@ test('a write is animated with the timings of its receipt', async ({ page, clust
     await expect(animation(page)).toContainText('(fsync:');
     await checkPage(page, 'write');
     const { width, height } = page.viewportSize()!;
-    const picture = (await page.getByRole('img').boundingBox())!;
+    const picture = (await page.locator('.diagram').boundingBox())!;
     expect(picture.width).toBeGreaterThan(width / 3);
     expect(picture.y + picture.height).toBeLessThan(height);
 
@@ -40,12 +40,12 @@ test('a write is animated with the timings of its receipt', async ({ page, clust
 });
 
 async function expectElectionAfter(page: Page, leader: Node, kill: () => Promise<void>) {
-    await expect(page.getByText(`Connected to ${leader.name}`)).toBeVisible();
+    await expect(page.getByText(`via ${leader.name}`)).toBeVisible();
     await expect(headline(page)).toHaveText('3 of 3 nodes are up; writes work');
     await kill();
     const other = `(?!${leader.name})node_?\\d`;
     await expect(animation(page)).toContainText(new RegExp(`${other} wins: 2 of 3 votes`));
-    await expect(page.getByText(new RegExp(`Connected to ${other}`))).toBeVisible();
+    await expect(page.getByText(new RegExp(`via ${other}`))).toBeVisible();
     await expect(summary(page)).toContainText(new RegExp(`${other} leads`));
 }
 
@@ -72,7 +72,7 @@ test('with client URLs, as in Compose, the page fails over too', async ({ page, 
     const members = async () => (await fetch(`${leader.url}/v1/cluster`)).text();
     for (const { port } of nodes) await expect.poll(members).toContain(`localhost:${port}`);
     await page.emulateMedia({ colorScheme: 'dark' });
-    await page.goto(leader.url.replace('127.0.0.1', 'localhost'));
+    await page.goto(`${leader.url.replace('127.0.0.1', 'localhost')}/#try`);
     await expectElectionAfter(page, leader, () => leader.kill());
     await expect(headline(page)).toHaveText('2 of 3 nodes are up; writes work');
     await checkPage(page, 'election');
@@ -99,34 +99,15 @@ test('with the three terminals of the original program too', async ({ page, clus
         await node.serve([], { env, cwd: cluster.dir });
     }
     await expect.poll(async () => (await cluster.byRole())[0].name).toBe('node1');
-    await page.goto(nodes[0]!.url);
+    await page.goto(`${nodes[0]!.url}/#try`);
     await expectElectionAfter(page, nodes[0]!, () => nodes[0]!.kill());
-});
-
-test('a record shows its author, its reason and its diff', async ({ page, cluster }) => {
-    const [node] = await cluster.start(3);
-    const put = async (author: string, reason: string, body: string) => {
-        const token = run('token', 'create', author, '--write', 'shop/', '--url', node!.url);
-        const headers = { Authorization: `Bearer ${token}`, 'Bitacora-Message': reason };
-        const url = `${node!.url}/v1/kv/shop/database.yaml`;
-        return (await fetch(url, { method: 'PUT', headers, body })).json();
-    };
-    const file = (pool: number) => `host: db.internal\npool: ${pool}\ntimeout: 5s\n`;
-    await put('ana', 'first release', file(10));
-    const { index } = await put('luis', 'more connections for the sale', file(1000));
-    await page.setViewportSize({ width: 900, height: 400 });
-    await page.goto(`${node!.url}/#log?record=${index}`);
-    await expect(section(page)).toContainText(/luis.*more connections for the sale/s);
-    await expect(page.locator('.diff')).toContainText('- pool: 10 + pool: 1000');
-    await expect(headline(page)).toHaveText('3 of 3 nodes are up; writes work');
-    await checkPage(page, 'undo');
 });
 
 test('an old write is not shown with the members of today', async ({ page, cluster }) => {
     await cluster.start(3);
     const [leader] = await cluster.byRole();
     await leader.put('old', 'write');
-    await page.goto(leader.url);
+    await page.goto(`${leader.url}/#try`);
     await expect(animation(page)).toContainText('committed: 2 of 3 disks');
     const [fourth] = await cluster.plan(1, () => ['--join', leader.url]);
     await fourth!.start();
@@ -137,37 +118,4 @@ test('an old write is not shown with the members of today', async ({ page, clust
     await expect(page.getByText(/committed: . of 4/)).toHaveCount(0);
     await send(page, 'Write', 'The write is safe');
     await expect(animation(page)).toContainText('committed: 3 of 4 disks');
-});
-
-test('Keys, Log and Operate get the whole window, and Keys has folders', async ({
-    page,
-    cluster,
-}) => {
-    const [node] = await cluster.start(3);
-    for (const key of ['jobs/1', 'jobs/2', 'app/db/host', 'app/db/port', 'app/web/workers'])
-        await node!.put(key, '8');
-    await node!.put('app/config', '{"colour":"blue","tags":["a","b"]}');
-    await page.goto(`${node!.url}/#keys`);
-    const rows = page.locator('.keys tbody tr');
-    await expect(rows).toHaveText([/app\/4 keys/, /jobs\/2 keys/]);
-    await button(page, 'app/').click();
-    await expect(rows).toHaveText([/db\/2 keys/, /web\/1 key/, /config\{"colour":"blue"/]);
-    await button(page, 'New key').click();
-    await page.getByLabel('Key', { exact: true }).fill('app/config');
-    await page.getByLabel('Value', { exact: true }).fill('hello');
-    await button(page, 'Create').click();
-    await expect(section(page)).toContainText('this key exists already');
-    await page.getByLabel('Key', { exact: true }).fill('app/greeting');
-    await button(page, 'Create').click();
-    await expect(page.getByRole('region', { name: 'Value' })).toHaveText('hello');
-    await expect(page.locator('.total')).toHaveText('5 keys');
-    const shown = { Keys: 'History', Log: 'app/greeting = hello', Operate: 'Healthy:' };
-    for (const [name, expected] of Object.entries(shown)) {
-        // The link of the current section would close its key.
-        if (name !== 'Keys') await open(page, name);
-        await expect(section(page)).toContainText(expected);
-        const { width } = (await section(page).boundingBox())!;
-        expect(width).toBeGreaterThan(page.viewportSize()!.width - 50);
-        await checkPage(page, name.toLowerCase());
-    }
 });

@@ -7,14 +7,14 @@ import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { AxeBuilder } from '@axe-core/playwright';
-import { test as base, expect, type Page } from '@playwright/test';
+import { test as base, expect, type Locator, type Page } from '@playwright/test';
 
-const BINARY = resolve(process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora');
-const PICTURES = process.env.PICTURES ?? 'test-results/pictures';
+export const BINARY = resolve(process.env.BITACORA_PROGRAM ?? '../target/debug/bitacora');
+export const PICTURES = process.env.PICTURES ?? 'test-results/pictures';
 /** A busy machine must not cause an election. */
 const LONG_TIMEOUTS = ['--election-timeout-min', '2s', '--election-timeout-max', '4s'];
 
-export const run = (...args: string[]) => execFileSync(BINARY, args).toString().trim();
+const run = (...args: string[]) => execFileSync(BINARY, args).toString().trim();
 
 async function freePorts(count: number) {
     const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'));
@@ -41,6 +41,8 @@ async function consecutivePorts(count: number) {
 export class Node {
     process?: ChildProcess;
     url: string;
+    /** For `command`. */
+    token?: string;
 
     constructor(
         readonly name: string,
@@ -83,6 +85,29 @@ export class Node {
         return response.json();
     }
 
+    /** Applies the operations of a transaction, and returns its index. */
+    async apply(operations: object[], token?: string, reason?: string): Promise<number> {
+        const headers = {
+            ...(token && { Authorization: `Bearer ${token}` }),
+            ...(reason && { 'Bitacora-Message': reason }),
+        };
+        const request = { method: 'POST', headers, body: JSON.stringify({ then: operations }) };
+        const response = await fetch(`${this.url}/v1/txn?timeout=30s`, request);
+        const receipt = await response.json();
+        expect(response.status, receipt.detail).toBe(200);
+        return receipt.index;
+    }
+
+    command(...args: string[]) {
+        const env = { BITACORA_URL: this.url, BITACORA_TOKEN: this.token };
+        return execFileSync(BINARY, args, { env, stdio: 'pipe' }).toString().trim();
+    }
+
+    createToken = (name: string, ...rights: string[]) =>
+        this.command('token', 'create', name, ...rights);
+
+    text = async (key: string) => (await this.get(key)).text();
+
     get = (key: string) => fetch(`${this.url}/v1/kv/${encodeURIComponent(key)}?timeout=30s`);
 }
 
@@ -121,6 +146,16 @@ export class Cluster {
         return nodes;
     }
 
+    /** Three nodes that require tokens. Returns the first, whose commands then use the token `root`. */
+    async startSecure(...flags: string[]) {
+        const secret = join(this.dir, 'cluster.secret');
+        run('secret', 'new', '--file', secret);
+        const [node] = await this.start(3, '--cluster-secret-file', secret, ...flags);
+        const root = run('secret', 'admin-token', secret);
+        node!.token = root;
+        return { node: node!, root };
+    }
+
     /** Three nodes of `bitacora up`, which needs consecutive ports. */
     async up(...flags: string[]) {
         const base = await consecutivePorts(3);
@@ -147,7 +182,27 @@ export class Cluster {
     }
 }
 
-export const test = base.extend<{ cluster: Cluster }>({
+/** Collects what no page may do. */
+function watchForErrors(page: Page, cluster: Cluster) {
+    const errors: string[] = [];
+    page.on('pageerror', (error) => errors.push(`an exception: ${error.stack}`));
+    page.on('dialog', (dialog) => {
+        if (dialog.type() !== 'beforeunload') errors.push('a dialog');
+        dialog.accept();
+    });
+    page.on('console', (line) => {
+        // Chromium itself, in no script, tries to give typed text the colour of what it replaces.
+        if (line.text().startsWith('Applying inline style') && !line.location().lineNumber) return;
+        if (/Content.Security.Policy|Trusted/i.test(line.text())) errors.push(line.text());
+    });
+    page.on('request', (request) => {
+        const isMember = cluster.nodes.some((it) => new URL(request.url()).port === `${it.port}`);
+        if (!isMember) errors.push(`a request to ${request.url()}`);
+    });
+    return errors;
+}
+
+export const test = base.extend<{ cluster: Cluster; otherPage: Page }>({
     cluster: async ({}, use) => {
         const cluster = new Cluster();
         await use(cluster);
@@ -156,32 +211,75 @@ export const test = base.extend<{ cluster: Cluster }>({
         rmSync(cluster.dir, { recursive: true });
     },
     page: async ({ page, cluster }, use) => {
-        const errors: string[] = [];
-        page.on('pageerror', (error) => errors.push(`an exception: ${error.stack}`));
-        page.on('dialog', (dialog) => (errors.push('a dialog'), dialog.dismiss()));
-        page.on('console', (line) => {
-            if (/Content.Security.Policy|Trusted/i.test(line.text())) errors.push(line.text());
-        });
-        page.on('request', (request) => {
-            const isMember = cluster.nodes.some(
-                (it) => new URL(request.url()).port === `${it.port}`,
-            );
-            if (!isMember) errors.push(`a request to ${request.url()}`);
-        });
+        const errors = watchForErrors(page, cluster);
         await use(page);
+        expect(errors).toEqual([]);
+    },
+    /** That of a second person. */
+    otherPage: async ({ browser, cluster }, use) => {
+        const context = await browser.newContext();
+        const page = await context.newPage();
+        const errors = watchForErrors(page, cluster);
+        await use(page);
+        await context.close();
         expect(errors).toEqual([]);
     },
 });
 
-export const button = (page: Page, name: string | RegExp) =>
-    page.getByRole('button', { name, exact: true });
+type Root = Page | Locator;
+
+export const button = (root: Root, name: string | RegExp) =>
+    root.getByRole('button', { name, exact: true });
+export const link = (root: Root, name: string | RegExp) =>
+    root.getByRole('link', { name, exact: true });
+export const dialog = (page: Page) => page.getByRole('dialog');
+export const value = (page: Page) => page.getByRole('textbox', { name: 'Value', exact: true });
+export const editor = (page: Page) => page.getByRole('textbox', { name: 'New value' });
+export const table = (page: Page) => page.locator('.keys tbody');
+export const announcement = (page: Page) => page.locator('.announcement');
+/** The removed and the added lines of all diffs. */
+export const changedLines = (root: Root) => root.locator('.diff :is(del, ins)');
+
+export async function signIn(page: Page, token: string) {
+    await page.getByLabel('Token', { exact: true }).fill(token);
+    await page.keyboard.press('Enter');
+}
+
+/** Types over one line of the editor. Lines count from 1. */
+export async function replaceLine(page: Page, line: number, text: string) {
+    await page
+        .locator('.editor .cm-line')
+        .nth(line - 1)
+        .click();
+    await page.keyboard.press('End');
+    await page.keyboard.press('Shift+Home');
+    await page.keyboard.insertText(text);
+}
+
+export async function replaceText(page: Page, text: string) {
+    await editor(page).press('ControlOrMeta+a');
+    await page.keyboard.insertText(text);
+}
+
+/** Sends the write of the open dialog. */
+export async function confirm(page: Page, action: string | RegExp, reason = '') {
+    await dialog(page).getByLabel('Reason').fill(reason);
+    await button(dialog(page), action).click();
+    await expect(dialog(page)).toBeHidden();
+}
+
+export async function save(page: Page, reason = '') {
+    await button(page, 'Review changes').click();
+    await confirm(page, /^(Save|Create)$/, reason);
+    await expect(announcement(page)).toContainText('Saved.');
+}
 
 export const open = (page: Page, name: string) =>
-    page.getByRole('navigation').getByRole('link', { name }).click();
+    page.getByRole('navigation').getByRole('link', { name, exact: true }).click();
 
 export const headline = (page: Page) => page.locator('.summary h2');
 export const summary = (page: Page) => page.locator('.summary p');
-export const section = (page: Page) => page.locator('.section');
+export const section = (page: Page) => page.getByRole('main');
 export const animation = (page: Page) => page.locator('.animation');
 
 export const choose = (page: Page, name: string) =>
@@ -200,13 +298,13 @@ export async function checkPage(page: Page, screenshot?: string) {
     if (screenshot)
         await page.screenshot({ path: `${dir}/page-${screenshot}.png`, fullPage: true });
     const { violations } = await new AxeBuilder({ page }).analyze();
-    expect(violations.flatMap(({ id, nodes }) => nodes.map((it) => `${id}: ${it.html}`))).toEqual(
-        [],
-    );
+    expect
+        .soft(violations.flatMap(({ id, nodes }) => nodes.map((it) => `${id}: ${it.html}`)))
+        .toEqual([]);
     const tooWide = await page.evaluate(() =>
-        [...document.querySelectorAll('html, .card, .notice, li, td')]
+        [...document.querySelectorAll('html, .card, .box, .notice, dialog .content, li, td')]
             .filter((it) => it.scrollWidth > it.clientWidth + 1)
             .map((it) => it.outerHTML.slice(0, 200)),
     );
-    expect(tooWide).toEqual([]);
+    expect.soft(tooWide).toEqual([]);
 }

@@ -1,4 +1,4 @@
-//! The web UI that a browser gets at `/`. `npm run build` in `web/` builds both files in `web_ui/`.
+//! The web UI that a browser gets at `/`. `npm run build` in `web/` builds the files in `web_ui/`.
 
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
@@ -9,7 +9,9 @@ use crate::api::http::params;
 
 /// The whole page, with its script and its style.
 const INDEX_HTML: &str = include_str!("web_ui/index.html");
-/// Allows only that script and that style, by their hashes. `'self'` would also allow values that
+/// The script that the page loads when it first shows a value.
+const EDITOR_JS: &str = include_str!("web_ui/editor.js");
+/// Allows only these scripts and that style, by their hashes. `'self'` would also allow values that
 /// clients have stored.
 const CSP: &str = include_str!("web_ui/policy.txt");
 
@@ -45,4 +47,14 @@ pub(crate) fn serve_if_browser(headers: &HeaderMap, origins: &[NodeUrl]) -> Opti
         (header::VARY, "accept"),
     ];
     Some((response_headers, INDEX_HTML).into_response())
+}
+
+/// `GET /ui/editor.js`. It is not cached, because each release has another one at this path.
+pub(crate) async fn editor() -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "text/javascript; charset=utf-8"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (headers, EDITOR_JS).into_response()
 }

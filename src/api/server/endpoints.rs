@@ -136,6 +136,13 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     ])
     .response_headers(&["Vary"]),
     get(
+        "/ui/editor.js",
+        Public,
+        handler!(web_ui::editor),
+        "The editor of the web UI",
+    )
+    .responses(&[response(200, "text/javascript", "Text")]),
+    get(
         "/openapi.json",
         Public,
         handler!(serve_openapi),
