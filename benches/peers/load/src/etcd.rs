@@ -34,6 +34,42 @@ struct PutRequest {
     value: Bytes,
 }
 
+#[derive(Message)]
+struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
+}
+
+#[derive(Message)]
+struct Compare {
+    #[prost(int32, tag = "1")]
+    result: i32,
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    key: Bytes,
+    #[prost(int64, optional, tag = "6")]
+    mod_revision: Option<i64>,
+}
+
+/// Values of `Compare.CompareResult` and `Compare.CompareTarget`.
+const RESULT_GREATER: i32 = 1;
+const TARGET_MOD: i32 = 2;
+
+#[derive(Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = "2")]
+    request_put: Option<PutRequest>,
+}
+
+#[derive(Message)]
+struct TxnResponse {
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+}
+
 /// A linearizable read, because `serializable` is not set.
 #[derive(Message)]
 struct RangeRequest {
@@ -79,10 +115,10 @@ pub(crate) async fn connect(
     connections: u32,
     request: &Request,
 ) -> Result<Vec<Etcd>> {
-    let method = if request.operation == Operation::Get {
-        "Range"
-    } else {
-        "Put"
+    let method = match request.operation {
+        Operation::Get => "Range",
+        Operation::Txn => "Txn",
+        Operation::Put | Operation::Watch => "Put",
     };
     let mut opened = Vec::new();
     for address in addresses
@@ -117,17 +153,13 @@ impl Client for Etcd {
     async fn ask(&mut self, key: &str) -> Result<()> {
         let name = Bytes::copy_from_slice(key.as_bytes());
         let value = self.request.value_of(key);
-        if self.request.operation != Operation::Get {
-            self.call(&PutRequest { key: name, value }).await?;
-            return Ok(());
+        match self.request.operation {
+            Operation::Get => self.get(name, &value).await,
+            Operation::Txn => self.update(PutRequest { key: name, value }).await,
+            Operation::Put | Operation::Watch => {
+                self.call(&PutRequest { key: name, value }).await.map(drop)
+            }
         }
-        let answer = RangeResponse::decode(self.call(&RangeRequest { key: name }).await?)?;
-        let is_right = answer.kvs.first().is_some_and(|found| found.value == value);
-        ensure!(
-            is_right,
-            "{key} has another value than the one that was put"
-        );
-        Ok(())
     }
 }
 
@@ -196,6 +228,38 @@ impl Watcher {
 }
 
 impl Etcd {
+    async fn get(&mut self, key: Bytes, expected: &Bytes) -> Result<()> {
+        let request = RangeRequest { key };
+        let answer = RangeResponse::decode(self.call(&request).await?)?;
+        let value = answer.kvs.first().map(|found| &found.value);
+        ensure!(
+            value == Some(expected),
+            "{:?} has another value than the one that was put",
+            request.key
+        );
+        Ok(())
+    }
+
+    /// A put with a comparison of its key's revision, as Kubernetes writes. It only requires that
+    /// the key exists, so that a client need not read it first.
+    async fn update(&mut self, put: PutRequest) -> Result<()> {
+        let exists = Compare {
+            result: RESULT_GREATER,
+            target: TARGET_MOD,
+            key: put.key.clone(),
+            mod_revision: Some(0),
+        };
+        let request = TxnRequest {
+            compare: vec![exists],
+            success: vec![RequestOp {
+                request_put: Some(put),
+            }],
+        };
+        let answer = TxnResponse::decode(self.call(&request).await?)?;
+        ensure!(answer.succeeded, "the key of a transaction does not exist");
+        Ok(())
+    }
+
     /// Sends one call and returns the response message.
     async fn call(&mut self, message: &impl Message) -> Result<Bytes> {
         answer(self.begin(message).await?).await

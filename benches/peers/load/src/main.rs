@@ -85,6 +85,8 @@ enum System {
 enum Operation {
     Put,
     Get,
+    /// A comparison and a put of a key that exists; only for etcd
+    Txn,
     /// One more client sets a key, and waits until the others have the change; only for etcd
     Watch,
 }
@@ -163,10 +165,6 @@ async fn run(arguments: Arguments) -> Result<()> {
             )
             .await?
         }
-        (_, Operation::Watch) => bail!("only the protocol of etcd has watches here"),
-        (System::Bitacora, _) => {
-            measure(http1::connect(address, clients, &request).await?, plan).await?
-        }
         (System::Etcd, _) => {
             let connections = arguments.connections;
             measure(
@@ -174,6 +172,12 @@ async fn run(arguments: Arguments) -> Result<()> {
                 plan,
             )
             .await?
+        }
+        (_, Operation::Watch | Operation::Txn) => {
+            bail!("only the protocol of etcd has watches and transactions here")
+        }
+        (System::Bitacora, _) => {
+            measure(http1::connect(address, clients, &request).await?, plan).await?
         }
         (System::Nats, Operation::Put) => {
             measure(nats::connect(address, clients, &request).await?, plan).await?
