@@ -50,8 +50,8 @@ use crate::raft::codec::encode_snapshot_meta;
 use crate::raft::snapshot::files::{RestoredState, SnapshotFiles, snapshot_meta};
 use crate::raft::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, position};
 
-/// Number of entries that are applied before other tasks may run.
-const APPLY_BURST: u32 = 256;
+/// Other tasks may run after entries with this cost, which is that of so many puts.
+const APPLY_BURST_COST: u64 = 256;
 /// An entry with this cost takes more than about 10 ms (`StateView::apply_cost`).
 const HEAVY_COST: u64 = 8192;
 
@@ -379,7 +379,7 @@ impl StateMachine {
         lock(&self.shared.last)
     }
 
-    async fn apply_entry(&self, entry: Entry) -> io::Result<Outcome> {
+    async fn apply_entry(&self, entry: Entry) -> io::Result<AppliedEntry> {
         let index = Index::new(entry.log_id.index);
         let content = decode_content(&entry)?;
         self.check_no_gap(index)?;
@@ -389,7 +389,8 @@ impl StateMachine {
         if self.with_state(|state| self.shared.storage.is_flush_overdue(state)) {
             Box::pin(self.wait_for_flush(index)).await?;
         }
-        let outcome = match self.try_apply_in_place(&entry, content) {
+        let cost = self.estimate_cost(&content);
+        let outcome = match self.try_apply_in_place(&entry, content, cost) {
             Some(outcome) => outcome,
             None => Box::pin(self.apply_blocking(&entry)).await?,
         };
@@ -397,7 +398,7 @@ impl StateMachine {
         if let Some(tag) = tag {
             self.shared.captures.record(tag, &outcome);
         }
-        Ok(outcome)
+        Ok(AppliedEntry { outcome, cost })
     }
 
     /// Fails if `index` does not follow the last applied entry.
@@ -417,11 +418,13 @@ impl StateMachine {
 
     /// Applies an entry on this thread. Returns `None` and leaves the state unchanged if the entry
     /// is heavy, or needs a value that is not in memory.
-    fn try_apply_in_place(&self, entry: &Entry, content: EntryContent) -> Option<Outcome> {
-        if content
-            .command()
-            .is_some_and(|command| self.is_heavy(command))
-        {
+    fn try_apply_in_place(
+        &self,
+        entry: &Entry,
+        content: EntryContent,
+        cost: u64,
+    ) -> Option<Outcome> {
+        if cost >= HEAVY_COST {
             return None;
         }
         let at = position(entry.log_id);
@@ -430,10 +433,14 @@ impl StateMachine {
             .ok()
     }
 
-    /// Whether a command would take too long for the runtime's thread.
-    fn is_heavy(&self, command: &Command) -> bool {
-        matches!(command.without_write_id(), Command::Txn(_))
-            && self.with_state(|state| state.apply_cost(command, HEAVY_COST)) == HEAVY_COST
+    /// The cost of an entry, up to [`HEAVY_COST`]. Only that of a transaction is worth an estimate.
+    fn estimate_cost(&self, content: &EntryContent) -> u64 {
+        match content.command() {
+            Some(command) if matches!(command.without_write_id(), Command::Txn(_)) => {
+                self.with_state(|state| state.apply_cost(command, HEAVY_COST))
+            }
+            _ => 1,
+        }
     }
 
     /// Changes the state, and records that `entry` is applied. Also records the state hash from
@@ -491,6 +498,12 @@ impl StateMachine {
     }
 }
 
+struct AppliedEntry {
+    outcome: Outcome,
+    /// See [`StateMachine::estimate_cost`].
+    cost: u64,
+}
+
 /// The tag under which a request may wait for the outcome of an entry (`outcome_capture`).
 fn capture_tag(content: &EntryContent) -> Option<u64> {
     match content.command()? {
@@ -526,23 +539,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut first = None;
         let mut last = Index::default();
         let mut applied = 0_u64;
-        let mut work_since_yield = 0_u32;
+        let mut cost_since_yield = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Index::new(entry.log_id.index);
             first.get_or_insert(last);
-            let outcome = self.apply_entry(entry).await?;
-            let is_txn = matches!(outcome, Outcome::Txn(_) | Outcome::TxnFailed(_));
+            let AppliedEntry { outcome, cost } = self.apply_entry(entry).await?;
             if let Some(responder) = responder {
                 responder.send(outcome);
             }
             applied = applied.saturating_add(1);
 
-            // Yield regularly, so that other tasks can run. A transaction may take as long as many
-            // writes, so it counts as a whole burst.
-            work_since_yield =
-                work_since_yield.saturating_add(if is_txn { APPLY_BURST } else { 1 });
-            if work_since_yield >= APPLY_BURST {
-                work_since_yield = 0;
+            cost_since_yield += cost;
+            if cost_since_yield >= APPLY_BURST_COST {
+                cost_since_yield = 0;
                 self.publish();
                 tokio::task::yield_now().await;
             }

@@ -1,14 +1,18 @@
 //! openraft's storage tests, run on this project's log and state machine, with a real and a
 //! simulated disk. Also tests of log and state machine together.
 
+use std::future::poll_fn;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_os::disk::{Disk, SystemDisk};
 use bitacora_os::fake::MemDisk;
+use bitacora_state::command::txn::TxnOp;
+use bitacora_state::command::{Annotation, Command, Proposal, encode_proposal};
 use bitacora_tasks::Tasks;
-use bitacora_types::{ClusterId, RaftId};
+use bitacora_types::{ClusterId, Key, RaftId};
 use bitacora_wal::thread::{Limits, LogThread, spawn};
 use bitacora_wal::{CreatePolicy, NoopObserver, Options, open};
 use futures_util::stream;
@@ -139,6 +143,42 @@ async fn apply(machine: &mut StateMachine, index: u64) {
         .apply(stream::iter([Ok((blank(index), None))]))
         .await
         .unwrap();
+}
+
+/// An entry with a transaction that adds 1 to so many keys.
+fn transaction(index: u64, keys: usize) -> Entry {
+    let add = |number| TxnOp::Add {
+        key: Key::new(format!("{number}")).unwrap(),
+        amount: 1,
+    };
+    let proposal = Proposal {
+        wall_unix_ms: 0,
+        origin: "node1".parse().unwrap(),
+        principal: None,
+        annotation: Annotation::default(),
+        command: Command::Txn((0..keys).map(add).collect::<Vec<_>>().into()),
+    };
+    Entry {
+        payload: EntryPayload::Normal(encode_proposal(&proposal).into()),
+        ..blank(index)
+    }
+}
+
+#[tokio::test]
+async fn applying_yields_by_the_cost_of_transactions_and_not_after_each() {
+    for (keys, expected_yields) in [(1, 0), (128, 4), (256, 8)] {
+        let (_thread, _, mut machine) = store(Arc::new(MemDisk::new()), Path::new("/data"));
+        let entries = (0..8).map(|index| Ok((transaction(index, keys), None)));
+        let mut applying = pin!(machine.apply(stream::iter(entries)));
+        let mut yields = 0;
+        let counting = poll_fn(|context| {
+            let poll = applying.as_mut().poll(context);
+            yields += usize::from(poll.is_pending());
+            poll
+        });
+        counting.await.unwrap();
+        assert_eq!(yields, expected_yields, "{keys} keys");
+    }
 }
 
 #[tokio::test]
