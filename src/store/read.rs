@@ -114,7 +114,9 @@ impl KeySearch {
 
     fn matches(&self, key: &Key) -> bool {
         let name = key.as_bytes().get(self.prefix_len..).unwrap_or_default();
-        memchr::memmem::find(&name.to_ascii_lowercase(), &self.lowercase_text).is_some()
+        // `find` reads the whole text first, which a client can make far longer than any key.
+        name.len() >= self.lowercase_text.len()
+            && memchr::memmem::find(&name.to_ascii_lowercase(), &self.lowercase_text).is_some()
     }
 }
 

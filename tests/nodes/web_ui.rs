@@ -132,6 +132,7 @@ fn a_search_finds_a_text_after_the_prefix_in_either_case() {
     let rest = search(&format!("search=cHeck&limit=2&cursor={cursor}"));
     assert_eq!(rest, (json!(["app/later-check", "app/recheck"]), None));
     assert_eq!(search("search=app"), (json!([]), None));
+    assert_eq!(search("search=recheck").0, json!(["app/recheck"]));
     assert_eq!(search(&format!("search=later&at={index}")).0, json!([]));
 
     node.send(&get("/v1/kv?search=/")).expect_status(200);
