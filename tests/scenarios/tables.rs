@@ -46,16 +46,30 @@ fn wait_for_log(node: &Node, event: &str) {
     });
 }
 
-fn only_value_table(node: &Node) -> PathBuf {
-    let mut files = fs::read_dir(node.data_dir.join("state"))
+fn value_tables(node: &Node) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(node.data_dir.join("state"))
         .unwrap()
-        .map(|entry| entry.unwrap().path());
-    files
-        .find(|path| {
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| {
             path.extension()
                 .is_some_and(|extension| extension == "values")
         })
-        .unwrap()
+}
+
+fn only_value_table(node: &Node) -> PathBuf {
+    value_tables(node).next().unwrap()
+}
+
+/// Whether a table has the value of this key, or was replaced before it could be read. Garbage
+/// collection may move the value to a new table before it drops it.
+fn may_have_value(node: &Node, key: u64) -> bool {
+    let value = value(key);
+    value_tables(node).any(|table| {
+        let Ok(bytes) = fs::read(table) else {
+            return true;
+        };
+        memchr::memmem::find(&bytes, value.as_bytes()).is_some()
+    })
 }
 
 /// Stops a node, and flips a bit in the value of this key.
@@ -146,7 +160,6 @@ fn start_with_blocked_follower() -> BlockedFollower {
     let leader = cluster.leader();
     let damaged = (leader + 1) % 3;
     let peers = [leader, (leader + 2) % 3];
-    let tables = peers.map(|at| only_value_table(&cluster.nodes[at]));
     cluster.nodes[leader]
         .send(&txn_that_reads(1))
         .expect_status(200);
@@ -157,9 +170,10 @@ fn start_with_blocked_follower() -> BlockedFollower {
             .send(&delete(format!("/v1/kv/{key}")))
             .expect_status(200);
     }
-    eventually("the peers have dropped the values", WAIT_TIMEOUT, || {
+    eventually("the peers have dropped the value", WAIT_TIMEOUT, || {
         write_megabyte(&cluster.nodes[leader]);
-        tables.iter().all(|table| !table.exists()).then_some(())
+        let has_dropped = |at: &usize| !may_have_value(&cluster.nodes[*at], 1);
+        peers.iter().all(has_dropped).then_some(())
     });
     cluster.nodes[damaged].start();
     wait_for_log(&cluster.nodes[damaged], "apply_blocked");
