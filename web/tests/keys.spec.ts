@@ -328,6 +328,13 @@ test.describe('in Madrid', () => {
         await button(dialog(page), 'View').click();
         await expect(page).toHaveURL(new RegExp(`at=${index}$`));
         await expect(table(page)).toContainText('early');
+
+        // A time or an age in a link is replaced by the index.
+        for (const scope of ['prefix=app/', 'key=app/a']) {
+            await page.goto(`${node!.url}/#keys?${scope}&at=${moment.toISOString()}`);
+            await expect(page).toHaveURL(new RegExp(`${scope}&at=${index}$`));
+            await expect(section(page)).toContainText('early');
+        }
     });
 });
 

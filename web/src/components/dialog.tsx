@@ -68,13 +68,17 @@ export function Dialog({ title, isNarrow, submit, close, children, footer }: Dia
 }
 
 /** Says what a write has done, and which nodes have it on disk. A `caveat` makes it a warning. */
-export function announceWrite({ index, acks }: Receipt, effect: LazyText, caveat?: LazyText) {
+export function announceWrite(
+    { index, acks, quorum }: Receipt,
+    effect: LazyText,
+    caveat?: LazyText,
+) {
     const nodes = acks.filter((it) => it.state === 'durable').map((it) => it.node);
     announce(() => (
         <p class={caveat ? 'notice warn' : 'notice good'}>
             <strong>{effect()}</strong> {caveat?.()}{' '}
             <a href={recordHash(index)}>{t(`Record #${index}`, `El registro #${index}`)}</a>
-            {nodes.length > 0 &&
+            {nodes.length >= quorum &&
                 `${t(' is on a majority of the disks:', ' está en la mayoría de los discos:')} ${formatList(nodes)}`}
             .
         </p>

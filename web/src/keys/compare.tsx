@@ -9,7 +9,7 @@ import { countKeys, formatShortDateTime, t, tally } from '../lib/i18n';
 import { replaceHash, toHash } from '../lib/location';
 import type { Scope } from '../lib/session';
 import { Byline, subject } from '../log/entry';
-import { hasChanges, readRecords } from '../log/records';
+import { readChanges } from '../log/records';
 import { describeProgress, Moment, pairToDiff, ScopeTitle } from './parts';
 import { isUnchanged, type Pair, readPairs } from './read';
 import { RollbackButton, useChanges } from './time';
@@ -90,8 +90,7 @@ type Counts = Record<'changed' | 'created' | 'deleted' | 'unchanged', number>;
 /** How many keys of a folder differ, and the last writes in between. */
 function Overview({ scope, from, to, counts }: Props & { counts?: Counts }) {
     const filter = { ...scope, outcome: 'applied', since: from + 1, until: to };
-    const load = (signal: AbortSignal) =>
-        readRecords(filter, RECORDS_SHOWN + 1, signal, hasChanges);
+    const load = (signal: AbortSignal) => readChanges(filter, RECORDS_SHOWN + 1, signal);
     const { records = [] } = useLoad(load, [from, to]).value ?? {};
     const tag = (tone: string, keys = 0, english: string, spanish: string) =>
         keys > 0 && <span class={`tag ${tone}`}>{tally(keys, english, spanish)}</span>;

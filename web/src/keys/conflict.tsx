@@ -7,7 +7,7 @@ import type { Bytes } from '../lib/bytes';
 import { t } from '../lib/i18n';
 import type { Item } from '../lib/types';
 import { Byline } from '../log/entry';
-import { hasChanges, readRecords } from '../log/records';
+import { readChanges } from '../log/records';
 import type { Draft } from './drafts';
 
 /** A merge takes quadratic time. */
@@ -26,8 +26,7 @@ interface Props {
 
 export function Conflict({ name, draft, current, rebase, module }: Props) {
     const { base } = draft;
-    const load = (signal: AbortSignal) =>
-        readRecords({ key: name, outcome: 'applied' }, AUTHORS_SHOWN, signal, hasChanges);
+    const load = (signal: AbortSignal) => readChanges({ key: name }, AUTHORS_SHOWN, signal);
     const { value } = useLoad(load, [current?.modify_index]);
     const records = value?.records.filter((it) => it.index > (base?.modify_index ?? 0)) ?? [];
     const texts = [base?.value, draft.text, current?.value];

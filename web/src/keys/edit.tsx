@@ -15,7 +15,7 @@ import { Status, useCheck } from './check';
 import { Conflict } from './conflict';
 import { type Draft, drafts, hasSameContent, setDraft, toDraft, toItem, typeOf } from './drafts';
 import { DiscardDialog, ReviewDialog } from './edit-dialogs';
-import { syntaxOfName, syntaxOfType, TEXT_TYPE, typeLabel, TYPES } from './formats';
+import { syntaxOf, TEXT_TYPE, typeLabel, TYPES } from './formats';
 import { ReadNotices, ScopeTitle } from './parts';
 import { hasSameValue, useWatched } from './read';
 
@@ -205,9 +205,7 @@ function EditForm({ scope, initial, module }: FormProps) {
                     key={generation}
                     module={module}
                     text={draft.text}
-                    syntax={
-                        draft.isHex ? undefined : type ? syntaxOfType(type) : syntaxOfName(name)
-                    }
+                    syntax={draft.isHex ? undefined : syntaxOf(name, type)}
                     label={t('New value', 'Valor nuevo')}
                     onChange={(text) => update({ ...draft, text })}
                     prefersCrlf={hasCrlf(base?.value ?? '')}

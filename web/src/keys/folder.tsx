@@ -10,7 +10,6 @@ import { fromText, preview, sanitize, startsWith, toText } from '../lib/bytes';
 import { countKeys, formatShortDateTime, t } from '../lib/i18n';
 import {
     currentParams,
-    indexParam,
     type Query,
     recordHash,
     replaceHash,
@@ -291,11 +290,6 @@ export function FolderPage({ prefix }: { prefix: Bytes }) {
     const list = { at, search, cursor, folders: !search, limit: ROWS_SHOWN };
     const { page, isCurrent, ...state } = useWatched(scope, list, search ? DEBOUNCE_MS : 0);
     const index = at && (page?.index ?? undefined);
-    // An age would mean another state at each read.
-    useEffect(() => {
-        if (index !== undefined && index !== indexParam(at))
-            replaceHash(toHash('#keys', { prefix, at: index, search }));
-    }, [index]);
     const setSearch = (text: string) => replaceHash(toHash('#keys', { prefix, at, search: text }));
     const mayCreate = !at && session.mayEditSome(scope) && toText(prefix) !== undefined;
     return (

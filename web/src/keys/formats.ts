@@ -24,6 +24,10 @@ export function syntaxOfName(name: Bytes) {
     return extension?.replace('yml', 'yaml') as Syntax | undefined;
 }
 
+/** A key's type decides, and without one its name. */
+export const syntaxOf = (name: Bytes, type?: string) =>
+    type ? syntaxOfType(type) : syntaxOfName(name);
+
 export function typeLabel(type = '') {
     if (!type) return t('none', 'ninguno');
     if (essence(type) === TEXT_TYPE) return t('text', 'texto');

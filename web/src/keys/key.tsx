@@ -13,9 +13,9 @@ import { currentParams, textParam, toHash } from '../lib/location';
 import { useSession } from '../lib/session';
 import type { Item, LogRecord } from '../lib/types';
 import { Byline } from '../log/entry';
-import { readRecord } from '../log/records';
+import { useSummary } from '../log/records';
 import { drafts } from './drafts';
-import { syntaxOfName, syntaxOfType, typeLabel } from './formats';
+import { syntaxOf, typeLabel } from './formats';
 import { describeExpiry, ReadNotices, ScopeTitle } from './parts';
 import { readPage, toVersion, useWatched, type Version } from './read';
 import { RollbackDialog } from './rollback';
@@ -30,8 +30,7 @@ type View = 'text' | 'formatted' | 'bytes';
 
 /** Who has written this version, when and why. */
 function LastChange({ name, index }: { name: Bytes; index: number }) {
-    const load = (signal: AbortSignal) => readRecord(index, { key: name, summary: true }, signal);
-    const { value, isCurrent, problem } = useLoad(load, [index]);
+    const { record, problem } = useSummary(index, name);
     const unknown =
         problem?.code === 'compacted'
             ? t(
@@ -41,7 +40,7 @@ function LastChange({ name, index }: { name: Bytes; index: number }) {
             : t(`Set by #${index}.`, `La escribió #${index}.`);
     return (
         <div class="card last-change">
-            {value && isCurrent ? <Byline record={value} /> : <p class="hint">{unknown}</p>}
+            {record ? <Byline record={record} /> : <p class="hint">{unknown}</p>}
         </div>
     );
 }
@@ -94,7 +93,7 @@ function Value({ name, version }: { name: Bytes; version: Version }) {
         if (view === 'bytes') return toHexLines(decodeValue(version));
         return view === 'formatted' ? module?.formatJson(value!) : value;
     }, [index, view, module]);
-    const syntax = type ? syntaxOfType(type) : syntaxOfName(name);
+    const syntax = syntaxOf(name, type);
     return (
         <div class="box value">
             <div class="head row">

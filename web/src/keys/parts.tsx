@@ -4,12 +4,12 @@ import { Fragment, type ComponentChildren } from 'preact';
 import { ErrorNotice, KeyName } from '../components/controls';
 import type { KeyDiffProps } from '../components/diff';
 import { Title } from '../components/page';
-import { type Problem, useLoad } from '../lib/api';
+import type { Problem } from '../lib/api';
 import { type Bytes, formatKey, NO_BYTES, SLASH } from '../lib/bytes';
 import { count, formatDateTime, t } from '../lib/i18n';
 import { recordHash, toHash } from '../lib/location';
 import type { Scope } from '../lib/session';
-import { readRecord } from '../log/records';
+import { useSummary } from '../log/records';
 import { type Expiry, hasSameExpiry, type Pair } from './read';
 
 /** Of a deeper path, the breadcrumbs have only the last folders. */
@@ -108,12 +108,11 @@ export const describeProgress = (keys: number) =>
 
 /** Like `#42 (4 Jan 2027, 12:00:00 UTC)`. The token may not see the record. */
 export function Moment({ index }: { index: number }) {
-    const load = (signal: AbortSignal) => readRecord(index, { summary: true }, signal);
-    const { value, isCurrent } = useLoad(load, [index]);
-    if (!value || !isCurrent) return <>#{index}</>;
+    const { record } = useSummary(index);
+    if (!record) return <>#{index}</>;
     return (
         <>
-            <a href={recordHash(index)}>#{index}</a> ({formatDateTime(value.time_ms)})
+            <a href={recordHash(index)}>#{index}</a> ({formatDateTime(record.time_ms)})
         </>
     );
 }

@@ -2,17 +2,17 @@
 
 import { GitCompareArrows, History, RotateCcw } from 'lucide';
 import type { ComponentChildren } from 'preact';
-import { useState } from 'preact/hooks';
+import { useEffect, useState } from 'preact/hooks';
 import { ErrorNotice, Field, Icon, Loading } from '../components/controls';
 import { Dialog } from '../components/dialog';
 import { useAction, useLoad } from '../lib/api';
 import { t } from '../lib/i18n';
-import { toHash } from '../lib/location';
+import { currentParams, indexParam, replaceHash, toHash } from '../lib/location';
 import { type Scope, useSession } from '../lib/session';
 import type { LogRecord } from '../lib/types';
 import { Entry } from '../log/entry';
 import { HistoryStart } from '../log/log';
-import { hasChanges, readRecords } from '../log/records';
+import { readChanges } from '../log/records';
 import { describeScope, Moment } from './parts';
 import { readPage } from './read';
 import { RollbackDialog } from './rollback';
@@ -112,6 +112,12 @@ export function RollbackButton({ scope, to }: { scope: Scope; to: number }) {
 
 /** `at` is undefined if that state cannot be read. */
 export function PastBanner({ scope, at }: { scope: Scope; at?: number }) {
+    // An age in the URL would mean another state at each read.
+    useEffect(() => {
+        const params = currentParams();
+        if (at !== undefined && at !== indexParam(params.at))
+            replaceHash(toHash('#keys', { ...params, at }));
+    }, [at]);
     return (
         <div class="notice warn row past">
             <Icon of={History} />
@@ -143,9 +149,7 @@ export function PastBanner({ scope, at }: { scope: Scope; at?: number }) {
 /** The newest records that have changed a scope. It reads again when `version` changes. */
 export function useChanges(scope: Scope, first: number, version?: unknown) {
     const [limit, setLimit] = useState(first);
-    const load = (signal: AbortSignal) =>
-        // Other kinds of records have no keys, but the whole log would list them.
-        readRecords({ ...scope, outcome: 'applied' }, limit, signal, hasChanges);
+    const load = (signal: AbortSignal) => readChanges(scope, limit, signal);
     const { value, problem } = useLoad(load, [limit, version]);
     const showOlder = value?.older === undefined ? undefined : () => setLimit(limit * 4);
     return { records: value?.records, problem, showOlder };

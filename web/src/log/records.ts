@@ -1,7 +1,8 @@
 // Reads the log, the newest record first.
 
 import { useState } from 'preact/hooks';
-import { send, sleep, usePolling, withTimeout } from '../lib/api';
+import { send, sleep, useLoad, usePolling, withTimeout } from '../lib/api';
+import type { Bytes } from '../lib/bytes';
 import { type Query, toQuery } from '../lib/location';
 import type { LogRecord } from '../lib/types';
 
@@ -11,8 +12,6 @@ const PAGES_MAX = 20;
 const POLL_INTERVAL_MS = 1000;
 /** Requests wait until the user has stopped typing for this long. */
 export const DEBOUNCE_MS = 250;
-
-export const hasChanges = (record: LogRecord) => Boolean(record.changes);
 
 /** Reads summaries backwards from `filter.from`, or from the end. `older` is where to continue. */
 export async function readRecords(
@@ -43,11 +42,22 @@ export async function readRecords(
     return { records, older, applied: applied ?? 0, historyId };
 }
 
+/** The newest records that have changed keys. Without a scope, the log has other kinds too. */
+export const readChanges = (filter: Query, limit: number, signal: AbortSignal) =>
+    readRecords({ ...filter, outcome: 'applied' }, limit, signal, (it) => Boolean(it.changes));
+
 /** Undefined if the node lacks it, or the token may not see it. */
 export async function readRecord(index: number, filter: Query, signal: AbortSignal) {
     const path = `/v1/log?${toQuery({ ...filter, since: index, until: index })}`;
     const line = await (await send({ path }, withTimeout(signal))).text();
     return line ? (JSON.parse(line) as LogRecord) : undefined;
+}
+
+/** The summary of one record, as far as it concerns `key`. Undefined while it is not known. */
+export function useSummary(index: number, key?: Bytes) {
+    const load = (signal: AbortSignal) => readRecord(index, { key, summary: true }, signal);
+    const { value, isCurrent, problem } = useLoad(load, [index]);
+    return { record: isCurrent ? value : undefined, problem };
 }
 
 /** One page. The newest one is polled for the records that were added since. */
