@@ -49,9 +49,12 @@ function sectionsOf(session: Session, hasFaults: boolean) {
     return sections.filter((it) => it !== false);
 }
 
-/** A page of keys or of the log. With another `key`, it starts afresh. */
+/**
+ * A page of keys or of the log. With another `key`, it starts afresh. It gets its parameters as
+ * props: while it renders, the URL may be that of the next page already.
+ */
 function dataPage(section: string, session: Session) {
-    const { key, prefix = NO_BYTES, at, from, to, record } = currentParams();
+    const { key, prefix = NO_BYTES, at, search, cursor, from, to, record } = currentParams();
     const scope: Scope = key ? { key } : { prefix };
     const id = toHash(section, { ...scope, at });
     const recordIndex = indexParam(record);
@@ -71,7 +74,8 @@ function dataPage(section: string, session: Session) {
     if (section === '#compare' && fromIndex !== undefined) {
         return <ComparePage key={id} scope={scope} from={fromIndex} to={indexParam(to)} />;
     }
-    return key ? <KeyPage key={id} name={key} /> : <FolderPage key={id} prefix={prefix} />;
+    if (key) return <KeyPage key={id} name={key} at={at} />;
+    return <FolderPage key={id} {...{ prefix, at, search, cursor }} />;
 }
 
 /** Why there is nothing to show yet. */

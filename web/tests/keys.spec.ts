@@ -307,6 +307,27 @@ test('any two versions are compared, and a key is deleted and restored', async (
     await expect(button(page.locator('.past'), /^Restore/)).toBeHidden();
 });
 
+test('a page that renders while the URL changes leaves the new URL alone', async ({
+    page,
+    cluster,
+}) => {
+    const [node] = await cluster.start(1);
+    await node!.put('old', '1');
+    await page.goto(`${node!.url}/#keys?key=old`);
+    await expect(button(page, 'Delete…')).toBeVisible();
+    const { index } = await node!.put('new/a', 'wanted');
+    const hash = `#keys?prefix=new/&at=${index}`;
+    await button(page, 'Delete…').evaluate(async (button: HTMLElement, hash) => {
+        window.history.replaceState(null, '', hash);
+        button.click();
+        // Effects run after the next frame.
+        for (let frame = 0; frame < 3; frame++) await new Promise(requestAnimationFrame);
+        dispatchEvent(new Event('hashchange'));
+    }, hash);
+    expect(page.url()).toBe(`${node!.url}/${hash}`);
+    await expect(table(page)).toContainText('wanted');
+});
+
 test.describe('in Madrid', () => {
     test.use({ timezoneId: 'Europe/Madrid' });
 

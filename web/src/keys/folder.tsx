@@ -283,9 +283,16 @@ export function AllowedPrefixes({
     );
 }
 
-export function FolderPage({ prefix }: { prefix: Bytes }) {
+interface FolderProps {
+    prefix: Bytes;
+    at?: Bytes;
+    search?: Bytes;
+    cursor?: Bytes;
+}
+
+export function FolderPage({ prefix, at, search, cursor }: FolderProps) {
     const session = useSession();
-    const { at, search, cursor } = currentParams();
+
     const scope = { prefix };
     const list = { at, search, cursor, folders: !search, limit: ROWS_SHOWN };
     const { page, isCurrent, ...state } = useWatched(scope, list, search ? DEBOUNCE_MS : 0);

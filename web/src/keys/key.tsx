@@ -9,7 +9,7 @@ import { KeyDiff } from '../components/diff';
 import { useLoad } from '../lib/api';
 import { type Bytes, decodeValue, formatKey, hasCrlf, toBase64, toHexLines } from '../lib/bytes';
 import { count, language, plural, size, t } from '../lib/i18n';
-import { currentParams, textParam, toHash } from '../lib/location';
+import { textParam, toHash } from '../lib/location';
 import { useSession } from '../lib/session';
 import type { Item, LogRecord } from '../lib/types';
 import { Byline } from '../log/entry';
@@ -151,9 +151,9 @@ function DeleteDialog({ name, close }: { name: Bytes; close: () => void }) {
 
 const missing = () => t('This key does not exist now.', 'Esta clave no existe ahora.');
 
-export function KeyPage({ name }: { name: Bytes }) {
+export function KeyPage({ name, at }: { name: Bytes; at?: Bytes }) {
     const session = useSession();
-    const { at } = currentParams();
+
     const scope = { key: name };
     const { page, ...state } = useWatched(scope, { at });
     const [dialog, setDialog] = useState<'delete' | { restore: number }>();

@@ -115,7 +115,7 @@ export function PastBanner({ scope, at }: { scope: Scope; at?: number }) {
     // An age in the URL would mean another state at each read.
     useEffect(() => {
         const params = currentParams();
-        if (at !== undefined && at !== indexParam(params.at))
+        if (at !== undefined && params.at && indexParam(params.at) === undefined)
             replaceHash(toHash('#keys', { ...params, at }));
     }, [at]);
     return (
