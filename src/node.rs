@@ -417,7 +417,8 @@ impl Node {
 
         let listeners = self.listen().await?;
         let threads = self.start_threads(&listeners, &auth_policy)?;
-        let transport = self.transport(threads.for_peers(), auth_policy.keyring());
+        let peer_thread = threads.for_peers();
+        let transport = self.transport(peer_thread.clone(), auth_policy.keyring());
 
         // Read before the node serves any request: a node with an identity must not respond like
         // one without.
@@ -463,7 +464,7 @@ impl Node {
 
         // From here on, serve clients and other members.
         let inbox = self.inbox(&identity, &consensus);
-        let proxy = self.start_proxy(&consensus.raft, &auth_policy);
+        let proxy = self.start_proxy(peer_thread, &consensus.raft, &auth_policy);
         let routes = self.routes(store.clone(), inbox, proxy, auth_policy);
         routes_sender.send_replace(routes);
         self.log_started(&identity);
@@ -754,11 +755,11 @@ impl Node {
     }
 
     /// Creates the proxy that forwards requests to the leader, and starts to probe that link.
-    fn start_proxy(&self, raft: &Raft, auth_policy: &AuthPolicy) -> Proxy {
+    fn start_proxy(&self, thread: Worker, raft: &Raft, auth_policy: &AuthPolicy) -> Proxy {
         let election_timeout = self.config.timing.election_timeout_min;
         let forwarder = self
             .environment
-            .forwarder(auth_policy.keyring(), election_timeout);
+            .forwarder(thread, auth_policy.keyring(), election_timeout);
         let proxy = Proxy::new(forwarder, LinkFaults::new(self.faults.clone()));
         leader_probe::spawn(raft.clone(), proxy.clone(), &self.tasks);
         proxy

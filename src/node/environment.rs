@@ -45,8 +45,10 @@ pub trait Environment: Send + Sync + 'static {
     fn transport(&self, thread: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport>;
 
     /// Creates the client that forwards requests to the leader, over TLS if there are keys.
+    /// Its streams belong to `thread`.
     fn forwarder(
         &self,
+        thread: Worker,
         keyring: Option<&Keyring>,
         election_timeout: Duration,
     ) -> Arc<dyn Forwarder>;
@@ -121,12 +123,14 @@ impl Environment for SystemEnvironment {
 
     fn forwarder(
         &self,
+        thread: Worker,
         keyring: Option<&Keyring>,
         election_timeout: Duration,
     ) -> Arc<dyn Forwarder> {
         Arc::new(HttpForwarder::new(
+            thread,
             keyring,
-            self.resolver.clone(),
+            &self.resolver,
             election_timeout,
         ))
     }

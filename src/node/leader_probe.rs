@@ -1,6 +1,6 @@
 //! Checks that this node can call its leader. Heartbeats show only the other direction.
 //!
-//! A probe uses the connections of forwarded writes. It is a control request, which admission
+//! A probe uses the connections of forwarded requests. It is a control request, which admission
 //! control never delays, and any response counts. So an overloaded leader passes.
 
 use std::time::Duration;

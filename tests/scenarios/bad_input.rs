@@ -10,6 +10,7 @@ use serde_json::{Value as Json, json};
 use crate::support::{self, peer_messages};
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
+use support::peer_stream::send_message;
 use support::{WAIT_TIMEOUT, consistently, eventually};
 
 const PEER_ROUTES: [&str; 8] = [
@@ -741,14 +742,14 @@ fn messages_for_another_cluster_or_node_or_of_another_version_are_refused() {
             let refused = || node.metric("bitacora_peer_messages_refused_total", "");
             let before = refused();
             for route in PEER_ROUTES {
-                let response = node.send(&post(route, foreign.seal(b"")));
-                assert_problem(&response, 421, "wrong_cluster");
-                let response = node.send(&post(route, misaddressed.seal(b"")));
-                assert_problem(&response, 421, "wrong_node");
+                for (peer, code) in [(&foreign, "wrong_cluster"), (&misaddressed, "wrong_node")] {
+                    let response = send_message(node.port, route, &peer.seal(b"")).unwrap();
+                    assert_eq!(response.expect_status(421).code(), code);
+                }
                 for version in [0, 3, 5, 255] {
                     let mut old = right.seal(b"");
                     old[3] = version;
-                    assert_problem(&node.send(&post(route, old)), 400, "bad_peer_message");
+                    assert_bad_message(node, route, &old);
                 }
             }
             let counted = refused() - before;
@@ -792,10 +793,10 @@ fn garbage_and_truncated_envelopes_are_refused_on_every_peer_route() {
             let mut connection = Connection::open(node.port).unwrap();
             for route in PEER_ROUTES {
                 for cut in 0..sealed.len() {
-                    let response = connection.exchange(&post(route, &sealed[..cut])).unwrap();
-                    assert_problem(&response, 400, "bad_peer_message");
+                    assert_bad_message(node, route, &sealed[..cut]);
                 }
                 for garbage in garbage() {
+                    assert_bad_message(node, route, &garbage);
                     let response = connection.exchange(&post(route, garbage)).unwrap();
                     assert_problem(&response, 400, "bad_peer_message");
                 }
@@ -808,6 +809,18 @@ fn garbage_and_truncated_envelopes_are_refused_on_every_peer_route() {
             }
         }
     });
+}
+
+#[track_caller]
+fn assert_bad_message(node: &Node, route: &str, message: &[u8]) {
+    let response = send_message(node.port, route, message).unwrap();
+    let found = (response.status, response.code());
+    let start = &message[..message.len().min(100)];
+    assert_eq!(
+        found,
+        (400, "bad_peer_message".into()),
+        "{route} {start:?}: {response}"
+    );
 }
 
 fn garbage() -> Vec<Vec<u8>> {
@@ -861,13 +874,8 @@ fn a_valid_envelope_with_a_forged_body_is_refused_and_leaves_the_term_unchanged(
                 } else {
                     forgeries()
                 };
-                for (number, body) in malformed_bodies().iter().chain(&forged).enumerate() {
-                    let response = node.send(&post(route, peer.seal(body)));
-                    assert_eq!(
-                        response.status, 400,
-                        "{route}, forgery {number}: {response}"
-                    );
-                    assert_problem(&response, 400, "bad_peer_message");
+                for body in malformed_bodies().iter().chain(&forged) {
+                    assert_bad_message(node, route, &peer.seal(body));
                 }
             }
         }
@@ -883,8 +891,7 @@ fn non_contiguous_entries_are_refused() {
             let vote = peer_messages::vote(0, peer.from.get(), true);
             let body = [vote, peer_messages::blank_entries(0, 7..8)].concat();
             for route in ["/append", "/heartbeat"] {
-                let response = node.send(&post(route, peer.seal(&body)));
-                assert_problem(&response, 400, "bad_peer_message");
+                assert_bad_message(node, route, &peer.seal(&body));
             }
         }
     });

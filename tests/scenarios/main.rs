@@ -64,6 +64,7 @@ mod rust_client;
 mod secrets;
 mod security;
 mod slow_disk;
+mod streams;
 #[path = "../support/mod.rs"]
 mod support;
 mod systemd;

@@ -11,6 +11,7 @@ use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::{Connection, Request, Response, delete, get, post, put};
 use support::peer_messages::{DURABLE, blank_entries, bytes, chunk_response, log_id, number, vote};
+use support::peer_stream::send_message;
 use support::process::command;
 use support::{BITACORA, WAIT_TIMEOUT, assert_when_timed, eventually};
 
@@ -354,8 +355,8 @@ fn a_snapshot_behind_the_followers_log_does_not_crash_it() {
     cluster.nodes[leader].kill();
     cluster.nodes[other].kill();
     let node = &cluster.nodes[follower];
-    let response = node
-        .send(&post("/append", link.entries(term, last, 3)))
+    let response = send_message(node.port, "/append", &link.entries(term, last, 3))
+        .unwrap()
         .expect_status(200);
     assert_eq!(response.body, DURABLE, "all of it is on disk");
 
@@ -426,15 +427,16 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
     let node = &cluster.nodes[follower];
     // A second leader sent three entries to this node only. Then a third leader was elected without
     // these entries. Its log has entries of the first term in their place, and more.
-    let response = node
-        .send(&post("/append", second.entries(term + 1, last, 3)))
+    let response = send_message(node.port, "/append", &second.entries(term + 1, last, 3))
+        .unwrap()
         .expect_status(200);
     assert_eq!(response.body, DURABLE, "all of it is on disk");
     let covered = (last.0, last.1 + 10);
     install_snapshot(node, &third, term + 2, covered);
     let next = third.entries(term + 2, covered, 1);
     assert_eq!(
-        node.send(&post("/append", next.clone()))
+        send_message(node.port, "/append", &next)
+            .unwrap()
             .expect_status(200)
             .body,
         DURABLE
@@ -449,7 +451,7 @@ fn uncommitted_entries_are_discarded_when_a_snapshot_extends_past_them() {
             .filter(|response| response.status == 200)
     });
     let replicate = || {
-        node.try_send(&post("/append", next.clone()))
+        send_message(node.port, "/append", &next)
             .ok()
             .filter(|response| response.status == 200)
     };

@@ -6,8 +6,11 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use prost::Message;
+
 use crate::support::cluster::{Cluster, Node};
 use crate::support::http::{get, put};
+use crate::support::peer_stream::{Frame, response_frame};
 use crate::support::{WAIT_TIMEOUT, consistently, eventually};
 
 /// How long messages are counted.
@@ -43,12 +46,46 @@ impl FakeFollower {
         fake
     }
 
+    /// Returns the response.
+    fn count_message(&self, path: &str) -> (u16, Vec<u8>) {
+        *self
+            .counts
+            .lock()
+            .unwrap()
+            .entry(path.to_owned())
+            .or_default() += 1;
+        self.response.lock().unwrap().clone()
+    }
+
+    fn serve_stream(
+        &self,
+        path: &str,
+        mut reader: impl Read,
+        mut writer: impl Write,
+    ) -> Option<()> {
+        writer.write_all(b"HTTP/1.1 101 Yes\r\n\r\n").ok()?;
+        loop {
+            let mut length = [0; 4];
+            reader.read_exact(&mut length).ok()?;
+            let mut encoded = vec![0; u32::from_be_bytes(length) as usize];
+            reader.read_exact(&mut encoded).ok()?;
+            let frame = Frame::decode(&encoded[..]).unwrap();
+            if frame.request.is_some() {
+                let (status, body) = self.count_message(path);
+                writer
+                    .write_all(&response_frame(frame.id, status, &body))
+                    .ok()?;
+            }
+        }
+    }
+
     /// Serves until the client closes the connection.
     fn serve(&self, mut connection: TcpStream) -> Option<()> {
         let mut reader = BufReader::new(connection.try_clone().unwrap());
         loop {
             let mut head = String::new();
             let mut length = 0;
+            let mut is_upgrade = false;
             reader.read_line(&mut head).ok().filter(|read| *read > 0)?;
             loop {
                 let mut line = String::new();
@@ -56,14 +93,17 @@ impl FakeFollower {
                 if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
                     length = value.trim().parse().unwrap();
                 }
+                is_upgrade |= line.starts_with("upgrade:");
                 if line.trim().is_empty() {
                     break;
                 }
             }
             reader.read_exact(&mut vec![0; length]).ok()?;
             let path = head.split(' ').nth(1)?.to_owned();
-            *self.counts.lock().unwrap().entry(path).or_default() += 1;
-            let (status, body) = self.response.lock().unwrap().clone();
+            if is_upgrade {
+                return self.serve_stream(&path, reader, connection);
+            }
+            let (status, body) = self.count_message(&path);
             let head = format!(
                 "HTTP/1.1 {status} It\r\nContent-Length: {}\r\n\r\n",
                 body.len()

@@ -53,8 +53,13 @@ impl Environment for Machine {
         transport
     }
 
-    fn forwarder(&self, keyring: Option<&Keyring>, timeout: Duration) -> Arc<dyn Forwarder> {
-        self.system.forwarder(keyring, timeout)
+    fn forwarder(
+        &self,
+        thread: Worker,
+        keyring: Option<&Keyring>,
+        timeout: Duration,
+    ) -> Arc<dyn Forwarder> {
+        self.system.forwarder(thread, keyring, timeout)
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<io::Result<Listener>> {

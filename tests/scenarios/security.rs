@@ -17,6 +17,7 @@ use support::http::{
     self, Connection, DEFAULT_TIMEOUT, JsonStream, Request, Response, StreamItem, delete, get,
     post, put,
 };
+use support::peer_stream::PeerStream;
 use support::secret::create_token;
 use support::{WAIT_TIMEOUT, eventually, secret};
 
@@ -457,6 +458,30 @@ fn only_nodes_with_the_secret_can_send_messages_to_nodes() {
         before,
         "the messages have disturbed the cluster"
     );
+}
+
+#[test]
+fn an_open_stream_takes_no_message_after_its_key_was_removed() {
+    let old = secret::new();
+    let cluster = Cluster::start_secured(1, &[], &old);
+    let node = &cluster.nodes[0];
+    let tls = peer_tls_config(&cluster, &old);
+    let open = |route| PeerStream::open(Connection::open_tls(node.port, &tls).unwrap(), route);
+    let mut streams = ["/append", "/heartbeat", "/read-index", "/propose"].map(open);
+    let mut send_on_all = || {
+        streams
+            .each_mut()
+            .map(|stream| stream.call(b"", b"no message"))
+    };
+    assert!(send_on_all().iter().all(Result::is_ok));
+
+    node.write_secret(&secret::new());
+    // The messages also keep the streams from becoming idle.
+    eventually("the streams end", WAIT_TIMEOUT, || {
+        let has_new_keys = node.log_text().contains(r#""event":"new_keys""#);
+        let responses = send_on_all();
+        has_new_keys.then(|| assert!(responses.iter().all(Result::is_err), "{responses:?}"))
+    });
 }
 
 #[test]

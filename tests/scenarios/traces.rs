@@ -333,11 +333,12 @@ fn a_forwarded_request_inherits_the_sampling_decision() {
 fn an_invalid_peer_message_creates_no_span() {
     let collector = Collector::start();
     let cluster = start_traced(&collector.url(), &[]);
-    for route in ["/append", "/snapshot"] {
-        let junk = post(route, "junk").header("traceparent", TRACEPARENT);
-        let response = cluster.nodes[0].send(&junk);
-        assert!(response.status >= 400, "{response}");
-    }
+    let junk = post("/snapshot", "junk").header("traceparent", TRACEPARENT);
+    cluster.nodes[0].send(&junk).expect_status(400);
+    let connection = support::http::Connection::open(cluster.nodes[0].port).unwrap();
+    let mut stream = support::peer_stream::PeerStream::open(connection, "/append");
+    let response = stream.call(TRACEPARENT.as_bytes(), b"junk");
+    response.unwrap().expect_status(400);
     cluster.nodes[0]
         .send(&put("/v1/kv/last", "v"))
         .expect_status(200);

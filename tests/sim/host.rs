@@ -18,7 +18,7 @@ use bitacora_os::fake::{MemDisk, TearPolicy};
 use bitacora_os::random::Random;
 use bitacora_os::scope::SimulatedProcess;
 use bitacora_peer::proxy::Forwarder;
-use bitacora_peer::{BoxFuture, Transport};
+use bitacora_peer::{BoxFuture, FORWARDED_RESPONSE_MAX_BYTES, RESPONSE_MAX_BYTES, Transport};
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::Worker;
 use bitacora_telemetry::{Metrics, Telemetry, Traces};
@@ -314,17 +314,19 @@ impl Environment for SimEnvironment {
 
     fn transport(&self, _: Worker, keyring: Option<&Keyring>) -> Arc<dyn Transport> {
         self.net.set_keyring(self.me, keyring.cloned());
-        Arc::new(SimTransport {
-            net: self.net.clone(),
-            me: self.me,
-        })
+        Arc::new(SimTransport::new(
+            self.net.clone(),
+            self.me,
+            RESPONSE_MAX_BYTES,
+        ))
     }
 
-    fn forwarder(&self, _: Option<&Keyring>, _: Duration) -> Arc<dyn Forwarder> {
-        Arc::new(SimTransport {
-            net: self.net.clone(),
-            me: self.me,
-        })
+    fn forwarder(&self, _: Worker, _: Option<&Keyring>, _: Duration) -> Arc<dyn Forwarder> {
+        Arc::new(SimTransport::new(
+            self.net.clone(),
+            self.me,
+            FORWARDED_RESPONSE_MAX_BYTES,
+        ))
     }
 
     fn listen(&self, _at: SocketAddr) -> BoxFuture<io::Result<Listener>> {

@@ -52,6 +52,7 @@ mod replicate;
 mod restore;
 mod run;
 mod secret_rotation;
+mod stream;
 mod tables;
 mod token_client;
 mod upgrade;
@@ -75,7 +76,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 73] = [
+const REQUIRED_COUNTERS: [&str; 74] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
@@ -107,6 +108,7 @@ const REQUIRED_COUNTERS: [&str; 73] = [
     "upgrades_refused",
     "disk_rollbacks_detected",
     "forwarded",
+    "streams_broken",
     "histories_read",
     "journal_gaps_reported",
     "journal_lines_checked",

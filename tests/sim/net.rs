@@ -1,21 +1,23 @@
 //! The simulated network. The seed decides which messages are delayed, lost, duplicated or cut off.
-//! All others go to the routes of the receiver.
+//! All others go to the routes of the receiver. For the connections of streams, see `stream`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, header};
+use axum::http::{Extensions, HeaderMap, HeaderValue, Method, Request, header};
 use bitacora::api::{ConnectionTrust, Routes};
 use bitacora_os::scope::SimulatedProcess;
 use bitacora_peer::proxy::Forwarder;
+use bitacora_peer::stream::Streams;
 use bitacora_peer::{
     BoxFuture, FORWARDED_RESPONSE_MAX_BYTES, HttpRequest, HttpResponse, Message, PeerError,
-    RESPONSE_MAX_BYTES, Rpc, Transport,
+    RESPONSE_MAX_BYTES, Rpc, TrafficClass, Transport,
 };
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
+use bitacora_tasks::Worker;
 use bitacora_types::NodeUrl;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
@@ -26,10 +28,11 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::invariants::InvariantChecker;
+use crate::stream::SimConnector;
 
 /// Stands for clients and the operator, which are not nodes. Partitions do not affect them.
 pub const EXTERNAL: usize = usize::MAX;
-const PACKET_BYTES: usize = 500;
+pub const PACKET_BYTES: usize = 500;
 /// How long a client keeps a streaming response open.
 pub const WATCH_DURATION: Duration = Duration::from_secs(1);
 
@@ -40,7 +43,7 @@ pub struct NetworkConditions {
     pub delay_max_us: u64,
     /// One message in this many takes 50 times as long. 0 means none.
     pub slow_one_in: u32,
-    /// Lost messages per thousand, in each direction.
+    /// Lost messages per thousand, in each direction. A quarter as many writes break their stream.
     pub loss_per_mille: u32,
     /// Requests per thousand that arrive twice.
     pub duplicates_per_mille: u32,
@@ -66,6 +69,8 @@ pub enum LinkFault {
 struct Host {
     routes: Option<watch::Receiver<Routes>>,
     process: Option<SimulatedProcess>,
+    /// Dropped when the node stops listening, which closes its streams.
+    listening: Option<watch::Sender<()>>,
     /// Notifies the node that a peer has closed a connection.
     disconnects: Option<watch::Sender<u64>>,
     /// When the last process began to listen.
@@ -74,6 +79,20 @@ struct Host {
     has_power: bool,
     /// The keys of the running node, if the cluster has a secret.
     keyring: Option<Keyring>,
+}
+
+/// One run of a node that listens.
+pub struct Listener {
+    pub process: SimulatedProcess,
+    /// Its sender is dropped when the run ends.
+    pub closed: watch::Receiver<()>,
+}
+
+/// How the bytes of one write to a stream arrive.
+pub struct Pieces {
+    pub first_bytes: usize,
+    /// The stream breaks instead of delivering the rest.
+    pub breaks: bool,
 }
 
 struct Inner {
@@ -109,6 +128,17 @@ pub struct SimResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
+    pub extensions: Extensions,
+}
+
+impl SimResponse {
+    pub fn into_http(self) -> HttpResponse {
+        HttpResponse {
+            status: self.status,
+            headers: self.headers,
+            body: self.body,
+        }
+    }
 }
 
 /// Why there is no response.
@@ -118,6 +148,15 @@ pub enum ConnectionError {
     Refused,
     /// The receiver exited before it responded.
     Reset,
+}
+
+impl From<ConnectionError> for PeerError {
+    fn from(error: ConnectionError) -> Self {
+        match error {
+            ConnectionError::Refused => Self::unreachable("refused"),
+            ConnectionError::Reset => Self::Broken("reset".to_owned()),
+        }
+    }
 }
 
 impl Net {
@@ -220,7 +259,7 @@ impl Net {
             .extend(links.into_iter().map(|link| (link, fault)));
     }
 
-    fn link_fault(&self, link: (usize, usize)) -> Option<LinkFault> {
+    pub fn link_fault(&self, link: (usize, usize)) -> Option<LinkFault> {
         self.inner().link_faults.get(&link).copied()
     }
 
@@ -239,19 +278,53 @@ impl Net {
             .collect();
         let net = self.clone();
         Body::from_stream(futures_util::stream::iter(packets).then(move |packet| {
-            let mut arrival = Instant::now();
-            if let Some(LinkFault::Thin(rate)) = net.link_fault(link) {
-                let busy_until = &mut net.inner().busy_until;
-                arrival = arrival.max(*busy_until.entry(link).or_insert(arrival));
-                arrival += Duration::from_secs(packet.len() as u64) / rate;
-                busy_until.insert(link, arrival);
-            }
+            let arrival = net.queue_packet(link, packet.len());
             let packet = sender
                 .upgrade()
                 .map(|_| packet)
                 .ok_or("the sender has given up");
             tokio::time::sleep_until(arrival).map(|()| packet)
         }))
+    }
+
+    /// When a packet arrives that is sent now. On a thin link, it waits for all earlier ones.
+    pub fn queue_packet(&self, link: (usize, usize), bytes: usize) -> Instant {
+        let now = Instant::now();
+        let Some(LinkFault::Thin(rate)) = self.link_fault(link) else {
+            return now;
+        };
+        let mut inner = self.inner();
+        let busy_until = inner.busy_until.entry(link).or_insert(now);
+        *busy_until = now.max(*busy_until) + Duration::from_secs(bytes as u64) / rate;
+        *busy_until
+    }
+
+    pub fn split_or_break(&self, bytes: usize) -> Pieces {
+        let mut inner = self.inner();
+        let breaks = inner.random.random_range(0..4000) < inner.conditions.loss_per_mille;
+        // Half of the breaks come after the last byte, which makes the outcome of a write unknown.
+        let is_split = inner.random.random_range(0..if breaks { 2 } else { 8 }) == 0;
+        let first_bytes = if is_split {
+            inner.random.random_range(0..bytes)
+        } else {
+            bytes
+        };
+        Pieces {
+            first_bytes,
+            breaks,
+        }
+    }
+
+    pub fn has_power(&self, node: usize) -> bool {
+        self.inner().hosts[node].has_power
+    }
+
+    pub fn listener(&self, node: usize) -> Option<Listener> {
+        let host = &self.inner().hosts[node];
+        Some(Listener {
+            process: host.process.clone()?,
+            closed: host.listening.as_ref()?.subscribe(),
+        })
     }
 
     /// Called when a process starts to listen.
@@ -267,6 +340,7 @@ impl Net {
         let host = &mut inner.hosts[node];
         host.listening_since_us = now_us;
         host.routes = Some(routes);
+        host.listening = Some(watch::Sender::new(()));
         host.process = Some(process);
         host.disconnects = Some(disconnects);
         host.has_power = true;
@@ -278,7 +352,9 @@ impl Net {
     }
 
     pub fn stop_listening(&self, node: usize) {
-        self.inner().hosts[node].routes = None;
+        let host = &mut self.inner().hosts[node];
+        host.routes = None;
+        host.listening = None;
     }
 
     /// Called when a process has read its keys.
@@ -363,7 +439,7 @@ impl Net {
     }
 
     /// Waits until a message arrives. Returns false if the message is lost.
-    async fn transmit(&self, from: usize, to: usize) -> bool {
+    pub async fn transmit(&self, from: usize, to: usize) -> bool {
         let delay = {
             let mut inner = self.inner();
             inner.messages += 1;
@@ -469,38 +545,14 @@ impl Net {
     async fn send(
         self,
         link: (usize, usize),
-        HttpRequest {
-            method,
-            path_and_query,
-            mut headers,
-            body,
-        }: HttpRequest,
+        request: HttpRequest,
         response_max_bytes: usize,
     ) -> Result<HttpResponse, PeerError> {
-        // Without it, the receiver allows only small messages.
-        headers.insert(header::CONTENT_LENGTH, body.len().into());
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path_and_query)
-            .body(body)
-            .unwrap();
-        *request.headers_mut() = headers;
-        match self.exchange(link, request).await {
-            Ok(response) if response.body.len() > response_max_bytes => {
-                Err(PeerError::Broken("the response is too large".to_owned()))
-            }
-            Ok(SimResponse {
-                status,
-                headers,
-                body,
-            }) => Ok(HttpResponse {
-                status,
-                headers,
-                body,
-            }),
-            Err(ConnectionError::Refused) => Err(PeerError::unreachable("refused")),
-            Err(ConnectionError::Reset) => Err(PeerError::Broken("reset".to_owned())),
+        let response = self.exchange(link, to_request(request)).await?;
+        if response.body.len() > response_max_bytes {
+            return Err(PeerError::Broken("the response is too large".to_owned()));
         }
+        Ok(response.into_http())
     }
 
     fn should_duplicate(&self) -> bool {
@@ -509,9 +561,27 @@ impl Net {
         duplicates_per_mille > 0 && inner.random.random_range(0..1000) < duplicates_per_mille
     }
 
-    fn find_host(&self, url: &NodeUrl) -> Option<usize> {
+    pub fn find_host(&self, url: &NodeUrl) -> Option<usize> {
         self.inner().hosts_by_url.get(url.as_str()).copied()
     }
+}
+
+pub fn to_request(request: HttpRequest) -> Request<Bytes> {
+    let HttpRequest {
+        method,
+        path_and_query,
+        mut headers,
+        body,
+    } = request;
+    // Without it, the receiver allows only small messages.
+    headers.insert(header::CONTENT_LENGTH, body.len().into());
+    let mut request = Request::builder()
+        .method(method)
+        .uri(path_and_query)
+        .body(body)
+        .unwrap();
+    *request.headers_mut() = headers;
+    request
 }
 
 async fn serve(
@@ -534,6 +604,7 @@ async fn serve(
     let response = SimResponse {
         status: parts.status.as_u16(),
         headers: parts.headers,
+        extensions: parts.extensions,
         body,
     };
     checks.check_response(node, is_write, &response);
@@ -555,9 +626,47 @@ async fn collect_stream(body: Body) -> Bytes {
 }
 
 /// The connection of one node to the others.
+#[derive(Clone)]
 pub struct SimTransport {
-    pub net: Net,
-    pub me: usize,
+    net: Net,
+    me: usize,
+    streams: Arc<Streams>,
+}
+
+impl SimTransport {
+    pub fn new(net: Net, me: usize, response_max_bytes: usize) -> Self {
+        let connector = Arc::new(SimConnector {
+            net: net.clone(),
+            me,
+        });
+        let streams = Streams::new(connector, Worker::current(), response_max_bytes);
+        Self {
+            net,
+            me,
+            streams: Arc::new(streams),
+        }
+    }
+
+    async fn send(
+        self,
+        to: NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let response = async {
+            if message.rpc.traffic_class() == TrafficClass::Stream {
+                return self.streams.call_rpc(&to, message).await;
+            }
+            let to = self.net.find_host(&to);
+            let to = to.ok_or_else(|| PeerError::unreachable("no such host"))?;
+            let response = self
+                .net
+                .send((self.me, to), message.into(), RESPONSE_MAX_BYTES);
+            response.await?.into_body()
+        };
+        let response = tokio::time::timeout(timeout, response).await;
+        response.unwrap_or(Err(PeerError::Timeout(timeout)))
+    }
 }
 
 impl Transport for SimTransport {
@@ -567,33 +676,16 @@ impl Transport for SimTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let net = self.net.clone();
-        let me = self.me;
-        let to = self.net.find_host(to);
-        let Some(to) = to else {
-            let unknown = Err(PeerError::unreachable("no such host"));
-            return Box::pin(std::future::ready(unknown));
-        };
-        let may_duplicate = message.rpc != Rpc::Control;
-        let request = HttpRequest::from(message);
-        if net.should_duplicate() && may_duplicate {
-            let duplicate = net
+        if self.net.should_duplicate()
+            && message.rpc != Rpc::Control
+            && let Some(process) = SimulatedProcess::current()
+        {
+            let duplicate = self
                 .clone()
-                .send((me, to), request.clone(), RESPONSE_MAX_BYTES);
-            let duplicate = async move {
-                let _ = tokio::time::timeout(Duration::from_secs(5), duplicate).await;
-            };
-            if let Some(process) = SimulatedProcess::current() {
-                let _task = process.spawn(duplicate);
-            }
+                .send(to.clone(), message.clone(), Duration::from_secs(5));
+            let _task = process.spawn(duplicate);
         }
-        Box::pin(async move {
-            let response = net.send((me, to), request, RESPONSE_MAX_BYTES);
-            let response = tokio::time::timeout(timeout, response).await;
-            response
-                .unwrap_or(Err(PeerError::Timeout(timeout)))?
-                .into_body()
-        })
+        Box::pin(self.clone().send(to.clone(), message, timeout))
     }
 
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
@@ -636,5 +728,10 @@ impl Forwarder for SimTransport {
             net.send((me, to), request, FORWARDED_RESPONSE_MAX_BYTES)
                 .await
         })
+    }
+
+    fn streams(&self) -> &Streams {
+        self.net.count("forwarded");
+        &self.streams
     }
 }

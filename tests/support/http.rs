@@ -287,7 +287,7 @@ impl Connection {
         }
     }
 
-    fn read_exact(&mut self, count: usize) -> io::Result<Vec<u8>> {
+    pub fn read_exact(&mut self, count: usize) -> io::Result<Vec<u8>> {
         while self.unread.len() < count {
             if !self.fill()? {
                 return Err(ErrorKind::UnexpectedEof.into());

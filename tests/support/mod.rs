@@ -33,6 +33,7 @@ pub mod http;
 pub mod load;
 pub mod netns;
 pub mod peer_messages;
+pub mod peer_stream;
 pub mod ports;
 pub mod process;
 pub mod secret;

@@ -24,6 +24,7 @@ use tokio::net::TcpStream;
 
 use super::pool::{Limits, Pool};
 use super::resolver::{Resolver, is_unknown_name};
+use super::stream::Streams;
 use super::{
     BoxFuture, HttpRequest, HttpResponse, Message, PeerError, RESPONSE_MAX_BYTES, TrafficClass,
     Transport, with_timeout,
@@ -37,7 +38,7 @@ const LIMITS: Limits = Limits {
 
 /// Sends messages over HTTP.
 pub struct HttpTransport {
-    log: Arc<Pool>,
+    streams: Arc<Streams>,
     control: Arc<Pool>,
     snapshot: Arc<Pool>,
     thread: Worker,
@@ -49,7 +50,7 @@ impl HttpTransport {
     pub fn new(thread: Worker, keyring: Option<&Keyring>, resolver: Resolver) -> Self {
         let pool = || Arc::new(Pool::new(keyring, resolver.clone(), LIMITS));
         Self {
-            log: pool(),
+            streams: Arc::new(Streams::new(pool(), thread.clone(), RESPONSE_MAX_BYTES)),
             control: pool(),
             snapshot: pool(),
             thread,
@@ -57,12 +58,14 @@ impl HttpTransport {
         }
     }
 
-    fn pool(&self, class: TrafficClass) -> Arc<Pool> {
-        match class {
-            TrafficClass::Log => self.log.clone(),
-            TrafficClass::Control => self.control.clone(),
-            TrafficClass::Snapshot => self.snapshot.clone(),
-        }
+    fn send_on_stream(
+        &self,
+        to: NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Bytes, PeerError>> {
+        let streams = self.streams.clone();
+        Box::pin(async move { with_timeout(timeout, streams.call_rpc(&to, message)).await })
     }
 }
 
@@ -73,9 +76,13 @@ impl Transport for HttpTransport {
         message: Message,
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let thread = self.thread.clone();
-        let pool = self.pool(message.rpc.traffic_class());
         let to = to.clone();
+        let pool = match message.rpc.traffic_class() {
+            TrafficClass::Stream => return self.send_on_stream(to, message, timeout),
+            TrafficClass::Control => self.control.clone(),
+            TrafficClass::Snapshot => self.snapshot.clone(),
+        };
+        let thread = self.thread.clone();
         let call = async move {
             with_timeout(timeout, pool.send(&to, &message.into()))
                 .await?
@@ -139,10 +146,6 @@ impl From<Message> for HttpRequest {
     }
 }
 
-/// How much of a peer's error is kept. Nodes that wait for each other quote each other's errors,
-/// which would otherwise grow with every attempt.
-const QUOTE_MAX_CHARS: usize = 1000;
-
 impl HttpResponse {
     /// The body of a successful response to a [`Message`].
     ///
@@ -152,20 +155,7 @@ impl HttpResponse {
         if (200..300).contains(&self.status) {
             return Ok(self.body);
         }
-        // If the server is not a node, the body is not a problem. The status is still reported.
-        let problem: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        let text = |name: &str| -> String {
-            let text = problem
-                .get(name)
-                .and_then(serde_json::Value::as_str)
-                .unwrap_or_default();
-            text.chars().take(QUOTE_MAX_CHARS).collect()
-        };
-        Err(PeerError::Refused {
-            status: self.status,
-            code: text("code"),
-            detail: text("detail"),
-        })
+        Err(PeerError::from_problem(self.status, &self.body))
     }
 }
 
@@ -176,7 +166,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::Rpc;
+    use crate::{QUOTE_MAX_CHARS, Rpc};
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -263,10 +253,10 @@ mod tests {
     #[tokio::test]
     async fn messages_of_one_lane_share_a_connection_and_other_lanes_have_their_own() {
         let pair = Pair::new().await;
-        let (first, mut stream) = pair.round_trip(Rpc::Append, &ok("one")).await;
+        let (first, mut stream) = pair.round_trip(Rpc::Snapshot, &ok("one")).await;
         assert_eq!(first.unwrap(), "one");
         assert_eq!(
-            pair.round_trip(Rpc::Heartbeat, &ok("two")).await.0.unwrap(),
+            pair.round_trip(Rpc::Vote, &ok("two")).await.0.unwrap(),
             "two"
         );
         let node = async {
@@ -274,7 +264,7 @@ mod tests {
             stream.write_all(ok("three").as_bytes()).await.unwrap();
         };
         assert_eq!(
-            tokio::join!(pair.call(Rpc::Append), node).0.unwrap(),
+            tokio::join!(pair.call(Rpc::Snapshot), node).0.unwrap(),
             "three"
         );
     }
@@ -283,7 +273,7 @@ mod tests {
     async fn late_response_never_counts_for_the_next_message() {
         let pair = Pair::new().await;
         let mut slow = tokio::select! {
-            response = pair.call(Rpc::Append) => panic!("nobody has answered: {response:?}"),
+            response = pair.call(Rpc::Snapshot) => panic!("nobody has answered: {response:?}"),
             stream = pair.accept() => stream,
         };
         assert_eq!(
@@ -295,11 +285,11 @@ mod tests {
             "closed"
         );
         let (twice, _open) = pair
-            .round_trip(Rpc::Append, &(ok("one") + &ok("one more")))
+            .round_trip(Rpc::Snapshot, &(ok("one") + &ok("one more")))
             .await;
         assert_eq!(twice.unwrap(), "one");
         assert_eq!(
-            pair.round_trip(Rpc::Append, &ok("two")).await.0.unwrap(),
+            pair.round_trip(Rpc::Snapshot, &ok("two")).await.0.unwrap(),
             "two"
         );
     }

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Refusal, RefusalReason};
 
 /// Magic and version.
-const MAGIC: &[u8; 4] = b"BPM\x04";
+pub(crate) const MAGIC: &[u8; 4] = b"BPM\x04";
 pub(crate) const OTHER_RELEASE: &str = "the releases of the two nodes cannot work together; stop all \
                                         nodes, and start them with the same release";
 /// Bytes before the body.
@@ -48,9 +48,6 @@ pub fn open(me: NodeIdentity, sealed: &Bytes) -> Result<(RaftId, Bytes), Refusal
     let malformed = |why: &str| Refusal::new(RefusalReason::Malformed, why);
     let short = || malformed("a message between nodes has at least 36 bytes");
     let (magic, rest) = sealed.split_first_chunk::<4>().ok_or_else(short)?;
-    if is_of_other_release(sealed) {
-        return Err(malformed(OTHER_RELEASE));
-    }
     if magic != MAGIC {
         return Err(malformed(
             "a message between nodes begins with BPM; clients write with POST /write or /escribir",

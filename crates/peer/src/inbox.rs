@@ -68,19 +68,41 @@ impl Inbox {
             let why = "this node belongs to no cluster yet";
             return Err(Refusal::new(RefusalReason::NotReady, why));
         };
-        if envelope::is_of_other_release(&sealed.body) {
-            self.other_release.call_once(|| {
-                tracing::error!(
-                    event = "release_mismatch",
-                    "refusing the messages of a node: {}",
-                    envelope::OTHER_RELEASE
-                );
-            });
-        }
+        self.check_release(&sealed.body)?;
         let (from, body) = envelope::open(me, &sealed.body)?;
         let message = Message { body, ..sealed };
         self.dispatch(PeerRef::Id(from), || self.handler.handle(from, message))
             .await
+    }
+
+    /// Checks the body of a request that opens a stream.
+    ///
+    /// # Errors
+    /// It is not the version of this node's protocol.
+    pub fn check_stream_version(&self, body: &[u8]) -> Result<(), Refusal> {
+        self.check_release(body)?;
+        if body != envelope::MAGIC {
+            let why = "nodes open a stream here; clients write with POST /write or /escribir";
+            return Err(Refusal::new(RefusalReason::Malformed, why));
+        }
+        Ok(())
+    }
+
+    fn check_release(&self, sealed: &[u8]) -> Result<(), Refusal> {
+        if !envelope::is_of_other_release(sealed) {
+            return Ok(());
+        }
+        self.other_release.call_once(|| {
+            tracing::error!(
+                event = "release_mismatch",
+                "refusing the messages of a node: {}",
+                envelope::OTHER_RELEASE
+            );
+        });
+        Err(Refusal::new(
+            RefusalReason::Malformed,
+            envelope::OTHER_RELEASE,
+        ))
     }
 
     /// Handles a message. Fault injection may delay or lose the message or its response. A lost

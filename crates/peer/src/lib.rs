@@ -1,7 +1,8 @@
 //! Messages between nodes: their kinds, their envelope, and the transport.
 //!
 //! `consensus` encodes and decodes the bodies. [`Transport`] can be replaced: real nodes use HTTP
-//! ([`client`] sends, `api::peers` receives), a simulation uses its own network.
+//! ([`client`] sends, `api::peers` receives), a simulation uses its own network. In both, the
+//! frequent messages travel on a [`stream`].
 //!
 //! # Invariants
 //! - A message for another cluster or another node is refused before its body is read.
@@ -15,6 +16,7 @@ mod pool;
 pub mod proxy;
 pub mod resolver;
 mod scheme;
+pub mod stream;
 
 use std::fmt;
 use std::future::Future;
@@ -36,6 +38,10 @@ pub const RESPONSE_MAX_BYTES: usize = VALUE_MAX_BYTES + (1 << 20);
 /// The largest response to a forwarded request. A change can have two values of 1.5 MiB, and JSON
 /// needs up to six bytes for each of theirs.
 pub const FORWARDED_RESPONSE_MAX_BYTES: usize = 32 << 20;
+
+/// How much of a peer's error is kept. Nodes that wait for each other quote each other's errors,
+/// which would otherwise grow with every attempt.
+const QUOTE_MAX_CHARS: usize = 1000;
 
 /// A future that may move between threads.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -96,13 +102,10 @@ impl Rpc {
     /// The connections that carry it. A heartbeat never waits behind entries or a snapshot.
     pub const fn traffic_class(self) -> TrafficClass {
         match self {
-            Self::Append => TrafficClass::Log,
-            Self::Heartbeat
-            | Self::Vote
-            | Self::PreVote
-            | Self::TransferLeader
-            | Self::ReadIndex
-            | Self::Control => TrafficClass::Control,
+            Self::Append | Self::Heartbeat | Self::ReadIndex => TrafficClass::Stream,
+            Self::Vote | Self::PreVote | Self::TransferLeader | Self::Control => {
+                TrafficClass::Control
+            }
             Self::Snapshot | Self::Records => TrafficClass::Snapshot,
         }
     }
@@ -111,11 +114,11 @@ impl Rpc {
 /// Connections for some kinds of messages, which other kinds do not use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrafficClass {
-    /// Entries.
-    Log,
-    /// Heartbeats, votes.
+    /// A [`stream`] for each kind.
+    Stream,
+    /// A request for each message, which is small.
     Control,
-    /// Snapshots.
+    /// A request for each message, which may be large.
     Snapshot,
 }
 
@@ -267,6 +270,24 @@ impl PeerError {
     /// [`PeerError::Unreachable`], for a reason that has nothing to do with the cluster secret.
     pub fn unreachable(reason: impl Into<String>) -> Self {
         Self::Unreachable(ConnectFailure::Other(reason.into()))
+    }
+
+    /// [`PeerError::Refused`], with the problem that the body of a response describes.
+    fn from_problem(status: u16, body: &[u8]) -> Self {
+        // If the server is not a node, the body is not a problem. The status is still reported.
+        let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        let text = |name: &str| -> String {
+            let text = problem
+                .get(name)
+                .and_then(serde_json::Value::as_str)
+                .unwrap_or_default();
+            text.chars().take(QUOTE_MAX_CHARS).collect()
+        };
+        Self::Refused {
+            status,
+            code: text("code"),
+            detail: text("detail"),
+        }
     }
 
     /// Whether the two nodes cannot speak with each other until they have the same cluster secret.

@@ -1,24 +1,25 @@
 //! A pool of HTTP/1.1 connections to other nodes: one reqwest client, over TLS if this node has the
 //! secret of its cluster.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_os::lock;
 use bitacora_security::keyring::Keyring;
 use bitacora_types::NodeUrl;
 use bytes::Bytes;
-use reqwest::header::{AUTHORIZATION, HeaderMap};
-use reqwest::{Client, Method};
+use reqwest::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderValue, UPGRADE};
+use reqwest::{Client, Method, Response, StatusCode};
 
 use super::resolver::Resolver;
 use super::scheme::{Scheme, SchemeSelector, connect_error, request_error};
-use super::{PeerError, Rpc};
+use super::stream::{self, Connection, Connector, Generation};
+use super::{BoxFuture, PeerError, Rpc, envelope};
 
 /// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
 /// the time after which the other node closes it. No request is sent over a connection that is
 /// closing.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request to another node.
 #[derive(Debug, Clone)]
@@ -30,6 +31,22 @@ pub struct HttpRequest {
     pub headers: HeaderMap,
     /// The whole body.
     pub body: Bytes,
+}
+
+impl HttpRequest {
+    /// The request that opens a [`stream`]. Its body is the version of the protocol.
+    pub fn upgrade(path: &str) -> Self {
+        let headers = [
+            (CONNECTION, HeaderValue::from_static("upgrade")),
+            (UPGRADE, HeaderValue::from_static(stream::PROTOCOL)),
+        ];
+        Self {
+            method: Method::POST,
+            path_and_query: path.to_owned(),
+            headers: headers.into_iter().collect(),
+            body: Bytes::from_static(envelope::MAGIC),
+        }
+    }
 }
 
 /// The response of another node.
@@ -71,8 +88,7 @@ pub(super) struct Pool {
 /// A client, which is replaced when the keys or the addresses of other nodes change.
 struct CachedClient {
     client: Client,
-    keys_version: u64,
-    addresses_version: u64,
+    generation: Generation,
 }
 
 impl Pool {
@@ -94,6 +110,20 @@ impl Pool {
         to: &NodeUrl,
         request: &HttpRequest,
     ) -> Result<HttpResponse, PeerError> {
+        let response = self.send_head(to, request).await?;
+        // Any other node would have refused this request, so its success proves that the address is
+        // right. The resolver then keeps it, even if DNS returns another one.
+        if response.status().is_success()
+            && names_receiver(&request.path_and_query)
+            && let Some(address) = response.remote_addr()
+        {
+            self.resolver.confirm(to.host(), address.ip());
+        }
+        self.read_body(response).await
+    }
+
+    /// Sends a request, and waits for the head of its response.
+    async fn send_head(&self, to: &NodeUrl, request: &HttpRequest) -> Result<Response, PeerError> {
         let send = |scheme| self.send_once(to, scheme, request.clone());
         self.schemes.send_with_fallback(to, send, error_code).await
     }
@@ -103,7 +133,7 @@ impl Pool {
         to: &NodeUrl,
         scheme: Scheme,
         request: HttpRequest,
-    ) -> Result<HttpResponse, PeerError> {
+    ) -> Result<Response, PeerError> {
         let HttpRequest {
             method,
             path_and_query,
@@ -124,26 +154,12 @@ impl Pool {
             .request(method, url + &path_and_query)
             .headers(headers)
             .body(body);
-        let failed = |error: reqwest::Error| {
-            if error.is_connect() {
-                connect_error(&error)
-            } else {
-                request_error(&error)
-            }
-        };
+        request.send().await.map_err(|error| peer_error(&error))
+    }
 
-        let mut response = request.send().await.map_err(failed)?;
-        // Any other node would have refused this request, so its success proves that the address is
-        // right. The resolver then keeps it, even if DNS returns another one.
-        if response.status().is_success()
-            && names_receiver(&path_and_query)
-            && let Some(address) = response.remote_addr()
-        {
-            self.resolver.confirm(to.host(), address.ip());
-        }
-
+    async fn read_body(&self, mut response: Response) -> Result<HttpResponse, PeerError> {
         let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        while let Some(chunk) = response.chunk().await.map_err(|error| peer_error(&error))? {
             if body.len().saturating_add(chunk.len()) > self.limits.response_max_bytes {
                 return Err(PeerError::Broken("the response is too large".to_owned()));
             }
@@ -159,20 +175,17 @@ impl Pool {
 
     /// The client for the current keys and addresses.
     fn client(&self) -> reqwest::Result<Client> {
-        let keys_version = self.schemes.keys_version();
-        let addresses_version = self.resolver.version();
+        let generation = self.generation();
         let mut cached = lock(&self.client);
         if let Some(cached) = &*cached
-            && cached.keys_version == keys_version
-            && cached.addresses_version == addresses_version
+            && cached.generation == generation
         {
             return Ok(cached.client.clone());
         }
         let client = self.build()?;
         *cached = Some(CachedClient {
             client: client.clone(),
-            keys_version,
-            addresses_version,
+            generation,
         });
         Ok(client)
     }
@@ -204,6 +217,51 @@ impl Pool {
     }
 }
 
+impl Connector for Pool {
+    fn open(
+        self: Arc<Self>,
+        to: NodeUrl,
+        path: &'static str,
+    ) -> BoxFuture<Result<Connection, PeerError>> {
+        Box::pin(async move {
+            let response = self.send_head(&to, &HttpRequest::upgrade(path)).await?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                let refusal = self.read_body(response).await?;
+                return Err(PeerError::from_problem(refusal.status, &refusal.body));
+            }
+            let address = response.remote_addr();
+            let io = response
+                .upgrade()
+                .await
+                .map_err(|error| peer_error(&error))?;
+            let confirm_address = move || {
+                if let Some(address) = address {
+                    self.resolver.confirm(to.host(), address.ip());
+                }
+            };
+            Ok(Connection {
+                io: Box::new(io),
+                on_accepted: Box::new(confirm_address),
+            })
+        })
+    }
+
+    fn generation(&self) -> Generation {
+        Generation {
+            keys: self.schemes.keys_version(),
+            addresses: self.resolver.version(),
+        }
+    }
+}
+
+fn peer_error(error: &reqwest::Error) -> PeerError {
+    if error.is_connect() {
+        connect_error(error)
+    } else {
+        request_error(error)
+    }
+}
+
 /// Whether a request has an envelope, so that any other node would refuse it.
 fn names_receiver(path: &str) -> bool {
     Rpc::ALL
@@ -211,11 +269,11 @@ fn names_receiver(path: &str) -> bool {
         .any(|rpc| *rpc != Rpc::Control && rpc.path() == path)
 }
 
-fn error_code(response: &Result<HttpResponse, PeerError>) -> Option<&str> {
+fn error_code(response: &Result<Response, PeerError>) -> Option<&str> {
     response
         .as_ref()
         .ok()?
-        .headers
+        .headers()
         .get("bitacora-error-code")?
         .to_str()
         .ok()

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use bitacora_faults::{MessageDirection, PeerRef};
 use bitacora_security::keyring::Keyring;
+use bitacora_tasks::Worker;
 use bitacora_types::NodeUrl;
 
 use super::fault_injection::LinkFaults;
 use super::pool::{Limits, Pool};
 use super::resolver::Resolver;
+use super::stream::{self, PROPOSE_PATH, Streams};
 use super::{
     BoxFuture, FORWARDED_RESPONSE_MAX_BYTES, HttpRequest, HttpResponse, Message, PeerError, Rpc,
     with_timeout,
@@ -38,20 +40,35 @@ pub trait Forwarder: Send + Sync + 'static {
         leader: &NodeUrl,
         request: HttpRequest,
     ) -> BoxFuture<Result<HttpResponse, PeerError>>;
+
+    /// The streams for forwarded writes.
+    fn streams(&self) -> &Streams;
 }
 
 /// Forwards over HTTP. Uses other connections than the messages between nodes.
-pub struct HttpForwarder(Arc<Pool>);
+pub struct HttpForwarder {
+    requests: Arc<Pool>,
+    streams: Streams,
+}
 
 impl HttpForwarder {
-    /// Uses TLS if there is a `keyring`. A connection may take `election_timeout`, which operators
-    /// raise on slow networks.
-    pub fn new(keyring: Option<&Keyring>, resolver: Resolver, election_timeout: Duration) -> Self {
+    /// The streams belong to `thread`. Uses TLS if there is a `keyring`. A connection may take
+    /// `election_timeout`, which operators raise on slow networks.
+    pub fn new(
+        thread: Worker,
+        keyring: Option<&Keyring>,
+        resolver: &Resolver,
+        election_timeout: Duration,
+    ) -> Self {
         let limits = Limits {
             connect_timeout: election_timeout.max(LIMITS.connect_timeout),
             ..LIMITS
         };
-        Self(Arc::new(Pool::new(keyring, resolver, limits)))
+        let pool = || Arc::new(Pool::new(keyring, resolver.clone(), limits));
+        Self {
+            requests: pool(),
+            streams: Streams::new(pool(), thread, limits.response_max_bytes),
+        }
     }
 }
 
@@ -61,9 +78,13 @@ impl Forwarder for HttpForwarder {
         leader: &NodeUrl,
         request: HttpRequest,
     ) -> BoxFuture<Result<HttpResponse, PeerError>> {
-        let pool = self.0.clone();
+        let pool = self.requests.clone();
         let leader = leader.clone();
         Box::pin(async move { pool.send(&leader, &request).await })
+    }
+
+    fn streams(&self) -> &Streams {
+        &self.streams
     }
 }
 
@@ -94,15 +115,40 @@ impl Proxy {
         timeout: Duration,
     ) -> Result<HttpResponse, PeerError> {
         let forwarding = self.forwarder.forward(leader, request);
-        with_timeout(
-            timeout,
-            self.link_faults.exchange_with_faults(
-                MessageDirection::Out,
-                PeerRef::Url(leader),
-                forwarding,
-            ),
-        )
-        .await
+        self.exchange(leader, forwarding, timeout).await
+    }
+
+    /// Sends a batch of writes on a stream, and waits for the response, at most `timeout`.
+    ///
+    /// # Errors
+    /// Only [`PeerError::Unreachable`] proves that the leader has not received the batch.
+    pub async fn propose(
+        &self,
+        leader: &NodeUrl,
+        batch: stream::Request,
+        timeout: Duration,
+    ) -> Result<stream::Response, PeerError> {
+        let call = self.forwarder.streams().call(leader, PROPOSE_PATH, batch);
+        match self.exchange(leader, call, timeout).await {
+            // It has refused the stream.
+            Err(error @ PeerError::Refused { .. }) => {
+                Err(PeerError::unreachable(error.to_string()))
+            }
+            result => result,
+        }
+    }
+
+    async fn exchange<T>(
+        &self,
+        leader: &NodeUrl,
+        call: impl Future<Output = Result<T, PeerError>>,
+        timeout: Duration,
+    ) -> Result<T, PeerError> {
+        let leader = PeerRef::Url(leader);
+        let exchange = self
+            .link_faults
+            .exchange_with_faults(MessageDirection::Out, leader, call);
+        with_timeout(timeout, exchange).await
     }
 
     /// Sends a control request that changes nothing, padded to `bytes`.

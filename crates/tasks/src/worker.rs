@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
+use bitacora_os::scope::SimulatedProcess;
 use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -52,6 +53,15 @@ impl Worker {
             drop(alive);
         };
         self.runtime.spawn(task).abort_handle()
+    }
+
+    /// Starts a task on this thread that no [`crate::Tasks`] supervises: a connection, which the
+    /// node still needs while its tasks stop. The task must end by itself.
+    pub fn spawn_detached(&self, future: BoxFuture<'static, ()>) {
+        match SimulatedProcess::current() {
+            Some(process) => drop(process.spawn(future)),
+            None => drop(self.spawn(future)),
+        }
     }
 
     /// Runs a future on this thread. `None` if it panics, or if the thread ends first.

@@ -85,7 +85,8 @@ fn over_limit_error(app: &App, max_bytes: u64) -> ApiError {
     ApiError::new(ErrorCode::BodyTooLarge, detail)
 }
 
-fn check_length(length: u64, max_bytes: u64) -> Result<(), ApiError> {
+/// Refuses a body that is longer than `max_bytes`.
+pub(crate) fn check_length(length: u64, max_bytes: u64) -> Result<(), ApiError> {
     if length > max_bytes {
         let detail = format!("the body is too large: at most {max_bytes} bytes are accepted");
         return Err(ApiError::new(ErrorCode::BodyTooLarge, detail));
@@ -151,6 +152,13 @@ pub(crate) async fn read_chunks(
     Ok(permit.attach(joined.freeze()))
 }
 
+/// The error for a forwarded request whose body is late.
+pub(crate) fn slow_link_error() -> ApiError {
+    let detail = "the request did not reach the leader in time: the link between the nodes is \
+                  slow; use a longer timeout=, or send it to the leader";
+    ApiError::new(ErrorCode::Overloaded, detail)
+}
+
 async fn next_chunk(
     body: &mut Body,
     head: &Parts,
@@ -165,11 +173,7 @@ async fn next_chunk(
             Err(ApiError::new(ErrorCode::BadRequest, detail))
         }
         // The forwarding node had the whole body, so the client is not to blame.
-        Err(_) if head.headers.contains_key(FORWARDED_BY) => {
-            let detail = "the request did not reach the leader in time: the link between the \
-                          nodes is slow; use a longer timeout=, or send it to the leader";
-            Err(ApiError::new(ErrorCode::Overloaded, detail))
-        }
+        Err(_) if head.headers.contains_key(FORWARDED_BY) => Err(slow_link_error()),
         Err(_) => {
             let detail = "the body did not arrive in time: it must arrive within 10 s and within \
                           timeout=; use a faster connection or send less at a time";

@@ -206,6 +206,13 @@ impl ApiError {
     }
 }
 
+/// The error for a request whose handler has panicked.
+pub(crate) fn panic_error() -> ApiError {
+    let detail = "this request has hit a bug in bitacora, and the node continues; please report \
+                  the panic that the node has logged";
+    ApiError::new(ErrorCode::Internal, detail)
+}
+
 fn disk_shortage((node, disk): &(NodeName, DiskSpace)) -> Shortage {
     Shortage {
         node: node.to_string(),

@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use super::budget::request_budget;
 use super::error::{ApiError, SendError};
 use super::headers::{
-    ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR, GRPC_DETAILS,
-    GRPC_MESSAGE, GRPC_STATUS, MESSAGE, TRACEPARENT,
+    ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
+    MESSAGE, TRACEPARENT,
 };
 use super::paths::LOCKS_PREFIX;
 use super::request_trace::trace_context;
@@ -217,7 +217,8 @@ pub(crate) async fn send_to_member(
         .await
 }
 
-fn addressee(app: &App, node: RaftId) -> String {
+/// Names a member so that no node of another cluster can take itself for it.
+pub(super) fn addressee(app: &App, node: RaftId) -> String {
     format!("{}/{}", app.store.identity().cluster, node.get())
 }
 
@@ -226,12 +227,9 @@ fn addressee(app: &App, node: RaftId) -> String {
 ///
 /// # Errors
 /// `wrong_node` if the request names another addressee.
-pub(crate) fn check_addressee(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
-    let Some(intended) = headers.get(ADDRESSEE) else {
-        return Ok(());
-    };
+pub(crate) fn check_addressee(app: &App, intended: &[u8]) -> Result<(), ApiError> {
     let me = addressee(app, app.store.identity().node);
-    if intended.as_bytes() == me.as_bytes() {
+    if intended == me.as_bytes() {
         return Ok(());
     }
     let detail = format!(
@@ -264,7 +262,7 @@ pub(super) fn traceparent(client: Option<TraceContext>) -> Option<String> {
 /// # Errors
 /// The tenant has no socket or memory for the connection, no response arrives, or the other node
 /// does not lead or runs an older release.
-pub(super) async fn send_as_tenant(
+async fn send_as_tenant(
     app: &App,
     leader: &Member,
     mut request: HttpRequest,
@@ -283,7 +281,7 @@ pub(super) async fn send_as_tenant(
     Ok(response)
 }
 
-/// Tells the leader which node forwards a request, to whom, and for which tenant and priority.
+/// Tells the leader which node forwards a request, to whom, and for which tenant.
 fn add_forwarding_headers(app: &App, leader: &Member, budget: &Budget, headers: &mut HeaderMap) {
     if let Ok(addressee) = HeaderValue::try_from(addressee(app, leader.node)) {
         headers.insert(ADDRESSEE, addressee);
@@ -292,10 +290,6 @@ fn add_forwarding_headers(app: &App, leader: &Member, budget: &Budget, headers: 
         headers.insert(FORWARDED_FOR, tenant);
     }
     headers.insert(FORWARDED_BY, app.node_info.name_header.clone());
-    headers.insert(
-        FORWARDED_CLASS,
-        HeaderValue::from_static(budget.class().as_str()),
-    );
 }
 
 /// Fails if a response says that its node does not lead, or does not know the route.

@@ -25,8 +25,6 @@ pub(crate) const ERROR_CODE: HeaderName = HeaderName::from_static("bitacora-erro
 /// Of a forwarded request: the name of the forwarding node. A forwarded request is not forwarded
 /// again.
 pub(crate) const FORWARDED_BY: HeaderName = HeaderName::from_static("bitacora-forwarded");
-/// Of a forwarded request: its priority.
-pub(crate) const FORWARDED_CLASS: HeaderName = HeaderName::from_static("bitacora-forwarded-class");
 /// Of a forwarded request: its tenant.
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("bitacora-forwarded-for");
 /// Of a forwarded request: the cluster and the raft id of the node that it is for. Another node may

@@ -9,7 +9,6 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use axum::response::Response;
-use bitacora_peer::Rpc;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::traces::{TraceId, request_span};
 use bitacora_telemetry::{Span, TraceContext, Traces};
@@ -81,12 +80,9 @@ impl RequestTrace {
 
         // If this node does not record the request, it still passes the client's trace context on.
         // If its own sampler has decided against the request, it clears the sampled flag, so that
-        // the leader does not record it either. A message between nodes keeps the flag, because it
-        // is recorded only after its envelope is decoded.
-        let is_peer_message = endpoint.route == Rpc::Append.path();
-        let is_decided_locally = traces.is_enabled() && !is_peer_message;
+        // the leader does not record it either.
         let propagated = incoming.map(|context| TraceContext {
-            is_sampled: context.is_sampled && !is_decided_locally,
+            is_sampled: context.is_sampled && !traces.is_enabled(),
             ..context
         });
         let context = recorded.context().or(propagated);

@@ -1,15 +1,18 @@
-//! Receives messages of other nodes over HTTP.
+//! Receives messages of other nodes, as HTTP requests or on a stream.
 
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use bitacora_admission::{Admission, Class};
 use bitacora_peer::inbox::Inbox;
+use bitacora_peer::stream::IncomingBody;
 use bitacora_peer::{MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc};
-use bitacora_telemetry::Metrics;
 use bitacora_telemetry::metrics::RefusedReason;
+use bitacora_telemetry::{Metrics, TraceContext};
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -23,6 +26,8 @@ use crate::store::ErrorCode;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only a message with a single, very large entry is larger than this.
 const LARGE_MESSAGE_BYTES: u64 = 4 << 20;
+/// The memory of a message on a stream, besides its body.
+const HANDLER_BYTES: u64 = 4 << 10;
 
 /// What is needed to receive messages.
 #[derive(Clone, Copy)]
@@ -93,8 +98,73 @@ pub(crate) async fn handle_message(
     response.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
 }
 
+/// Checks that a node of this release sends the request that opens a stream.
+pub(crate) async fn check_stream_version(
+    peer_context: PeerContext<'_>,
+    head: &Parts,
+    incoming: Body,
+) -> Result<(), ApiError> {
+    require_node(peer_context.auth, head)?;
+    // An older release sends a whole message here, and must learn why it is refused.
+    let deadline = Instant::now() + STALL_TIMEOUT;
+    let version = body::read_up_to(incoming, head, LARGE_MESSAGE_BYTES, deadline).await?;
+    let checked = peer_context.inbox.check_stream_version(&version);
+    checked.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
+}
+
+/// The bytes that the messages of one stream may hold. A larger message takes all of them.
+pub(crate) fn stream_memory() -> Semaphore {
+    Semaphore::new(usize::try_from(LARGE_MESSAGE_BYTES).unwrap_or(Semaphore::MAX_PERMITS))
+}
+
+/// Admits a message that begins on a stream, and returns its handler. `head` is its `traceparent`.
+pub(crate) async fn admit_streamed<'a>(
+    app: &'a App,
+    rpc: Rpc,
+    stream_memory: &'a Semaphore,
+    head: &[u8],
+    body: IncomingBody,
+) -> Result<impl Future<Output = Result<Bytes, ApiError>> + use<'a>, ApiError> {
+    let length = body.length() as u64;
+    body::check_length(length, MESSAGE_MAX_BYTES)?;
+    let charged_bytes = (length + HANDLER_BYTES).min(LARGE_MESSAGE_BYTES);
+    let memory = stream_memory
+        .try_acquire_many(u32::try_from(charged_bytes).unwrap_or(u32::MAX))
+        .map_err(|_| {
+            ApiError::new(
+                ErrorCode::NotReady,
+                "earlier messages are still being handled",
+            )
+        })?;
+    let bulk_permit = if length > LARGE_MESSAGE_BYTES {
+        let deadline = Instant::now() + STALL_TIMEOUT;
+        Some(
+            app.admission
+                .acquire_bulk_transfer(Class::Critical, deadline)
+                .await?,
+        )
+    } else {
+        None
+    };
+    let trace = str::from_utf8(head).ok().and_then(TraceContext::parse);
+
+    Ok(async move {
+        let _memory = memory;
+        let body = body.read().await.ok_or_else(stream_closed_error)?;
+        drop(bulk_permit);
+        let response = app.inbox.receive(Message { rpc, body, trace }).await;
+        response.map_err(|refusal| count_refusal(&app.metrics, refusal))
+    })
+}
+
+/// The error for a request whose body had not arrived when its stream began to close.
+pub(super) fn stream_closed_error() -> ApiError {
+    let detail = "the stream was closed before the whole message had arrived";
+    ApiError::new(ErrorCode::NotReady, detail)
+}
+
 /// Refuses a request that does not come from a node of this cluster.
-pub(super) fn require_node(auth: &AuthPolicy, head: &Parts) -> Result<(), ApiError> {
+fn require_node(auth: &AuthPolicy, head: &Parts) -> Result<(), ApiError> {
     if auth.may_act_as_node(&head.extensions) {
         return Ok(());
     }
@@ -119,7 +189,6 @@ fn count_refusal(metrics: &Metrics, refusal: Refusal) -> ApiError {
 mod tests {
     use std::sync::Arc;
 
-    use axum::body::Body;
     use axum::http::header;
     use bitacora_peer::{BoxFuture, Handler};
     use bitacora_types::RaftId;

@@ -1,57 +1,121 @@
-//! `POST /propose`: the leader takes a batch of writes from another node.
+//! The leader takes a batch of writes from the stream of another node.
 //!
 //! The sender has authenticated the clients. This node admits each write as one of their tenant,
 //! and checks the rights of its principal, as for its own clients.
 
-use axum::extract::{Request, State};
-use bitacora_admission::Budget;
+use std::pin::pin;
+use std::time::Duration;
+
+use bitacora_admission::{Budget, Class, OnShortage, Tenant};
 use bitacora_peer::MESSAGE_MAX_BYTES;
+use bitacora_peer::stream::IncomingBody;
 use bitacora_state::command::{Command, Proposal, decode_proposal};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::traces::request_span;
 use bitacora_types::RaftId;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::Instant;
+use prost::Message;
+use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
+use super::admin::faults;
 use super::peers;
 use crate::api::App;
-use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
-use crate::api::common::proposals::messages::{self, Write, WriteResult};
+use crate::api::common::params::TIMEOUT_MAX;
+use crate::api::common::proposals::messages::{self, BatchHead, Write, WriteResult};
 use crate::api::common::route::Routing;
-use crate::api::common::{body, write};
-use crate::api::http::params::Params;
-use crate::store::{ErrorCode, Receipt, WriteOptions};
+use crate::api::common::{body, forward, write};
+use crate::store::{ErrorCode, Receipt, UNKNOWN_OUTCOME_ADVICE, WriteOptions, WriteOutcome};
 
+/// The memory of a batch while it waits, without its writes.
+const BATCH_BYTES: usize = 8 << 10;
 /// The memory of a write while it waits, without its command.
 const WRITE_BYTES: usize = 4 << 10;
 
-/// `POST /propose`. An error of the whole request means that no write was proposed.
-pub(crate) async fn receive(State(app): State<App>, request: Request) -> Result<Bytes, ApiError> {
-    let (head, incoming) = request.into_parts();
-    peers::require_node(&app.auth, &head)?;
-    let timeout = Params::parse(&head.uri)?.timeout(app.config.limits.request_timeout)?;
-    let deadline = Instant::now() + timeout;
-    let budget = request_budget(&head.extensions);
-    let body = body::read_up_to(incoming, &head, MESSAGE_MAX_BYTES, deadline).await?;
+/// Charges a batch that begins to arrive to its tenant, and returns its handler. A batch that names
+/// no client is the `sender`'s own.
+///
+/// Each batch has an account of its own: evicting a tenant must not end the stream of all others.
+pub(crate) fn admit<'a>(
+    app: &'a App,
+    sender: &Tenant,
+    head: Bytes,
+    body: IncomingBody,
+) -> Result<impl Future<Output = Result<Bytes, ApiError>> + use<'a>, ApiError> {
+    let head = BatchHead::decode(head).map_err(|_| malformed())?;
+    forward::check_addressee(app, head.addressee.as_bytes())?;
+    body::check_length(body.length() as u64, MESSAGE_MAX_BYTES)?;
+    let class = Class::from_name(&head.class).ok_or_else(malformed)?;
+    let tenant = Tenant::parse_client(&head.tenant).unwrap_or_else(|| sender.clone());
+    let deadline = Instant::now() + Duration::from_millis(head.timeout_ms).min(TIMEOUT_MAX);
+
+    let account = app.admission.open_account(tenant.clone());
+    let request_permit = account.begin_request(BATCH_BYTES, OnShortage::Refuse)?;
+    let budget = account.budget(tenant, class);
+    // The writes may only delete, so `write::propose` checks the memory of the process.
+    budget.check_share()?;
+    let body_permit = budget.acquire(body::charged_bytes(body.length()))?;
+
+    let sender_name = head.sender;
+    Ok(async move {
+        let _request_permit = request_permit;
+        let handling = pin!(async {
+            let body = timeout_at(deadline, body.read()).await;
+            let body = body.map_err(|_| body::slow_link_error())?;
+            let body = body.ok_or_else(peers::stream_closed_error)?;
+            propose_all(app, body_permit.attach(body), &budget, deadline).await
+        });
+        let handling = budget.schedule(handling);
+        let exchange = async {
+            match &app.fault_injector {
+                Some(injector) => {
+                    faults::receive_with_faults(injector, &sender_name, handling).await?
+                }
+                None => handling.await,
+            }
+        };
+        // Both branches are cancel-safe, as when the sender cancels the batch.
+        tokio::select! {
+            biased;
+            results = exchange => results,
+            () = account.evicted() => Err(dropped("other clients need its memory")),
+        }
+    })
+}
+
+/// Returns the encoded results. Unless an error says otherwise, no write was proposed.
+async fn propose_all(
+    app: &App,
+    body: Bytes,
+    budget: &Budget,
+    deadline: Instant,
+) -> Result<Bytes, ApiError> {
     let is_complete = |writes: &Vec<Write>| {
         !writes.is_empty() && writes.iter().all(|write| !write.proposal.is_empty())
     };
     let writes = messages::decode(body.clone())
         .filter(is_complete)
         .ok_or_else(malformed)?;
-    let _permit = budget.acquire(writes.len() * WRITE_BYTES)?;
+    let mut permit = budget.acquire(writes.len() * WRITE_BYTES)?;
 
     let proposals = writes.into_iter().map(|write| {
         let trace = write.traceparent.as_deref().and_then(TraceContext::parse);
-        let span = write_span(&app, trace);
-        propose(&app, write, trace, &budget, deadline).instrument(span)
+        let span = write_span(app, trace);
+        propose(app, write, trace, budget, deadline).instrument(span)
     });
     let receipts = join_all(proposals).await;
     let results: Vec<WriteResult> = receipts.into_iter().map(Into::into).collect();
-    Ok(messages::encode(&results))
+    let encoded = messages::encode(&results);
+    permit.resize(encoded.len()).map_err(dropped)?;
+    Ok(permit.attach(encoded))
+}
+
+/// The error for a batch whose writes may have been proposed.
+fn dropped(why: impl std::fmt::Display) -> ApiError {
+    let detail = format!("the leader has dropped the response: {why}. {UNKNOWN_OUTCOME_ADVICE}");
+    ApiError::new(ErrorCode::Timeout, detail).with_outcome(WriteOutcome::Unknown)
 }
 
 /// The span of one write. The node that the client contacted has decided whether it is recorded.
@@ -99,6 +163,6 @@ async fn propose(
 }
 
 fn malformed() -> ApiError {
-    let detail = "the body is not a batch of writes from another node; clients use /v1/kv";
+    let detail = "the message is not a batch of writes";
     ApiError::new(ErrorCode::BadPeerMessage, detail)
 }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{HeaderName, Method, header};
+use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::{Account, Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
 use bitacora_types::TokenName;
@@ -19,21 +19,19 @@ use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::audit;
 use crate::api::common::error::ApiError;
-use crate::api::common::headers::{FORWARDED_BY, FORWARDED_CLASS, FORWARDED_FOR};
-use crate::api::common::paths::PROPOSE_PATH;
+use crate::api::common::headers::{FORWARDED_BY, FORWARDED_FOR};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.
 const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
 /// Requests that are admitted even if the process is near its memory limit. An operator needs a
-/// backup before deleting keys. Transactions and proposals may only delete, which
-/// `common/write.rs` checks once their body is decoded.
-const MEMORY_EXEMPT_PATHS: [&str; 5] = [
+/// backup before deleting keys. Transactions may only delete, which `common/write.rs` checks once
+/// their body is decoded.
+const MEMORY_EXEMPT_PATHS: [&str; 4] = [
     "/v1/backup",
     "/v3/maintenance/snapshot",
     "/v1/txn",
     "/v3/kv/txn",
-    PROPOSE_PATH,
 ];
 
 /// The connection of a request. In a simulation there is none.
@@ -154,13 +152,6 @@ pub(super) async fn run(
     admitted.budget.schedule(respond).await
 }
 
-/// The priority that the writes in a request of another node had there.
-pub(super) fn forwarded_class(request: &Request) -> Class {
-    forwarded_header(request, &FORWARDED_CLASS)
-        .and_then(Class::from_name)
-        .unwrap_or(Class::Regular)
-}
-
 /// The error for a request that has not reached its handler.
 pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
     let error = ApiError::from(exhausted).with_outcome(WriteOutcome::NotApplied);
@@ -170,21 +161,17 @@ pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
     }
 }
 
-/// A header in which another node describes the request that it forwards.
-fn forwarded_header<'a>(request: &'a Request, name: &HeaderName) -> Option<&'a str> {
+/// The tenant for which another node forwards a request.
+pub(super) fn forwarded_tenant(request: &Request) -> Option<Tenant> {
     // On a cluster with a secret, `authenticate` removes this header from a client's request.
     if !request.headers().contains_key(FORWARDED_BY) {
         return None;
     }
-    request.headers().get(name)?.to_str().ok()
+    Tenant::parse_client(request.headers().get(FORWARDED_FOR)?.to_str().ok()?)
 }
 
-/// The tenant for which another node forwards a request.
-pub(super) fn forwarded_tenant(request: &Request) -> Option<Tenant> {
-    forwarded_header(request, &FORWARDED_FOR).and_then(Tenant::parse_client)
-}
-
-fn tenant(access: &Access, request: &Request) -> Tenant {
+/// The tenant of an authenticated request.
+pub(super) fn tenant(access: &Access, request: &Request) -> Tenant {
     let address = request
         .extensions()
         .get()

@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class::{Critical, LongLived};
 use bitacora_peer::Rpc;
+use bitacora_peer::stream::PROPOSE_PATH;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use serde_json::Value as Json;
 
@@ -21,7 +22,6 @@ use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
-use crate::api::common::paths::PROPOSE_PATH;
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
     discard, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,

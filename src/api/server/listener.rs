@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use axum::Error;
 use axum::body::Body;
-use axum::http::{HeaderValue, Request, Response, header};
+use axum::http::{HeaderValue, Request, Response, StatusCode, header};
 use bitacora_admission::{Admission, Exhausted, OnShortage, Permit, Tenant};
 use bitacora_config::LimitsConfig;
 use bitacora_os::clock::Clock;
@@ -49,6 +49,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use self::accepted::ConnectionGuard;
 use super::admit::Client;
+use super::peer_stream::AcceptedStream;
 use super::routes::{Routes, is_peer_message, overloaded_response};
 use super::threads::Threads;
 use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket};
@@ -124,6 +125,8 @@ pub(super) struct Connection {
     pub(super) close: Notify,
     trust: OnceLock<ConnectionTrust>,
     certified: OnceLock<CertifiedClient>,
+    /// The stream that follows the last response.
+    upgrade: Mutex<Option<AcceptedStream>>,
 }
 
 /// A client that has presented a certificate.
@@ -364,14 +367,16 @@ impl Server {
         let state = state.clone();
         let draining = self.draining.clone();
         pending.map(move |mut response| {
-            // A message that was accepted shows that this connection belongs to another node.
             if from_peer && response.status().is_success() {
-                state.is_peer.store(true, Ordering::Relaxed);
-                state.client.account.identify(&Tenant::Node);
+                state.set_peer();
+            }
+            if let Some(stream) = response.extensions_mut().remove() {
+                *lock(&state.upgrade) = Some(stream);
             }
             let is_slow_reader = response.extensions().get::<SlowReader>().is_some();
             state.progress.set_slow_reader(is_slow_reader);
-            if state.is_client() && draining.load(Ordering::Relaxed) {
+            let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+            if state.is_client() && !is_upgrade && draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(header::CONNECTION, CLOSE);
             }
             // The connection is busy until hyper has taken the whole response and drops its body.
@@ -384,8 +389,27 @@ impl Server {
         })
     }
 
-    /// Serves an HTTP/1 connection until it ends, and shuts it down gracefully when it must close.
-    async fn serve_http1(&self, socket: Socket, state: &Arc<Connection>) -> hyper::Result<()> {
+    /// Serves an HTTP/1 connection until it ends: its requests, and then the stream to which the
+    /// last one may have upgraded it.
+    async fn serve_http1(&self, mut socket: Socket, state: &Arc<Connection>) -> io::Result<()> {
+        self.serve_requests(&mut socket, state)
+            .await
+            .map_err(io::Error::other)?;
+        let Some(stream) = lock(&state.upgrade).take() else {
+            return Ok(());
+        };
+        // A stream has timeouts of its own, so it never counts as idle.
+        let _busy_guard = self.mark_busy(state, None);
+        let closing = state.close.notified();
+        Box::pin(stream.serve(socket, closing, || state.set_peer())).await
+    }
+
+    /// Serves HTTP/1 requests, and shuts the connection down gracefully when it must close.
+    async fn serve_requests(
+        &self,
+        socket: &mut Socket,
+        state: &Arc<Connection>,
+    ) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
             let request = request.map(Body::new);
             let permit = self.charge_request(state, &request);
@@ -405,6 +429,8 @@ impl Server {
             () = state.close.notified() => {}
         }
 
+        // A stream may still follow, and must close too.
+        let _notify_stream = OnDrop::new(|| state.close.notify_one());
         let is_overdue = state.is_overdue.load(Ordering::Relaxed);
         if is_overdue && state.is_idle() {
             // This loses at most the first bytes of a request's head, which had no effect yet. A
@@ -550,7 +576,14 @@ impl Connection {
             close: Notify::new(),
             trust: OnceLock::new(),
             certified: OnceLock::new(),
+            upgrade: Mutex::default(),
         }
+    }
+
+    /// Called when a message was accepted, which shows that another node has this connection.
+    fn set_peer(&self) {
+        self.is_peer.store(true, Ordering::Relaxed);
+        self.client.account.identify(&Tenant::Node);
     }
 
     /// Whether this is a connection of another node that has been idle for too long.

@@ -11,6 +11,7 @@ mod http2;
 pub mod listener;
 mod openapi;
 mod origin;
+pub(crate) mod peer_stream;
 mod request_meter;
 pub(crate) mod routes;
 mod schemas;

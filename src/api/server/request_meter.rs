@@ -41,13 +41,8 @@ impl<'a> RequestMeter<'a> {
         let in_flight = app.metrics.api.http_in_flight.increment_scoped();
         let metrics = app.endpoints.find(request.method().as_str(), route);
         let trace = RequestTrace::start(&app.traces, &metrics.endpoint, request);
-        let counter = ResponseCounter {
-            metrics,
-            origin,
-            status: CLIENT_CLOSED_REQUEST,
-        };
         Self {
-            counter,
+            counter: ResponseCounter::new(metrics, origin),
             trace,
             in_flight,
             started,
@@ -79,14 +74,22 @@ impl<'a> RequestMeter<'a> {
 }
 
 /// Counts a response with `status` when it is dropped.
-struct ResponseCounter<'a> {
+pub(super) struct ResponseCounter<'a> {
     metrics: &'a EndpointMetrics,
     origin: RequestOrigin,
     status: u16,
 }
 
-impl ResponseCounter<'_> {
-    fn count(mut self, status: u16) {
+impl<'a> ResponseCounter<'a> {
+    pub(super) const fn new(metrics: &'a EndpointMetrics, origin: RequestOrigin) -> Self {
+        Self {
+            metrics,
+            origin,
+            status: CLIENT_CLOSED_REQUEST,
+        }
+    }
+
+    pub(super) fn count(mut self, status: u16) {
         self.status = status;
     }
 }

@@ -12,8 +12,8 @@ use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on, post};
 use bitacora_admission::{Class, Exhausted};
-use bitacora_os::process;
-use bitacora_peer::Rpc;
+use bitacora_peer::stream::PROPOSE_PATH;
+use bitacora_peer::{Rpc, TrafficClass};
 use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::traces::TraceId;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
@@ -26,17 +26,18 @@ use super::endpoint::{Endpoint, handler};
 use super::endpoints::ENDPOINTS;
 use super::error_format::ErrorFormat;
 use super::origin;
+use super::peer_stream::{self, StreamKind};
 use super::request_meter::RequestMeter;
 use crate::api::common::auth::access::Permission::{Authenticated, Public};
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::budget::request_budget;
-use crate::api::common::error::ApiError;
-use crate::api::common::headers::{ERROR_CODE, TERM};
-use crate::api::common::paths::{ETCD_PREFIX, KV_PREFIX, PROPOSE_PATH};
+use crate::api::common::error::{ApiError, panic_error};
+use crate::api::common::headers::{ADDRESSEE, ERROR_CODE, TERM};
+use crate::api::common::paths::{ETCD_PREFIX, KV_PREFIX};
 use crate::api::common::{body, forward, params};
 use crate::api::http::admin::faults;
 use crate::api::http::extract::KnownParams;
-use crate::api::http::{peers, proposals};
+use crate::api::http::peers;
 use crate::api::{App, etcd};
 use crate::store::ErrorCode;
 
@@ -189,17 +190,25 @@ fn add_peer_routes(mut router: Router<App>) -> Router<App> {
             post(route(rpc.path(), Rules::PEER_MESSAGE, receive)),
         );
     }
-    let propose = |State(app), request: Request| {
-        let rules = Rules::new(Public, admit::forwarded_class(&request));
-        let receive = handler!(proposals::receive);
-        serve(app, PROPOSE_PATH, rules, receive, request).boxed()
+    let open = |request, app| {
+        let accepted = peer_stream::accept(app, StreamKind::Proposals, request);
+        accepted.map(IntoResponse::into_response).boxed()
     };
-    router.route(PROPOSE_PATH, post(propose))
+    router.route(
+        PROPOSE_PATH,
+        post(route(PROPOSE_PATH, Rules::PEER_MESSAGE, open)),
+    )
 }
 
 async fn receive_peer_message(app: App, rpc: Rpc, request: Request) -> Response {
-    match peers::handle_message(app.peer_context(), rpc, request).await {
-        Ok(response) => Response::new(response.into()),
+    let response = if rpc.traffic_class() == TrafficClass::Stream {
+        peer_stream::accept(app, StreamKind::Messages(rpc), request).await
+    } else {
+        let body = peers::handle_message(app.peer_context(), rpc, request).await;
+        body.map(|body| Response::new(body.into()))
+    };
+    match response {
+        Ok(response) => response,
         Err(error) if rpc == Rpc::Heartbeat => point_to_get_heartbeat(error).into_response(),
         Err(error) => error.into_response(),
     }
@@ -230,13 +239,11 @@ pub(super) fn overloaded_response(request: &Request, exhausted: Exhausted) -> Re
     ErrorFormat::of(request).apply(response)
 }
 
-/// Whether a request is a message between nodes, other than a control message.
+/// Whether a request is a message between nodes or opens a stream. A control message is not.
 pub(super) fn is_peer_message(request: &Request) -> bool {
     let path = request.uri().path();
-    request.method() == Method::POST
-        && Rpc::ALL
-            .iter()
-            .any(|rpc| *rpc != Rpc::Control && rpc.path() == path)
+    let is_path_of = |rpc: &Rpc| *rpc != Rpc::Control && rpc.path() == path;
+    request.method() == Method::POST && (path == PROPOSE_PATH || Rpc::ALL.iter().any(is_path_of))
 }
 
 async fn route_not_found(uri: Uri) -> ApiError {
@@ -269,7 +276,7 @@ async fn serve(
     let error_format = ErrorFormat::of(&request);
     let method = request.method().clone();
     let meter = RequestMeter::start(app, route, &mut request);
-    pause_if_injected(app);
+    faults::pause_if_injected(app);
 
     // Stays true if the checks panic.
     let mut is_anonymous = true;
@@ -301,17 +308,10 @@ async fn serve(
     response = error_format.apply(response);
     let trace = meter.finish(&method, route, &mut response);
     // Node names are hidden from unauthenticated clients.
-    if !is_anonymous && !omits_node_headers(route, &response) {
+    if !is_anonymous && !omits_node_headers(&response) {
         add_node_headers(app, trace, &mut response);
     }
     response
-}
-
-/// Blocks this thread for as long as an injected fault pauses the main thread.
-fn pause_if_injected(app: &App) {
-    if let Some(injector) = &app.fault_injector {
-        process::sleep_blocking(injector.faults.pause_remaining());
-    }
 }
 
 /// Checks the origin, the encoding, the token and the addressee of a request, and that this node
@@ -331,7 +331,9 @@ async fn authenticate_and_check(
     if has_optional_token(app, request) {
         Box::pin(identify_author(app, request)).await;
     }
-    forward::check_addressee(app, request.headers())?;
+    if let Some(addressee) = request.headers().get(ADDRESSEE) {
+        forward::check_addressee(app, addressee.as_bytes())?;
+    }
     check_fence(app, permission, request)
 }
 
@@ -376,20 +378,10 @@ fn call_handler<'a>(
     faults::serve_with_faults(injector, may_panic, request, call).boxed()
 }
 
-/// The error for a request whose handler has panicked.
-fn panic_error() -> ApiError {
-    let detail = "this request has hit a bug in bitacora, and the node continues; please report \
-                  the panic that the node has logged";
-    ApiError::new(ErrorCode::Internal, detail)
-}
-
-/// Whether the response needs no headers with the names of nodes. The leader does not read them in
-/// a follower's acknowledgement, nor a follower in receipts. A gRPC message already contains the
-/// member's id and the term.
-fn omits_node_headers(route: &str, response: &Response) -> bool {
-    response.status().is_success()
-        && ([Rpc::Append.path(), PROPOSE_PATH].contains(&route)
-            || params::is_grpc(response.headers()))
+/// Whether the response needs no headers with the names of nodes. A gRPC message already contains
+/// the member's id and the term.
+fn omits_node_headers(response: &Response) -> bool {
+    response.status().is_success() && params::is_grpc(response.headers())
 }
 
 /// Adds the names of this node and the leader, unless the leader has already set them.

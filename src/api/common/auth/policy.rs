@@ -108,9 +108,17 @@ impl AuthPolicy {
 
     /// Whether the sender of a request may act as a node.
     pub(crate) fn may_act_as_node(&self, extensions: &Extensions) -> bool {
-        self.keyring.is_none()
-            || self.insecure == InsecureMode::All
-            || matches!(extensions.get(), Some(ConnectionTrust::Node(_)))
+        self.accepts_any_node() || matches!(extensions.get(), Some(ConnectionTrust::Node(_)))
+    }
+
+    /// The same for a connection that had this trust when it was opened. Its key may be gone.
+    pub(crate) fn is_still_node(&self, trust: Option<ConnectionTrust>) -> bool {
+        self.accepts_any_node()
+            || matches!(trust, Some(ConnectionTrust::Node(key)) if self.trusts_key(key))
+    }
+
+    fn accepts_any_node(&self) -> bool {
+        self.keyring.is_none() || self.insecure == InsecureMode::All
     }
 
     /// Whether the request was safe from eavesdropping.

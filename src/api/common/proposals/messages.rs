@@ -1,5 +1,5 @@
-//! The messages of `POST /propose`, in protobuf. The body of the request is a sequence of
-//! length-delimited [`Write`]s, and that of the response has a [`WriteResult`] for each.
+//! The messages of the stream `/propose`, in protobuf. A request has a [`BatchHead`], and its body is
+//! a sequence of length-delimited [`Write`]s. That of the response has a [`WriteResult`] for each.
 
 use std::time::Duration;
 
@@ -16,6 +16,24 @@ use crate::store::{Acks, Receipt, VoterAck};
 pub(crate) const BATCH_LEN_MAX: usize = 64;
 /// Maximum size of the varint that precedes a message.
 const LENGTH_PREFIX_MAX_BYTES: usize = 5;
+
+/// What the writes of a request have in common.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct BatchHead {
+    /// The cluster and the raft id of the leader. Another node may have its address by now.
+    #[prost(string, tag = "1")]
+    pub addressee: String,
+    /// The name of the node that forwards the writes.
+    #[prost(string, tag = "2")]
+    pub sender: String,
+    /// By its tenant and its class, the leader admits the batch.
+    #[prost(string, tag = "3")]
+    pub tenant: String,
+    #[prost(string, tag = "4")]
+    pub class: String,
+    #[prost(uint64, tag = "5")]
+    pub timeout_ms: u64,
+}
 
 /// The write of one client.
 #[derive(Clone, PartialEq, Message)]

@@ -7,22 +7,21 @@ pub(crate) mod outbox;
 
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, Method, StatusCode};
-use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
+use bitacora_peer::{PeerError, stream};
 use bitacora_state::command::txn::{Txn, TxnKind, TxnOp};
 use bitacora_state::command::{Command, Outcome, encode_proposal};
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, whole_ms};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use self::messages::{BATCH_LEN_MAX, Write, WriteResult};
+use self::messages::{BATCH_LEN_MAX, BatchHead, Write, WriteResult};
 use self::outbox::{PendingWrite, QueueKey};
 use super::error::{ApiError, SendError};
 use super::forward;
-use super::paths::PROPOSE_PATH;
 use crate::api::App;
 use crate::store::{ErrorCode, Member, OutcomeCapture, Receipt, StoreError, WriteOptions};
 
@@ -118,7 +117,6 @@ fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
     }
 }
 
-/// Sends a write, together with others if `may_batch` and it is small, and waits for its result.
 #[tracing::instrument(
     name = "forward",
     skip_all,
@@ -207,23 +205,26 @@ async fn send_all(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<P
 
 /// Sends one request, and gives each write its result. Ends early if nobody waits any more.
 async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<PendingWrite>) {
-    // The request lasts as long as any write waits, so it has the latest deadline, and the budget
-    // of that write.
+    // The request lasts as long as any write waits, so it has the latest deadline.
     let Some(last) = writes.iter().max_by_key(|write| write.deadline) else {
         return;
     };
-    let budget = last.budget.clone();
-    let deadline = last.deadline;
-    let request = HttpRequest {
-        method: Method::POST,
-        path_and_query: format!("{PROPOSE_PATH}?timeout={timeout_ms}ms"),
-        headers: HeaderMap::new(),
+    let head = BatchHead {
+        addressee: forward::addressee(app, leader.node),
+        sender: app.node_info.name.to_string(),
+        tenant: last.budget.tenant().to_string(),
+        class: last.budget.class().as_str().to_owned(),
+        timeout_ms,
+    };
+    let timeout = last.deadline.saturating_duration_since(Instant::now());
+    let request = stream::Request {
+        head: head.encode_to_vec().into(),
         body: take_body(&mut writes),
     };
     let count = writes.len();
     let sending = async {
-        let response = forward::send_as_tenant(app, leader, request, &budget, deadline).await?;
-        decode_results(response, count)
+        let response = app.proxy.propose(&leader.url, request, timeout).await;
+        decode_results(response.map_err(SendError::Peer)?, count)
     };
     let abandoned = async {
         for write in &mut writes {
@@ -265,8 +266,8 @@ fn take_body(writes: &mut [PendingWrite]) -> Bytes {
 }
 
 /// The results of `count` writes, or the error with which the leader has refused them all.
-fn decode_results(response: HttpResponse, count: usize) -> Result<Vec<WriteResult>, SendError> {
-    if response.status != StatusCode::OK {
+fn decode_results(response: stream::Response, count: usize) -> Result<Vec<WriteResult>, SendError> {
+    if !response.is_ok() {
         let error = ApiError::from_problem_json(&response.body).ok_or_else(undecodable_error)?;
         return Err(error.into());
     }

@@ -282,19 +282,36 @@ pub(crate) async fn serve_with_faults<F: Future<Output = Response>>(
     };
     // A name that is not text is the name of no member.
     let from = from.to_str().unwrap_or_default().to_owned();
-    let lost = || {
+    let served = receive_with_faults(injector, &from, async { handler(request).await });
+    served.await.into_response()
+}
+
+/// Handles what the node `from` has forwarded. An injected fault may delay or drop it, or its
+/// response.
+pub(crate) async fn receive_with_faults<T>(
+    injector: &FaultInjector,
+    from: &str,
+    handling: impl Future<Output = T>,
+) -> Result<T, ApiError> {
+    let exchange = injector.link_faults.exchange_with_faults(
+        MessageDirection::In,
+        PeerRef::Name(from),
+        handling,
+    );
+    let arrived = tokio::time::timeout(DROPPED_REQUEST_TIMEOUT, exchange).await;
+    arrived.map_err(|_| {
         ApiError::new(
             ErrorCode::NotReady,
             "an injected fault dropped this request",
         )
-    };
-    let exchange = injector.link_faults.exchange_with_faults(
-        MessageDirection::In,
-        PeerRef::Name(&from),
-        async { handler(request).await },
-    );
-    let arrived = tokio::time::timeout(DROPPED_REQUEST_TIMEOUT, exchange).await;
-    arrived.unwrap_or_else(|_| lost().into_response())
+    })
+}
+
+/// Blocks this thread for as long as an injected fault pauses the main thread.
+pub(crate) fn pause_if_injected(app: &App) {
+    if let Some(injector) = &app.fault_injector {
+        process::sleep_blocking(injector.faults.pause_remaining());
+    }
 }
 
 fn to_fault_json(ActiveFault { effect, remaining }: &ActiveFault) -> Fault {

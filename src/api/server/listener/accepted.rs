@@ -293,10 +293,7 @@ impl ConnectionGuard {
             if protocol == Protocol::Http2 {
                 return Box::pin(server.serve_http2(socket, connection)).await;
             }
-            server
-                .serve_http1(socket, connection)
-                .await
-                .map_err(io::Error::other)
+            server.serve_http1(socket, connection).await
         };
         // All branches are cancel-safe: the connection ends.
         tokio::select! {

@@ -1,0 +1,383 @@
+//! Both ends of a stream, connected in memory.
+
+use std::future::{pending, ready};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bitacora_os::lock;
+use bitacora_tasks::Worker;
+use bitacora_types::NodeUrl;
+use bytes::BufMut;
+use futures_util::FutureExt;
+use futures_util::future::{self, poll_immediate};
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::sleep;
+
+use super::client::SILENCE_MAX;
+use super::frame::{DATA_MAX_BYTES, Frame, Kind, RequestStart, ResponseStart};
+use super::*;
+use crate::{BoxFuture, PeerError};
+
+const RESPONSE_MAX_BYTES: usize = 1 << 20;
+const PIPE_BYTES: usize = 64;
+
+/// Hands the other end of each connection to the test.
+struct Pipes {
+    accepted: mpsc::UnboundedSender<DuplexStream>,
+    keys: AtomicU64,
+}
+
+impl Connector for Pipes {
+    fn open(self: Arc<Self>, _: NodeUrl, _: &str) -> BoxFuture<Result<Connection, PeerError>> {
+        let (client, server) = duplex(PIPE_BYTES);
+        self.accepted.send(server).unwrap();
+        Box::pin(ready(Ok(Connection {
+            io: Box::new(client),
+            on_accepted: Box::new(|| {}),
+        })))
+    }
+
+    fn generation(&self) -> Generation {
+        Generation {
+            keys: self.keys.load(Ordering::Relaxed),
+            addresses: 0,
+        }
+    }
+}
+
+/// Returns each body. The head `wait` makes it wait for `release`, and `refuse` refuses the body.
+#[derive(Default)]
+struct Echo {
+    handled: Mutex<Vec<Bytes>>,
+    release: Notify,
+    /// Has a clone for each running handler.
+    running: Arc<()>,
+    is_distrusted: AtomicBool,
+    closing: Notify,
+}
+
+const REFUSAL: Response = Response {
+    status: 503,
+    body: Bytes::new(),
+};
+
+impl Service for Echo {
+    fn is_trusted(&self) -> bool {
+        !self.is_distrusted.load(Ordering::Relaxed)
+    }
+
+    fn admit(
+        &self,
+        head: Bytes,
+        body: IncomingBody,
+    ) -> impl Future<Output = future::BoxFuture<'_, Response>> {
+        let running = self.running.clone();
+        let body = (head != "refuse" && body.length() <= 2 * RESPONSE_MAX_BYTES).then_some(body);
+        let handling = async move {
+            let Some(body) = body else { return REFUSAL };
+            let Some(body) = body.read().await else {
+                return REFUSAL;
+            };
+            lock(&self.handled).push(body.clone());
+            if head == "wait" {
+                self.release.notified().await;
+            }
+            Response::ok(body)
+        };
+        ready(handling.inspect(move |_| drop(running)).boxed())
+    }
+
+    fn record_progress(&self) {}
+}
+
+struct Rig {
+    pipes: Arc<Pipes>,
+    streams: Arc<Streams>,
+    accepted: mpsc::UnboundedReceiver<DuplexStream>,
+    echo: Arc<Echo>,
+}
+
+impl Rig {
+    fn new() -> Self {
+        let (sender, accepted) = mpsc::unbounded_channel();
+        let pipes = Arc::new(Pipes {
+            accepted: sender,
+            keys: AtomicU64::new(0),
+        });
+        let streams = Streams::new(pipes.clone(), Worker::current(), RESPONSE_MAX_BYTES);
+        Self {
+            pipes,
+            streams: Arc::new(streams),
+            accepted,
+            echo: Arc::default(),
+        }
+    }
+
+    /// Queues a request at once.
+    fn call(
+        &self,
+        head: &'static str,
+        body: impl Into<Bytes>,
+    ) -> BoxFuture<Result<Response, PeerError>> {
+        let streams = self.streams.clone();
+        let request = Request {
+            head: head.into(),
+            body: body.into(),
+        };
+        let to = "http://node2:5000".parse().unwrap();
+        let mut call = async move { streams.call(&to, "/test", request).await }.boxed();
+        assert!((&mut call).now_or_never().is_none());
+        call
+    }
+
+    async fn accept(&mut self) -> DuplexStream {
+        self.accepted.recv().await.unwrap()
+    }
+
+    fn serve(&self, io: DuplexStream) {
+        let echo = self.echo.clone();
+        let serving = async move { drop(serve(io, &*echo, echo.closing.notified()).await) };
+        Worker::current().spawn_detached(serving.boxed());
+    }
+
+    async fn accept_and_serve(&mut self) {
+        let io = self.accept().await;
+        self.serve(io);
+    }
+
+    fn running_handlers(&self) -> usize {
+        Arc::strong_count(&self.echo.running) - 1
+    }
+}
+
+/// Time is paused, so this returns when all other tasks wait.
+async fn settle() {
+    sleep(Duration::from_millis(1)).await;
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it is compared with results")]
+fn echoed(body: impl Into<Bytes>) -> Result<Response, PeerError> {
+    Ok(Response::ok(body.into()))
+}
+
+fn encode(id: u64, kind: Option<Kind>, data: &'static str) -> Vec<u8> {
+    let data = data.into();
+    let frame = Frame { id, kind, data }.encode_to_vec();
+    let mut encoded = Vec::new();
+    encoded.put_u32(frame.len().try_into().unwrap());
+    encoded.extend(frame);
+    encoded
+}
+
+fn request_start(body_bytes: u64) -> Kind {
+    let head = Bytes::new();
+    Kind::Request(RequestStart { body_bytes, head })
+}
+
+#[tokio::test(start_paused = true)]
+async fn bodies_of_any_length_share_one_connection() {
+    let mut rig = Rig::new();
+    let lengths = [0, 1, DATA_MAX_BYTES, DATA_MAX_BYTES + 1, RESPONSE_MAX_BYTES];
+    let bodies = lengths.map(|length| (0..=250).cycle().take(length).collect::<Bytes>());
+    let calls = bodies.clone().map(|body| rig.call("", body));
+    rig.accept_and_serve().await;
+    assert_eq!(future::join_all(calls).await, bodies.map(echoed));
+    assert!(rig.accepted.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_neither_for_a_slow_one_nor_for_a_large_one() {
+    let mut rig = Rig::new();
+    let mut slow = rig.call("wait", "slow");
+    let mut large = rig.call("", vec![0; RESPONSE_MAX_BYTES]);
+    let small = rig.call("", "small");
+    rig.accept_and_serve().await;
+    assert_eq!(small.await, echoed("small"));
+    assert_eq!(*lock(&rig.echo.handled), ["slow", "small"]);
+    assert!(poll_immediate(&mut large).await.is_none());
+    assert!(large.await.is_ok());
+    assert!(poll_immediate(&mut slow).await.is_none());
+    rig.echo.release.notify_one();
+    assert_eq!(slow.await, echoed("slow"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_or_cancelled_request_does_not_disturb_the_others() {
+    let mut rig = Rig::new();
+    let other = rig.call("wait", "other");
+    let cancelled = rig.call("wait", "cancelled");
+    let refused = rig.call("refuse", vec![0; 8 << 20]);
+    rig.accept_and_serve().await;
+    assert_eq!(refused.await, Ok(REFUSAL));
+    assert_eq!(rig.running_handlers(), 2);
+    drop(cancelled);
+    settle().await;
+    assert_eq!(rig.running_handlers(), 1);
+    rig.echo.release.notify_waiters();
+    assert_eq!(other.await, echoed("other"));
+    assert!(rig.accepted.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_counts_as_unsent_was_not_handled_wherever_the_stream_breaks() {
+    let bodies = [Bytes::from("first"), vec![7; 5 * DATA_MAX_BYTES].into()];
+    let mut results = Vec::new();
+    for cut in (0..100).chain((100..6 * DATA_MAX_BYTES).step_by(4999)) {
+        let mut rig = Rig::new();
+        let calls = bodies.clone().map(|body| rig.call("wait", body));
+        let (mut relay, server) = duplex(PIPE_BYTES);
+        rig.serve(server);
+        let mut passing = rig.accept().await.take(cut as u64);
+        let copy = tokio::io::copy(&mut passing, &mut relay);
+        let _ = tokio::time::timeout(Duration::from_millis(1), copy).await;
+        settle().await;
+        drop((passing, relay));
+
+        for (body, call) in bodies.iter().zip(calls) {
+            let is_unsent = matches!(call.await.unwrap_err(), PeerError::Unreachable(_));
+            let is_handled = lock(&rig.echo.handled).contains(body);
+            assert!(!(is_unsent && is_handled), "cut at {cut}");
+            results.push([is_unsent, is_handled]);
+        }
+        settle().await;
+        assert_eq!(rig.running_handlers(), 0);
+        assert!(rig.accepted.is_empty(), "nothing is sent again");
+    }
+    for expected in [[true, false], [false, false], [false, true]] {
+        assert!(results.contains(&expected), "{expected:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closing_server_finishes_its_requests_and_declares_later_ones_unhandled() {
+    for is_distrusted in [false, true] {
+        let mut rig = Rig::new();
+        let early = rig.call("wait", "early");
+        rig.accept_and_serve().await;
+        settle().await;
+        if is_distrusted {
+            rig.echo.is_distrusted.store(true, Ordering::Relaxed);
+        } else {
+            rig.echo.closing.notify_one();
+        }
+        let late = rig.call("", "late").await;
+        assert!(matches!(late, Err(PeerError::Unreachable(_))), "{late:?}");
+        rig.echo.release.notify_one();
+        assert_eq!(early.await, echoed("early"));
+        assert_eq!(*lock(&rig.echo.handled), ["early"]);
+        assert!(rig.accepted.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_stream_is_bypassed_and_its_late_response_still_counts() {
+    let mut rig = Rig::new();
+    let late = rig.call("", "late");
+    let stuck = rig.accept().await;
+    sleep(SILENCE_MAX * 2).await;
+    let next = rig.call("", "next");
+    rig.accept_and_serve().await;
+    assert_eq!(next.await, echoed("next"));
+    rig.serve(stuck);
+    assert_eq!(late.await, echoed("late"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_keys_need_a_new_connection() {
+    let mut rig = Rig::new();
+    for keys in 0..2 {
+        rig.pipes.keys.store(keys, Ordering::Relaxed);
+        let call = rig.call("", "hello");
+        settle().await;
+        assert_eq!(rig.accepted.len(), 1);
+        rig.accept_and_serve().await;
+        assert_eq!(call.await, echoed("hello"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_closes_a_stream_that_is_idle_or_abandoned() {
+    let mut rig = Rig::new();
+    let abandoned = rig.call("", "hello");
+    let mut server = rig.accept().await;
+    drop(abandoned);
+    server.read_to_end(&mut Vec::new()).await.unwrap();
+
+    let call = rig.call("", "hello");
+    let server = rig.accept().await;
+    let started = tokio::time::Instant::now();
+    let (served, response) = tokio::join!(serve(server, &*rig.echo, pending()), call);
+    served.unwrap();
+    assert_eq!(response, echoed("hello"));
+    assert_eq!(
+        started.elapsed().as_secs(),
+        crate::pool::IDLE_TIMEOUT.as_secs()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_gives_up_on_a_client_that_stalls_within_a_body() {
+    let echo = Echo::default();
+    let (mut client, server) = duplex(1024);
+    let half = encode(0, Some(request_start(8)), "half");
+    client.write_all(&half).await.unwrap();
+    serve(server, &echo, pending()).await.unwrap();
+    assert!(lock(&echo.handled).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_stops_reading_from_a_client_that_reads_no_responses() {
+    let echo = Echo::default();
+    let (mut client, server) = duplex(1024);
+    let flood = async {
+        for id in 0..100_000 {
+            let request = encode(id, Some(request_start(2)), "hi");
+            client.write_all(&request).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = flood => panic!("the server has read everything"),
+        served = serve(server, &echo, pending()) => panic!("{served:?}"),
+        () = settle() => {}
+    }
+    assert!(lock(&echo.handled).len() < 10_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_frames_end_a_stream_at_either_end() {
+    let response = |body_bytes, status| Some(Kind::Response(ResponseStart { body_bytes, status }));
+    let for_both = [vec![0xff; 8], vec![0, 0, 0, 2, 0xff, 0xff]];
+    let for_server = [
+        encode(0, Some(request_start(1)), "too long"),
+        encode(u64::MAX, Some(request_start(0)), ""),
+        encode(3, Some(request_start(9)), "").repeat(2),
+        encode(0, response(0, 200), ""),
+    ];
+    for bytes in for_server.iter().chain(&for_both) {
+        let (mut client, server) = duplex(1024);
+        client.write_all(bytes).await.unwrap();
+        let error = serve(server, &Echo::default(), pending())
+            .await
+            .unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{bytes:?}");
+    }
+
+    let for_client = [
+        encode(0, response(1, 200), "too long"),
+        encode(0, response(u64::MAX, 200), ""),
+        encode(0, response(0, 0x1_0000 + 200), ""),
+        encode(0, None, "no start"),
+        encode(0, Some(request_start(0)), ""),
+    ];
+    for bytes in for_client.iter().chain(&for_both) {
+        let mut rig = Rig::new();
+        let call = rig.call("", "hello");
+        let mut server = rig.accept().await;
+        server.read_u8().await.unwrap();
+        server.write_all(bytes).await.unwrap();
+        assert!(matches!(call.await, Err(PeerError::Broken(_))), "{bytes:?}");
+    }
+}
