@@ -11,6 +11,7 @@ use bitacora_security::keyring::{KeyFiles, Keyring, PlaintextPeers};
 use bitacora_security::token::TokenText;
 use serde_json::{Value as Json, json};
 
+use crate::fixtures::client_certificates::Setup;
 use crate::support;
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS};
 use support::http::{
@@ -19,7 +20,7 @@ use support::http::{
 };
 use support::peer_stream::PeerStream;
 use support::secret::create_token;
-use support::{WAIT_TIMEOUT, eventually, secret};
+use support::{WAIT_TIMEOUT, eventually, grpc, secret};
 
 /// The rights of some tokens. The examples of requests are about the keys `a` and `clave`.
 const TOKENS: [(&str, &str); 7] = [
@@ -113,6 +114,74 @@ const EXAMPLES: [(&str, &str, &str); 7] = [
     ),
 ];
 
+/// Which of the tokens may call which of etcd's methods: its name in gRPC, and its path in JSON. The
+/// handlers check the keys. `anybody` needs no token.
+const ETCD_METHODS: [(&str, &[(&str, &str)]); 6] = [
+    (
+        "anybody",
+        &[
+            ("Health/Check", "health"),
+            ("Auth/Authenticate", "auth/authenticate"),
+        ],
+    ),
+    (
+        "other reader writer both all metrics",
+        &[
+            ("Cluster/MemberList", "cluster/member/list"),
+            ("Maintenance/Alarm", "maintenance/alarm"),
+            ("Maintenance/Status", "maintenance/status"),
+            ("Maintenance/Defragment", "maintenance/defragment"),
+            ("Auth/AuthStatus", "auth/status"),
+        ],
+    ),
+    (
+        "other reader writer both all",
+        &[
+            ("KV/Range", "kv/range"),
+            ("KV/Txn", "kv/txn"),
+            ("Watch/Watch", "watch"),
+            ("Lease/LeaseTimeToLive", "lease/timetolive"),
+            ("Lease/LeaseTimeToLive", "kv/lease/timetolive"),
+            ("Election/Leader", "election/leader"),
+            ("Election/Observe", "election/observe"),
+        ],
+    ),
+    (
+        "other writer both",
+        &[
+            ("KV/Put", "kv/put"),
+            ("KV/Put", "kv%2Fput"),
+            ("KV/DeleteRange", "kv/deleterange"),
+            ("KV/Compact", "kv/compaction"),
+            ("Lease/LeaseGrant", "lease/grant"),
+            ("Lease/LeaseRevoke", "lease/revoke"),
+            ("Lease/LeaseKeepAlive", "lease/keepalive"),
+            ("Lease/KeepAliveBatch", "lease/keepalivebatch"),
+            ("Lock/Lock", "lock/lock"),
+            ("Lock/Unlock", "lock/unlock"),
+            ("Election/Campaign", "election/campaign"),
+            ("Election/Proclaim", "election/proclaim"),
+            ("Election/Resign", "election/resign"),
+        ],
+    ),
+    (
+        "all",
+        &[
+            ("Lease/LeaseLeases", "lease/leases"),
+            ("Maintenance/Snapshot", "maintenance/snapshot"),
+            ("Maintenance/HashKV", "maintenance/hashkv"),
+            ("Maintenance/Hash", "maintenance/hash"),
+        ],
+    ),
+    (
+        "",
+        &[
+            ("Cluster/MemberRemove", "cluster/member/remove"),
+            ("Maintenance/MoveLeader", "maintenance/transfer-leadership"),
+        ],
+    ),
+];
+
 /// An endpoint, with an example of a request that changes no member.
 struct Endpoint {
     name: String,
@@ -166,18 +235,78 @@ fn endpoints() -> Vec<Endpoint> {
     endpoints
 }
 
-/// The status with which an endpoint must refuse a token. `None`: it must not refuse it.
-fn expected_refusal(endpoint: &Endpoint, token: &str) -> Option<u16> {
-    let is_allowed = ALLOWED_TOKENS.iter().any(|(tokens, endpoints)| {
-        endpoints.contains(&endpoint.name.as_str())
-            && tokens.split(' ').any(|allowed| allowed == token)
-    });
-    match token {
-        _ if endpoint.is_public || is_allowed => None,
-        "of the secret" | "administrator" => None,
-        "none" | "wrong" | "expired" | "revoked" => Some(401),
-        _ => Some(403),
+impl Endpoint {
+    /// The tokens that it accepts, as in [`ALLOWED_TOKENS`].
+    fn allowed(&self) -> &'static str {
+        let is_listed = |(_, endpoints): &&(_, &[&str])| endpoints.contains(&self.name.as_str());
+        match ALLOWED_TOKENS.iter().find(is_listed) {
+            _ if self.is_public => "anybody",
+            Some((tokens, _)) => tokens,
+            None => "",
+        }
     }
+}
+
+/// How a client proves who it is.
+struct Credential {
+    /// That of the token with the same rights, if there is one.
+    name: &'static str,
+    token: Option<String>,
+    tls: Arc<rustls::ClientConfig>,
+}
+
+impl Credential {
+    /// The status with which it must be refused where the tokens in `allowed` are accepted.
+    fn expected_refusal(&self, allowed: &str) -> Option<u16> {
+        let is_allowed = allowed
+            .split(' ')
+            .any(|name| name == self.name || name == "anybody");
+        match self.name {
+            _ if is_allowed => None,
+            "of the secret" | "administrator" => None,
+            "undeclared certificate" if !allowed.is_empty() => None,
+            "none" | "wrong" | "expired" | "revoked" => Some(401),
+            _ => Some(403),
+        }
+    }
+
+    fn send(&self, node: &Node, request: Request) -> Response {
+        let request = self
+            .token
+            .iter()
+            .fold(request, |request, text| request.token(text));
+        let mut connection = Connection::open_tls(node.port, &self.tls).unwrap();
+        connection.exchange(&request).unwrap()
+    }
+}
+
+/// Every kind of token and of certificate.
+fn credentials(setup: &Setup) -> Vec<Credential> {
+    let rights = "certificates.app = { read = ['a', 'clave'], write = ['a', 'clave'] }";
+    setup.write("credentials.toml", rights);
+    let certificate = |name, common_name| Credential {
+        name,
+        token: None,
+        tls: setup.client(common_name),
+    };
+    let declared = certificate("both", "app");
+    for node in &setup.cluster.nodes {
+        eventually("the rights are applied", WAIT_TIMEOUT, || {
+            (declared.send(node, get("/v1/kv/secret")).status == 403).then_some(())
+        });
+    }
+
+    let tls = setup.tls(&rustls::version::TLS13, None);
+    let leader = &setup.cluster.nodes[setup.cluster.leader()];
+    let tokens = tokens(leader, &setup.secret).into_iter();
+    let tokens = tokens.map(|(name, token)| Credential {
+        name,
+        token,
+        tls: tls.clone(),
+    });
+    tokens
+        .chain([declared, certificate("undeclared certificate", "stranger")])
+        .collect()
 }
 
 fn revoke(node: &Node, name: &str) -> Response {
@@ -210,19 +339,18 @@ fn tokens(node: &Node, secret: &str) -> Vec<(&'static str, Option<String>)> {
 
 #[test]
 #[ignore = "slow"]
-fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
-    let secret = secret::new();
-    let flags = [&SLOW_ELECTIONS[..], &["--enable-faults"]].concat();
-    let cluster = Cluster::start_secured(3, &flags, &secret);
+fn every_endpoint_refuses_every_credential_that_may_not_use_it_on_every_node() {
+    let setup = Setup::start_with(3, &["--enable-faults"]);
+    let cluster = &setup.cluster;
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
-    let tokens = tokens(&cluster.nodes[leader], &secret);
+    let credentials = credentials(&setup);
     let endpoints = endpoints();
-    let trust = secret::tls_client_config(&secret);
     let tried = AtomicUsize::new(0);
-    let try_endpoints = |at: usize, (name, text): &(&str, Option<String>), is_refused: bool| {
+    let try_endpoints = |at: usize, credential: &Credential, is_refused: bool| {
+        let name = &credential.name;
         for endpoint in &endpoints {
-            let expected = expected_refusal(endpoint, name);
+            let expected = credential.expected_refusal(endpoint.allowed());
             let has_wrong_role = match endpoint.name.as_str() {
                 "POST /escribir" => at == follower,
                 "POST /replicar" | "POST /replicate" => at == leader,
@@ -233,14 +361,9 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
             if expected.is_some() != is_refused || is_moot || (has_wrong_role && !is_refused) {
                 continue;
             }
-            let request = endpoint.request.clone();
-            let request = text
-                .iter()
-                .fold(request, |request, text| request.token(text));
-            let mut connection = Connection::open_tls(cluster.nodes[at].port, &trust).unwrap();
-            let response = connection.exchange(&request).unwrap();
+            let response = credential.send(&cluster.nodes[at], endpoint.request.clone());
             let refused = Some(response.status).filter(|status| [401, 403].contains(status));
-            let what = format!("{} with the token {name:?} on node {at}", endpoint.name);
+            let what = format!("{} with {name:?} on node {at}", endpoint.name);
             assert_eq!(refused, expected, "{what}: {response}");
             tried.fetch_add(1, Ordering::Relaxed);
         }
@@ -253,22 +376,85 @@ fn every_endpoint_refuses_every_token_that_may_not_use_it_on_every_node() {
     // One at a time: a node that is saturated with TLS handshakes cannot confirm before its
     // deadline that a token is unknown.
     for at in [leader, follower] {
-        for token in &tokens {
-            try_endpoints(at, token, true);
+        for credential in &credentials {
+            try_endpoints(at, credential, true);
         }
     }
     assert!(keys() == before, "a request was refused, and has written");
     // In parallel, because some allowed requests wait.
     std::thread::scope(|scope| {
         for at in [leader, follower] {
-            for token in &tokens {
-                scope.spawn(move || try_endpoints(at, token, false));
+            for credential in &credentials {
+                scope.spawn(move || try_endpoints(at, credential, false));
             }
         }
     });
     let tried = tried.into_inner();
-    eprintln!("{tried} combinations of an endpoint, a token and a node");
+    eprintln!("{tried} combinations of an endpoint, a credential and a node");
     assert!(tried > 2 * TOKENS.len() * endpoints.len(), "{tried}");
+}
+
+/// A request that is allowed fails later, because its body is not valid.
+#[test]
+fn every_method_of_etcd_refuses_every_credential_that_may_not_call_it_in_every_encoding() {
+    let methods = || {
+        ETCD_METHODS
+            .iter()
+            .flat_map(|(allowed, methods)| methods.iter().map(move |method| (allowed, method)))
+    };
+    let document = api::openapi_document();
+    for path in document["components"]["schemas"]["EtcdCall"]["enum"]
+        .as_array()
+        .unwrap()
+    {
+        assert!(methods().any(|(_, (_, known))| path == known), "{path}");
+    }
+
+    let setup = Setup::start(2);
+    for credential in credentials(&setup) {
+        for node in &setup.cluster.nodes {
+            let token = credential.token.as_deref();
+            let mut client = grpc::Client::connect_as(node.port, &credential.tls, token);
+            let mut connection = Connection::open_tls(node.port, &credential.tls).unwrap();
+            for (allowed, (name, path)) in methods() {
+                let expected = match credential.expected_refusal(allowed) {
+                    None => "bad_json",
+                    Some(401) => "unauthenticated",
+                    Some(_) => "permission_denied",
+                };
+                let what = format!("{name} with {:?} on {}", credential.name, node.name);
+                for prefix in ["/v3", "/v3beta"] {
+                    let request = post(format!("{prefix}/{path}"), "no message");
+                    let request = token
+                        .iter()
+                        .fold(request, |request, text| request.token(text));
+                    connection.send(&request.encode()).unwrap();
+                    connection.set_timeout(WAIT_TIMEOUT);
+                    let response = connection.read_response("POST").unwrap();
+                    assert_eq!(
+                        response.header("bitacora-error-code"),
+                        Some(expected),
+                        "{prefix}: {what}: {response}"
+                    );
+                }
+
+                let mut call = client.start_call(name);
+                call.send_bytes(&[0, 0, 0, 0, 1, 0xff]);
+                let found = match call.next::<()>() {
+                    Err((7, _)) => "permission_denied",
+                    Err((16, _)) => "unauthenticated",
+                    Err((3, message)) if message.contains("user name is empty") => {
+                        "unauthenticated"
+                    }
+                    Err((_, message)) if message.contains("not a valid request") => "bad_json",
+                    // A watch reports this error in a message.
+                    Ok(()) if *name == "Watch/Watch" => "bad_json",
+                    response => panic!("{what}: {response:?}"),
+                };
+                assert_eq!(found, expected, "gRPC: {what}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -43,9 +43,14 @@ impl Client {
 
     /// Over TLS, with a token.
     pub fn connect_tls(port: u16, tls_config: &ClientConfig, token: &str) -> Self {
+        Self::connect_as(port, tls_config, Some(token))
+    }
+
+    /// Over TLS, with a token or the certificate in `tls_config`, or with neither.
+    pub fn connect_as(port: u16, tls_config: &ClientConfig, token: Option<&str>) -> Self {
         let mut tls_config = tls_config.clone();
         tls_config.alpn_protocols = vec![b"h2".to_vec()];
-        Self::open(port, Some(tls_config.into()), Some(token.to_owned()))
+        Self::open(port, Some(tls_config.into()), token.map(str::to_owned))
     }
 
     fn open(port: u16, tls_config: Option<Arc<ClientConfig>>, token: Option<String>) -> Self {
@@ -77,6 +82,7 @@ impl Client {
             Some(("Lock", _)) => "v3lockpb",
             Some(("Election", _)) => "v3electionpb",
             Some(("Health", _)) => "grpc.health.v1",
+            Some((_, "KeepAliveBatch")) => "bitacora",
             _ => "etcdserverpb",
         };
         let mut request = axum::http::Request::post(format!("http://localhost/{package}.{method}"))
@@ -136,6 +142,11 @@ impl Stream {
         frame.put_u32(message.encoded_len().try_into().unwrap());
         message.encode(&mut frame).unwrap();
         self.send_stream.send_data(frame.freeze(), is_last).unwrap();
+    }
+
+    /// Ends the request with these bytes. The node may have refused the call already.
+    pub fn send_bytes(&mut self, bytes: &'static [u8]) {
+        let _ = self.send_stream.send_data(bytes.into(), true);
     }
 
     /// Sends the last message, compressed with gzip.
