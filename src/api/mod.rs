@@ -10,6 +10,7 @@ pub mod server;
 
 pub use self::common::app::{App, AppParts, FaultInjector, NodeInfo};
 pub use self::common::auth::policy::{AuthPolicy, ConnectionTrust};
+pub use self::common::caller::ConnectionInfo;
 pub use self::server::endpoints::{observed_endpoints, openapi_document};
 pub use self::server::peer_stream::AcceptedStream;
 pub use self::server::routes::Routes;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, Request, header};
-use bitacora::api::{ConnectionTrust, Routes};
+use bitacora::api::{ConnectionInfo, ConnectionTrust, Routes};
 use bitacora_os::scope::SimulatedProcess;
 use bitacora_peer::proxy::Forwarder;
 use bitacora_peer::stream::Streams;
@@ -592,7 +592,8 @@ async fn serve(
     let is_write = request.method() != Method::GET && request.uri().query().is_some();
     let is_stream = ["/v1/watch", "/v3/watch"].contains(&request.uri().path());
     let is_vote = request.uri().path() == Rpc::Vote.path();
-    let response = routes.serve(request).await;
+    let connection = ConnectionInfo::simulated(request.extensions().get().copied());
+    let response = routes.serve(Arc::new(connection), request).await;
     let (parts, body) = response.into_parts();
     let body = if is_stream {
         collect_stream(body).await

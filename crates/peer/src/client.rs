@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::Worker;
-use bitacora_telemetry::traces::TRACEPARENT;
 use bitacora_types::NodeUrl;
 use bytes::Bytes;
 use reqwest::Method;
@@ -132,15 +131,11 @@ async fn refuses_connections(resolver: &Resolver, to: &NodeUrl) -> bool {
 
 impl From<Message> for HttpRequest {
     fn from(message: Message) -> Self {
-        let Message { rpc, body, trace } = message;
-        let mut headers = HeaderMap::new();
-        if let Some(Ok(trace)) = trace.map(|trace| trace.header().parse()) {
-            headers.insert(TRACEPARENT, trace);
-        }
+        let Message { rpc, body, .. } = message;
         Self {
             method: Method::POST,
             path_and_query: rpc.path().to_owned(),
-            headers,
+            headers: HeaderMap::new(),
             body,
         }
     }

@@ -129,7 +129,7 @@ pub struct Message {
     pub rpc: Rpc,
     /// The encoded content.
     pub body: Bytes,
-    /// The trace context, if the message is traced.
+    /// The trace context, if the message is traced. Only a [`stream`] carries it.
     pub trace: Option<TraceContext>,
 }
 

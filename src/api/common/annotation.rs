@@ -1,6 +1,6 @@
 //! What the record of a write says about who has made it, and why.
 
-use axum::http::request::Parts;
+use axum::http::HeaderMap;
 use bitacora_state::command::{Annotation, Principal};
 use bitacora_types::{Message, ValidationError};
 
@@ -8,37 +8,31 @@ use super::error::ApiError;
 use super::headers::MESSAGE;
 use super::params::bad_parameter;
 
-/// An extension of a request: its valid token, on a node that requires none.
-#[derive(Debug, Clone)]
-pub(crate) struct OptionalToken(pub Principal);
-
-/// The annotation of a request.
+/// The annotation of a request. `optional_token` is that of its [`super::caller::Caller`].
 ///
 /// # Errors
 /// `Bitacora-Message` is given more than once, or is not a valid message.
-pub(crate) fn annotation(head: &Parts) -> Result<Annotation, ApiError> {
+pub(crate) fn annotation(
+    headers: &HeaderMap,
+    optional_token: Option<&Principal>,
+) -> Result<Annotation, ApiError> {
     Ok(Annotation {
-        message: message(head)?,
-        ..author_only(head)
+        message: message(headers)?,
+        ..author_only(optional_token)
     })
 }
 
-/// The annotation of a write that a node makes for this client.
-pub(crate) fn author_only(head: &Parts) -> Annotation {
-    let author = head
-        .extensions
-        .get()
-        .map(|OptionalToken(token)| token.name.clone());
+/// The annotation of a write that a node makes for a client.
+pub(crate) fn author_only(optional_token: Option<&Principal>) -> Annotation {
     Annotation {
-        author,
+        author: optional_token.map(|token| token.name.clone()),
         message: None,
     }
 }
 
 /// The value of `Bitacora-Message`. An empty header counts as absent.
-fn message(head: &Parts) -> Result<Option<Message>, ApiError> {
-    let mut all = head
-        .headers
+fn message(headers: &HeaderMap) -> Result<Option<Message>, ApiError> {
+    let mut all = headers
         .get_all(MESSAGE)
         .iter()
         .filter(|value| !value.is_empty());

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
+use bitacora_admission::Budget;
 use bitacora_types::BODY_MAX_BYTES;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use tokio::time::Instant;
 
-use super::budget::request_budget;
 use super::error::ApiError;
 use super::headers::FORWARDED_BY;
 use crate::api::App;
@@ -56,18 +55,19 @@ pub(crate) fn check_content_encoding(request: &Request) -> Result<(), ApiError> 
 /// Those of [`read_up_to`].
 pub(crate) async fn read(
     body: Body,
-    head: &Parts,
+    headers: &HeaderMap,
+    budget: &Budget,
     app: &App,
     deadline: Instant,
 ) -> Result<Bytes, ApiError> {
     let deadline = deadline.min(Instant::now() + BODY_TIMEOUT);
-    if head.headers.contains_key(FORWARDED_BY) {
-        return read_up_to(body, head, BODY_MAX_BYTES, deadline).await;
+    if headers.contains_key(FORWARDED_BY) {
+        return read_up_to(body, headers, budget, BODY_MAX_BYTES, deadline).await;
     }
     // A retry would not help with a body that is larger than all memory for requests.
     let memory_bytes = app.config.limits.requests_max_bytes / (COPIES as u64 + 1);
     let max_bytes = app.config.limits.body_max_bytes.min(memory_bytes);
-    match read_up_to(body, head, max_bytes, deadline).await {
+    match read_up_to(body, headers, budget, max_bytes, deadline).await {
         Err(error) if error.code() == ErrorCode::BodyTooLarge => {
             Err(over_limit_error(app, max_bytes))
         }
@@ -119,11 +119,12 @@ pub(crate) fn content_length(headers: &HeaderMap) -> u64 {
 /// it.
 pub(crate) fn read_up_to(
     body: Body,
-    head: &Parts,
+    headers: &HeaderMap,
+    budget: &Budget,
     max_bytes: u64,
     deadline: Instant,
 ) -> impl Future<Output = Result<Bytes, ApiError>> {
-    read_chunks(body, head, max_bytes, move |_| deadline)
+    read_chunks(body, headers, budget, max_bytes, move |_| deadline)
 }
 
 /// Like [`read_up_to`]. `deadline` gets the number of bytes so far, before each further chunk.
@@ -132,15 +133,16 @@ pub(crate) fn read_up_to(
 /// Those of [`read_up_to`].
 pub(crate) async fn read_chunks(
     mut body: Body,
-    head: &Parts,
+    headers: &HeaderMap,
+    budget: &Budget,
     max_bytes: u64,
     deadline: impl Fn(usize) -> Instant,
 ) -> Result<Bytes, ApiError> {
-    check_length(content_length(&head.headers), max_bytes)?;
-    let mut permit = request_budget(&head.extensions).acquire(0)?;
+    check_length(content_length(headers), max_bytes)?;
+    let mut permit = budget.acquire(0)?;
     // `collect` would keep every chunk until the end, and a one-byte chunk takes 40 bytes.
     let mut joined = BytesMut::new();
-    while let Some(data) = next_chunk(&mut body, head, deadline(joined.len())).await? {
+    while let Some(data) = next_chunk(&mut body, headers, deadline(joined.len())).await? {
         let length = joined.len().saturating_add(data.len());
         check_length(length as u64, max_bytes)?;
         permit.resize(charged_bytes(length))?;
@@ -161,7 +163,7 @@ pub(crate) fn slow_link_error() -> ApiError {
 
 async fn next_chunk(
     body: &mut Body,
-    head: &Parts,
+    headers: &HeaderMap,
     deadline: Instant,
 ) -> Result<Option<Bytes>, ApiError> {
     match tokio::time::timeout_at(deadline, body.frame()).await {
@@ -173,7 +175,7 @@ async fn next_chunk(
             Err(ApiError::new(ErrorCode::BadRequest, detail))
         }
         // The forwarding node had the whole body, so the client is not to blame.
-        Err(_) if head.headers.contains_key(FORWARDED_BY) => Err(slow_link_error()),
+        Err(_) if headers.contains_key(FORWARDED_BY) => Err(slow_link_error()),
         Err(_) => {
             let detail = "the body did not arrive in time: it must arrive within 10 s and within \
                           timeout=; use a faster connection or send less at a time";
@@ -202,8 +204,15 @@ mod tests {
             Ok::<_, std::io::Error>(Bytes::from_owner(byte.clone()))
         });
         let deadline = Instant::now() + 10 * BODY_TIMEOUT;
-        let (head, body) = Request::new(Body::from_stream(chunks)).into_parts();
-        let whole = read_up_to(body, &head, 1 << 20, deadline).await;
+        let body = Body::from_stream(chunks);
+        let whole = read_up_to(
+            body,
+            &HeaderMap::new(),
+            &Budget::default(),
+            1 << 20,
+            deadline,
+        )
+        .await;
         assert_eq!(whole.ok(), Some(vec![7; 100_000].into()));
     }
 }

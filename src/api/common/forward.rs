@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use bitacora_admission::Budget;
+use bitacora_admission::{Budget, Exhausted, Permit};
 use bitacora_peer::{HttpRequest, HttpResponse, PeerError};
 use bitacora_telemetry::{Span, TraceContext};
 use bitacora_types::{NodeName, RaftId};
@@ -18,14 +17,12 @@ use futures_util::TryFutureExt;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use tokio::time::Instant;
 
-use super::budget::request_budget;
 use super::error::{ApiError, SendError};
 use super::headers::{
     ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
     MESSAGE, TRACEPARENT,
 };
 use super::paths::LOCKS_PREFIX;
-use super::request_trace::trace_context;
 use super::route::{self, Retry, Routing};
 use crate::api::App;
 use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome, is_definitive_status};
@@ -60,7 +57,7 @@ const FORWARDED_RESPONSE_HEADERS: [HeaderName; 5] = [
 /// A request that may have to go to the leader.
 pub(crate) struct Request<'a> {
     pub method: &'a Method,
-    pub uri: &'a Uri,
+    pub uri: Uri,
     pub headers: &'a HeaderMap,
     pub body: Bytes,
     pub trace: Option<TraceContext>,
@@ -75,22 +72,7 @@ pub(crate) struct Request<'a> {
     pub budget: Budget,
 }
 
-impl<'a> Request<'a> {
-    pub(crate) fn new(head: &'a Parts, body: Bytes, deadline: Instant, may_forward: bool) -> Self {
-        Self {
-            method: &head.method,
-            uri: &head.uri,
-            headers: &head.headers,
-            body,
-            trace: trace_context(head),
-            deadline,
-            may_forward,
-            is_idempotent: false,
-            is_lock_wait: false,
-            budget: request_budget(&head.extensions),
-        }
-    }
-
+impl Request<'_> {
     fn routing(&self) -> Routing<'_> {
         let retry = if self.method.is_safe() {
             Retry::Idempotent
@@ -102,7 +84,7 @@ impl<'a> Request<'a> {
         Routing {
             deadline: self.deadline,
             budget: &self.budget,
-            redirect: (!self.may_forward).then_some(self.uri),
+            redirect: (!self.may_forward).then_some(&self.uri),
             is_forwarded: self.headers.contains_key(FORWARDED_BY),
             retry,
             bytes: (!self.is_lock_wait).then_some(self.body.len()),
@@ -165,16 +147,10 @@ pub(crate) async fn forward_unless_leader(
 
 /// The leader's response to a `GET` about the cluster. `None` if this node leads or the leader does
 /// not respond; the caller then uses this node's own view.
-pub(crate) async fn get_from_leader(
-    app: &App,
-    head: &Parts,
-    deadline: Instant,
-    may_forward: bool,
-) -> Option<Response> {
+pub(crate) async fn get_from_leader(app: &App, request: Request<'_>) -> Option<Response> {
     if app.store.status().role == Role::Leader {
         return None;
     }
-    let request = Request::new(head, Bytes::new(), deadline, may_forward);
     let request = Request {
         method: &Method::GET,
         trace: None,
@@ -256,6 +232,14 @@ pub(super) fn traceparent(client: Option<TraceContext>) -> Option<String> {
         .map(TraceContext::header)
 }
 
+/// Charges a connection between this node and another one that only this tenant uses.
+///
+/// # Errors
+/// The tenant has no socket or memory for it.
+pub(crate) fn charge_connection(budget: &Budget) -> Result<[Permit; 2], Exhausted> {
+    Ok([budget.acquire_socket()?, budget.acquire(CONNECTION_BYTES)?])
+}
+
 /// Sends a request to the leader on behalf of the tenant of `budget`. The leader admits it as one
 /// of that tenant.
 ///
@@ -269,7 +253,7 @@ async fn send_as_tenant(
     budget: &Budget,
     deadline: Instant,
 ) -> Result<HttpResponse, SendError> {
-    let _permits = (budget.acquire_socket()?, budget.acquire(CONNECTION_BYTES)?);
+    let _permits = charge_connection(budget)?;
     add_forwarding_headers(app, leader, budget, &mut request.headers);
     let timeout = deadline.saturating_duration_since(Instant::now());
     let response = app
@@ -343,7 +327,7 @@ async fn send(
     }
     let forwarded = HttpRequest {
         method: request.method.clone(),
-        path_and_query: with_timeout(request.uri, leader_timeout(request.deadline)),
+        path_and_query: with_timeout(&request.uri, leader_timeout(request.deadline)),
         headers,
         body: request.body.clone(),
     };

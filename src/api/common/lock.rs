@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::http::request::Parts;
 use bitacora_admission::{Budget, Class, Exhausted, Permit};
 use bitacora_state::command::{Annotation, Command, Principal};
 use bitacora_types::TokenId;
@@ -53,14 +52,14 @@ pub(crate) struct CleanupAuthor {
 }
 
 impl CleanupAuthor {
-    pub(crate) fn new(access: &Access, head: &Parts) -> Self {
+    pub(crate) fn new(access: &Access, optional_token: Option<&Principal>) -> Self {
         let principal = access.principal().map(|principal| Principal {
             token: TokenId::ADMIN,
             ..principal
         });
         Self {
             principal,
-            annotation: author_only(head),
+            annotation: author_only(optional_token),
         }
     }
 }

@@ -4,7 +4,7 @@ pub(crate) mod annotation;
 pub(crate) mod app;
 pub(crate) mod auth;
 pub(crate) mod body;
-pub(crate) mod budget;
+pub(crate) mod caller;
 pub(crate) mod error;
 pub(crate) mod feed;
 pub(crate) mod fields;

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use axum::http::request::Parts;
-
 use super::auth::access::Access;
 use super::error::ApiError;
 use crate::api::App;
@@ -16,14 +14,13 @@ pub(crate) const REDACTED_REASON: &str = "this node is not ready; send a token t
 ///
 /// # Errors
 /// `shutting_down`, or `not_ready` with a reason that is hidden from anonymous clients.
-pub(crate) fn check(app: &App, head: &Parts) -> Result<(), ApiError> {
+pub(crate) fn check(app: &App, access: &Access) -> Result<(), ApiError> {
     if app.tasks.stop_token().is_requested() {
         let detail = "this node is shutting down; send requests to another node";
         return Err(ApiError::new(ErrorCode::ShuttingDown, detail));
     }
-    let is_anonymous = Access::from_extensions(app, &head.extensions).is_anonymous();
     let not_ready = |reason: String| {
-        let reason = if is_anonymous {
+        let reason = if access.is_anonymous() {
             REDACTED_REASON.to_owned()
         } else {
             reason

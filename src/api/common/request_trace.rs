@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use axum::response::Response;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::traces::{TraceId, request_span};
@@ -23,13 +23,8 @@ pub(crate) struct RequestTrace {
     /// The span around all work for the request.
     pub(crate) span: tracing::Span,
     recorded: Span,
-    context: Option<TraceContext>,
+    pub(crate) context: Option<TraceContext>,
     is_finished: bool,
-}
-
-/// The trace context of a request.
-pub(crate) fn trace_context(head: &Parts) -> Option<TraceContext> {
-    head.extensions.get().copied()
 }
 
 fn incoming(headers: &HeaderMap) -> Option<TraceContext> {
@@ -66,7 +61,7 @@ fn is_recorded(
 
 impl RequestTrace {
     /// Starts or continues the trace of a request.
-    pub(crate) fn start(traces: &Traces, endpoint: &EndpointInfo, request: &mut Request) -> Self {
+    pub(crate) fn start(traces: &Traces, endpoint: &EndpointInfo, request: &Request) -> Self {
         let method = method_label(request.method());
         let incoming = incoming(request.headers());
         let span = if is_recorded(traces, endpoint, request, incoming) {
@@ -86,9 +81,6 @@ impl RequestTrace {
             ..context
         });
         let context = recorded.context().or(propagated);
-        if let Some(context) = context {
-            request.extensions_mut().insert(context);
-        }
         Self {
             span,
             recorded,

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{self, HeaderMap, HeaderValue};
+use axum::http::{self, HeaderMap, HeaderName, HeaderValue, Version};
 use bitacora_admission::Budget;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
-use bitacora_state::command::{Command, Outcome};
+use bitacora_state::command::{Command, Outcome, Principal};
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::WriteOp;
 use bitacora_types::{Index, Position};
@@ -17,6 +16,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::encoding::{Encoding, Message};
+use super::grpc;
 use super::method::{BodyLimit, Method};
 use super::proto::ResponseHeader;
 use super::reply::Reply;
@@ -25,20 +25,18 @@ use super::translate::range::to_i64;
 use crate::api::App;
 use crate::api::common::annotation::annotation;
 use crate::api::common::auth::access::Access;
-use crate::api::common::budget::request_budget;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::headers::{FORWARDED_BY, INDEX, TERM};
 use crate::api::common::params::{self, Param, Params};
-use crate::api::common::paths::ETCD_PREFIX;
-use crate::api::common::request_trace::trace_context;
 use crate::api::common::{body, read, write};
 use crate::store::{Consistency, Receipt, StoreError, WriteOptions};
 
 /// The query parameters of all methods.
 pub(crate) const PARAMS: &[Param] = &[params::TIMEOUT];
 /// The size limit of a request with [`BodyLimit::Small`].
-const SMALL_MAX_BYTES: u64 = 64 << 10;
+pub(super) const SMALL_MAX_BYTES: u64 = 64 << 10;
 
 /// A write that was applied.
 pub(super) struct Written {
@@ -53,10 +51,14 @@ pub(super) struct Written {
 pub(super) struct Call {
     pub app: App,
     pub access: Access,
+    pub optional_token: Option<Principal>,
     pub budget: Budget,
     pub deadline: Instant,
     pub trace: Option<TraceContext>,
+    pub method: Method,
     pub encoding: Encoding,
+    /// It has not come as JSON, or from another node: see [`grpc::is_call`].
+    pub is_grpc_client: bool,
     /// The encoded request. A call that only the leader serves is forwarded with these fields.
     pub body: Bytes,
     pub head: Arc<Parts>,
@@ -64,50 +66,56 @@ pub(super) struct Call {
 
 impl Call {
     /// A call with the default deadline, and without a request.
-    pub(super) fn new(app: App, head: Parts) -> Self {
+    pub(super) fn new(caller: Caller, method: Method, head: Parts) -> Self {
+        let Caller {
+            app,
+            access,
+            optional_token,
+            budget,
+            trace,
+            ..
+        } = caller;
+        let encoding = Encoding::from_headers(&head.headers);
         Self {
-            access: Access::from_extensions(&app, &head.extensions),
-            budget: request_budget(&head.extensions),
+            access,
+            optional_token,
+            budget,
             deadline: Instant::now() + app.config.limits.request_timeout,
-            trace: trace_context(&head),
-            encoding: Encoding::from_headers(&head.headers),
+            trace,
+            method,
+            encoding,
+            is_grpc_client: encoding == Encoding::Grpc && head.version == Version::HTTP_2,
             body: Bytes::new(),
             head: Arc::new(head),
             app,
         }
     }
 
-    /// Reads and decodes the only message of a request.
-    pub(super) async fn read_request<T: Message>(
-        app: App,
-        limit: BodyLimit,
-        request: Request,
-    ) -> Result<(Self, T), ApiError> {
-        let (head, body) = request.into_parts();
-        let mut call = Self::new(app, head);
-        let message = call.read_message(limit, body).await?;
-        Ok((call, message))
+    /// The timeout that the client asks for, or the default one.
+    fn timeout(&self) -> Result<Duration, ApiError> {
+        let default = self.app.config.limits.request_timeout;
+        if self.is_grpc_client {
+            return Ok(grpc::timeout(&self.head.headers).unwrap_or(default));
+        }
+        let mut params = Params::parse(&self.head.uri)?;
+        let timeout = params.timeout(default)?;
+        params.refuse_unknown(PARAMS)?;
+        Ok(timeout)
     }
 
     /// Reads and decodes the only message of the request, and adopts the deadline that it asks for.
-    pub(super) async fn read_message<T: Message>(
-        &mut self,
-        limit: BodyLimit,
-        body: Body,
-    ) -> Result<T, ApiError> {
-        let app = &self.app;
-        let head = &*self.head;
-        params::refuse_idempotency_key(&head.headers, "not possible here; use it with /v1/txn")?;
-        let mut params = Params::parse(&head.uri)?;
-        let deadline = Instant::now() + params.timeout(app.config.limits.request_timeout)?;
-        params.refuse_unknown(PARAMS)?;
-        let (body, max_bytes) = match limit {
+    pub(super) async fn read_message<T: Message>(&mut self, body: Body) -> Result<T, ApiError> {
+        let Self { app, budget, .. } = &*self;
+        let headers = &self.head.headers;
+        params::refuse_idempotency_key(headers, "not possible here; use it with /v1/txn")?;
+        let deadline = Instant::now() + self.timeout()?;
+        let (body, max_bytes) = match self.method.spec().body {
             BodyLimit::Large => (
-                body::read(body, head, app, deadline).await?,
+                body::read(body, headers, budget, app, deadline).await?,
                 app.config.limits.body_max_bytes,
             ),
             BodyLimit::Small => (
-                body::read_up_to(body, head, SMALL_MAX_BYTES, deadline).await?,
+                body::read_up_to(body, headers, budget, SMALL_MAX_BYTES, deadline).await?,
                 SMALL_MAX_BYTES,
             ),
         };
@@ -146,13 +154,9 @@ impl Call {
 
     /// Makes this a call of another method, in case it is forwarded.
     pub(super) fn with_request(&self, method: Method, request: &impl Message) -> Self {
-        let mut head = Parts::clone(&self.head);
-        let path = [ETCD_PREFIX, method.spec().path].concat();
-        // The paths of all methods are valid URIs.
-        head.uri = path.parse().unwrap_or_default();
         Self {
+            method,
             body: self.encoding.encode(request),
-            head: Arc::new(head),
             ..self.clone()
         }
     }
@@ -207,7 +211,7 @@ impl Call {
     pub(super) fn to_forward(&self) -> forward::Request<'_> {
         forward::Request {
             method: &http::Method::POST,
-            uri: &self.head.uri,
+            uri: self.method.uri(),
             headers: &self.head.headers,
             body: self.body.clone(),
             trace: self.trace,
@@ -235,7 +239,7 @@ impl Call {
         let options = WriteOptions {
             budget: self.budget.clone(),
             principal: self.access.principal(),
-            annotation: annotation(&self.head)?,
+            annotation: annotation(&self.head.headers, self.optional_token.as_ref())?,
             acks: None,
             durable_on: None,
             trace: *trace,
@@ -297,9 +301,12 @@ fn position_headers(position: Position) -> HeaderMap {
 
 /// Whether the client prefers an error to a node without a leader: Go's `WithRequireLeader`.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
-    let names = ["hasleader", "grpc-metadata-hasleader"];
-    names
-        .into_iter()
+    const NAMES: [HeaderName; 2] = [
+        HeaderName::from_static("hasleader"),
+        HeaderName::from_static("grpc-metadata-hasleader"),
+    ];
+    NAMES
+        .iter()
         .any(|name| headers.get(name).is_some_and(|value| value == "true"))
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::extract::Request;
+use axum::body::Body;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
@@ -105,8 +105,8 @@ fn leader_response(header: ResponseHeader, key: &Key, entry: &KeyEntry) -> Leade
 }
 
 /// A stream with the current leader, and with each later leader or value.
-pub(super) async fn observe(app: App, request: Request) -> Result<Response, Status> {
-    let (call, request) = Call::read_request(app, Method::Observe.spec().body, request).await?;
+pub(super) async fn observe(mut call: Call, body: Body) -> Result<Response, Status> {
+    let request = call.read_message(body).await?;
     let app = &call.app;
     let encoding = call.encoding;
     let name = readable_name(&call, request)?;

@@ -1,16 +1,16 @@
 //! gRPC, which most etcd clients use.
 //!
-//! Inside the node, a call is the request `POST /v3/…` with the client's frame as its body. So it
-//! meets the same checks, limits and metrics as a call in JSON. The response is a frame too, and
-//! gets the gRPC status in its trailers:
+//! A call has the route of the same method in JSON, and so the same checks, limits and metrics. Its
+//! body and its response are frames, and the response gets the gRPC status in its trailers:
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, header};
 use axum::response::Response;
 use bitacora_admission::{Budget, Exhausted, Permit};
 use bytes::{Bytes, BytesMut};
@@ -19,57 +19,39 @@ use http_body_util::BodyExt;
 
 use super::encoding::{Encoding, PREFIX_BYTES};
 use super::errors::{STOPPED, TOO_LARGE};
-use super::method::Method;
 use super::proto::rpc::Code;
 use super::status::{Status, to_etcd_error};
 use crate::api::common::body::charged_bytes;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::GRPC_STATUS;
 use crate::api::common::params::TIMEOUT_MAX;
-use crate::api::common::paths::ETCD_PREFIX;
 use crate::store::ErrorCode;
 
 /// Maximum length of a message in a stream of requests.
 const MESSAGE_MAX_BYTES: usize = 64 << 10;
 
-/// Gives a gRPC request the path, deadline and token of the same request in JSON. Returns false if
-/// the request is not gRPC.
-pub(crate) fn rewrite_request(request: &mut Request) -> bool {
-    if Encoding::from_headers(request.headers()) != Encoding::Grpc {
-        return false;
-    }
-    let method = request.uri().path().trim_start_matches('/');
-    // The response to an unknown method names it.
-    let path = Method::from_grpc_name(method).map_or(method, |known| known.spec().path);
-    let headers = request.headers();
-    let timeout = headers
-        .get("grpc-timeout")
-        .and_then(|timeout| timeout_ms(timeout.as_bytes()));
-    let query = match timeout {
-        Some(timeout_ms) => format!("?timeout={timeout_ms}ms"),
-        None => String::new(),
-    };
-    let uri = Uri::try_from([ETCD_PREFIX, path, &query].concat());
-    if let Some(token) = headers.get("token").cloned() {
-        request
-            .headers_mut()
-            .entry(header::AUTHORIZATION)
-            .or_insert(token);
-    }
-    *request.uri_mut() = uri.unwrap_or_default();
-    true
-}
+const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// Where etcd's clients send their token.
+const TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// Whether the client may send several messages, and gets several responses.
-pub(super) fn is_stream(request: &Request) -> bool {
-    // A call that another node has forwarded comes over HTTP/1.
+/// Whether a request comes from a gRPC client, which may stream in both directions. A call that
+/// another node forwards has the same encoding, but comes over HTTP/1, with its path in JSON.
+pub(crate) fn is_call(request: &Request) -> bool {
     request.version() == Version::HTTP_2
+        && request.method() == Method::POST
         && Encoding::from_headers(request.headers()) == Encoding::Grpc
 }
 
+/// Makes the token of a call its `Authorization`, which is checked and forwarded.
+pub(crate) fn adopt_token(headers: &mut HeaderMap) {
+    if let Some(token) = headers.get(TOKEN).cloned() {
+        headers.entry(header::AUTHORIZATION).or_insert(token);
+    }
+}
+
 /// Parses a `grpc-timeout` like `5S` or `100m`, and clamps it to the limits of `timeout=`.
-fn timeout_ms(text: &[u8]) -> Option<u64> {
-    let (unit, number) = text.split_last()?;
+pub(super) fn timeout(headers: &HeaderMap) -> Option<Duration> {
+    let (unit, number) = headers.get(TIMEOUT)?.as_bytes().split_last()?;
     let number: u64 = std::str::from_utf8(number).ok()?.parse().ok()?;
     let ms = match unit {
         b'H' => number.saturating_mul(3_600_000),
@@ -80,8 +62,7 @@ fn timeout_ms(text: &[u8]) -> Option<u64> {
         b'n' => number / 1_000_000,
         _ => return None,
     };
-    let max_ms = u64::try_from(TIMEOUT_MAX.as_millis()).unwrap_or(u64::MAX);
-    Some(ms.clamp(1, max_ms))
+    Some(Duration::from_millis(ms.max(1)).min(TIMEOUT_MAX))
 }
 
 /// Ends a successful response with trailers. An error has only headers, and the HTTP status 200.

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use bitacora_admission::Class;
@@ -29,7 +28,6 @@ use super::proto::{
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{lease_number, to_i64, to_lease_id};
-use crate::api::App;
 use crate::api::common::forward::Served;
 use crate::api::common::{body, feed};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
@@ -143,10 +141,9 @@ pub(super) async fn keep_alive_batch(
 }
 
 /// Over gRPC, a client keeps all its leases alive in one stream.
-pub(super) fn keep_alive_stream(app: App, request: Request) -> Result<Response, Status> {
-    let (head, body) = request.into_parts();
-    let leaderless_max = call::requires_leader(&head.headers).then(|| call::leaderless_max(&app));
-    let call = Call::new(app, head);
+pub(super) fn keep_alive_stream(call: Call, body: Body) -> Result<Response, Status> {
+    let leaderless_max =
+        call::requires_leader(&call.head.headers).then(|| call::leaderless_max(&call.app));
     // A stream holds its memory for long, so it leaves the reserve to unlock and revoke.
     call.budget.with_class(Class::Regular).check_share()?;
     let requests = MessageStream::new(body, &call.budget)?;

@@ -207,7 +207,7 @@ impl<'a> Waiter<'a> {
         let options = WriteOptions {
             budget: budget.clone(),
             principal,
-            annotation: annotation(head)?,
+            annotation: annotation(&head.headers, self.call.optional_token.as_ref())?,
             acks: None,
             durable_on: None,
             trace: *trace,
@@ -350,7 +350,7 @@ impl<'a> Waiter<'a> {
         deadline: Instant,
     ) -> Result<Receipt, ApiError> {
         let call = self.call;
-        let author = CleanupAuthor::new(&call.access, &call.head);
+        let author = CleanupAuthor::new(&call.access, call.optional_token.as_ref());
         propose_cleanup(&call.app, &call.budget, command, author, deadline).await
     }
 }

@@ -1,6 +1,7 @@
 //! The Maintenance and Auth services, and `GET /version` and `GET /health`.
 
-use axum::extract::{Request, State};
+use axum::body::Body;
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
@@ -10,11 +11,9 @@ use bitacora_types::Index;
 use itertools::Itertools;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::budget;
 use super::call::{Call, current_header, header};
-use super::encoding::Encoding;
 use super::errors::{AUTH_NOT_ENABLED, BAD_PASSWORD, NO_LEADER, UNKNOWN_OPTION, UNKNOWN_SERVICE};
 use super::method::Method;
 use super::proto::alarm_member::AlarmType;
@@ -29,7 +28,7 @@ use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{self, to_i64};
 use crate::api::App;
-use crate::api::common::auth::access::{Permission, unauthenticated_error};
+use crate::api::common::auth::access::{Access, Permission, unauthenticated_error};
 use crate::api::common::auth::bearer;
 use crate::api::common::error::ApiError;
 use crate::api::common::{body, readiness};
@@ -205,13 +204,17 @@ pub(crate) async fn version() -> Response {
 
 /// `GET /health`. With `serializable=true`, the node needs no leader. With `exclude=NOSPACE`, it
 /// may be full. Like etcd, this ignores other parameters.
-pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
+pub(crate) async fn health(
+    State(app): State<App>,
+    State(access): State<Access>,
+    head: Parts,
+) -> Response {
     let query = head.uri.query().unwrap_or_default();
     let has = |wanted: &str| query.split('&').any(|pair| pair == wanted);
     let ready = if has("serializable=true") {
         Ok(())
     } else {
-        readiness::check(&app, &head)
+        readiness::check(&app, &access)
     };
     let has_alarm = is_full(&app.store) && !has("exclude=NOSPACE");
     let reason = match &ready {
@@ -233,15 +236,27 @@ pub(crate) async fn health(State(app): State<App>, head: Parts) -> Response {
 }
 
 /// `POST /v3/auth/authenticate`: the password is a token.
-pub(super) async fn authenticate(app: App, request: Request) -> Result<Response, Status> {
+pub(super) async fn authenticate(call: Call, body: Body) -> Result<Response, Status> {
+    let Call {
+        app,
+        head,
+        budget,
+        deadline,
+        encoding,
+        ..
+    } = call;
     if app.auth.keyring().is_none() {
         return Err(AUTH_NOT_ENABLED.into());
     }
     // This call needs no token, so a large body is not read.
-    let (head, body) = request.into_parts();
-    let deadline = Instant::now() + app.config.limits.request_timeout;
-    let body = body::read_up_to(body, &head, AUTHENTICATE_MAX_BYTES, deadline).await?;
-    let encoding = Encoding::from_headers(&head.headers);
+    let body = body::read_up_to(
+        body,
+        &head.headers,
+        &budget,
+        AUTHENTICATE_MAX_BYTES,
+        deadline,
+    )
+    .await?;
     let AuthenticateRequest { password, .. } =
         encoding.decode(&encoding.decompress(body, AUTHENTICATE_MAX_BYTES)?)?;
 

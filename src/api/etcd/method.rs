@@ -1,9 +1,14 @@
 //! The table of the methods of etcd's API.
 
+use std::borrow::Cow;
+
+use axum::http::Uri;
 use bitacora_admission::Class;
 
 use crate::api::common::auth::access::Permission;
 use crate::api::common::error::ApiError;
+use crate::api::common::params::path_suffix;
+use crate::api::common::paths::{ETCD_BETA_PREFIX, ETCD_PREFIX};
 use crate::store::ErrorCode;
 
 /// How a method reports its result.
@@ -29,9 +34,10 @@ pub(super) enum BodyLimit {
 }
 
 /// A row of the table.
-pub(super) struct Spec {
-    pub kind: ResultKind,
-    pub body: BodyLimit,
+#[derive(Clone, Copy)]
+pub(crate) struct Spec {
+    pub(super) kind: ResultKind,
+    pub(super) body: BodyLimit,
     /// Checked before the request is read.
     pub permission: Permission,
     /// Its priority when resources are scarce.
@@ -47,12 +53,12 @@ macro_rules! methods {
         $grpc_name:literal $path:literal;)+) => {
         /// A method of etcd's API. `dispatch` in `mod.rs` calls its handler.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(super) enum Method { $($name,)+ }
+        pub(crate) enum Method { $($name,)+ }
 
         impl Method {
             pub(super) const ALL: &[Self] = &[$(Self::$name,)+];
 
-            pub(super) const fn spec(self) -> Spec {
+            pub(crate) const fn spec(self) -> Spec {
                 match self {
                     $(Self::$name => Spec {
                         kind: ResultKind::$kind,
@@ -63,6 +69,13 @@ macro_rules! methods {
                         path: $path,
                     },)+
                 }
+            }
+
+            /// The target of a request for this method over HTTP/1.
+            pub(super) fn uri(self) -> Uri {
+                Uri::from_static(match self {
+                    $(Self::$name => concat!("/v3/", $path),)+
+                })
             }
         }
     };
@@ -134,29 +147,42 @@ methods! {
 }
 
 impl Method {
-    pub(super) fn from_grpc_name(name: &str) -> Option<Self> {
+    /// The method that the path of a gRPC call names.
+    pub(crate) fn from_grpc_uri(uri: &Uri) -> Option<Self> {
+        let name = uri.path().trim_start_matches('/');
         Self::ALL
             .iter()
             .copied()
             .find(|method| method.spec().grpc_name == name)
     }
 
-    pub(super) fn from_path(path: &str) -> Result<Self, ApiError> {
+    /// The method that a path below `/v3/` or `/v3beta/` names.
+    pub(crate) fn from_uri(uri: &Uri) -> Option<Self> {
+        let name = name_in(uri);
         // etcd serves some lease methods at both paths.
-        let path = match path.strip_prefix("kv/") {
+        let path = match name.strip_prefix("kv/") {
             Some(rest) if rest.starts_with("lease/") => rest,
-            _ => path,
+            _ => &name,
         };
-        let method = Self::ALL
+        Self::ALL
             .iter()
             .copied()
-            .find(|method| method.spec().path == path);
-        method.ok_or_else(|| unsupported(path))
+            .find(|method| method.spec().path == path)
     }
 }
 
+/// The name of the method in a path, in either encoding.
+fn name_in(uri: &Uri) -> Cow<'_, str> {
+    let prefixes = [ETCD_PREFIX, ETCD_BETA_PREFIX];
+    let prefix = prefixes
+        .into_iter()
+        .find(|prefix| uri.path().starts_with(prefix));
+    path_suffix(uri, prefix.unwrap_or("/"))
+}
+
 /// The error for a method that this API lacks, with advice on what to use instead.
-fn unsupported(name: &str) -> ApiError {
+pub(super) fn unsupported(uri: &Uri) -> ApiError {
+    let name = name_in(uri);
     let lower = name.to_ascii_lowercase();
     let advice = if lower.contains("auth/") {
         "`bitacora token` manages who may do what"

@@ -27,62 +27,41 @@ mod write_response;
 
 use std::future::ready;
 
+use axum::body::Body;
 use axum::extract::Request;
-use axum::http::Uri;
-use axum::http::uri::PathAndQuery;
 use axum::response::Response;
-use bitacora_admission::Class;
 use bitacora_etcd_api::{errors, proto, translate};
-use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::time::Instant;
 
 use self::call::Call;
 pub(super) use self::call::PARAMS;
 pub(super) use self::encoding::Encoding;
 use self::encoding::Message;
 pub(super) use self::maintenance::{health, version};
-use self::method::{BodyLimit, Method};
+pub(super) use self::method::Method;
 use self::reply::Reply;
 pub(super) use self::schemas::schemas;
 use self::status::Status;
 pub(super) use self::status::to_etcd_error;
-use super::App;
-use super::common::auth::access::Permission;
-use super::common::error::ApiError;
-use super::common::params;
-use super::common::paths::ETCD_PREFIX;
+use super::common::body;
+use super::common::caller::Caller;
 use crate::store::StoreError;
 
-/// Replaces `/v3beta/`, the prefix of older etcd releases, with `/v3/`.
-pub(super) fn rewrite_beta_path(request: &mut Request) {
-    let path = request.uri().path_and_query().map(PathAndQuery::as_str);
-    if let Some(call) = path.and_then(|path| path.strip_prefix("/v3beta/")) {
-        // The rest comes from a valid URI, so the result is valid too.
-        *request.uri_mut() = format!("{ETCD_PREFIX}{call}").parse().unwrap_or_default();
-    }
-}
-
-/// The permission that the method at this path requires, and its priority. `None` if there is no
-/// such method, which [`handle`] reports.
-pub(super) fn method_rules(uri: &Uri) -> Option<(Permission, Class)> {
-    let spec = find_method(uri).ok()?.spec();
-    Some((spec.permission, spec.class))
-}
-
-fn find_method(uri: &Uri) -> Result<Method, ApiError> {
-    Method::from_path(&params::path_suffix(uri, ETCD_PREFIX))
-}
-
-/// `POST /v3/{call}`. Each method has a future of its own size.
-pub(super) fn handle(request: Request, app: App) -> BoxFuture<'static, Response> {
-    let method = match find_method(request.uri()) {
-        Ok(method) => method,
-        Err(error) => return refuse(app, request, error.into()).boxed(),
+/// Serves a call in either encoding. Each method has a future of its own size.
+pub(super) fn handle(
+    method: Option<Method>,
+    request: Request,
+    caller: Caller,
+) -> BoxFuture<'static, Response> {
+    let Some(method) = method else {
+        return refuse_unknown(request, caller).boxed();
     };
-    let is_leaderless = call::requires_leader(request.headers()) && !app.store.has_leader();
+    let is_leaderless = call::requires_leader(request.headers()) && !caller.app.store.has_leader();
+    let (head, body) = request.into_parts();
     let rpc = Incoming {
-        app,
-        method,
-        request,
+        call: Call::new(caller, method, head),
+        body,
     };
     if is_leaderless {
         return rpc.serve_raw(|_, _| ready(Err(StoreError::NoLeader.into())));
@@ -90,16 +69,24 @@ pub(super) fn handle(request: Request, app: App) -> BoxFuture<'static, Response>
     dispatch(rpc)
 }
 
-async fn refuse(app: App, request: Request, status: Status) -> Response {
-    let encoding = Encoding::from_headers(request.headers());
-    // With an unread body, HTTP/2 resets the stream, and the client may lose the error. The request
-    // is refused anyway, so it does not matter whether the body is valid.
-    let _ = Call::read_request::<proto::Empty>(app, BodyLimit::Small, request).await;
-    status.into_response(encoding)
+async fn refuse_unknown(request: Request, caller: Caller) -> Response {
+    let status = Status::from(method::unsupported(request.uri()));
+    let (head, body) = request.into_parts();
+    // With an unread body, HTTP/2 resets the stream, and the client may lose the error.
+    let deadline = Instant::now() + caller.app.config.limits.request_timeout;
+    let _ = body::read_up_to(
+        body,
+        &head.headers,
+        &caller.budget,
+        call::SMALL_MAX_BYTES,
+        deadline,
+    )
+    .await;
+    status.into_response(Encoding::from_headers(&head.headers))
 }
 
 fn dispatch(rpc: Incoming) -> BoxFuture<'static, Response> {
-    match rpc.method {
+    match rpc.call.method {
         Method::Range => rpc.serve(kv::range),
         Method::Put => rpc.serve(kv::put),
         Method::DeleteRange => rpc.serve(kv::delete_range),
@@ -108,8 +95,8 @@ fn dispatch(rpc: Incoming) -> BoxFuture<'static, Response> {
         Method::Watch => rpc.serve_raw(watch::watch),
         Method::LeaseGrant => rpc.serve(leases::grant),
         Method::LeaseRevoke => rpc.serve(leases::revoke),
-        Method::LeaseKeepAlive if grpc::is_stream(&rpc.request) => {
-            rpc.serve_raw(|app, request| ready(leases::keep_alive_stream(app, request)))
+        Method::LeaseKeepAlive if rpc.call.is_grpc_client => {
+            rpc.serve_raw(|call, body| ready(leases::keep_alive_stream(call, body)))
         }
         Method::LeaseKeepAlive => rpc.serve(leases::keep_alive),
         Method::LeaseKeepAliveBatch => rpc.serve(leases::keep_alive_batch),
@@ -136,11 +123,10 @@ fn dispatch(rpc: Incoming) -> BoxFuture<'static, Response> {
     }
 }
 
-/// A request whose body is not read yet.
+/// A call whose body is not read yet.
 struct Incoming {
-    app: App,
-    method: Method,
-    request: Request,
+    call: Call,
+    body: Body,
 }
 
 impl Incoming {
@@ -152,37 +138,31 @@ impl Incoming {
     where
         F: Future<Output = Result<Reply<R>, Status>> + Send + 'static,
     {
-        let Self {
-            app,
-            method,
-            request,
-        } = self;
-        let (head, body) = request.into_parts();
-        let mut call = Call::new(app.clone(), head);
-        let encoding = call.encoding;
-        let respond = Box::pin(async move {
-            let request = call.read_message(method.spec().body, body).await?;
+        self.serve_raw(move |mut call, body| async move {
+            let Call {
+                method, encoding, ..
+            } = call;
+            let app = call.app.clone();
+            let request = call.read_message(body).await?;
             let reply = handler(call, request).await?;
             reply.into_response(&app, method, encoding).await
-        });
-        respond
-            .unwrap_or_else(move |status| status.for_method(method).into_response(encoding))
-            .boxed()
+        })
     }
 
     /// Serves a method whose handler reads the body.
-    fn serve_raw<F>(self, handler: fn(App, Request) -> F) -> BoxFuture<'static, Response>
+    fn serve_raw<F>(
+        self,
+        handler: impl FnOnce(Call, Body) -> F + Send + 'static,
+    ) -> BoxFuture<'static, Response>
     where
         F: Future<Output = Result<Response, Status>> + Send + 'static,
     {
-        let Self {
-            app,
-            method,
-            request,
-        } = self;
-        let encoding = Encoding::from_headers(request.headers());
+        let Self { call, body } = self;
+        let Call {
+            method, encoding, ..
+        } = call;
         Box::pin(async move {
-            let result = handler(app, request).await;
+            let result = handler(call, body).await;
             result.unwrap_or_else(|status| status.for_method(method).into_response(encoding))
         })
     }

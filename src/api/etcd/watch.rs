@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use axum::extract::Request;
+use axum::body::Body;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::{Budget, Exhausted, Permit, Resource};
@@ -21,8 +21,7 @@ use super::encoding::Encoding;
 use super::errors::{
     COMPACTED, DUPLICATE_WATCH, EMPTY_RANGE, EtcdError, NO_LEADER, UNKNOWN_OPTION,
 };
-use super::grpc::{self, MessageStream};
-use super::method::Method;
+use super::grpc::MessageStream;
 use super::proto::watch_create_request::Filter;
 use super::proto::watch_request::Request::{CancelRequest, CreateRequest, ProgressRequest};
 use super::proto::{
@@ -33,7 +32,6 @@ use super::translate::range::{self, to_i64};
 use super::watch_events::{EventFormat, Events, with_watch_id};
 use crate::api::App;
 use crate::api::common::auth::access::{Access, RequestedKeys};
-use crate::api::common::budget::request_budget;
 use crate::api::common::error::ApiError;
 use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT, Replay};
 use crate::store::{ErrorCode, StateHead, StateView, StoreError, Subscriber, SubscriptionId};
@@ -45,26 +43,28 @@ const NO_WATCH: i64 = -1;
 /// The id with which a client lets the node choose one.
 const AUTO_WATCH_ID: i64 = 0;
 
-pub(super) async fn watch(app: App, request: Request) -> Result<Response, Status> {
+pub(super) async fn watch(mut call: Call, body: Body) -> Result<Response, Status> {
+    let Call {
+        app,
+        access,
+        budget,
+        encoding,
+        ..
+    } = call.clone();
     app.store.check_has_data()?;
-    let encoding = Encoding::from_headers(request.headers());
-    let needs_leader = call::requires_leader(request.headers());
-    let budget = request_budget(request.extensions());
+    let needs_leader = call::requires_leader(&call.head.headers);
     let mut subscriber = app.store.subscriber();
-    let (mut watches, first) = if grpc::is_stream(&request) {
-        let (head, body) = request.into_parts();
-        let access = Access::from_extensions(&app, &head.extensions);
+    let (mut watches, first) = if call.is_grpc_client {
         let messages = Some(MessageStream::new(body, &budget)?);
         let watches = WatchStream::new(app.clone(), access, budget.clone(), encoding, messages);
         (watches, None)
     } else {
-        let (call, WatchRequest { request }) =
-            Call::read_request(app.clone(), Method::Watch.spec().body, request).await?;
+        let WatchRequest { request } = call.read_message(body).await?;
         let Some(CreateRequest(request)) = request else {
             let detail = "a watch begins with create_request; to end it, close the connection";
             return Err(ApiError::new(ErrorCode::BadRequest, detail).into());
         };
-        let mut watches = WatchStream::new(app.clone(), call.access, call.budget, encoding, None);
+        let mut watches = WatchStream::new(app.clone(), access, budget.clone(), encoding, None);
         let created = watches.create(request, &mut subscriber)?;
         (watches, Some(encoding.encode_stream_item(&created)))
     };

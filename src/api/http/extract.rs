@@ -1,6 +1,5 @@
 //! The extractors of the handlers. Each rejects a request with a problem document.
 
-use std::convert::Infallible;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -9,38 +8,36 @@ use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::Method;
 use axum::http::request::Parts;
 use bitacora_admission::Budget;
-use bitacora_state::command::Command;
 use bitacora_state::command::txn::Txn;
+use bitacora_state::command::{Command, Principal};
+use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::WriteOp;
 use bitacora_types::{Key, RaftId, ValidationError};
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::Instant;
 
-use super::params::{self, Param, Params};
+use super::params::{self, Params};
 use super::response::Written;
 use crate::api::App;
 use crate::api::common::annotation::annotation;
 use crate::api::common::auth::access::{Access, RequestedKeys};
-use crate::api::common::budget::request_budget;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::paths::KV_PREFIX;
-use crate::api::common::request_trace::trace_context;
 use crate::api::common::write::{self, WriteMeter};
 use crate::api::common::{body, read};
 use crate::store::{Consistency, ErrorCode, Role, Store, StoreError, WriteOptions};
-
-/// The parameters that an endpoint takes. The router adds them to a request that has a query.
-#[derive(Clone, Copy)]
-pub(crate) struct KnownParams(pub &'static [Param]);
 
 /// The client of a request, its deadline, and the parameters that the handler has not taken yet.
 pub(crate) struct Context {
     pub app: App,
     pub head: Box<Parts>,
     pub access: Access,
+    pub optional_token: Option<Principal>,
     pub budget: Budget,
+    pub trace: Option<TraceContext>,
     pub params: Params,
     pub deadline: Instant,
     /// If false, a follower redirects a request that needs the leader.
@@ -49,17 +46,15 @@ pub(crate) struct Context {
 
 impl Context {
     /// `timeout` applies unless the request has `timeout=`.
-    pub(crate) fn new(app: &App, head: Parts, timeout: Duration) -> Result<Self, ApiError> {
+    pub(crate) fn new(caller: &Caller, head: Parts, timeout: Duration) -> Result<Self, ApiError> {
         let mut params = Params::parse(&head.uri)?;
-        let known = head
-            .extensions
-            .get()
-            .map_or(&[][..], |KnownParams(known)| known);
-        params.refuse_unknown(known)?;
+        params.refuse_unknown(caller.known_params)?;
         Ok(Self {
-            app: app.clone(),
-            access: Access::from_extensions(app, &head.extensions),
-            budget: request_budget(&head.extensions),
+            app: caller.app.clone(),
+            access: caller.access.clone(),
+            optional_token: caller.optional_token.clone(),
+            budget: caller.budget.clone(),
+            trace: caller.trace,
             deadline: Instant::now() + params.timeout(timeout)?,
             may_forward: params.flag("forward", true)?,
             params,
@@ -68,7 +63,18 @@ impl Context {
     }
 
     pub(crate) fn to_forward(&self, body: Bytes) -> forward::Request<'_> {
-        forward::Request::new(&self.head, body, self.deadline, self.may_forward)
+        forward::Request {
+            method: &self.head.method,
+            uri: self.head.uri.clone(),
+            headers: &self.head.headers,
+            body,
+            trace: self.trace,
+            deadline: self.deadline,
+            may_forward: self.may_forward,
+            is_idempotent: false,
+            is_lock_wait: false,
+            budget: self.budget.clone(),
+        }
     }
 
     /// The options for a write of this client. Takes `acks=`.
@@ -76,10 +82,10 @@ impl Context {
         Ok(WriteOptions {
             budget: self.budget.clone(),
             principal: self.access.principal(),
-            annotation: annotation(&self.head)?,
+            annotation: annotation(&self.head.headers, self.optional_token.as_ref())?,
             acks: self.params.acks()?,
             durable_on: None,
-            trace: trace_context(&self.head),
+            trace: self.trace,
             deadline: self.deadline,
         })
     }
@@ -101,12 +107,12 @@ impl Context {
     }
 }
 
-impl FromRequest<App> for Context {
+impl FromRequest<Caller> for Context {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
+    async fn from_request(request: Request, caller: &Caller) -> Result<Self, ApiError> {
         let (head, _) = request.into_parts();
-        Self::new(app, head, app.config.limits.request_timeout)
+        Self::new(caller, head, caller.app.config.limits.request_timeout)
     }
 }
 
@@ -119,21 +125,28 @@ pub(crate) struct WithBody {
 impl WithBody {
     pub(crate) async fn read(
         request: Request,
-        app: &App,
+        caller: &Caller,
         timeout: Duration,
     ) -> Result<Self, ApiError> {
         let (head, body) = request.into_parts();
-        let context = Context::new(app, head, timeout)?;
-        let body = body::read(body, &context.head, app, context.deadline).await?;
+        let context = Context::new(caller, head, timeout)?;
+        let body = body::read(
+            body,
+            &context.head.headers,
+            &caller.budget,
+            &caller.app,
+            context.deadline,
+        )
+        .await?;
         Ok(Self { context, body })
     }
 }
 
-impl FromRequest<App> for WithBody {
+impl FromRequest<Caller> for WithBody {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
-        Self::read(request, app, app.config.limits.request_timeout).await
+    async fn from_request(request: Request, caller: &Caller) -> Result<Self, ApiError> {
+        Self::read(request, caller, caller.app.config.limits.request_timeout).await
     }
 }
 
@@ -145,17 +158,17 @@ pub(crate) struct WriteRequest {
     meter: WriteMeter,
 }
 
-impl FromRequest<App> for WriteRequest {
+impl FromRequest<Caller> for WriteRequest {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
+    async fn from_request(request: Request, caller: &Caller) -> Result<Self, ApiError> {
         let op = match *request.method() {
             Method::PUT => WriteOp::Put,
             Method::DELETE if request.uri().path().starts_with(KV_PREFIX) => WriteOp::Delete,
             _ => WriteOp::Write,
         };
-        let mut meter = WriteMeter::start(app, op, request.extensions().get().copied());
-        let read = WithBody::read(request, app, app.config.limits.request_timeout).await;
+        let mut meter = WriteMeter::start(&caller.app, op, caller.trace);
+        let read = WithBody::read(request, caller, caller.app.config.limits.request_timeout).await;
         if read.is_err() {
             meter.set_result(&read);
         }
@@ -256,10 +269,11 @@ impl WriteRequest {
 /// The id of this node. The leader refuses the request.
 pub(crate) struct Follower(RaftId);
 
-impl FromRequestParts<App> for Follower {
+impl FromRequestParts<Caller> for Follower {
     type Rejection = ApiError;
 
-    async fn from_request_parts(_: &mut Parts, app: &App) -> Result<Self, ApiError> {
+    async fn from_request_parts(_: &mut Parts, caller: &Caller) -> Result<Self, ApiError> {
+        let app = &caller.app;
         if app.store.status().role == Role::Leader {
             let detail =
                 "this node is the leader; send the request to a follower, or use POST /write";
@@ -270,10 +284,10 @@ impl FromRequestParts<App> for Follower {
 }
 
 /// The key in the path. axum's `Path` takes only UTF-8.
-impl FromRequestParts<App> for RequestedKeys<Key> {
+impl FromRequestParts<Caller> for RequestedKeys<Key> {
     type Rejection = ApiError;
 
-    async fn from_request_parts(head: &mut Parts, _: &App) -> Result<Self, ApiError> {
+    async fn from_request_parts(head: &mut Parts, _: &Caller) -> Result<Self, ApiError> {
         params::path_key(&head.uri)
     }
 }
@@ -281,22 +295,14 @@ impl FromRequestParts<App> for RequestedKeys<Key> {
 /// The name or the id in the path.
 pub(crate) struct PathParam<T>(pub T);
 
-impl<T: FromStr<Err = ValidationError>> FromRequestParts<App> for PathParam<T> {
+impl<T: FromStr<Err = ValidationError>> FromRequestParts<Caller> for PathParam<T> {
     type Rejection = ApiError;
 
-    async fn from_request_parts(head: &mut Parts, app: &App) -> Result<Self, ApiError> {
-        let text = Path::<String>::from_request_parts(head, app)
+    async fn from_request_parts(head: &mut Parts, caller: &Caller) -> Result<Self, ApiError> {
+        let text = Path::<String>::from_request_parts(head, caller)
             .await
             .map_err(|error| params::bad_parameter("path", error))?;
         Ok(Self(text.parse()?))
-    }
-}
-
-impl FromRequestParts<App> for Access {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(head: &mut Parts, app: &App) -> Result<Self, Infallible> {
-        Ok(Self::from_extensions(app, &head.extensions))
     }
 }
 

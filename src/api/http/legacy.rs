@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::data::put;
-use crate::api::App;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Follower, WriteRequest};
 use crate::store::{Acks, ErrorCode, Event, Role};
@@ -43,10 +43,11 @@ pub(crate) struct LegacyError {
 /// A follower refuses the request, as in the legacy program.
 pub(crate) struct Leader;
 
-impl FromRequestParts<App> for Leader {
+impl FromRequestParts<Caller> for Leader {
     type Rejection = (StatusCode, Json<LegacyError>);
 
-    async fn from_request_parts(_: &mut Parts, app: &App) -> Result<Self, Self::Rejection> {
+    async fn from_request_parts(_: &mut Parts, caller: &Caller) -> Result<Self, Self::Rejection> {
+        let app = &caller.app;
         // Without a known leader the request continues, and fails with the legacy error "not enough
         // confirmations".
         let status = app.store.status();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::request::Parts;
-use bitacora_admission::{Admission, Class};
+use axum::http::HeaderMap;
+use bitacora_admission::{Admission, Budget, Class};
 use bitacora_peer::inbox::Inbox;
 use bitacora_peer::stream::IncomingBody;
 use bitacora_peer::{MESSAGE_MAX_BYTES, Message, Refusal, RefusalReason, Rpc};
@@ -16,13 +16,12 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::api::App;
-use crate::api::common::auth::policy::AuthPolicy;
+use crate::api::common::auth::policy::ConnectionTrust;
 use crate::api::common::body;
 use crate::api::common::error::ApiError;
-use crate::api::common::request_trace::trace_context;
 use crate::store::ErrorCode;
 
-/// Maximum time without a further byte of a message.
+/// Maximum time without a further byte of an HTTP request. A stream has a limit of its own.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only a message with a single, very large entry is larger than this.
 const LARGE_MESSAGE_BYTES: u64 = 4 << 20;
@@ -36,20 +35,20 @@ pub(crate) struct PeerContext<'a> {
     pub(crate) inbox: &'a Inbox,
     /// Counts refused messages.
     pub(crate) metrics: &'a Metrics,
-    /// Knows the nodes that may send messages.
-    pub(crate) auth: &'a AuthPolicy,
+    /// Whether the sender may act as a node.
+    pub(crate) is_node: bool,
     /// Limits the large messages that are read at a time; without it, they are refused.
     pub(crate) admission: Option<&'a Admission>,
 }
 
 impl App {
     /// What a member of a cluster needs to receive messages.
-    pub(crate) fn peer_context(&self) -> PeerContext<'_> {
+    pub(crate) fn peer_context(&self, trust: Option<ConnectionTrust>) -> PeerContext<'_> {
         let admission = Some(&self.admission);
         PeerContext {
             inbox: &self.inbox,
             metrics: &self.metrics,
-            auth: &self.auth,
+            is_node: self.auth.may_act_as_node(trust),
             admission,
         }
     }
@@ -62,7 +61,7 @@ pub(crate) async fn handle_message(
     request: Request,
 ) -> Result<Bytes, ApiError> {
     let (parts, incoming) = request.into_parts();
-    require_node(peer_context.auth, &parts)?;
+    require_node(peer_context)?;
     let headers = &parts.headers;
     // Each chunk that arrives counts as progress, and extends the deadline.
     let deadline = |received_bytes| {
@@ -86,28 +85,34 @@ pub(crate) async fn handle_message(
     } else {
         LARGE_MESSAGE_BYTES
     };
-    let envelope = body::read_chunks(incoming, &parts, max_bytes, deadline).await?;
+    let envelope =
+        body::read_chunks(incoming, headers, &Budget::default(), max_bytes, deadline).await?;
     drop(permit);
 
-    let message = Message {
-        rpc,
-        body: envelope,
-        trace: trace_context(&parts),
-    };
-    let response = peer_context.inbox.receive(message).await;
+    let response = peer_context
+        .inbox
+        .receive(Message::new(rpc, envelope))
+        .await;
     response.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
 }
 
 /// Checks that a node of this release sends the request that opens a stream.
 pub(crate) async fn check_stream_version(
     peer_context: PeerContext<'_>,
-    head: &Parts,
+    headers: &HeaderMap,
     incoming: Body,
 ) -> Result<(), ApiError> {
-    require_node(peer_context.auth, head)?;
+    require_node(peer_context)?;
     // An older release sends a whole message here, and must learn why it is refused.
     let deadline = Instant::now() + STALL_TIMEOUT;
-    let version = body::read_up_to(incoming, head, LARGE_MESSAGE_BYTES, deadline).await?;
+    let version = body::read_up_to(
+        incoming,
+        headers,
+        &Budget::default(),
+        LARGE_MESSAGE_BYTES,
+        deadline,
+    )
+    .await?;
     let checked = peer_context.inbox.check_stream_version(&version);
     checked.map_err(|refusal| count_refusal(peer_context.metrics, refusal))
 }
@@ -164,8 +169,8 @@ pub(super) fn stream_closed_error() -> ApiError {
 }
 
 /// Refuses a request that does not come from a node of this cluster.
-fn require_node(auth: &AuthPolicy, head: &Parts) -> Result<(), ApiError> {
-    if auth.may_act_as_node(&head.extensions) {
+fn require_node(peer_context: PeerContext<'_>) -> Result<(), ApiError> {
+    if peer_context.is_node {
         return Ok(());
     }
     let detail = "only nodes of this cluster use this route, with the cluster secret";
@@ -242,11 +247,10 @@ mod tests {
                 .body(Body::from_stream(stream::unfold(0, part)))
                 .unwrap()
         };
-        let auth = AuthPolicy::disabled();
         let peer_context = |admission| PeerContext {
             inbox,
             metrics,
-            auth: &auth,
+            is_node: true,
             admission,
         };
         let response =

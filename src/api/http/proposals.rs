@@ -3,19 +3,22 @@
 //! The sender has authenticated the clients. This node admits each write as one of their tenant,
 //! and checks the rights of its principal, as for its own clients.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use bitacora_admission::{Budget, Class, OnShortage, Tenant};
+use bitacora_admission::{Account, Budget, Class, OnShortage, Tenant};
 use bitacora_peer::MESSAGE_MAX_BYTES;
 use bitacora_peer::stream::IncomingBody;
 use bitacora_state::command::{Command, Proposal, decode_proposal};
+use bitacora_tasks::OnError;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::traces::request_span;
 use bitacora_types::RaftId;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
@@ -33,6 +36,8 @@ use crate::store::{ErrorCode, Receipt, UNKNOWN_OUTCOME_ADVICE, WriteOptions, Wri
 const BATCH_BYTES: usize = 8 << 10;
 /// The memory of a write while it waits, without its command.
 const WRITE_BYTES: usize = 4 << 10;
+/// A longer response may have to wait for the link.
+const SMALL_RESPONSE_BYTES: usize = 32 << 10;
 
 /// Charges a batch that begins to arrive to its tenant, and returns its handler. A batch that names
 /// no client is the `sender`'s own.
@@ -41,6 +46,7 @@ const WRITE_BYTES: usize = 4 << 10;
 pub(crate) fn admit<'a>(
     app: &'a App,
     sender: &Tenant,
+    connection: Option<&'a Account>,
     head: Bytes,
     body: IncomingBody,
 ) -> Result<impl Future<Output = Result<Bytes, ApiError>> + use<'a>, ApiError> {
@@ -56,11 +62,15 @@ pub(crate) fn admit<'a>(
     let budget = account.budget(tenant, class);
     // The writes may only delete, so `write::propose` checks the memory of the process.
     budget.check_share()?;
+    let connection_permits = head
+        .is_exclusive
+        .then(|| forward::charge_connection(&budget))
+        .transpose()?;
     let body_permit = budget.acquire(body::charged_bytes(body.length()))?;
 
     let sender_name = head.sender;
     Ok(async move {
-        let _request_permit = request_permit;
+        let _permits = (request_permit, connection_permits);
         let handling = pin!(async {
             let body = timeout_at(deadline, body.read()).await;
             let body = body.map_err(|_| body::slow_link_error())?;
@@ -77,11 +87,47 @@ pub(crate) fn admit<'a>(
             }
         };
         // Both branches are cancel-safe, as when the sender cancels the batch.
-        tokio::select! {
+        let results = tokio::select! {
             biased;
-            results = exchange => results,
-            () = account.evicted() => Err(dropped("other clients need its memory")),
+            results = exchange => results?,
+            () = account.evicted() => return Err(dropped("other clients need its memory")),
+        };
+        Ok(match connection {
+            Some(connection) if results.len() > SMALL_RESPONSE_BYTES => {
+                close_if_evicted(app, results, account.clone(), connection.clone())
+            }
+            _ => results,
+        })
+    })
+}
+
+/// Ends the `connection` if the `account` of a response is evicted before that is written. Nothing
+/// else would free its memory.
+fn close_if_evicted(app: &App, response: Bytes, account: Account, connection: Account) -> Bytes {
+    struct Unwritten {
+        response: Bytes,
+        _on_drop: oneshot::Sender<Infallible>,
+    }
+
+    impl AsRef<[u8]> for Unwritten {
+        fn as_ref(&self) -> &[u8] {
+            &self.response
         }
+    }
+
+    let (sender, written) = oneshot::channel();
+    app.tasks
+        .spawn_until_stopped("large-response", OnError::Log, async move {
+            // Both branches are cancel-safe.
+            tokio::select! {
+                biased;
+                _ = written => {}
+                () = account.evicted() => connection.evict(),
+            }
+        });
+    Bytes::from_owner(Unwritten {
+        response,
+        _on_drop: sender,
     })
 }
 

@@ -1,45 +1,29 @@
 //! Admits an authenticated request: gives it the budget of its tenant, runs it in the tenant's
 //! lane, and charges its response until the client has read it.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
-use axum::extract::Request;
-use axum::http::{Method, header};
+use axum::http::{HeaderMap, Method, header};
 use axum::response::{IntoResponse, Response};
-use bitacora_admission::{Account, Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
+use bitacora_admission::{Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
 use bitacora_types::TokenName;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 
+use super::route::Route;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::audit;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::{FORWARDED_BY, FORWARDED_FOR};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.
 const SMALL_RESPONSE_BYTES: u64 = 4 << 10;
-/// Requests that are admitted even if the process is near its memory limit. An operator needs a
-/// backup before deleting keys. Transactions may only delete, which `common/write.rs` checks once
-/// their body is decoded.
-const MEMORY_EXEMPT_PATHS: [&str; 4] = [
-    "/v1/backup",
-    "/v3/maintenance/snapshot",
-    "/v1/txn",
-    "/v3/kv/txn",
-];
-
-/// The connection of a request. In a simulation there is none.
-#[derive(Clone)]
-pub(super) struct Client {
-    pub account: Account,
-    pub address: IpAddr,
-}
 
 /// A request that has the budget of its tenant.
 pub(super) struct Admitted {
@@ -47,7 +31,6 @@ pub(super) struct Admitted {
     budget: Budget,
     method: Method,
     route: &'static str,
-    /// Its path is one of [`MEMORY_EXEMPT_PATHS`].
     is_memory_exempt: bool,
 }
 
@@ -83,30 +66,29 @@ impl Admitted {
     }
 }
 
-/// Finds the tenant of a request, and stores its budget in the request's extensions.
-pub(super) fn attach_budget(
-    app: &App,
-    route: &'static str,
-    class: Class,
-    request: &mut Request,
+/// Gives the caller the budget of its tenant.
+pub(super) fn admit(
+    caller: &mut Caller,
+    route: &Route,
+    method: Method,
+    headers: &HeaderMap,
 ) -> Admitted {
-    let access = Access::from_extensions(app, request.extensions());
-    let tenant = tenant(&access, request);
-    let budget = match request.extensions().get() {
-        Some(Client { account, .. }) => account.budget(tenant, class),
-        None => app
+    let tenant = tenant(caller, headers);
+    let class = route.class.unwrap_or(Class::Regular);
+    caller.budget = match &caller.connection.account {
+        Some(account) => account.budget(tenant, class),
+        None => caller
+            .app
             .admission
             .open_account(tenant.clone())
             .budget(tenant, class),
     };
-    let is_memory_exempt = MEMORY_EXEMPT_PATHS.contains(&request.uri().path());
-    request.extensions_mut().insert(budget.clone());
     Admitted {
-        access,
-        budget,
-        method: request.method().clone(),
-        route,
-        is_memory_exempt,
+        access: caller.access.clone(),
+        budget: caller.budget.clone(),
+        method,
+        route: route.path,
+        is_memory_exempt: route.is_memory_exempt(),
     }
 }
 
@@ -162,28 +144,25 @@ pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
 }
 
 /// The tenant for which another node forwards a request.
-pub(super) fn forwarded_tenant(request: &Request) -> Option<Tenant> {
-    // On a cluster with a secret, `authenticate` removes this header from a client's request.
-    if !request.headers().contains_key(FORWARDED_BY) {
+pub(super) fn forwarded_tenant(headers: &HeaderMap) -> Option<Tenant> {
+    // Only the request of a node still has this header.
+    if !headers.contains_key(FORWARDED_BY) {
         return None;
     }
-    Tenant::parse_client(request.headers().get(FORWARDED_FOR)?.to_str().ok()?)
+    Tenant::parse_client(headers.get(FORWARDED_FOR)?.to_str().ok()?)
 }
 
 /// The tenant of an authenticated request.
-pub(super) fn tenant(access: &Access, request: &Request) -> Tenant {
-    let address = request
-        .extensions()
-        .get()
-        .map(|client: &Client| client.address);
-    match access {
+pub(super) fn tenant(caller: &Caller, headers: &HeaderMap) -> Tenant {
+    match &caller.access {
         Access::Anonymous => Tenant::Anonymous,
         Access::Admin(_) => Tenant::Token(TokenName::admin().into()),
         Access::Token(_, token) => token.name.clone().into(),
         Access::Certificate(name) => Tenant::Certificate(name.clone()),
-        Access::Node(_) => forwarded_tenant(request).unwrap_or(Tenant::Node),
-        Access::AuthDisabled => forwarded_tenant(request)
-            .unwrap_or_else(|| address.unwrap_or(Ipv4Addr::LOCALHOST.into()).into()),
+        Access::Node(_) => forwarded_tenant(headers).unwrap_or(Tenant::Node),
+        Access::AuthDisabled => {
+            forwarded_tenant(headers).unwrap_or_else(|| caller.connection.address.into())
+        }
     }
 }
 

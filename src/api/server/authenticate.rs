@@ -9,39 +9,48 @@
 //!   forwards all tokens, except with fault injection requests to another node.
 
 use axum::extract::Request;
-use axum::http::header;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, header};
 use bitacora_admission::Tenant;
+use bitacora_state::command::Principal;
 use bitacora_types::PrincipalName;
 
 use super::admit::forwarded_tenant;
+use super::route::Route;
 use crate::api::App;
-use crate::api::common::annotation::OptionalToken;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;
 use crate::api::common::auth::bearer::{
     find_admin_key, find_optional_token, parse_authorization, resolve_access, resolve_certificate,
 };
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
+use crate::api::common::caller::ConnectionInfo;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::{ADDRESSEE, FORWARDED_BY};
 use crate::store::{ErrorCode, StoreError, WriteOutcome};
 
-/// Authenticates a request, and stores its [`Access`] in the extensions.
+/// Removes the headers with which a node forwards a request, unless a node has sent it.
+pub(super) fn remove_forged_headers(
+    app: &App,
+    connection: &ConnectionInfo,
+    headers: &mut HeaderMap,
+) {
+    if !app.auth.may_act_as_node(connection.trust) {
+        headers.remove(FORWARDED_BY);
+        headers.remove(ADDRESSEE);
+    }
+}
+
+/// Authenticates a request on a node that requires tokens.
 pub(super) async fn authenticate(
     app: &App,
-    route: &str,
-    permission: Permission,
+    route: &Route,
+    connection: &ConnectionInfo,
     request: &mut Request,
-) -> Result<(), ApiError> {
-    if !app.auth.may_act_as_node(request.extensions()) {
-        request.headers_mut().remove(FORWARDED_BY);
-        request.headers_mut().remove(ADDRESSEE);
-    }
-    if !app.auth.requires_auth() {
-        return Ok(());
-    }
-
-    let access = match find_access(app, permission, request).await {
+) -> Result<Access, ApiError> {
+    let permission = route.permission;
+    let route = route.path;
+    let access = match find_access(app, permission, connection, request).await {
         Ok(access) => access,
         // A health check must not fail because of its token.
         Err(error)
@@ -68,8 +77,7 @@ pub(super) async fn authenticate(
         let name = name.as_ref().map_or("", PrincipalName::as_str);
         audit::log_admin_request(request.method(), route, name);
     }
-    request.extensions_mut().insert(access);
-    Ok(())
+    Ok(access)
 }
 
 /// Determines the access of a request from its token or, if it has none, from its connection.
@@ -78,13 +86,15 @@ pub(super) async fn authenticate(
 async fn find_access(
     app: &App,
     permission: Permission,
+    connection: &ConnectionInfo,
     request: &mut Request,
 ) -> Result<Access, ApiError> {
-    require_private_connection(request)?;
+    require_private_connection(connection, request)?;
     let token = parse_authorization(request.headers())?;
-    let certificate = request.extensions().get::<PrincipalName>();
-    let access = match (token, certificate) {
-        (None, _) if app.auth.may_act_as_node(request.extensions()) => peer_access(request),
+    let access = match (token, &connection.certificate) {
+        (None, _) if app.auth.may_act_as_node(connection.trust) => {
+            peer_access(connection, request.headers())
+        }
         (None, Some(name)) => Access::Certificate(name.clone()),
         (token, _) => resolve_access(app, permission, Ok(token)).await?,
     };
@@ -110,32 +120,32 @@ fn refuse(
 }
 
 /// Whether [`identify_author`] has anything to do.
-pub(super) fn has_optional_token(app: &App, request: &Request) -> bool {
-    !app.auth.requires_auth()
-        && request.headers().contains_key(header::AUTHORIZATION)
+pub(super) fn has_optional_token(request: &Request) -> bool {
+    request.headers().contains_key(header::AUTHORIZATION)
         && (!request.method().is_safe() || request.uri().path() == "/v1/token")
 }
 
-/// Stores the [`OptionalToken`] of a request in its extensions.
-pub(super) async fn identify_author(app: &App, request: &mut Request) {
-    // This node requires no token, so a malformed one is ignored.
-    let Ok(Some(text)) = parse_authorization(request.headers()) else {
-        return;
-    };
-    if let Some(token) = find_optional_token(app, &text).await {
-        request.extensions_mut().insert(OptionalToken(token));
-    }
+/// The valid token of a request on a node that requires none. A malformed one is ignored.
+pub(super) async fn identify_author(app: &App, headers: &HeaderMap) -> Option<Principal> {
+    let text = parse_authorization(headers).ok()??;
+    find_optional_token(app, &text).await
 }
 
 /// Refuses a request that could be read in transit.
-pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiError> {
-    if AuthPolicy::is_private_connection(request.extensions()) {
+fn require_private_connection(
+    connection: &ConnectionInfo,
+    request: &Request,
+) -> Result<(), ApiError> {
+    if connection
+        .trust
+        .is_some_and(|trust| trust != ConnectionTrust::Plaintext)
+    {
         return Ok(());
     }
-    let host = request
-        .headers()
-        .get(header::HOST)
-        .and_then(|host| host.to_str().ok());
+    let host = match request.headers().get(header::HOST) {
+        Some(host) => host.to_str().ok(),
+        None => request.uri().authority().map(Authority::as_str),
+    };
     let detail = format!(
         "this node speaks TLS: use https://{}, and the certificate that `bitacora secret ca` \
          prints, as in curl --cacert ca.pem. If the request had a token, others may have seen it: \
@@ -146,12 +156,12 @@ pub(super) fn require_private_connection(request: &Request) -> Result<(), ApiErr
 }
 
 /// The access of a node that forwards the request of a client without a token.
-fn peer_access(request: &Request) -> Access {
-    match (request.extensions().get(), forwarded_tenant(request)) {
+fn peer_access(connection: &ConnectionInfo, headers: &HeaderMap) -> Access {
+    match (connection.trust, forwarded_tenant(headers)) {
         (Some(ConnectionTrust::Node(_)), Some(Tenant::Certificate(name))) => {
             Access::Certificate(name)
         }
-        (Some(ConnectionTrust::Node(key)), _) => Access::Node(*key),
+        (Some(ConnectionTrust::Node(key)), _) => Access::Node(key),
         _ => Access::Anonymous,
     }
 }
@@ -160,19 +170,20 @@ fn peer_access(request: &Request) -> Access {
 pub(super) fn authenticate_during_bootstrap(
     policy: &AuthPolicy,
     permission: Permission,
+    connection: &ConnectionInfo,
     request: &Request,
 ) -> Result<(), ApiError> {
     if !policy.requires_auth() {
         return Ok(());
     }
-    require_private_connection(request)?;
+    require_private_connection(connection, request)?;
     if permission == Permission::Public {
         return Ok(());
     }
     match parse_authorization(request.headers())? {
         // Other nodes must learn that this one is not ready, and not that they need a token.
-        None if policy.may_act_as_node(request.extensions()) => Ok(()),
-        None if request.extensions().get::<PrincipalName>().is_some() => Ok(()),
+        None if policy.may_act_as_node(connection.trust) => Ok(()),
+        None if connection.certificate.is_some() => Ok(()),
         None => Access::Anonymous.check(permission),
         Some(text) if find_admin_key(policy, &text).is_some() => Ok(()),
         Some(_) => Err(StoreError::NoLeader.into()),

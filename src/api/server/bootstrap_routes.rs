@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::authenticate::authenticate_during_bootstrap;
 use super::error_format::ErrorFormat;
 use super::origin;
+use super::routes::connection_of;
 use crate::api::NodeInfo;
 use crate::api::common::auth::access::Permission;
 use crate::api::common::auth::policy::AuthPolicy;
@@ -42,6 +43,12 @@ pub struct BootstrapState {
     pub metrics: Arc<Metrics>,
     /// The authentication required of clients and peers.
     pub auth: AuthPolicy,
+}
+
+impl BootstrapState {
+    fn authenticate(&self, permission: Permission, request: &Request) -> Result<(), ApiError> {
+        authenticate_during_bootstrap(&self.auth, permission, &connection_of(request), request)
+    }
 }
 
 /// Builds the routes.
@@ -69,7 +76,7 @@ async fn receive_control_message(
     let context = PeerContext {
         inbox: &state.inbox,
         metrics: &state.metrics,
-        auth: &state.auth,
+        is_node: state.auth.may_act_as_node(connection_of(&request).trust),
         admission: None,
     };
     peers::handle_message(context, Rpc::Control, request)
@@ -79,7 +86,7 @@ async fn receive_control_message(
 
 /// The web UI shows what this node waits for.
 async fn root(State(state): State<BootstrapState>, request: Request) -> Response {
-    if authenticate_during_bootstrap(&state.auth, Permission::Public, &request).is_ok()
+    if state.authenticate(Permission::Public, &request).is_ok()
         && let Some(page) = web_ui::serve_if_browser(request.headers(), &[])
     {
         return page;
@@ -101,7 +108,7 @@ async fn metrics(
     State(state): State<BootstrapState>,
     request: Request,
 ) -> Result<String, ApiError> {
-    authenticate_during_bootstrap(&state.auth, Permission::Metrics, &request)?;
+    state.authenticate(Permission::Metrics, &request)?;
     Ok(state.metrics.render())
 }
 
@@ -109,7 +116,7 @@ async fn heartbeat(
     State(state): State<BootstrapState>,
     request: Request,
 ) -> Result<axum::Json<Heartbeat>, ApiError> {
-    authenticate_during_bootstrap(&state.auth, Permission::Metrics, &request)?;
+    state.authenticate(Permission::Metrics, &request)?;
     let progress = state.progress.borrow().clone();
     Ok(axum::Json(Heartbeat {
         node: state.node_info.name.to_string(),
@@ -129,7 +136,7 @@ async fn not_ready(State(state): State<BootstrapState>, request: Request) -> Res
 }
 
 fn not_ready_error(state: &BootstrapState, request: &Request) -> ApiError {
-    let detail = match authenticate_during_bootstrap(&state.auth, Permission::Metrics, request) {
+    let detail = match state.authenticate(Permission::Metrics, request) {
         Ok(()) => state.progress.borrow().text.clone(),
         // A health check needs no token.
         Err(refused)

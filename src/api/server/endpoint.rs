@@ -7,8 +7,8 @@ use bitacora_admission::Class;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use futures_util::future::BoxFuture;
 
-use crate::api::App;
 use crate::api::common::auth::access::Permission;
+use crate::api::common::caller::Caller;
 use crate::api::http::params::{IDEMPOTENCY_KEY, MESSAGE, PREFER, Param, WRITE};
 use crate::store::ErrorCode;
 
@@ -43,7 +43,15 @@ pub(super) struct Endpoint {
 
 type Str = &'static str;
 /// An axum handler as a function pointer, so that a constant table can hold it.
-pub(super) type Handler = fn(Request, App) -> BoxFuture<'static, Response>;
+pub(super) type HttpHandler = fn(Request, Caller) -> BoxFuture<'static, Response>;
+
+/// What serves an endpoint.
+#[derive(Clone, Copy)]
+pub(super) enum Handler {
+    Http(HttpHandler),
+    /// The method of etcd that the path names.
+    Etcd,
+}
 
 /// A format of the body of a request or a response.
 #[derive(Clone, Copy)]
@@ -99,7 +107,9 @@ const LEGACY_RESPONSES: &[ResponseSpec] = &[
 /// Converts an axum handler to a [`Handler`].
 macro_rules! handler {
     ($function:path) => {
-        |request, app| axum::handler::Handler::call($function, request, app)
+        $crate::api::server::endpoint::Handler::Http(|request, caller| {
+            axum::handler::Handler::call($function, request, caller)
+        })
     };
 }
 pub(super) use handler;

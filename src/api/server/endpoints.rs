@@ -14,14 +14,15 @@ use bitacora_telemetry::endpoints::EndpointInfo;
 use serde_json::Value as Json;
 
 use super::endpoint::{
-    EVENT_STREAM, Endpoint, JSON, NDJSON, ResponseSpec, content, delete, empty_response, get,
-    handler, post, put, response,
+    EVENT_STREAM, Endpoint, Handler, JSON, NDJSON, ResponseSpec, content, delete, empty_response,
+    get, handler, post, put, response,
 };
 use super::openapi::{self, Authentication};
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
+use crate::api::common::paths::{ETCD_AUTHENTICATE_ROUTE, ETCD_ROUTE};
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
     discard, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
@@ -730,17 +731,17 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .errors(&[]),
     // For clients of etcd.
     post(
-        "/v3/auth/authenticate",
+        ETCD_AUTHENTICATE_ROUTE,
         Public,
-        etcd::handle,
+        Handler::Etcd,
         "Checks a token",
     )
     .optional_body(&[content(JSON, "EtcdRequest")])
     .responses(ETCD_RESPONSES),
     post(
-        "/v3/{call}",
+        ETCD_ROUTE,
         Authenticated,
-        etcd::handle,
+        Handler::Etcd,
         "etcd's API as JSON: docs/reference/etcd.md",
     )
     .query(etcd::PARAMS)
@@ -782,12 +783,11 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .with_legacy_defaults(),
 ];
 
-async fn root(State(app): State<App>, head: Parts) -> Response {
+async fn root(State(app): State<App>, State(access): State<Access>, head: Parts) -> Response {
     if let Some(page) = web_ui::serve_if_browser(&head.headers, &web_ui::member_origins(&app)) {
         return page;
     }
-    let is_anonymous = Access::from_extensions(&app, &head.extensions).is_anonymous();
-    let root = cluster::root((!is_anonymous).then_some(&app));
+    let root = cluster::root((!access.is_anonymous()).then_some(&app));
     ([(header::VARY, "accept")], root).into_response()
 }
 

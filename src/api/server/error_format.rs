@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::response::Response;
 
-use crate::api::common::paths::ETCD_PREFIX;
+use crate::api::common::paths::{ETCD_BETA_PREFIX, ETCD_PREFIX};
 use crate::api::etcd;
 use crate::api::http::legacy;
 
@@ -21,7 +21,9 @@ impl ErrorFormat {
     /// The format of the API that a request is for.
     pub(super) fn of(request: &Request) -> Self {
         let path = request.uri().path();
-        if path.starts_with(ETCD_PREFIX) {
+        if etcd::grpc::is_call(request) {
+            Self::Etcd(etcd::Encoding::Grpc)
+        } else if path.starts_with(ETCD_PREFIX) || path.starts_with(ETCD_BETA_PREFIX) {
             Self::Etcd(etcd::Encoding::from_headers(request.headers()))
         } else if legacy::PATHS.contains(&path) {
             Self::Legacy

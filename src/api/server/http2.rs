@@ -64,7 +64,7 @@ impl Server {
             () = state.close.notified() => return Ok(()),
         }
 
-        let account = &state.client.account;
+        let account = &state.account;
         let input = Arc::new(UnreadInput::default());
         let socket = CoalescingWriter::new(socket, input.clone());
         let streams = self.serve_streams(socket.clone(), state, &input);
@@ -89,7 +89,7 @@ impl Server {
     fn http2_builder(&self, state: &Connection) -> http2::Builder<LocalExecutor> {
         let executor = LocalExecutor {
             tasks: self.tasks.clone(),
-            account: state.client.account.clone(),
+            account: state.account.clone(),
         };
         let mut builder = http2::Builder::new(executor);
         builder
@@ -161,8 +161,12 @@ impl Server {
     ) -> impl Future<Output = Result<Response<ChunkedBody>, h2::Error>> + use<> {
         // Only the first request must come in time.
         state.progress.set_multiplexed();
-        copy_authority_to_host(&mut request);
-        let is_grpc = grpc::rewrite_request(&mut request);
+        let is_grpc = grpc::is_call(&request);
+        if is_grpc {
+            grpc::adopt_token(request.headers_mut());
+        } else {
+            copy_authority_to_host(&mut request);
+        }
         // After an error, the rest of the body is read before the response is sent, because some
         // HTTP clients would otherwise drop the response. See `unread_body`.
         let unread = (!is_grpc).then(|| unread_body::intercept(request.body_mut()));
@@ -186,7 +190,7 @@ impl Server {
     }
 }
 
-/// HTTP/2 names the host in `:authority`, but the checks of a request read `Host`.
+/// HTTP/2 names the host in `:authority`, but the checks of a browser's request read `Host`.
 fn copy_authority_to_host(request: &mut Request<Body>) {
     if let Some(authority) = request.uri().authority()
         && let Ok(host) = HeaderValue::from_str(authority.as_str())

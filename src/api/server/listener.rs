@@ -17,7 +17,7 @@ mod accepted;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -27,7 +27,7 @@ use std::time::Duration;
 use axum::Error;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, StatusCode, header};
-use bitacora_admission::{Admission, Exhausted, OnShortage, Permit, Tenant};
+use bitacora_admission::{Account, Admission, Exhausted, OnShortage, Permit, Tenant};
 use bitacora_config::LimitsConfig;
 use bitacora_os::clock::Clock;
 use bitacora_os::lock;
@@ -48,13 +48,13 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use self::accepted::ConnectionGuard;
-use super::admit::Client;
 use super::peer_stream::AcceptedStream;
 use super::routes::{Routes, is_peer_message, overloaded_response};
 use super::threads::Threads;
 use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket};
 use crate::api::common::auth::audit::AuditLog;
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
+use crate::api::common::caller::ConnectionInfo;
 use crate::api::common::headers::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::transfer::SlowReader;
@@ -120,20 +120,15 @@ pub(super) struct Connection {
     is_forwarding: AtomicBool,
     /// Must end, because its client is too slow.
     pub(super) is_overdue: AtomicBool,
-    pub(super) client: Client,
+    pub(super) account: Account,
+    address: IpAddr,
     pub(super) progress: Arc<ConnectionProgress>,
     pub(super) close: Notify,
-    trust: OnceLock<ConnectionTrust>,
-    certified: OnceLock<CertifiedClient>,
+    /// Set before the first request, when the handshake has shown who the client is.
+    info: OnceLock<Arc<ConnectionInfo>>,
+    certificate: OnceLock<ClientCertificate>,
     /// The stream that follows the last response.
     upgrade: Mutex<Option<AcceptedStream>>,
-}
-
-/// A client that has presented a certificate.
-struct CertifiedClient {
-    certificate: ClientCertificate,
-    /// Each request of the connection has this name in its extensions.
-    name: PrincipalName,
 }
 
 impl Server {
@@ -262,7 +257,7 @@ impl Server {
             return;
         };
 
-        let connection = Arc::new(Connection::new(Client { account, address }, self.now_ms()));
+        let connection = Arc::new(Connection::new(account, address, self.now_ms()));
         lock(&self.open).insert(id, connection.clone());
         let guard = ConnectionGuard {
             id,
@@ -282,16 +277,13 @@ impl Server {
         whole_ms(self.clock.monotonic())
     }
 
-    /// How the sender of a request has connected; `None` if this node has no cluster secret.
-    fn trust(&self, state: &Connection) -> Option<ConnectionTrust> {
-        let keyring = self.keyring.as_ref()?;
-        Some(state.trust.get()?.revalidate(keyring))
-    }
-
-    /// Whether a sender with this trust may be another node.
-    fn may_be_node(&self, trust: Option<ConnectionTrust>) -> bool {
-        self.keyring.as_ref().is_none_or(Keyring::allows_plaintext)
-            || matches!(trust, Some(ConnectionTrust::Node(_)))
+    /// Whether another node may be at the other end of a connection.
+    fn may_be_node(&self, state: &Connection) -> bool {
+        let Some(keyring) = &self.keyring else {
+            return true;
+        };
+        keyring.allows_plaintext()
+            || matches!(state.info().trust, Some(ConnectionTrust::Node(key)) if keyring.current_tls().trusts(key))
     }
 
     /// Charges a request whose head has arrived. Messages of other nodes are never refused.
@@ -300,14 +292,13 @@ impl Server {
         state: &Connection,
         request: &Request<Body>,
     ) -> Result<Permit, Exhausted> {
-        let is_exempt = is_peer_message(request) && self.may_be_node(self.trust(state));
+        let is_exempt = is_peer_message(request) && self.may_be_node(state);
         let on_shortage = if is_exempt {
             OnShortage::Overdraw
         } else {
             OnShortage::Refuse
         };
         state
-            .client
             .account
             .begin_request(request_bytes(request), on_shortage)
     }
@@ -338,30 +329,22 @@ impl Server {
     pub(super) fn respond(
         &self,
         state: &Arc<Connection>,
-        mut request: Request<Body>,
+        request: Request<Body>,
         permit: Result<Permit, Exhausted>,
     ) -> impl Future<Output = Response<impl HttpBody<Data = Bytes, Error = Error> + use<>>> + use<>
     {
         let refused = permit.as_ref().err().copied();
         let busy_guard = self.mark_busy(state, permit.ok());
 
-        let trust = self.trust(state);
-        let may_be_node = self.may_be_node(trust);
+        let may_be_node = self.may_be_node(state);
         let from_peer = may_be_node && is_peer_message(&request);
         let is_forwarded = may_be_node && request.headers().contains_key(FORWARDED_BY);
         if is_forwarded {
             state.is_forwarding.store(true, Ordering::Relaxed);
         }
-        if let Some(trust) = trust {
-            request.extensions_mut().insert(trust);
-        }
-        if let Some(certified) = state.certified.get() {
-            request.extensions_mut().insert(certified.name.clone());
-        }
-        request.extensions_mut().insert(state.client.clone());
 
         let pending = match refused {
-            None => self.routes.borrow().serve(request),
+            None => self.routes.borrow().serve(state.info().clone(), request),
             Some(exhausted) => Box::pin(ready(overloaded_response(&request, exhausted))),
         };
         let state = state.clone();
@@ -564,26 +547,48 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
 }
 
 impl Connection {
-    fn new(client: Client, now_ms: u64) -> Self {
+    fn new(account: Account, address: IpAddr, now_ms: u64) -> Self {
         Self {
             in_flight: AtomicU32::new(0),
             idle_since_ms: AtomicU64::new(now_ms),
             is_peer: AtomicBool::new(false),
             is_forwarding: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
-            client,
+            account,
+            address,
             progress: Arc::default(),
             close: Notify::new(),
-            trust: OnceLock::new(),
-            certified: OnceLock::new(),
+            info: OnceLock::new(),
+            certificate: OnceLock::new(),
             upgrade: Mutex::default(),
         }
+    }
+
+    /// Records who the client is. Only the first call counts.
+    fn identify(
+        &self,
+        trust: Option<ConnectionTrust>,
+        certificate: Option<PrincipalName>,
+    ) -> &Arc<ConnectionInfo> {
+        self.info.get_or_init(|| {
+            Arc::new(ConnectionInfo {
+                account: Some(self.account.clone()),
+                address: self.address,
+                trust,
+                certificate,
+            })
+        })
+    }
+
+    /// Without a cluster secret, nothing identifies a client.
+    fn info(&self) -> &Arc<ConnectionInfo> {
+        self.identify(None, None)
     }
 
     /// Called when a message was accepted, which shows that another node has this connection.
     fn set_peer(&self) {
         self.is_peer.store(true, Ordering::Relaxed);
-        self.client.account.identify(&Tenant::Node);
+        self.account.identify(&Tenant::Node);
     }
 
     /// Whether this is a connection of another node that has been idle for too long.

@@ -13,6 +13,7 @@ mod openapi;
 mod origin;
 pub(crate) mod peer_stream;
 mod request_meter;
+mod route;
 pub(crate) mod routes;
 mod schemas;
 pub mod threads;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bitacora_types::NodeUrl;
@@ -22,13 +22,9 @@ use crate::store::{ErrorCode, WriteOutcome};
 /// How long a browser may cache the response to a preflight request.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_mins(1);
 
-/// Marks a request from the web UI of a member.
-#[derive(Clone, Copy)]
-struct MemberOrigin;
-
-/// The CORS layer for a request, if it comes from the web UI of a member. Marks such a request.
-pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<CorsLayer> {
-    let origin = request.headers().get(header::ORIGIN)?.clone();
+/// The `Origin` of a request, if it comes from the web UI of a member.
+fn member_origin<'a>(app: &App, request: &'a Request) -> Option<&'a HeaderValue> {
+    let origin = request.headers().get(header::ORIGIN)?;
     // Another scheme is another origin, although it names the same node.
     let text = origin.to_str().ok()?;
     if !text.starts_with("http://") {
@@ -38,11 +34,12 @@ pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<Co
     let is_member = web_ui::member_origins(app)
         .iter()
         .any(|member| member.is_same_address(&url));
-    if !is_member {
-        return None;
-    }
+    is_member.then_some(origin)
+}
 
-    request.extensions_mut().insert(MemberOrigin);
+/// The CORS layer for a request, if it comes from the web UI of a member.
+pub(super) fn allow_member_origin(app: &App, request: &Request) -> Option<CorsLayer> {
+    let origin = member_origin(app, request)?.clone();
     let layer = CorsLayer::new()
         .allow_origin([origin])
         .max_age(PREFLIGHT_MAX_AGE)
@@ -55,15 +52,15 @@ pub(super) fn allow_member_origin(app: &App, request: &mut Request) -> Option<Co
 
 /// Refuses a request that a foreign web page may have made a browser send.
 ///
-/// `is_member` recognizes the host names of the members. They are allowed, because other nodes use
-/// them, and no foreign page can have one.
+/// A `member` also allows the pages and the host names of all members. Other nodes use these names,
+/// and no foreign page can have one.
 pub(super) fn check_origin(
     request: &Request,
     policy: &AuthPolicy,
-    is_member: impl Fn(&str) -> bool,
+    member: Option<&App>,
 ) -> Result<(), ApiError> {
     if let Some(host) = unknown_host(request, policy)
-        && !is_member(host)
+        && !member.is_some_and(|app| is_member_host(app, host))
     {
         let detail = format!(
             "this node does not know the name {host}. A web page could use it to reach this node; \
@@ -76,13 +73,20 @@ pub(super) fn check_origin(
     let headers = request.headers();
     if !headers.contains_key(header::ORIGIN)
         || is_read_or_same_origin(request.method(), headers)
-        || request.extensions().get::<MemberOrigin>().is_some()
+        || member.is_some_and(|app| member_origin(app, request).is_some())
     {
         return Ok(());
     }
     let detail = "a web page of another origin may not change data here: the headers Origin and \
                   Host differ; a client that is not a browser must not send Origin";
     Err(ApiError::new(ErrorCode::CrossOrigin, detail).with_outcome(WriteOutcome::NotApplied))
+}
+
+fn is_member_host(app: &App, host: &str) -> bool {
+    let members = app.store.status().members;
+    members
+        .iter()
+        .any(|member| member.url.host() == host || member.client_url.host() == host)
 }
 
 /// The host name of a request, if a web page may have used it to reach a node that requires no
@@ -127,7 +131,7 @@ pub(super) async fn origin_middleware(
     request: Request,
     next: Next,
 ) -> Response {
-    match check_origin(&request, &policy, |_| false) {
+    match check_origin(&request, &policy, None) {
         Err(error) => error.into_response(),
         Ok(()) => next.run(request).await,
     }
@@ -148,7 +152,7 @@ mod tests {
             .fold(request, add)
             .body(Body::empty())
             .unwrap();
-        check_origin(&request, &AuthPolicy::disabled(), |_| false).is_err()
+        check_origin(&request, &AuthPolicy::disabled(), None).is_err()
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::Once;
+use std::sync::{Arc, Once};
 
 use axum::extract::Request;
 use axum::http::{StatusCode, Version, header};
@@ -22,15 +22,15 @@ use tokio::sync::Semaphore;
 
 use super::admit;
 use super::request_meter::ResponseCounter;
-use crate::api::common::auth::access::Access;
+use crate::api::App;
+use crate::api::common::caller::{Caller, ConnectionInfo};
 use crate::api::common::error::{ApiError, panic_error};
 use crate::api::http::admin::faults;
 use crate::api::http::{peers, proposals};
-use crate::api::{App, ConnectionTrust};
 use crate::store::ErrorCode;
 
 /// What a stream carries.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamKind {
     Messages(Rpc),
     Proposals,
@@ -51,23 +51,20 @@ impl StreamKind {
 pub struct AcceptedStream {
     app: App,
     kind: StreamKind,
-    trust: Option<ConnectionTrust>,
+    connection: Arc<ConnectionInfo>,
     /// The tenant of the sender's own writes.
     sender: Tenant,
 }
 
 /// Handles the request that opens a stream.
 pub(super) async fn accept(
-    app: App,
     kind: StreamKind,
     request: Request,
+    caller: Caller,
 ) -> Result<Response, ApiError> {
-    let sender = admit::tenant(
-        &Access::from_extensions(&app, request.extensions()),
-        &request,
-    );
     let (head, body) = request.into_parts();
-    peers::check_stream_version(app.peer_context(), &head, body).await?;
+    let trust = caller.connection.trust;
+    peers::check_stream_version(caller.app.peer_context(trust), &head.headers, body).await?;
     let protocol = head.headers.get(header::UPGRADE);
     if head.version != Version::HTTP_11 || protocol.is_none_or(|name| name != stream::PROTOCOL) {
         let detail = format!(
@@ -84,10 +81,10 @@ pub(super) async fn accept(
     ];
     let mut response = (StatusCode::SWITCHING_PROTOCOLS, headers).into_response();
     response.extensions_mut().insert(AcceptedStream {
-        app,
+        sender: admit::tenant(&caller, &head.headers),
+        app: caller.app,
         kind,
-        trust: head.extensions.get().copied(),
-        sender,
+        connection: caller.connection,
     });
     Ok(response)
 }
@@ -141,10 +138,20 @@ impl<F: Fn() + Sync> StreamService<'_, F> {
                 self.accepted.call_once(&self.on_accepted);
                 stream::Response::ok(body)
             }
-            Err(error) => stream::Response {
-                status: error.code().status(),
-                body: error.with_default_outcome().to_problem_json().into(),
-            },
+            Err(error) => {
+                let route = self.stream.kind.path();
+                let code = error.code();
+                tracing::debug!(
+                    event = "request_failed",
+                    route,
+                    code = code.as_str(),
+                    "a request failed"
+                );
+                stream::Response {
+                    status: code.status(),
+                    body: error.with_default_outcome().to_problem_json().into(),
+                }
+            }
         };
         counter.count(response.status);
         response
@@ -153,7 +160,10 @@ impl<F: Fn() + Sync> StreamService<'_, F> {
 
 impl<F: Fn() + Sync> Service for StreamService<'_, F> {
     fn is_trusted(&self) -> bool {
-        self.stream.app.auth.is_still_node(self.stream.trust)
+        self.stream
+            .app
+            .auth
+            .may_act_as_node(self.stream.connection.trust)
     }
 
     async fn admit(&self, head: Bytes, body: IncomingBody) -> BoxFuture<'_, stream::Response> {
@@ -164,7 +174,8 @@ impl<F: Fn() + Sync> Service for StreamService<'_, F> {
                 self.respond(handling).boxed()
             }
             StreamKind::Proposals => {
-                let handling = proposals::admit(app, &self.stream.sender, head, body);
+                let account = self.stream.connection.account.as_ref();
+                let handling = proposals::admit(app, &self.stream.sender, account, head, body);
                 self.respond(handling).boxed()
             }
         }

@@ -7,9 +7,9 @@
 use axum::extract::Request;
 use axum::http::Method;
 use axum::response::Response;
-use bitacora_telemetry::GaugeGuard;
 use bitacora_telemetry::endpoints::{EndpointInfo, EndpointMetrics, RequestOrigin};
 use bitacora_telemetry::traces::TraceId;
+use bitacora_telemetry::{GaugeGuard, TraceContext};
 use tokio::time::Instant;
 
 use crate::api::App;
@@ -29,10 +29,8 @@ pub(super) struct RequestMeter<'a> {
 
 impl<'a> RequestMeter<'a> {
     /// Counts the request as in flight, and starts or continues its trace.
-    pub(super) fn start(app: &'a App, route: &str, request: &mut Request) -> Self {
-        let is_forwarded = request.headers().contains_key(FORWARDED_BY)
-            && app.auth.may_act_as_node(request.extensions());
-        let origin = if is_forwarded {
+    pub(super) fn start(app: &'a App, route: &str, request: &Request) -> Self {
+        let origin = if request.headers().contains_key(FORWARDED_BY) {
             RequestOrigin::Internal
         } else {
             RequestOrigin::Client
@@ -52,6 +50,11 @@ impl<'a> RequestMeter<'a> {
     /// The endpoint under which the request is counted.
     pub(super) fn endpoint(&self) -> &'a EndpointInfo {
         &self.counter.metrics.endpoint
+    }
+
+    /// The trace context that the handler continues.
+    pub(super) const fn trace(&self) -> Option<TraceContext> {
+        self.trace.context
     }
 
     /// The span around all work for the request.

@@ -4,81 +4,47 @@
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
+use axum::handler::Handler;
 use axum::http::header::{self, Entry};
 use axum::http::{HeaderName, HeaderValue, Method, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on, post};
-use bitacora_admission::{Class, Exhausted};
+use bitacora_admission::{Budget, Exhausted};
+use bitacora_peer::Rpc;
 use bitacora_peer::stream::PROPOSE_PATH;
-use bitacora_peer::{Rpc, TrafficClass};
 use bitacora_telemetry::endpoints::EndpointInfo;
 use bitacora_telemetry::traces::TraceId;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use tower::{Layer, ServiceExt};
 use tracing::Instrument;
 
-use super::admit;
-use super::authenticate::{authenticate, has_optional_token, identify_author};
-use super::endpoint::{Endpoint, handler};
+use super::authenticate::{
+    authenticate, has_optional_token, identify_author, remove_forged_headers,
+};
+use super::endpoint::Endpoint;
 use super::endpoints::ENDPOINTS;
 use super::error_format::ErrorFormat;
-use super::origin;
-use super::peer_stream::{self, StreamKind};
+use super::peer_stream::StreamKind;
 use super::request_meter::RequestMeter;
-use crate::api::common::auth::access::Permission::{Authenticated, Public};
-use crate::api::common::auth::access::{Access, Permission};
-use crate::api::common::budget::request_budget;
+use super::route::Route;
+use super::{admit, origin};
+use crate::api::common::auth::access::Access;
+use crate::api::common::caller::{Caller, ConnectionInfo};
 use crate::api::common::error::{ApiError, panic_error};
 use crate::api::common::headers::{ADDRESSEE, ERROR_CODE, TERM};
-use crate::api::common::paths::{ETCD_PREFIX, KV_PREFIX};
+use crate::api::common::paths::{ETCD_BETA_PREFIX, ETCD_PREFIX, KV_PREFIX};
 use crate::api::common::{body, forward, params};
 use crate::api::http::admin::faults;
-use crate::api::http::extract::KnownParams;
-use crate::api::http::peers;
 use crate::api::{App, etcd};
 use crate::store::ErrorCode;
 
 const KV_LIST_PATH: &str = "/v1/kv";
 const NODE: HeaderName = HeaderName::from_static("bitacora-node");
 const LEADER: HeaderName = HeaderName::from_static("bitacora-leader");
-
-/// What a route requires of a request, and how the request is admitted.
-#[derive(Clone, Copy)]
-struct Rules {
-    permission: Permission,
-    /// The priority of the request; `None` for messages between nodes.
-    class: Option<Class>,
-}
-
-impl Rules {
-    /// Messages between nodes need no token but a certificate, which `peers` checks.
-    const PEER_MESSAGE: Self = Self {
-        permission: Public,
-        class: None,
-    };
-    /// For requests that match no endpoint.
-    const FALLBACK: Self = Self::new(Authenticated, Class::Regular);
-
-    const fn new(permission: Permission, class: Class) -> Self {
-        Self {
-            permission,
-            class: Some(class),
-        }
-    }
-
-    /// The rules of the etcd method at `uri`, if there is one. These methods share a route, but
-    /// each has rules of its own.
-    fn of_etcd_method(uri: &Uri) -> Option<Self> {
-        if !uri.path().starts_with(ETCD_PREFIX) {
-            return None;
-        }
-        let (permission, class) = etcd::method_rules(uri)?;
-        Some(Self::new(permission, class))
-    }
-}
 
 /// The routes of a node.
 #[derive(Clone)]
@@ -109,15 +75,28 @@ impl Routes {
         self.app.is_some()
     }
 
-    /// Serves a request.
-    pub fn serve(&self, mut request: Request) -> BoxFuture<'static, Response> {
-        etcd::rewrite_beta_path(&mut request);
+    /// Serves a request that has arrived on `connection`.
+    pub fn serve(
+        &self,
+        connection: Arc<ConnectionInfo>,
+        mut request: Request,
+    ) -> BoxFuture<'static, Response> {
+        // gRPC has paths of its own.
+        if let Some(app) = &self.app
+            && etcd::grpc::is_call(&request)
+        {
+            let route = Route::for_etcd(etcd::Method::from_grpc_uri(request.uri()));
+            return serve(app.clone(), route, connection, request).boxed();
+        }
+
+        // The router passes on nothing but the request.
+        request.extensions_mut().insert(connection);
         let router = self.router.clone();
         let unreachable = |never: Infallible| match never {};
         let cors = self
             .app
             .as_ref()
-            .and_then(|app| origin::allow_member_origin(app, &mut request));
+            .and_then(|app| origin::allow_member_origin(app, &request));
         match cors {
             Some(cors) => Box::pin(
                 cors.layer(router)
@@ -129,19 +108,22 @@ impl Routes {
     }
 }
 
-/// An axum handler that passes a request through [`serve`] to `handler`. A layer would do the same,
-/// but axum clones and boxes the services of a layer for each request.
-///
-/// `path` is spelled as in `ENDPOINTS`, and is empty if no endpoint matches.
-fn route<H>(
-    path: &'static str,
-    rules: Rules,
-    handler: H,
-) -> impl Fn(State<App>, Request) -> BoxFuture<'static, Response> + Clone
-where
-    H: Fn(Request, App) -> BoxFuture<'static, Response> + Copy + Send + Sync + 'static,
-{
-    move |State(app), request| serve(app, path, rules, handler, request).boxed()
+/// The connection of a request that [`Routes::serve`] has given to a router.
+pub(super) fn connection_of(request: &Request) -> Arc<ConnectionInfo> {
+    let connection = request.extensions().get().cloned();
+    debug_assert!(connection.is_some(), "only `Routes::serve` calls a router");
+    // A connection about which nothing is known has the fewest rights.
+    connection.unwrap_or_else(|| Arc::new(ConnectionInfo::simulated(None)))
+}
+
+/// An axum handler that passes a request through [`serve`]. A layer would do the same, but axum
+/// clones and boxes the services of a layer for each request.
+fn serve_route(
+    route: impl Fn(&Uri) -> Route + Clone,
+) -> impl Fn(State<App>, Request) -> BoxFuture<'static, Response> + Clone {
+    move |State(app), request| {
+        serve(app, route(request.uri()), connection_of(&request), request).boxed()
+    }
 }
 
 fn router(app: App) -> Router {
@@ -149,85 +131,49 @@ fn router(app: App) -> Router {
     for endpoint in ENDPOINTS {
         router = add_endpoint(router, endpoint);
     }
-    add_peer_routes(router)
-        .method_not_allowed_fallback(route("", Rules::FALLBACK, handler!(method_not_allowed)))
-        .fallback(route("", Rules::FALLBACK, handler!(route_not_found)))
+    // These are not in `ENDPOINTS`, because they are not for clients.
+    let messages = Rpc::ALL.map(Route::for_message);
+    for route in messages
+        .into_iter()
+        .chain([Route::for_stream(StreamKind::Proposals)])
+    {
+        router = router.route(route.path, post(serve_route(move |_| route)));
+    }
+
+    let wrong_method = Route::fallback(|request, caller| method_not_allowed.call(request, caller));
+    let wrong_path = Route::fallback(|request, caller| route_not_found.call(request, caller));
+    router
+        .method_not_allowed_fallback(serve_route(move |_| wrong_method))
+        .fallback(serve_route(move |_| wrong_path))
         .with_state(app)
 }
 
 fn add_endpoint(mut router: Router<App>, endpoint: &'static Endpoint) -> Router<App> {
-    let rules = Rules::new(endpoint.permission, endpoint.class);
-    let handler = move |mut request: Request, app| {
-        if request.uri().query().is_some() {
-            request.extensions_mut().insert(KnownParams(endpoint.query));
-        }
-        (endpoint.handler)(request, app)
-    };
-    let method_router = |path| on(endpoint.method, route(path, rules, handler));
+    let route = |uri: &Uri| Route::for_endpoint(endpoint, uri);
 
     // `*`: a key and a call may contain slashes.
     let pattern = endpoint
         .path
         .replace("{key}", "{*key}")
         .replace("{call}", "{*call}");
-    router = router.route(&pattern, method_router(endpoint.path));
+    router = router.route(&pattern, on(endpoint.method, serve_route(route)));
+    if let Some(call) = pattern.strip_prefix(ETCD_PREFIX) {
+        let pattern = format!("{ETCD_BETA_PREFIX}{call}");
+        router = router.route(&pattern, on(endpoint.method, serve_route(route)));
+    }
 
     // `{*key}` does not match an empty key. For such a path, a write reports that the key is
     // missing, and `GET` lists all keys.
     let is_key_write = endpoint.path == "/v1/kv/{key}" && endpoint.method != MethodFilter::GET;
     if is_key_write || endpoint.path == KV_LIST_PATH {
-        router = router.route(KV_PREFIX, method_router(KV_LIST_PATH));
+        let route = move |uri: &Uri| {
+            let mut route = route(uri);
+            route.path = KV_LIST_PATH;
+            route
+        };
+        router = router.route(KV_PREFIX, on(endpoint.method, serve_route(route)));
     }
     router
-}
-
-/// Adds the routes for other nodes. They are not in `ENDPOINTS`, because they are not for clients.
-fn add_peer_routes(mut router: Router<App>) -> Router<App> {
-    for rpc in Rpc::ALL {
-        let receive = move |request, app| receive_peer_message(app, rpc, request).boxed();
-        router = router.route(
-            rpc.path(),
-            post(route(rpc.path(), Rules::PEER_MESSAGE, receive)),
-        );
-    }
-    let open = |request, app| {
-        let accepted = peer_stream::accept(app, StreamKind::Proposals, request);
-        accepted.map(IntoResponse::into_response).boxed()
-    };
-    router.route(
-        PROPOSE_PATH,
-        post(route(PROPOSE_PATH, Rules::PEER_MESSAGE, open)),
-    )
-}
-
-async fn receive_peer_message(app: App, rpc: Rpc, request: Request) -> Response {
-    let response = if rpc.traffic_class() == TrafficClass::Stream {
-        peer_stream::accept(app, StreamKind::Messages(rpc), request).await
-    } else {
-        let body = peers::handle_message(app.peer_context(), rpc, request).await;
-        body.map(|body| Response::new(body.into()))
-    };
-    match response {
-        Ok(response) => response,
-        Err(error) if rpc == Rpc::Heartbeat => point_to_get_heartbeat(error).into_response(),
-        Err(error) => error.into_response(),
-    }
-}
-
-/// Heartbeats between nodes have the path of a node's status, so people send them by mistake. The
-/// code stays, because nodes act on it.
-fn point_to_get_heartbeat(error: ApiError) -> ApiError {
-    let code = error.code();
-    if !matches!(code, ErrorCode::RouteNotFound | ErrorCode::BadPeerMessage) {
-        return error;
-    }
-    let detail = error.detail();
-    ApiError::new(
-        code,
-        format!(
-            "use GET /heartbeat for the status of this node. POST is for other nodes: {detail}"
-        ),
-    )
 }
 
 /// The response to a request for which there is no memory at all.
@@ -266,16 +212,15 @@ async fn method_not_allowed(method: Method, uri: Uri) -> ApiError {
 /// response is completed.
 async fn serve(
     app: App,
-    route: &'static str,
-    rules: Rules,
-    handler: impl Fn(Request, App) -> BoxFuture<'static, Response> + Send,
+    route: Route,
+    connection: Arc<ConnectionInfo>,
     mut request: Request,
 ) -> Response {
     let app = &app;
-    let rules = Rules::of_etcd_method(request.uri()).unwrap_or(rules);
+    remove_forged_headers(app, &connection, request.headers_mut());
     let error_format = ErrorFormat::of(&request);
     let method = request.method().clone();
-    let meter = RequestMeter::start(app, route, &mut request);
+    let meter = RequestMeter::start(app, route.path, &request);
     faults::pause_if_injected(app);
 
     // Stays true if the checks panic.
@@ -284,14 +229,26 @@ async fn serve(
         // An async function would hold a second copy of the request, and each wrapper a copy of
         // this future if it were not pinned.
         let respond = pin!(async {
-            let checked = authenticate_and_check(app, route, rules.permission, &mut request).await;
-            is_anonymous = Access::from_extensions(app, request.extensions()).is_anonymous();
-            if checked.is_ok() && bypasses_admission(app, rules, &request) {
-                return call_handler(app, meter.endpoint(), handler, request).await;
+            let mut caller = Caller {
+                app: app.clone(),
+                connection,
+                access: Access::unauthenticated(app),
+                optional_token: None,
+                budget: Budget::default(),
+                trace: meter.trace(),
+                known_params: route.params,
+            };
+            let checked = check(&mut caller, &route, &mut request).await;
+            is_anonymous = caller.access.is_anonymous();
+            // A message of another node must not wait behind clients.
+            let is_message =
+                route.class.is_none() && app.auth.may_act_as_node(caller.connection.trust);
+            if is_message && checked.is_ok() {
+                return call_handler(app, meter.endpoint(), &route, request, caller).await;
             }
-            let class = rules.class.unwrap_or(Class::Regular);
-            let admitted = admit::attach_budget(app, route, class, &mut request);
-            let handling = checked.map(|()| call_handler(app, meter.endpoint(), handler, request));
+            let admitted = admit::admit(&mut caller, &route, method.clone(), request.headers());
+            let handling =
+                checked.map(|()| call_handler(app, meter.endpoint(), &route, request, caller));
             admit::run(app, admitted, handling).await
         });
         AssertUnwindSafe(respond)
@@ -306,7 +263,7 @@ async fn serve(
         amend_error(&mut response, ApiError::with_default_outcome);
     }
     response = error_format.apply(response);
-    let trace = meter.finish(&method, route, &mut response);
+    let trace = meter.finish(&method, route.path, &mut response);
     // Node names are hidden from unauthenticated clients.
     if !is_anonymous && !omits_node_headers(&response) {
         add_node_headers(app, trace, &mut response);
@@ -315,62 +272,35 @@ async fn serve(
 }
 
 /// Checks the origin, the encoding, the token and the addressee of a request, and that this node
-/// may serve it. Stores what the token has shown about the client in the request's extensions.
-async fn authenticate_and_check(
-    app: &App,
-    route: &str,
-    permission: Permission,
-    request: &mut Request,
-) -> Result<(), ApiError> {
-    origin::check_origin(request, &app.auth, |host| is_member_host(app, host))?;
+/// may serve it. Tells `caller` what the token has shown.
+async fn check(caller: &mut Caller, route: &Route, request: &mut Request) -> Result<(), ApiError> {
+    let app = &caller.app;
+    origin::check_origin(request, &app.auth, Some(app))?;
     body::check_content_encoding(request)?;
-    if app.auth.keyring().is_some() {
-        // Boxed: only a node with a cluster secret needs this future.
-        Box::pin(authenticate(app, route, permission, request)).await?;
-    }
-    if has_optional_token(app, request) {
-        Box::pin(identify_author(app, request)).await;
+    // Boxed: keeps these futures out of the requests that do not need them.
+    if app.auth.requires_auth() {
+        caller.access = Box::pin(authenticate(app, route, &caller.connection, request)).await?;
+    } else if has_optional_token(request) {
+        caller.optional_token = Box::pin(identify_author(app, request.headers())).await;
     }
     if let Some(addressee) = request.headers().get(ADDRESSEE) {
         forward::check_addressee(app, addressee.as_bytes())?;
     }
-    check_fence(app, permission, request)
-}
-
-fn is_member_host(app: &App, host: &str) -> bool {
-    let members = app.store.status().members;
-    members
-        .iter()
-        .any(|member| member.url.host() == host || member.client_url.host() == host)
-}
-
-/// A fenced node serves no keys, but still its hash and the routes for operators.
-fn check_fence(app: &App, permission: Permission, request: &Request) -> Result<(), ApiError> {
-    use Permission::{AnyKey, ReadAllKeys, WriteAnyKey};
-    let Err(error) = app.store.check_not_fenced() else {
-        return Ok(());
-    };
-    let uses_keys = matches!(permission, AnyKey | WriteAnyKey | ReadAllKeys);
-    let is_hash = request.uri().path().starts_with("/v3/maintenance/hash");
-    if uses_keys && !is_hash {
-        return Err(error.into());
+    if !route.is_served_when_fenced() {
+        app.store.check_not_fenced()?;
     }
     Ok(())
-}
-
-/// Whether the request is a message of another node, which must not wait behind clients.
-fn bypasses_admission(app: &App, rules: Rules, request: &Request) -> bool {
-    rules.class.is_none() && app.auth.may_act_as_node(request.extensions())
 }
 
 /// Returns the future of the handler, within the injected faults if this node has an injector.
 fn call_handler<'a>(
     app: &'a App,
     endpoint: &EndpointInfo,
-    handler: impl Fn(Request, App) -> BoxFuture<'static, Response> + Send + 'a,
+    route: &'a Route,
     request: Request,
+    caller: Caller,
 ) -> BoxFuture<'a, Response> {
-    let call = move |request| handler(request, app.clone());
+    let call = move |request| route.call(request, caller);
     let Some(injector) = &app.fault_injector else {
         return call(request);
     };
@@ -426,7 +356,8 @@ fn amend_error(response: &mut Response, change: impl FnOnce(ApiError) -> ApiErro
     let Some(error) = response.extensions_mut().remove().map(change) else {
         return;
     };
-    let budget = request_budget(response.extensions());
+    // `admit` has put it there, if the response is large.
+    let budget: Budget = response.extensions().get().cloned().unwrap_or_default();
     *response.body_mut() = budget.hold(error.to_problem_json().into()).into();
     response.extensions_mut().insert(error);
 }

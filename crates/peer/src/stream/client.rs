@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::frame::{
     Frame, FrameReader, Kind, Outbox, PartialBody, RequestStart, ResponseStart, invalid,
 };
-use super::{Io, Request, Response};
+use super::{Io, Request, Response, Sharing};
 use crate::{BoxFuture, Message, PeerError, pool};
 
 /// How long a stream that owes a response may be silent, before requests go to another one.
@@ -60,7 +60,8 @@ pub struct Connection {
     pub on_accepted: Box<dyn Fn() + Send + Sync>,
 }
 
-/// The open streams to other nodes: usually one for each node and path.
+/// The open streams to other nodes: usually one for each node and path, and one for each exclusive
+/// request in flight.
 pub struct Streams {
     connector: Arc<dyn Connector>,
     thread: Worker,
@@ -103,7 +104,12 @@ impl Streams {
     pub async fn call_rpc(&self, to: &NodeUrl, message: Message) -> Result<Bytes, PeerError> {
         let Message { rpc, body, trace } = message;
         let head = trace.map(|trace| trace.header().into()).unwrap_or_default();
-        let response = self.call(to, rpc.path(), Request { head, body }).await?;
+        let request = Request {
+            head,
+            body,
+            sharing: Sharing::Shared,
+        };
+        let response = self.call(to, rpc.path(), request).await?;
         if !response.is_ok() {
             return Err(PeerError::from_problem(response.status, &response.body));
         }
@@ -116,11 +122,14 @@ impl Streams {
         let now = Instant::now();
         let mut open = lock(&self.open);
         let is_suitable = |stream: &&Arc<Stream>| {
-            stream.path == path && stream.to == *to && stream.generation == generation
+            stream.path == path
+                && stream.sharing == request.sharing
+                && stream.to == *to
+                && stream.generation == generation
         };
         for stream in open.iter().filter(is_suitable) {
             let mut state = lock(&stream.state);
-            if state.takes_requests(now) {
+            if state.takes_request(request.sharing, now) {
                 return stream.enqueue(&mut state, request, now);
             }
         }
@@ -128,6 +137,7 @@ impl Streams {
         let stream = Arc::new(Stream {
             to: to.clone(),
             path,
+            sharing: request.sharing,
             generation,
             response_max_bytes: self.response_max_bytes,
             state: Mutex::new(State::new(now)),
@@ -155,6 +165,7 @@ impl Drop for Streams {
 struct Stream {
     to: NodeUrl,
     path: &'static str,
+    sharing: Sharing,
     generation: Generation,
     response_max_bytes: usize,
     state: Mutex<State>,
@@ -206,9 +217,9 @@ impl State {
         }
     }
 
-    fn takes_requests(&self, now: Instant) -> bool {
-        let is_silent = !self.waiting.is_empty() && now > self.active_at + SILENCE_MAX;
-        !self.is_closing && !is_silent
+    fn takes_request(&self, sharing: Sharing, now: Instant) -> bool {
+        let may_join = sharing == Sharing::Shared && now <= self.active_at + SILENCE_MAX;
+        !self.is_closing && (self.waiting.is_empty() || may_join)
     }
 }
 
@@ -233,7 +244,7 @@ impl Stream {
         };
         state.waiting.insert(id, waiting);
 
-        let Request { head, body } = request;
+        let Request { head, body, .. } = request;
         let body_bytes = body.len() as u64;
         let start = Kind::Request(RequestStart { body_bytes, head });
         self.outbox.push(Frame::new(id, start, body));

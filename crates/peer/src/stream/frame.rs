@@ -14,13 +14,14 @@ use futures_util::StreamExt;
 use prost::{Message, Oneof};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
+use tokio::task::coop::consume_budget;
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 /// The most bytes of a body in one frame.
 pub(super) const DATA_MAX_BYTES: usize = 32 << 10;
 /// Allows for the head of a request.
 const FRAME_MAX_BYTES: usize = DATA_MAX_BYTES + (2 << 10);
-/// About so many bytes are read or written at a time.
+/// About so many bytes are written at a time.
 const BUFFER_BYTES: usize = 64 << 10;
 /// While so many messages wait to be written, an [`Outbox`] is full.
 const QUEUED_MAX: usize = 256;
@@ -91,15 +92,21 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let codec = LengthDelimitedCodec::builder()
             .max_frame_length(FRAME_MAX_BYTES)
             .new_codec();
-        Self(FramedRead::with_capacity(reader, codec, BUFFER_BYTES))
+        Self(FramedRead::new(reader, codec))
     }
 
     /// `None` if the other end has closed the stream. Cancel-safe.
     pub(super) async fn next(&mut self) -> io::Result<Option<Frame>> {
+        // One read may hold thousands of frames, and other tasks must run between them.
+        consume_budget().await;
         let Some(bytes) = self.0.next().await.transpose()? else {
             return Ok(None);
         };
-        Ok(Some(Frame::decode(bytes.freeze())?))
+        let frame = Frame::decode(bytes.freeze())?;
+        if frame.kind.is_none() && frame.data.is_empty() {
+            return Err(invalid("a frame is empty"));
+        }
+        Ok(Some(frame))
     }
 }
 

@@ -8,7 +8,7 @@
 //! # Invariants
 //! - A request is sent at most once, and only a request that has arrived in full is handled.
 //! - A response counts only for the request with its id.
-//! - A large message delays the others on its stream by one frame at a time.
+//! - Nothing waits behind an [`Sharing::Exclusive`] request or its response.
 
 mod client;
 mod frame;
@@ -38,6 +38,16 @@ pub struct Request {
     /// What the receiver needs before it admits the body. At most 1 KiB.
     pub head: Bytes,
     pub body: Bytes,
+    pub sharing: Sharing,
+}
+
+/// Whether other requests may use the stream of a request while it is in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sharing {
+    Shared,
+    /// For a request or a response that may be large. On a slow link, the sockets' buffers would
+    /// make others wait behind it, also after it was cancelled.
+    Exclusive,
 }
 
 /// The response to a [`Request`].

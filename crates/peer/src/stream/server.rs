@@ -158,6 +158,9 @@ impl<S: Service> Requests<'_, S> {
     }
 
     async fn receive(&mut self, frame: Frame) -> io::Result<()> {
+        if !self.service.is_trusted() {
+            self.go_away();
+        }
         match frame.kind {
             Some(Kind::Request(start)) => self.begin(frame.id, start).await?,
             None => {}
@@ -165,6 +168,7 @@ impl<S: Service> Requests<'_, S> {
                 if let Some(request) = self.in_flight.remove(&frame.id) {
                     request.handler.abort();
                 }
+                self.outbox.withdraw(frame.id);
             }
             Some(Kind::Response(_) | Kind::GoAway(())) => {
                 return Err(invalid("the client has sent a frame of a server"));
@@ -174,9 +178,6 @@ impl<S: Service> Requests<'_, S> {
     }
 
     async fn begin(&mut self, id: u64, start: RequestStart) -> io::Result<()> {
-        if !self.service.is_trusted() {
-            self.go_away();
-        }
         if self.is_closing {
             return Ok(());
         }

@@ -122,10 +122,20 @@ impl Rig {
         head: &'static str,
         body: impl Into<Bytes>,
     ) -> BoxFuture<Result<Response, PeerError>> {
+        self.call_with(Sharing::Shared, head, body)
+    }
+
+    fn call_with(
+        &self,
+        sharing: Sharing,
+        head: &'static str,
+        body: impl Into<Bytes>,
+    ) -> BoxFuture<Result<Response, PeerError>> {
         let streams = self.streams.clone();
         let request = Request {
             head: head.into(),
             body: body.into(),
+            sharing,
         };
         let to = "http://node2:5000".parse().unwrap();
         let mut call = async move { streams.call(&to, "/test", request).await }.boxed();
@@ -163,8 +173,8 @@ fn echoed(body: impl Into<Bytes>) -> Result<Response, PeerError> {
     Ok(Response::ok(body.into()))
 }
 
-fn encode(id: u64, kind: Option<Kind>, data: &'static str) -> Vec<u8> {
-    let data = data.into();
+fn encode(id: u64, kind: Option<Kind>, data: &str) -> Vec<u8> {
+    let data = data.to_owned().into();
     let frame = Frame { id, kind, data }.encode_to_vec();
     let mut encoded = Vec::new();
     encoded.put_u32(frame.len().try_into().unwrap());
@@ -286,6 +296,69 @@ async fn a_silent_stream_is_bypassed_and_its_late_response_still_counts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_exclusive_request_has_a_connection_to_itself_which_the_next_one_reuses() {
+    let mut rig = Rig::new();
+    for new_connections in [3, 0] {
+        let sharing = [Sharing::Exclusive, Sharing::Shared].repeat(2);
+        let calls: Vec<_> = sharing
+            .into_iter()
+            .map(|sharing| rig.call_with(sharing, "", "hello"))
+            .collect();
+        settle().await;
+        assert_eq!(rig.accepted.len(), new_connections);
+        for _ in 0..new_connections {
+            rig.accept_and_serve().await;
+        }
+        assert_eq!(future::join_all(calls).await, vec![echoed("hello"); 4]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_a_cancelled_response_is_not_sent() {
+    const LENGTH: usize = 20 * DATA_MAX_BYTES;
+    let echo = Echo::default();
+    let (mut client, server) = duplex(1024);
+    let cancel = async {
+        client
+            .write_all(&encode(0, Some(request_start(LENGTH as u64)), ""))
+            .await
+            .unwrap();
+        let part = encode(0, None, &"x".repeat(DATA_MAX_BYTES));
+        client
+            .write_all(&part.repeat(LENGTH / DATA_MAX_BYTES))
+            .await
+            .unwrap();
+        settle().await;
+        client
+            .write_all(&encode(0, Some(Kind::Cancel(())), ""))
+            .await
+            .unwrap();
+        settle().await;
+        client.read_to_end(&mut Vec::new()).await.unwrap()
+    };
+    let (_, received_bytes) = tokio::join!(serve(server, &echo, pending()), cancel);
+    assert!((DATA_MAX_BYTES..LENGTH / 2).contains(&received_bytes));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_small_frames_lets_other_tasks_run() {
+    const FRAMES: usize = 10_000;
+    let echo = Echo::default();
+    let flood = encode(7, None, "x").repeat(FRAMES);
+    let (mut client, server) = duplex(flood.len());
+    client.write_all(&flood).await.unwrap();
+    client.shutdown().await.unwrap();
+    let mut serving = std::pin::pin!(serve(server, &echo, pending()));
+    let mut turns = 0;
+    let count_turns = future::poll_fn(|cx| {
+        turns += 1;
+        serving.as_mut().poll(cx)
+    });
+    count_turns.await.unwrap();
+    assert!(turns > FRAMES / 200, "{turns}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_keys_need_a_new_connection() {
     let mut rig = Rig::new();
     for keys in 0..2 {
@@ -349,7 +422,7 @@ async fn a_server_stops_reading_from_a_client_that_reads_no_responses() {
 #[tokio::test(start_paused = true)]
 async fn invalid_frames_end_a_stream_at_either_end() {
     let response = |body_bytes, status| Some(Kind::Response(ResponseStart { body_bytes, status }));
-    let for_both = [vec![0xff; 8], vec![0, 0, 0, 2, 0xff, 0xff]];
+    let for_both = [vec![0; 4], vec![0xff; 8], vec![0, 0, 0, 2, 0xff, 0xff]];
     let for_server = [
         encode(0, Some(request_start(1)), "too long"),
         encode(u64::MAX, Some(request_start(0)), ""),

@@ -10,7 +10,6 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Extensions;
 use bitacora_security::secret::KeyId;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Denied, Principal};
@@ -63,13 +62,13 @@ pub(crate) enum Access {
 }
 
 impl Access {
-    /// The access of a request. On a node that requires tokens, an unauthenticated request may do
+    /// The access of a request that is not authenticated. On a node that requires tokens, it may do
     /// nothing.
-    pub(crate) fn from_extensions(app: &App, extensions: &Extensions) -> Self {
-        match extensions.get::<Self>() {
-            Some(access) => access.clone(),
-            None if app.auth.requires_auth() => Self::Anonymous,
-            None => Self::AuthDisabled,
+    pub(crate) fn unauthenticated(app: &App) -> Self {
+        if app.auth.requires_auth() {
+            Self::Anonymous
+        } else {
+            Self::AuthDisabled
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::io;
 
-use axum::http::Extensions;
 use bitacora_config::{Config, InsecureMode};
 use bitacora_security::keyring::Keyring;
 use bitacora_security::secret::KeyId;
@@ -33,14 +32,6 @@ impl ConnectionTrust {
         } else {
             Self::Plaintext
         })
-    }
-
-    /// If this node no longer trusts the key of another node, that node counts as a client.
-    pub(crate) fn revalidate(self, keyring: &Keyring) -> Self {
-        match self {
-            Self::Node(key) if !keyring.current_tls().trusts(key) => Self::Private,
-            trust => trust,
-        }
     }
 }
 
@@ -106,26 +97,12 @@ impl AuthPolicy {
         }
     }
 
-    /// Whether the sender of a request may act as a node.
-    pub(crate) fn may_act_as_node(&self, extensions: &Extensions) -> bool {
-        self.accepts_any_node() || matches!(extensions.get(), Some(ConnectionTrust::Node(_)))
-    }
-
-    /// The same for a connection that had this trust when it was opened. Its key may be gone.
-    pub(crate) fn is_still_node(&self, trust: Option<ConnectionTrust>) -> bool {
-        self.accepts_any_node()
+    /// Whether the other end of a connection may act as a node. Its key may have been removed since
+    /// it has connected.
+    pub(crate) fn may_act_as_node(&self, trust: Option<ConnectionTrust>) -> bool {
+        self.keyring.is_none()
+            || self.insecure == InsecureMode::All
             || matches!(trust, Some(ConnectionTrust::Node(key)) if self.trusts_key(key))
-    }
-
-    fn accepts_any_node(&self) -> bool {
-        self.keyring.is_none() || self.insecure == InsecureMode::All
-    }
-
-    /// Whether the request was safe from eavesdropping.
-    pub(crate) fn is_private_connection(extensions: &Extensions) -> bool {
-        extensions
-            .get()
-            .is_some_and(|trust: &ConnectionTrust| *trust != ConnectionTrust::Plaintext)
     }
 
     /// Whether this is an address, `localhost`, or a name in the options. Any other name may be

@@ -7,7 +7,8 @@ pub(crate) mod outbox;
 
 use std::sync::Arc;
 
-use bitacora_peer::{PeerError, stream};
+use bitacora_peer::PeerError;
+use bitacora_peer::stream::{self, Sharing};
 use bitacora_state::command::txn::{Txn, TxnKind, TxnOp};
 use bitacora_state::command::{Command, Outcome, encode_proposal};
 use bitacora_tasks::OnError;
@@ -27,6 +28,8 @@ use crate::store::{ErrorCode, Member, OutcomeCapture, Receipt, StoreError, Write
 
 /// A larger write has a request of its own.
 const BATCHED_MAX_BYTES: usize = 32 << 10;
+/// A larger request does not share a stream with those of other tenants.
+const SHARED_MAX_BYTES: usize = 4 << 10;
 /// Timeouts are rounded down to this many significant bits, so that writes can share one.
 const TIMEOUT_BITS: u32 = 6;
 
@@ -38,13 +41,10 @@ pub(super) async fn send(
     options: &WriteOptions,
 ) -> Result<Receipt, SendError> {
     let (command, capture) = tag_if_scanning(app, command);
-    // The writes of a batch share one response. A write that waits for further nodes or returns
-    // values would delay the others.
-    let may_batch =
-        options.acks.is_none() && options.durable_on.is_none() && has_small_result(&command);
+    let result_size = ResultSize::of(&command);
     let write = encode_write(app, command, options);
     let leader_name = leader.name.clone();
-    let result = exchange(app, leader, write, may_batch, options).await?;
+    let result = exchange(app, leader, write, result_size, options).await?;
     let receipt = result
         .into_receipt(options.trace.map(|context| context.trace))
         .ok_or_else(undecodable_error)?;
@@ -93,11 +93,21 @@ async fn own_outcome(
     })
 }
 
-/// Whether the result has no values, which could be megabytes.
-fn has_small_result(command: &Command) -> bool {
-    match command.without_write_id() {
-        Command::Txn(_) => !command.returns_values(),
-        command => matches!(command, Command::Put { .. } | Command::Delete { .. }),
+/// How large the result of a write may be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ResultSize {
+    Small,
+    /// It may have values, which could be megabytes.
+    Large,
+}
+
+impl ResultSize {
+    fn of(command: &Command) -> Self {
+        match command.without_write_id() {
+            Command::Txn(_) if !command.returns_values() => Self::Small,
+            Command::Put { .. } | Command::Delete { .. } => Self::Small,
+            _ => Self::Large,
+        }
     }
 }
 
@@ -122,13 +132,13 @@ fn encode_write(app: &App, command: Command, options: &WriteOptions) -> Write {
     skip_all,
     fields(otel.kind = "client", server.address = %leader.url)
 )]
-/// Sends a write to the leader, and waits for its result until the deadline. A small write that
-/// `may_batch` is queued for a shared request; any other gets a request of its own.
+/// Sends a write to the leader, and waits for its result until the deadline. The writes of a batch
+/// share one response, so one that is large, returns values or waits for further nodes is sent alone.
 async fn exchange(
     app: &App,
     leader: Arc<Member>,
     write: Write,
-    may_batch: bool,
+    result_size: ResultSize,
     options: &WriteOptions,
 ) -> Result<WriteResult, SendError> {
     let encoded = messages::encode(&[Write {
@@ -138,7 +148,9 @@ async fn exchange(
     let deadline = options.deadline;
     let timeout_ms = shared_timeout_ms(deadline);
     let started = Instant::now();
-    let is_batched = may_batch && encoded.len() <= BATCHED_MAX_BYTES;
+    let waits_for_nodes = options.acks.is_some() || options.durable_on.is_some();
+    let is_batched =
+        result_size == ResultSize::Small && !waits_for_nodes && encoded.len() <= BATCHED_MAX_BYTES;
     let (sender, receiver) = oneshot::channel();
     let pending = PendingWrite {
         encoded,
@@ -149,7 +161,7 @@ async fn exchange(
     if is_batched {
         enqueue(app, leader, timeout_ms, pending);
     } else {
-        send_batch(app, &leader, timeout_ms, vec![pending]).await;
+        send_batch(app, &leader, timeout_ms, result_size, vec![pending]).await;
     }
 
     let result = match timeout_at(deadline, receiver).await {
@@ -198,31 +210,56 @@ async fn send_all(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<P
     let mut batches = Vec::new();
     while !writes.is_empty() {
         let batch = writes.drain(..writes.len().min(BATCH_LEN_MAX)).collect();
-        batches.push(send_batch(app, leader, timeout_ms, batch));
+        batches.push(send_batch(
+            app,
+            leader,
+            timeout_ms,
+            ResultSize::Small,
+            batch,
+        ));
     }
     join_all(batches).await;
 }
 
 /// Sends one request, and gives each write its result. Ends early if nobody waits any more.
-async fn send_batch(app: &App, leader: &Member, timeout_ms: u64, mut writes: Vec<PendingWrite>) {
-    // The request lasts as long as any write waits, so it has the latest deadline.
+async fn send_batch(
+    app: &App,
+    leader: &Member,
+    timeout_ms: u64,
+    result_size: ResultSize,
+    mut writes: Vec<PendingWrite>,
+) {
+    // The request lasts as long as any write waits, so it has the latest deadline, and the budget
+    // of that write.
     let Some(last) = writes.iter().max_by_key(|write| write.deadline) else {
         return;
     };
+    let budget = last.budget.clone();
+    let timeout = last.deadline.saturating_duration_since(Instant::now());
+    let body = take_body(&mut writes);
+    let is_exclusive = result_size == ResultSize::Large || body.len() > SHARED_MAX_BYTES;
     let head = BatchHead {
         addressee: forward::addressee(app, leader.node),
         sender: app.node_info.name.to_string(),
-        tenant: last.budget.tenant().to_string(),
-        class: last.budget.class().as_str().to_owned(),
+        tenant: budget.tenant().to_string(),
+        class: budget.class().as_str().to_owned(),
         timeout_ms,
+        is_exclusive,
     };
-    let timeout = last.deadline.saturating_duration_since(Instant::now());
     let request = stream::Request {
         head: head.encode_to_vec().into(),
-        body: take_body(&mut writes),
+        body,
+        sharing: if is_exclusive {
+            Sharing::Exclusive
+        } else {
+            Sharing::Shared
+        },
     };
     let count = writes.len();
     let sending = async {
+        let _permits = is_exclusive
+            .then(|| forward::charge_connection(&budget))
+            .transpose()?;
         let response = app.proxy.propose(&leader.url, request, timeout).await;
         decode_results(response.map_err(SendError::Peer)?, count)
     };

@@ -9,10 +9,12 @@ use bitacora_api::{
     Cluster, ClusterMember, ClusterView, DiskStatus, Heartbeat, MemberRole, Verdict,
 };
 use bitacora_types::{Index, NodeName, whole_ms};
+use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::http::extract::Context;
@@ -143,16 +145,12 @@ pub(crate) async fn heartbeat(State(app): State<App>) -> axum::Json<Heartbeat> {
 /// `GET /v1/cluster`: all members as the leader sees them, or as this node sees them if no leader
 /// responds.
 pub(crate) async fn cluster(
-    State(app): State<App>,
+    State(caller): State<Caller>,
     head: Parts,
 ) -> Result<Served<axum::Json<Cluster>>, ApiError> {
-    let Context {
-        head,
-        deadline,
-        may_forward,
-        ..
-    } = Context::new(&app, head, LEADER_TIMEOUT)?;
-    if let Some(view) = forward::get_from_leader(&app, &head, deadline, may_forward).await {
+    let context = Context::new(&caller, head, LEADER_TIMEOUT)?;
+    let app = caller.app;
+    if let Some(view) = forward::get_from_leader(&app, context.to_forward(Bytes::new())).await {
         return Ok(Served::Forwarded(view));
     }
     Ok(Served::Local(axum::Json(local_view(&app))))
@@ -160,24 +158,26 @@ pub(crate) async fn cluster(
 
 /// `GET /v1/cluster/ok-to-stop`: whether the cluster can spare a node. Only the leader knows.
 pub(crate) async fn ok_to_stop(
-    State(app): State<App>,
+    State(caller): State<Caller>,
     head: Parts,
 ) -> Result<Served<axum::Json<Verdict>>, ApiError> {
-    let Context {
-        head,
-        deadline,
-        may_forward,
-        mut params,
-        ..
-    } = Context::new(&app, head, OK_TO_STOP_TIMEOUT)?;
-    let name = params.text("node")?.map(|name| name.parse::<NodeName>());
+    let mut context = Context::new(&caller, head, OK_TO_STOP_TIMEOUT)?;
+    let app = caller.app;
+    let name = context
+        .params
+        .text("node")?
+        .map(|name| name.parse::<NodeName>());
     let name = name
         .transpose()
         .map_err(|error| params::bad_parameter("node", error))?;
-    if let Some(verdict) = forward::get_from_leader(&app, &head, deadline, may_forward).await {
+    if let Some(verdict) = forward::get_from_leader(&app, context.to_forward(Bytes::new())).await {
         return Ok(Served::Forwarded(verdict));
     }
-    let planned = app.store.cluster().plan_stop(name.as_ref(), deadline).await;
+    let planned = app
+        .store
+        .cluster()
+        .plan_stop(name.as_ref(), context.deadline)
+        .await;
     let ok = planned
         .as_ref()
         .is_ok_and(|plan| plan.is_allowed(Force::No));

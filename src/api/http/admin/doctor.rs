@@ -19,6 +19,7 @@ use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::cluster::member_role;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::http::extract::Context;
@@ -227,21 +228,22 @@ fn security(app: &App) -> Security {
 /// `GET /v1/cluster/doctor`: findings about all members. The leader responds, because it knows
 /// more. Without a leader, this node responds with what it can find out.
 pub(crate) async fn doctor(
-    State(app): State<App>,
+    State(caller): State<Caller>,
     head: Parts,
 ) -> Result<Served<axum::Json<Diagnosis>>, ApiError> {
-    let Context {
-        head,
-        deadline,
-        may_forward,
-        ..
-    } = Context::new(&app, head, DOCTOR_TIMEOUT)?;
+    let context = Context::new(&caller, head, DOCTOR_TIMEOUT)?;
+    let app = caller.app;
+    let deadline = context.deadline;
     // The time that is left must be enough to query the members from this node.
     let remaining = deadline.saturating_duration_since(Instant::now());
     let forward_deadline = deadline
         .checked_sub(MEMBER_TIMEOUT.min(remaining / 2))
         .unwrap_or(deadline);
-    if let Some(view) = forward::get_from_leader(&app, &head, forward_deadline, may_forward).await {
+    let request = forward::Request {
+        deadline: forward_deadline,
+        ..context.to_forward(Bytes::new())
+    };
+    if let Some(view) = forward::get_from_leader(&app, request).await {
         return Ok(Served::Forwarded(view));
     }
     let remaining = deadline.saturating_duration_since(Instant::now());

@@ -8,8 +8,7 @@ use bitacora_os::process;
 use bitacora_telemetry::Metrics;
 use tokio::time::Instant;
 
-use crate::api::App;
-use crate::api::common::budget::request_budget;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::readiness;
 use crate::api::http::params;
@@ -24,13 +23,17 @@ pub(crate) async fn livez() -> &'static str {
 }
 
 /// `GET /readyz`: succeeds when this node can serve clients.
-pub(crate) async fn readyz(State(app): State<App>, head: Parts) -> Result<&'static str, ApiError> {
-    readiness::check(&app, &head)?;
+pub(crate) async fn readyz(State(caller): State<Caller>) -> Result<&'static str, ApiError> {
+    readiness::check(&caller.app, &caller.access)?;
     Ok("ok\n")
 }
 
 /// `GET /metrics`: Prometheus text, or OpenMetrics with exemplars if the client accepts it.
-pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Response, ApiError> {
+pub(crate) async fn metrics(
+    State(caller): State<Caller>,
+    head: Parts,
+) -> Result<Response, ApiError> {
+    let Caller { app, budget, .. } = caller;
     app.admission.update_metrics();
     app.store.update_metrics();
     // Updated for each scrape, so that two scrapes show exactly the CPU time between them.
@@ -46,7 +49,6 @@ pub(crate) async fn metrics(State(app): State<App>, head: Parts) -> Result<Respo
             (PROMETHEUS, Metrics::render)
         };
     let deadline = Instant::now() + app.config.limits.request_timeout;
-    let budget = request_budget(&head.extensions);
     // Rendering takes milliseconds, which is too long for the runtime's thread.
     let rendered = app
         .store

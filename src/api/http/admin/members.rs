@@ -9,7 +9,7 @@ use bitacora_api::{Plan, Replacement, Transfer, TransferRequest};
 use bitacora_types::{NodeName, RaftId};
 use bytes::Bytes;
 
-use crate::api::App;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
 use crate::api::common::membership::{self, ChangeMode};
@@ -45,14 +45,15 @@ pub(crate) struct ChangeRequest {
     mode: ChangeMode,
 }
 
-impl FromRequest<App> for ChangeRequest {
+impl FromRequest<Caller> for ChangeRequest {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, app: &App) -> Result<Self, ApiError> {
+    async fn from_request(request: Request, caller: &Caller) -> Result<Self, ApiError> {
         let why = "not possible for a change of the members or the leader. If a response is lost, \
                    GET /v1/cluster shows whether the change was made";
         params::refuse_idempotency_key(request.headers(), why)?;
-        let WithBody { mut context, body } = WithBody::read(request, app, CHANGE_TIMEOUT).await?;
+        let WithBody { mut context, body } =
+            WithBody::read(request, caller, CHANGE_TIMEOUT).await?;
         let mode = ChangeMode {
             is_dry_run: context.params.flag("dry_run", false)?,
             is_forced: context.params.flag("force", false)?,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::http::request::Parts;
+use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bitacora_api::{
@@ -18,8 +18,9 @@ use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_du
 use bytes::Bytes;
 
 use crate::api::App;
-use crate::api::common::annotation::{OptionalToken, annotation, author_only};
+use crate::api::common::annotation::annotation;
 use crate::api::common::auth::access::Access;
+use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::token_json;
 use crate::api::common::forward::{self, Served};
@@ -77,7 +78,7 @@ fn maker(context: &Context) -> Maker {
     }
     // This node requires no token, so it has not checked the rights of the one that the request has.
     // That is found by its id: its name may have passed to another token while the body arrived.
-    let Some(OptionalToken(Principal { token: id, name })) = context.head.extensions.get() else {
+    let Some(Principal { token: id, name }) = &context.optional_token else {
         return Maker::Anonymous;
     };
     let stored = context.app.store.token(*id);
@@ -212,13 +213,13 @@ pub(crate) async fn list(context: Context) -> Result<Served<Json<Tokens>>, ApiEr
 }
 
 /// `GET /v1/token`.
-pub(crate) async fn current_token(access: Access, head: Parts) -> Json<api::Token> {
+pub(crate) async fn current_token(State(caller): State<Caller>) -> Json<api::Token> {
     let admin = api::Token {
         admin: true,
-        author: author_only(&head).author.map(|name| name.to_string()),
+        author: caller.optional_token.map(|token| token.name.to_string()),
         ..api::Token::default()
     };
-    Json(match access {
+    Json(match caller.access {
         Access::Token(_, token) => to_token_json(&token),
         Access::Admin(_) => api::Token {
             name: Some(TokenName::admin().to_string()),
@@ -364,7 +365,7 @@ async fn change<T>(
         ..
     } = &context;
     params::refuse_idempotency_key(&head.headers, why)?;
-    let annotation = annotation(head)?;
+    let annotation = annotation(&head.headers, context.optional_token.as_ref())?;
     let propose = || async {
         app.store.confirm_leadership(*deadline).await?;
         let (change, planned) = plan(&app.store)?;

@@ -22,7 +22,6 @@ use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, item, to_json};
 use crate::api::common::on_drop::OnDrop;
 use crate::api::common::read::{self, record_read, set_freshness_headers};
-use crate::api::common::request_trace::trace_context;
 use crate::api::common::{feed, route};
 use crate::api::http::extract::Context;
 use crate::api::http::params::{
@@ -208,13 +207,7 @@ async fn read_value(key: RequestedKeys<Key>, mut context: Context) -> Result<Res
         }
     };
     let record = |result| {
-        record_read(
-            app,
-            options.consistency,
-            result,
-            trace_context(head),
-            started,
-        );
+        record_read(app, options.consistency, result, context.trace, started);
     };
     let Some(entry) = &read.value else {
         record(ReadResult::NotFound);
@@ -357,13 +350,7 @@ pub(crate) async fn list(mut context: Context) -> Result<Response, ApiError> {
         at,
     };
     let read = read_page(&context, query, consistency).await?;
-    record_read(
-        app,
-        consistency,
-        ReadResult::Ok,
-        trace_context(head),
-        started,
-    );
+    record_read(app, consistency, ReadResult::Ok, context.trace, started);
 
     let read = Arc::new(read);
     let revision = read.value.revision;

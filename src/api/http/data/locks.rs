@@ -111,24 +111,23 @@ pub(crate) async fn acquire(
 ) -> Result<Served<Json<LockClient>>, ApiError> {
     let (name, queue) = parse_name(name)?;
     let options = context.write_options()?;
-    let Context {
-        app,
-        head,
-        access,
-        mut params,
-        deadline,
-        may_forward,
-        ..
-    } = context;
+
     // The responses reveal the other clients in the queue.
     for right in [Right::Write, Right::Read] {
-        access.check_keys(right, &queue)?;
+        context.access.check_keys(right, &queue)?;
     }
     let AcquireParams {
         lease,
         ttl_ms,
         slots,
-    } = AcquireParams::take(&mut params, &head.headers)?;
+    } = AcquireParams::take(&mut context.params, &context.head.headers)?;
+    let Context {
+        app,
+        head,
+        access,
+        may_forward,
+        ..
+    } = &context;
     check_value_len(&body)?;
     let lock_request = LockRequest {
         name,
@@ -142,24 +141,23 @@ pub(crate) async fn acquire(
 
     // A forwarded request names the lease that this node has chosen. If it is sent again to the
     // next leader, that leader then finds the client in the queue, and does not add it twice.
-    let uri = if lease.is_none() && may_forward {
+    let uri = if lease.is_none() && *may_forward {
         uri_with_lease(&lock_request)
     } else {
         head.uri.clone()
     };
-    let routed = forward::Request::new(&head, body, deadline, may_forward);
     let routed = forward::Request {
-        uri: &uri,
+        uri,
         is_idempotent: true,
         is_lock_wait: true,
-        ..routed
+        ..context.to_forward(body)
     };
     // A client that disconnects or does not get the lock leaves the queue, unless it has a lease of
     // its own. The leader leaves this to the node that has chosen the lease: a late copy of the
     // request must not release a lock that the client has acquired since.
     let cleanup = OnDrop::new(|| {
         if lease.is_none() {
-            let author = CleanupAuthor::new(&access, &head);
+            let author = CleanupAuthor::new(access, context.optional_token.as_ref());
             let cleanup = dequeue(
                 app.clone(),
                 lock_request.lease,
@@ -170,7 +168,7 @@ pub(crate) async fn acquire(
             app.tasks.spawn("lock-dequeue", OnError::Log, cleanup);
         }
     });
-    let response = wait(&app, &routed, &lock_request, &options).await?;
+    let response = wait(app, &routed, &lock_request, &options).await?;
     let is_acquired = match &response {
         Served::Local(_) => true,
         Served::Forwarded(forwarded) => forwarded.status().is_success(),

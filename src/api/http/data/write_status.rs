@@ -2,7 +2,6 @@
 //! `Idempotency-Key`.
 
 use axum::Json;
-use axum::http::request::Parts;
 use axum::response::Response;
 use bitacora_api::{Durability, WriteState, WriteStatus};
 use bitacora_state::Owner;
@@ -80,22 +79,32 @@ pub(crate) async fn cancel(
     mut write: WriteRequest,
 ) -> Result<Served<Json<WriteStatus>>, ApiError> {
     let receipt = write.submit(Command::Cancel { id }).await?.receipt;
-    let Context {
-        app, head, access, ..
-    } = write.context;
+    let Context { app, access, .. } = &write.context;
     if receipt.outcome != Outcome::Cancelled
-        && let Some(response) = status_from_leader(&app, *head).await
+        && let Some(response) = status_from_leader(&write.context).await
     {
         return Ok(Served::Forwarded(response));
     }
-    Ok(respond(&app, &access, receipt.position, receipt.outcome))
+    Ok(respond(app, access, receipt.position, receipt.outcome))
 }
 
 /// Asks the leader for the status of a write whose cancellation came too late. Only the leader
 /// knows which nodes have the write.
-async fn status_from_leader(app: &App, mut head: Parts) -> Option<Response> {
-    head.uri = head.uri.path().strip_suffix("/cancel")?.parse().ok()?;
-    forward::get_from_leader(app, &head, Instant::now() + app.store.leader_lease(), true).await
+async fn status_from_leader(context: &Context) -> Option<Response> {
+    let app = &context.app;
+    let request = forward::Request {
+        uri: context
+            .head
+            .uri
+            .path()
+            .strip_suffix("/cancel")?
+            .parse()
+            .ok()?,
+        deadline: Instant::now() + app.store.leader_lease(),
+        may_forward: true,
+        ..context.to_forward(Bytes::new())
+    };
+    forward::get_from_leader(app, request).await
 }
 
 fn respond(

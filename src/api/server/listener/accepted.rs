@@ -17,7 +17,7 @@ use futures_util::future::poll_immediate;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::{CertifiedClient, Connection, LINGER, Server, log_connection_error};
+use super::{Connection, LINGER, Server, log_connection_error};
 use crate::api::common::auth::policy::ConnectionTrust;
 use crate::api::server::threads::{self, Preface};
 use crate::api::server::timeouts::{Socket, TimeoutStream};
@@ -60,7 +60,8 @@ impl ConnectionGuard {
             if preface == Preface::Tls {
                 return self.spawn_tls(stream);
             }
-            self.set_trust(ConnectionTrust::from_plain_stream(&stream)?);
+            let trust = ConnectionTrust::from_plain_stream(&stream)?;
+            self.connection.identify(Some(trust), None);
         }
 
         let mut socket = Socket::Plain(self.with_timeouts(stream));
@@ -90,11 +91,6 @@ impl ConnectionGuard {
             log_connection_error(serve),
         );
         Ok(())
-    }
-
-    fn set_trust(&self, trust: ConnectionTrust) {
-        // Cannot fail: a connection is identified once, with or without a handshake.
-        let _ = self.connection.trust.set(trust);
     }
 
     fn with_timeouts(&self, stream: TcpStream) -> TimeoutStream {
@@ -180,44 +176,44 @@ impl ConnectionGuard {
     }
 
     fn record_identity(&self, identity: TlsIdentity) {
-        let trust = match identity {
+        let connection = &self.connection;
+        match identity {
             TlsIdentity::Node(key) => {
-                self.connection.client.account.identify(&Tenant::Node);
-                ConnectionTrust::Node(key)
+                connection.account.identify(&Tenant::Node);
+                connection.identify(Some(ConnectionTrust::Node(key)), None)
             }
             TlsIdentity::Client(certificate) => {
                 let name = PrincipalName::for_certificate(&certificate.common_name());
                 // Cannot fail: a connection has one handshake.
-                let _ = self
-                    .connection
-                    .certified
-                    .set(CertifiedClient { certificate, name });
-                ConnectionTrust::Private
+                let _ = connection.certificate.set(certificate);
+                connection.identify(Some(ConnectionTrust::Private), Some(name))
             }
-            TlsIdentity::Unknown => ConnectionTrust::Private,
+            TlsIdentity::Unknown => connection.identify(Some(ConnectionTrust::Private), None),
         };
-        self.set_trust(trust);
     }
 
     /// Logs an error of the connection if the other side's certificate is its cause.
     fn audit_certificate(&self, error: &io::Error) {
         if let Some(why) = refusal_reason(error) {
-            let certified = self.connection.certified.get();
-            let name = certified.map(|client| client.name.as_str());
+            let info = self.connection.info.get();
+            let name = info
+                .and_then(|info| info.certificate.as_ref())
+                .map(PrincipalName::as_str);
             self.server
                 .audit
-                .log_certificate_refusal(self.connection.client.address, name, &why);
+                .log_certificate_refusal(self.connection.address, name, &why);
         }
     }
 
     /// Waits until the client's certificate is no longer valid. Then the connection must end,
     /// because a client presents a renewed certificate only in a new one.
     async fn certificate_invalid(&self) -> io::Error {
-        let (Some(keyring), Some(client)) = (&self.server.keyring, self.connection.certified.get())
+        let (Some(keyring), Some(certificate)) =
+            (&self.server.keyring, self.connection.certificate.get())
         else {
             return std::future::pending().await;
         };
-        let error = Box::pin(client.certificate.wait_until_invalid(keyring)).await;
+        let error = Box::pin(certificate.wait_until_invalid(keyring)).await;
         self.audit_certificate(&error);
         error
     }
@@ -305,7 +301,7 @@ impl ConnectionGuard {
     }
 
     async fn evicted(&self) -> io::Error {
-        self.connection.client.account.evicted().await;
+        self.connection.account.evicted().await;
         io::Error::new(
             io::ErrorKind::ConnectionAborted,
             "other clients need its resources",
