@@ -916,6 +916,21 @@ fn an_oversized_peer_message_is_refused_before_it_is_read() {
 }
 
 #[test]
+fn a_refusal_that_leaves_a_body_unread_says_that_the_connection_ends() {
+    shared().assert_unchanged(|cluster| {
+        let mut connection = Connection::open(cluster.nodes[0].port).unwrap();
+        let invalid = post("/v1/txn", vec![b'x'; 100_000]);
+        let response = connection.exchange(&invalid).unwrap().expect_status(400);
+        assert_eq!(response.header("connection"), None);
+
+        let too_large = put("/v1/kv/a", vec![b'x'; LIMIT_BODY + 1]).encode();
+        connection.send(&too_large[..1000]).unwrap();
+        let response = connection.read_response("PUT").unwrap().expect_status(413);
+        assert_eq!(response.header("connection"), Some("close"));
+    });
+}
+
+#[test]
 fn malformed_http_only_closes_the_connection() {
     let mut cases: Vec<Vec<u8>> = vec![
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(),

@@ -52,6 +52,7 @@ use super::peer_stream::AcceptedStream;
 use super::routes::{Routes, is_peer_message, overloaded_response};
 use super::threads::Threads;
 use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket};
+use super::unread_body::{self, UnreadBody};
 use crate::api::common::auth::audit::AuditLog;
 use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
 use crate::api::common::caller::ConnectionInfo;
@@ -63,6 +64,9 @@ use crate::api::common::transfer::SlowReader;
 const HEADERS_MAX: usize = 64;
 /// Maximum size of a request's head.
 pub(super) const HEAD_MAX_BYTES: usize = 64 << 10;
+/// A body of this size usually arrives with its head, and hyper skips it if the handler does not
+/// read it.
+const SMALL_BODY_BYTES: u64 = 4 << 10;
 /// Memory of the buffers of a connection.
 const CONNECTION_BYTES: usize = 40 << 10;
 /// Memory of a request's task, besides its head.
@@ -394,9 +398,18 @@ impl Server {
         state: &Arc<Connection>,
     ) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
-            let request = request.map(Body::new);
+            let mut request = request.map(Body::new);
+            let is_large = request.body().size_hint().lower() > SMALL_BODY_BYTES;
+            let mut unread = is_large.then(|| unread_body::intercept(request.body_mut()));
             let permit = self.charge_request(state, &request);
-            self.respond(state, request, permit).never_error()
+            self.respond(state, request, permit)
+                .map(move |mut response| {
+                    if unread.as_mut().is_some_and(UnreadBody::is_abandoned) {
+                        response.headers_mut().insert(header::CONNECTION, CLOSE);
+                    }
+                    response
+                })
+                .never_error()
         });
         let connection = http1::Builder::new()
             .max_headers(HEADERS_MAX)

@@ -1,7 +1,9 @@
-//! Reads the rest of a refused HTTP/2 request.
+//! Finds the body of a request that was refused before all of it was read.
 //!
-//! A response before the end of its request resets the stream. That is valid (RFC 9113, section
-//! 8.1), but older releases of curl then drop the response, and report a framing error.
+//! In HTTP/2, a response before the end of its request resets the stream. That is valid (RFC 9113,
+//! section 8.1), but older releases of curl then drop the response, and report a framing error.
+//! In HTTP/1, it ends the connection. Unless the response says so, the client may send its next
+//! request there, and lose it.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -30,6 +32,11 @@ pub(super) fn intercept(body: &mut Body) -> UnreadBody {
 }
 
 impl UnreadBody {
+    /// Whether the handler has dropped the body before its end.
+    pub(super) fn is_abandoned(&mut self) -> bool {
+        self.0.try_recv().is_ok_and(|body| !body.is_end_stream())
+    }
+
     /// Reads and drops the rest of the body, unless the handler still has it.
     pub(super) async fn discard(mut self) {
         let Ok(body) = self.0.try_recv() else { return };
