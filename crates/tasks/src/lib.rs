@@ -196,17 +196,18 @@ impl Tasks {
         let guard = self.register(name);
         let tasks = self.clone();
         let id = guard.id;
-        let run = async move {
+        // An async block would reserve space for two copies of `future`.
+        let run = AssertUnwindSafe(future).catch_unwind().map(move |result| {
             // Dropped last, also if the task is aborted. Then the task no longer counts as running.
             let _guard = guard;
-            let failure = match AssertUnwindSafe(future).catch_unwind().await {
+            let failure = match result {
                 Ok(output) => output.into_failure(),
                 Err(panic) => Some(panic_message(&*panic)),
             };
             if let Some(cause) = failure {
                 tasks.report(TaskFailure { task: name, cause }, on_error);
             }
-        };
+        });
         let handle = start(self.on_panic.scope(run.boxed()).boxed());
         let mut running = lock(&self.shared.running);
         if running.is_aborted {
