@@ -1,7 +1,7 @@
 //! Checks that this node can call its leader. Heartbeats show only the other direction.
 //!
-//! A probe uses the connections of forwarded requests. It is a control request, which admission
-//! control never delays, and any response counts. So an overloaded leader passes.
+//! A probe uses a stream for forwarded writes. Admission control never delays it, and any response
+//! on the stream counts. So an overloaded leader passes.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ async fn probe(raft: &Raft, proxy: &Proxy, bytes: usize) -> Option<ProbeFailure>
 
     let reason = format!(
         "this node receives heartbeats from {}, but cannot call it at {} ({error}); check the \
-         firewall, DNS and the MTU in that direction",
+         firewall, proxies, DNS and the MTU in that direction",
         leader.name,
         leader.url.authority()
     );

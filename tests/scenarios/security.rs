@@ -657,7 +657,7 @@ fn an_open_stream_takes_no_message_after_its_key_was_removed() {
     let mut send_on_all = || {
         streams
             .each_mut()
-            .map(|stream| stream.call(b"", b"no message"))
+            .map(|stream| stream.call(b"?", b"no message"))
     };
     assert!(send_on_all().iter().all(Result::is_ok));
 

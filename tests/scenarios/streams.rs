@@ -1,5 +1,6 @@
 //! The streams between nodes.
 
+use bitacora_peer::HttpRequest;
 use bitacora_peer::stream::PROPOSE_PATH;
 
 use crate::support::cluster::{Cluster, Node};
@@ -66,6 +67,28 @@ fn a_forwarded_write_that_waits_delays_no_other_and_ends_with_its_client() {
     cluster.nodes[followers[1]].resume();
     clients[0].set_timeout(WAIT_TIMEOUT);
     clients[0].read_response("PUT").unwrap().expect_status(200);
+}
+
+#[test]
+fn a_follower_probes_its_leader_on_the_stream_for_writes() {
+    let cluster = Cluster::start_three();
+    let leader = &cluster.nodes[cluster.leader()];
+    eventually("a probe", WAIT_TIMEOUT, || {
+        (responses(leader, PROPOSE_PATH, 204) > 0.0).then_some(())
+    });
+}
+
+#[test]
+fn a_request_that_a_proxy_has_stripped_of_its_upgrade_is_refused_with_the_reason() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let stripped = post("/heartbeat", HttpRequest::upgrade("/heartbeat").body);
+    let detail = node.send(&stripped).expect_status(400).field("detail");
+    assert!(
+        detail.as_str().unwrap().starts_with("a stream needs"),
+        "{detail}"
+    );
+    assert!(node.metric("bitacora_peer_messages_refused_total", "") > 0.0);
 }
 
 #[test]

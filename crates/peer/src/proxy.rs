@@ -10,14 +10,14 @@ use bitacora_faults::{MessageDirection, PeerRef};
 use bitacora_security::keyring::Keyring;
 use bitacora_tasks::Worker;
 use bitacora_types::NodeUrl;
+use bytes::Bytes;
 
 use super::fault_injection::LinkFaults;
 use super::pool::{Limits, Pool};
 use super::resolver::Resolver;
-use super::stream::{self, PROPOSE_PATH, Streams};
+use super::stream::{self, PROPOSE_PATH, Sharing, Streams};
 use super::{
-    BoxFuture, FORWARDED_RESPONSE_MAX_BYTES, HttpRequest, HttpResponse, Message, PeerError, Rpc,
-    with_timeout,
+    BoxFuture, FORWARDED_RESPONSE_MAX_BYTES, HttpRequest, HttpResponse, PeerError, with_timeout,
 };
 
 const LIMITS: Limits = Limits {
@@ -151,7 +151,8 @@ impl Proxy {
         with_timeout(timeout, exchange).await
     }
 
-    /// Sends a control request that changes nothing, padded to `bytes`.
+    /// Sends a request without a head on a stream for writes. It changes nothing, and is padded to
+    /// `bytes`, which must fit into one frame.
     ///
     /// # Errors
     /// There was no response at all.
@@ -161,10 +162,12 @@ impl Proxy {
         bytes: usize,
         timeout: Duration,
     ) -> Result<(), PeerError> {
-        let body = format!("{:bytes$}", r#"{"type":"hello"}"#).into();
-        self.send(node, Message::new(Rpc::Control, body).into(), timeout)
-            .await
-            .map(drop)
+        let probe = stream::Request {
+            head: Bytes::new(),
+            body: vec![0; bytes].into(),
+            sharing: Sharing::Exclusive,
+        };
+        self.propose(node, probe, timeout).await.map(drop)
     }
 
     /// Like [`Proxy::send`], but bypasses fault injection.

@@ -88,7 +88,7 @@ table! {
             "Completed HTTP requests of clients, by route and status code.";
         HTTP_INTERNAL_REQUESTS: Counter ["method" "route" "code"]
             = "bitacora_http_internal_requests_total"
-            "The same for messages and forwarded requests of other nodes, scrapes and probes.";
+            "The same for other nodes, scrapes and probes. Each message on a stream counts, and 101 its opening.";
         ADMISSION_SHED: Counter ["resource" "tenant"] = "bitacora_admission_shed_total"
             "Requests refused or delayed, and connections closed, because a tenant exceeded its \
              share of `memory`, `sockets`, `work` or `scans`. `tenant` is `token:NAME`, \

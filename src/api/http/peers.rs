@@ -177,7 +177,8 @@ fn require_node(peer_context: PeerContext<'_>) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::RouteNotFound, detail))
 }
 
-fn count_refusal(metrics: &Metrics, refusal: Refusal) -> ApiError {
+/// Counts a refusal, and converts it.
+pub(crate) fn count_refusal(metrics: &Metrics, refusal: Refusal) -> ApiError {
     let reason = match refusal.reason {
         RefusalReason::Malformed => Some(RefusedReason::Malformed),
         RefusalReason::WrongCluster => Some(RefusedReason::WrongCluster),

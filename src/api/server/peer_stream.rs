@@ -13,11 +13,11 @@ use axum::extract::Request;
 use axum::http::{StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Tenant;
-use bitacora_peer::Rpc;
 use bitacora_peer::stream::{self, IncomingBody, Io, PROPOSE_PATH, Service};
+use bitacora_peer::{Refusal, RefusalReason, Rpc};
 use bitacora_telemetry::endpoints::{EndpointMetrics, RequestOrigin};
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::sync::Semaphore;
 
 use super::admit;
@@ -64,7 +64,14 @@ pub(super) async fn accept(
 ) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     let trust = caller.connection.trust;
-    peers::check_stream_version(caller.app.peer_context(trust), &head.headers, body).await?;
+    let checked =
+        peers::check_stream_version(caller.app.peer_context(trust), &head.headers, body).await;
+    match checked {
+        Err(error) if kind == StreamKind::Messages(Rpc::Heartbeat) => {
+            return Err(point_to_get_heartbeat(error));
+        }
+        checked => checked?,
+    }
     let protocol = head.headers.get(header::UPGRADE);
     if head.version != Version::HTTP_11 || protocol.is_none_or(|name| name != stream::PROTOCOL) {
         let detail = format!(
@@ -72,7 +79,8 @@ pub(super) async fn accept(
              it on",
             stream::PROTOCOL
         );
-        return Err(ApiError::new(ErrorCode::BadPeerMessage, detail));
+        let refusal = Refusal::new(RefusalReason::Malformed, detail);
+        return Err(peers::count_refusal(&caller.app.metrics, refusal));
     }
 
     let headers = [
@@ -87,6 +95,22 @@ pub(super) async fn accept(
         connection: caller.connection,
     });
     Ok(response)
+}
+
+/// Heartbeats between nodes have the path of a node's status, so people send them by mistake. The
+/// code stays, because nodes act on it.
+fn point_to_get_heartbeat(error: ApiError) -> ApiError {
+    let code = error.code();
+    if !matches!(code, ErrorCode::RouteNotFound | ErrorCode::BadPeerMessage) {
+        return error;
+    }
+    let detail = error.detail();
+    ApiError::new(
+        code,
+        format!(
+            "use GET /heartbeat for the status of this node. POST is for other nodes: {detail}"
+        ),
+    )
 }
 
 impl AcceptedStream {
@@ -172,6 +196,17 @@ impl<F: Fn() + Sync> Service for StreamService<'_, F> {
             StreamKind::Messages(rpc) => {
                 let handling = peers::admit_streamed(app, rpc, &self.memory, &head, body).await;
                 self.respond(handling).boxed()
+            }
+            // A probe of the link, which has arrived in full with its only frame.
+            StreamKind::Proposals if head.is_empty() => {
+                let status = StatusCode::NO_CONTENT.as_u16();
+                self.metrics
+                    .record_response(status, RequestOrigin::Internal);
+                ready(stream::Response {
+                    status,
+                    body: Bytes::new(),
+                })
+                .boxed()
             }
             StreamKind::Proposals => {
                 let account = self.stream.connection.account.as_ref();

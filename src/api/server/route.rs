@@ -11,12 +11,10 @@ use super::endpoint::{Endpoint, Handler, HttpHandler};
 use super::peer_stream::{self, StreamKind};
 use crate::api::common::auth::access::Permission;
 use crate::api::common::caller::Caller;
-use crate::api::common::error::ApiError;
 use crate::api::common::params::Param;
 use crate::api::common::paths::{ETCD_AUTHENTICATE_ROUTE, ETCD_ROUTE};
 use crate::api::etcd;
 use crate::api::http::peers;
-use crate::store::ErrorCode;
 
 /// The route of a request. It is found once.
 #[derive(Clone, Copy)]
@@ -128,7 +126,9 @@ impl Route {
             Target::Http(handler) => handler(request, caller),
             Target::Etcd(method) => etcd::handle(method, request, caller),
             Target::Message(rpc) => receive_message(rpc, request, caller).boxed(),
-            Target::Stream(kind) => accept_stream(kind, request, caller).boxed(),
+            Target::Stream(kind) => peer_stream::accept(kind, request, caller)
+                .map(IntoResponse::into_response)
+                .boxed(),
         }
     }
 }
@@ -139,28 +139,4 @@ async fn receive_message(rpc: Rpc, request: Request, caller: Caller) -> Response
         Ok(body) => Response::new(body.into()),
         Err(error) => error.into_response(),
     }
-}
-
-async fn accept_stream(kind: StreamKind, request: Request, caller: Caller) -> Response {
-    match peer_stream::accept(kind, request, caller).await {
-        Err(error) if kind == StreamKind::Messages(Rpc::Heartbeat) => {
-            point_to_get_heartbeat(error).into_response()
-        }
-        accepted => accepted.into_response(),
-    }
-}
-/// Heartbeats between nodes have the path of a node's status, so people send them by mistake. The
-/// code stays, because nodes act on it.
-fn point_to_get_heartbeat(error: ApiError) -> ApiError {
-    let code = error.code();
-    if !matches!(code, ErrorCode::RouteNotFound | ErrorCode::BadPeerMessage) {
-        return error;
-    }
-    let detail = error.detail();
-    ApiError::new(
-        code,
-        format!(
-            "use GET /heartbeat for the status of this node. POST is for other nodes: {detail}"
-        ),
-    )
 }

@@ -53,7 +53,7 @@ pub enum Sharing {
 /// The response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    /// An HTTP status. Unless it is 200, the body is a problem document.
+    /// An HTTP status. The body of an error is a problem document.
     pub status: u16,
     pub body: Bytes,
 }
