@@ -52,7 +52,7 @@ async function runCommand(page: Page, cluster: Cluster) {
     const command = await dialog(page).locator('.command code').innerText();
     await expect(button(dialog(page), /^Roll back/)).toBeDisabled();
     const env = { PATH: dirname(BINARY), TMPDIR: cluster.dir };
-    execSync(`${command} --yes`, { env, stdio: 'pipe' });
+    execSync(`${command} --yes`, { env, stdio: 'ignore' });
 }
 
 test('the UI follows the table of rollbacks', async ({ page, cluster }) => {

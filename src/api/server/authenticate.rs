@@ -9,7 +9,6 @@
 //!   forwards all tokens, except with fault injection requests to another node.
 
 use axum::extract::Request;
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, header};
 use bitacora_admission::Tenant;
 use bitacora_state::command::Principal;
@@ -142,10 +141,10 @@ fn require_private_connection(
     {
         return Ok(());
     }
-    let host = match request.headers().get(header::HOST) {
-        Some(host) => host.to_str().ok(),
-        None => request.uri().authority().map(Authority::as_str),
-    };
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
     let detail = format!(
         "this node speaks TLS: use https://{}, and the certificate that `bitacora secret ca` \
          prints, as in curl --cacert ca.pem. If the request had a token, others may have seen it: \

@@ -161,11 +161,10 @@ impl Server {
     ) -> impl Future<Output = Result<Response<ChunkedBody>, h2::Error>> + use<> {
         // Only the first request must come in time.
         state.progress.set_multiplexed();
+        copy_authority_to_host(&mut request);
         let is_grpc = grpc::is_call(&request);
         if is_grpc {
             grpc::adopt_token(request.headers_mut());
-        } else {
-            copy_authority_to_host(&mut request);
         }
         // After an error, the rest of the body is read before the response is sent, because some
         // HTTP clients would otherwise drop the response. See `unread_body`.
@@ -190,7 +189,7 @@ impl Server {
     }
 }
 
-/// HTTP/2 names the host in `:authority`, but the checks of a browser's request read `Host`.
+/// HTTP/2 names the host in `:authority`, but the checks of a request read `Host`.
 fn copy_authority_to_host(request: &mut Request<Body>) {
     if let Some(authority) = request.uri().authority()
         && let Ok(host) = HeaderValue::from_str(authority.as_str())

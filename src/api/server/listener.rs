@@ -399,7 +399,11 @@ impl Server {
     ) -> hyper::Result<()> {
         let service = service_fn(|request: Request<Incoming>| {
             let mut request = request.map(Body::new);
-            let is_large = request.body().size_hint().lower() > SMALL_BODY_BYTES;
+            let is_large = request
+                .body()
+                .size_hint()
+                .upper()
+                .is_none_or(|length| length > SMALL_BODY_BYTES);
             let mut unread = is_large.then(|| unread_body::intercept(request.body_mut()));
             let permit = self.charge_request(state, &request);
             self.respond(state, request, permit)

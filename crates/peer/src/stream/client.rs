@@ -28,6 +28,14 @@ use crate::{BoxFuture, Message, PeerError, pool};
 /// How long a stream that owes a response may be silent, before requests go to another one.
 pub(super) const SILENCE_MAX: Duration = Duration::from_millis(250);
 
+/// A request joins others on a stream only if all their bodies have at most so many bytes. On a slow
+/// link, it waits behind them in the sockets' buffers.
+pub(super) const SHARED_MAX_BYTES: usize = 16 << 10;
+/// Only so many streams stay open for long while they are idle: no tenant pays for their sockets.
+pub(super) const LASTING_STREAMS_MAX: usize = 32;
+/// The idle timeout of the others.
+pub(super) const SURPLUS_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// Opens the connections of streams.
 pub trait Connector: Send + Sync + 'static {
     /// Connects, and upgrades the connection with a request to `path`.
@@ -60,8 +68,8 @@ pub struct Connection {
     pub on_accepted: Box<dyn Fn() + Send + Sync>,
 }
 
-/// The open streams to other nodes: usually one for each node and path, and one for each exclusive
-/// request in flight.
+/// The open streams to other nodes: one for each node and path, and more while large requests or
+/// responses are in flight.
 pub struct Streams {
     connector: Arc<dyn Connector>,
     thread: Worker,
@@ -129,23 +137,30 @@ impl Streams {
         };
         for stream in open.iter().filter(is_suitable) {
             let mut state = lock(&stream.state);
-            if state.takes_request(request.sharing, now) {
+            if state.takes_request(&request, now) {
                 return stream.enqueue(&mut state, request, now);
             }
         }
 
+        open.retain(|stream| !lock(&stream.state).is_closing);
+        let idle_timeout = if open.len() < LASTING_STREAMS_MAX {
+            pool::IDLE_TIMEOUT
+        } else {
+            SURPLUS_IDLE_TIMEOUT
+        };
         let stream = Arc::new(Stream {
             to: to.clone(),
             path,
             sharing: request.sharing,
             generation,
             response_max_bytes: self.response_max_bytes,
+            idle_timeout,
             state: Mutex::new(State::new(now)),
             outbox: Outbox::default(),
             unused: Notify::new(),
         });
         let call = stream.enqueue(&mut lock(&stream.state), request, now);
-        open.retain(|stream| !lock(&stream.state).is_closing);
+
         open.push(stream.clone());
         drop(open);
         let connector = self.connector.clone();
@@ -168,6 +183,7 @@ struct Stream {
     sharing: Sharing,
     generation: Generation,
     response_max_bytes: usize,
+    idle_timeout: Duration,
     state: Mutex<State>,
     outbox: Outbox,
     /// Notified when the stream is closing and no request waits.
@@ -177,6 +193,8 @@ struct Stream {
 struct State {
     next_id: u64,
     waiting: BTreeMap<u64, Waiting>,
+    /// The sum of their bodies, until the stream is closing.
+    waiting_bytes: usize,
     /// When the last frame has arrived, or a request has ended an idle time.
     active_at: Instant,
     /// The stream takes no further requests.
@@ -186,6 +204,7 @@ struct State {
 /// A request that waits for its response.
 struct Waiting {
     caller: oneshot::Sender<Result<Response, PeerError>>,
+    body_bytes: usize,
     response: Option<PartialResponse>,
 }
 
@@ -212,14 +231,23 @@ impl State {
         Self {
             next_id: 0,
             waiting: BTreeMap::new(),
+            waiting_bytes: 0,
             active_at: now,
             is_closing: false,
         }
     }
 
-    fn takes_request(&self, sharing: Sharing, now: Instant) -> bool {
-        let may_join = sharing == Sharing::Shared && now <= self.active_at + SILENCE_MAX;
+    fn takes_request(&self, request: &Request, now: Instant) -> bool {
+        let may_join = request.sharing == Sharing::Shared
+            && self.waiting_bytes + request.body.len() <= SHARED_MAX_BYTES
+            && now <= self.active_at + SILENCE_MAX;
         !self.is_closing && (self.waiting.is_empty() || may_join)
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&id)?;
+        self.waiting_bytes -= waiting.body_bytes;
+        Some(waiting)
     }
 }
 
@@ -240,8 +268,10 @@ impl Stream {
         let (caller, response) = oneshot::channel();
         let waiting = Waiting {
             caller,
+            body_bytes: request.body.len(),
             response: None,
         };
+        state.waiting_bytes += waiting.body_bytes;
         state.waiting.insert(id, waiting);
 
         let Request { head, body, .. } = request;
@@ -259,7 +289,7 @@ impl Stream {
     /// response.
     fn cancel(&self, id: u64) {
         let mut state = lock(&self.state);
-        if state.waiting.remove(&id).is_none() {
+        if state.remove(id).is_none() {
             return;
         }
         self.outbox.withdraw(id);
@@ -295,10 +325,10 @@ impl Stream {
 
     async fn wait_until_unused(&self) {
         loop {
-            let mut deadline = lock(&self.state).active_at + pool::IDLE_TIMEOUT;
+            let mut deadline = lock(&self.state).active_at + self.idle_timeout;
             if deadline <= Instant::now() {
                 self.close_if_unused(&mut lock(&self.state));
-                deadline = Instant::now() + pool::IDLE_TIMEOUT;
+                deadline = Instant::now() + self.idle_timeout;
             }
             if timeout_at(deadline, self.unused.notified()).await.is_ok() {
                 return;
@@ -341,7 +371,7 @@ impl Stream {
                 // A refusal may come before the end of its request.
                 self.outbox.withdraw(id);
             }
-            if let Some(waiting) = state.waiting.remove(&id) {
+            if let Some(waiting) = state.remove(id) {
                 waiting.complete(Ok(response));
             }
         }

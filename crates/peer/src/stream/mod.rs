@@ -8,7 +8,7 @@
 //! # Invariants
 //! - A request is sent at most once, and only a request that has arrived in full is handled.
 //! - A response counts only for the request with its id.
-//! - Nothing waits behind an [`Sharing::Exclusive`] request or its response.
+//! - No request waits behind a large one, or behind the response to a [`Sharing::Exclusive`] one.
 
 mod client;
 mod frame;
@@ -45,8 +45,8 @@ pub struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
     Shared,
-    /// For a request or a response that may be large. On a slow link, the sockets' buffers would
-    /// make others wait behind it, also after it was cancelled.
+    /// For a request whose response may be large. On a slow link, the sockets' buffers would make
+    /// others wait behind it, also after it was cancelled.
     Exclusive,
 }
 

@@ -147,7 +147,8 @@ impl<S: Service> Requests<'_, S> {
                     None => break,
                 },
                 _ = idle_timer.tick() => {
-                    if idle_checks.fetch_add(1, Ordering::Relaxed) >= IDLE_CHECKS_MAX {
+                    let is_idle = idle_checks.fetch_add(1, Ordering::Relaxed) >= IDLE_CHECKS_MAX;
+                    if is_idle || !service.is_trusted() {
                         self.go_away();
                     }
                 }

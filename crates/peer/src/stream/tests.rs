@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
-use super::client::SILENCE_MAX;
+use super::client::{LASTING_STREAMS_MAX, SHARED_MAX_BYTES, SILENCE_MAX, SURPLUS_IDLE_TIMEOUT};
 use super::frame::{DATA_MAX_BYTES, Frame, Kind, RequestStart, ResponseStart};
 use super::*;
 use crate::{BoxFuture, PeerError};
@@ -192,9 +192,12 @@ async fn bodies_of_any_length_share_one_connection() {
     let mut rig = Rig::new();
     let lengths = [0, 1, DATA_MAX_BYTES, DATA_MAX_BYTES + 1, RESPONSE_MAX_BYTES];
     let bodies = lengths.map(|length| (0..=250).cycle().take(length).collect::<Bytes>());
-    let calls = bodies.clone().map(|body| rig.call("", body));
+    let first = rig.call("", "first");
     rig.accept_and_serve().await;
-    assert_eq!(future::join_all(calls).await, bodies.map(echoed));
+    first.await.unwrap();
+    for body in bodies {
+        assert_eq!(rig.call("", body.clone()).await, echoed(body));
+    }
     assert!(rig.accepted.is_empty());
 }
 
@@ -202,13 +205,12 @@ async fn bodies_of_any_length_share_one_connection() {
 async fn a_request_waits_neither_for_a_slow_one_nor_for_a_large_one() {
     let mut rig = Rig::new();
     let mut slow = rig.call("wait", "slow");
-    let mut large = rig.call("", vec![0; RESPONSE_MAX_BYTES]);
+    let _large = rig.call("", vec![0; SHARED_MAX_BYTES]);
     let small = rig.call("", "small");
     rig.accept_and_serve().await;
     assert_eq!(small.await, echoed("small"));
     assert_eq!(*lock(&rig.echo.handled), ["slow", "small"]);
-    assert!(poll_immediate(&mut large).await.is_none());
-    assert!(large.await.is_ok());
+    assert_eq!(rig.accepted.len(), 1, "the stream of the large one");
     assert!(poll_immediate(&mut slow).await.is_none());
     rig.echo.release.notify_one();
     assert_eq!(slow.await, echoed("slow"));
@@ -219,7 +221,7 @@ async fn a_refused_or_cancelled_request_does_not_disturb_the_others() {
     let mut rig = Rig::new();
     let other = rig.call("wait", "other");
     let cancelled = rig.call("wait", "cancelled");
-    let refused = rig.call("refuse", vec![0; 8 << 20]);
+    let refused = rig.call("refuse", "refused");
     rig.accept_and_serve().await;
     assert_eq!(refused.await, Ok(REFUSAL));
     assert_eq!(rig.running_handlers(), 2);
@@ -233,11 +235,11 @@ async fn a_refused_or_cancelled_request_does_not_disturb_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_counts_as_unsent_was_not_handled_wherever_the_stream_breaks() {
-    let bodies = [Bytes::from("first"), vec![7; 5 * DATA_MAX_BYTES].into()];
+    let body = Bytes::from(vec![7; 5 * DATA_MAX_BYTES]);
     let mut results = Vec::new();
     for cut in (0..100).chain((100..6 * DATA_MAX_BYTES).step_by(4999)) {
         let mut rig = Rig::new();
-        let calls = bodies.clone().map(|body| rig.call("wait", body));
+        let call = rig.call("wait", body.clone());
         let (mut relay, server) = duplex(PIPE_BYTES);
         rig.serve(server);
         let mut passing = rig.accept().await.take(cut as u64);
@@ -246,12 +248,10 @@ async fn a_request_that_counts_as_unsent_was_not_handled_wherever_the_stream_bre
         settle().await;
         drop((passing, relay));
 
-        for (body, call) in bodies.iter().zip(calls) {
-            let is_unsent = matches!(call.await.unwrap_err(), PeerError::Unreachable(_));
-            let is_handled = lock(&rig.echo.handled).contains(body);
-            assert!(!(is_unsent && is_handled), "cut at {cut}");
-            results.push([is_unsent, is_handled]);
-        }
+        let is_unsent = matches!(call.await.unwrap_err(), PeerError::Unreachable(_));
+        let is_handled = lock(&rig.echo.handled).contains(&body);
+        assert!(!(is_unsent && is_handled), "cut at {cut}");
+        results.push([is_unsent, is_handled]);
         settle().await;
         assert_eq!(rig.running_handlers(), 0);
         assert!(rig.accepted.is_empty(), "nothing is sent again");
@@ -356,6 +356,43 @@ async fn a_flood_of_small_frames_lets_other_tasks_run() {
     });
     count_turns.await.unwrap();
     assert!(turns > FRAMES / 200, "{turns}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_streams_stay_open_after_a_burst() {
+    let mut rig = Rig::new();
+    for new_connections in [100, 100 - LASTING_STREAMS_MAX] {
+        let calls: Vec<_> = (0..100)
+            .map(|_| rig.call_with(Sharing::Exclusive, "", "hello"))
+            .collect();
+        settle().await;
+        assert_eq!(rig.accepted.len(), new_connections);
+        for _ in 0..new_connections {
+            rig.accept_and_serve().await;
+        }
+        future::try_join_all(calls).await.unwrap();
+        sleep(SURPLUS_IDLE_TIMEOUT * 3).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_is_no_longer_trusted_cannot_keep_its_stream_by_trickling_a_frame() {
+    let echo = Echo::default();
+    echo.is_distrusted.store(true, Ordering::Relaxed);
+    let (mut client, server) = duplex(1024);
+    let trickle = async {
+        for byte in encode(0, None, &"x".repeat(100)) {
+            client.write_u8(byte).await.unwrap();
+            sleep(Duration::from_millis(400)).await;
+        }
+    };
+    let started = tokio::time::Instant::now();
+    tokio::select! {
+        biased;
+        served = serve(server, &echo, pending()) => served.unwrap(),
+        () = trickle => {}
+    }
+    assert_eq!(started.elapsed().as_secs(), 1);
 }
 
 #[tokio::test(start_paused = true)]

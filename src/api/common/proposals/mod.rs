@@ -28,8 +28,6 @@ use crate::store::{ErrorCode, Member, OutcomeCapture, Receipt, StoreError, Write
 
 /// A larger write has a request of its own.
 const BATCHED_MAX_BYTES: usize = 32 << 10;
-/// A larger request does not share a stream with those of other tenants.
-const SHARED_MAX_BYTES: usize = 4 << 10;
 /// Timeouts are rounded down to this many significant bits, so that writes can share one.
 const TIMEOUT_BITS: u32 = 6;
 
@@ -237,7 +235,7 @@ async fn send_batch(
     let budget = last.budget.clone();
     let timeout = last.deadline.saturating_duration_since(Instant::now());
     let body = take_body(&mut writes);
-    let is_exclusive = result_size == ResultSize::Large || body.len() > SHARED_MAX_BYTES;
+    let is_exclusive = result_size == ResultSize::Large;
     let head = BatchHead {
         addressee: forward::addressee(app, leader.node),
         sender: app.node_info.name.to_string(),
