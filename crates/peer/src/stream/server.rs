@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,7 +38,8 @@ pub trait Service: Sync {
         body: IncomingBody,
     ) -> impl Future<Output = BoxFuture<'_, Response>> + Send;
 
-    /// Called whenever bytes have arrived.
+    /// Called whenever further bytes of a request have arrived. One that arrives at once shows no
+    /// progress: its sender may wait for another transfer, which is stuck.
     fn record_progress(&self);
 }
 
@@ -120,9 +121,12 @@ impl<S: Service> Requests<'_, S> {
         let service = self.service;
         let outbox = self.outbox;
         let idle_checks = AtomicU32::new(0);
+        let is_receiving = AtomicBool::new(false);
         let mut frames = FrameReader::new(InspectReader::new(reader, |_| {
             idle_checks.store(0, Ordering::Relaxed);
-            service.record_progress();
+            if is_receiving.swap(true, Ordering::Relaxed) {
+                service.record_progress();
+            }
         }));
         let mut idle_timer = interval_at(Instant::now() + IDLE_CHECK_INTERVAL, IDLE_CHECK_INTERVAL);
         idle_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -137,6 +141,7 @@ impl<S: Service> Requests<'_, S> {
             tokio::select! {
                 biased;
                 Some(handled) = self.handlers.next() => {
+                    is_receiving.store(false, Ordering::Relaxed);
                     if let Ok(handled) = handled {
                         self.respond(handled);
                     }

@@ -56,6 +56,7 @@ struct Echo {
     /// Has a clone for each running handler.
     running: Arc<()>,
     is_distrusted: AtomicBool,
+    progress: AtomicU64,
     closing: Notify,
 }
 
@@ -90,7 +91,9 @@ impl Service for Echo {
         ready(handling.inspect(move |_| drop(running)).boxed())
     }
 
-    fn record_progress(&self) {}
+    fn record_progress(&self) {
+        self.progress.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 struct Rig {
@@ -393,6 +396,20 @@ async fn a_client_that_is_no_longer_trusted_cannot_keep_its_stream_by_trickling_
         () = trickle => {}
     }
     assert_eq!(started.elapsed().as_secs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_request_that_arrives_in_pieces_shows_progress() {
+    let mut rig = Rig::new();
+    let first = rig.call("", "small");
+    rig.accept_and_serve().await;
+    first.await.unwrap();
+    rig.call("refuse", "small").await.unwrap();
+    rig.call("", "small").await.unwrap();
+    assert_eq!(rig.echo.progress.load(Ordering::Relaxed), 0);
+
+    rig.call("", vec![0; 10 * PIPE_BYTES]).await.unwrap();
+    assert!(rig.echo.progress.load(Ordering::Relaxed) >= 9);
 }
 
 #[tokio::test(start_paused = true)]
