@@ -83,18 +83,31 @@ impl PeerStream {
 
     /// The next response, which must be short. An error if the node ends the stream instead.
     pub fn response(&mut self) -> io::Result<Response> {
-        self.connection.set_timeout(DEFAULT_TIMEOUT);
-        let length = self.connection.read_exact(4)?.try_into().unwrap();
-        let encoded = self
-            .connection
-            .read_exact(u32::from_be_bytes(length) as usize)?;
-        let frame = Frame::decode(&encoded[..])?;
+        let frame = self.read_frame()?;
         let start = frame.response.ok_or(io::ErrorKind::ConnectionAborted)?;
         Ok(Response {
             status: start.status.try_into().unwrap(),
             headers: Vec::new(),
             body: frame.data,
         })
+    }
+
+    /// Reads until the stream ends, and returns how many bytes of bodies have arrived.
+    pub fn read_until_closed(&mut self) -> usize {
+        let mut received_bytes = 0;
+        while let Ok(frame) = self.read_frame() {
+            received_bytes += frame.data.len();
+        }
+        received_bytes
+    }
+
+    fn read_frame(&mut self) -> io::Result<Frame> {
+        self.connection.set_timeout(DEFAULT_TIMEOUT);
+        let length = self.connection.read_exact(4)?.try_into().unwrap();
+        let encoded = self
+            .connection
+            .read_exact(u32::from_be_bytes(length) as usize)?;
+        Ok(Frame::decode(&encoded[..])?)
     }
 
     pub fn call(&mut self, head: &[u8], body: &[u8]) -> io::Result<Response> {

@@ -150,7 +150,8 @@ table! {
             "Their part of `memory_max_bytes`. Watches and other long-lived requests may fill 3/4 \
              of it, and reads and writes 7/8.";
         sockets: Gauge [] = "bitacora_admission_sockets"
-            "Sockets of accepted connections, and of requests that are forwarded to the leader.";
+            "Sockets of accepted connections, plus one for each request that this node is \
+             forwarding to the leader, and for each batch of forwarded writes that it is handling.";
         sockets_max: Gauge [] = "bitacora_admission_sockets_max"
             "Their part of the limit on open files. Reads and writes may fill 7/8 of it.";
     }

@@ -232,7 +232,8 @@ pub(super) fn traceparent(client: Option<TraceContext>) -> Option<String> {
         .map(TraceContext::header)
 }
 
-/// Charges a connection between this node and another one that only this tenant uses.
+/// Charges a connection between this node and another one, for a request in flight. One that shares
+/// a stream pays too: while it waits, it can make later requests open another stream.
 ///
 /// # Errors
 /// The tenant has no socket or memory for it.

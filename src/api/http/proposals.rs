@@ -62,10 +62,7 @@ pub(crate) fn admit<'a>(
     let budget = account.budget(tenant, class);
     // The writes may only delete, so `write::propose` checks the memory of the process.
     budget.check_share()?;
-    let connection_permits = head
-        .is_exclusive
-        .then(|| forward::charge_connection(&budget))
-        .transpose()?;
+    let connection_permits = forward::charge_connection(&budget)?;
     let body_permit = budget.acquire(body::charged_bytes(body.length()))?;
 
     let sender_name = head.sender;

@@ -3,6 +3,8 @@
 //! # Invariants
 //! - A request fails as [`PeerError::Unreachable`] only if its last frame was never written, or the
 //!   server has said that it does not handle it.
+//! - A stream is opened only if all suitable ones have a request in flight. So a caller that pays
+//!   for one connection while its request waits limits their number.
 //! - A stream that owes a response and is silent gets no further request. After a network failure,
 //!   TCP may take many seconds to retransmit, and a new connection works at once.
 
@@ -130,10 +132,7 @@ impl Streams {
         let now = Instant::now();
         let mut open = lock(&self.open);
         let is_suitable = |stream: &&Arc<Stream>| {
-            stream.path == path
-                && stream.sharing == request.sharing
-                && stream.to == *to
-                && stream.generation == generation
+            stream.path == path && stream.to == *to && stream.generation == generation
         };
         for stream in open.iter().filter(is_suitable) {
             let mut state = lock(&stream.state);
@@ -151,7 +150,6 @@ impl Streams {
         let stream = Arc::new(Stream {
             to: to.clone(),
             path,
-            sharing: request.sharing,
             generation,
             response_max_bytes: self.response_max_bytes,
             idle_timeout,
@@ -180,7 +178,6 @@ impl Drop for Streams {
 struct Stream {
     to: NodeUrl,
     path: &'static str,
-    sharing: Sharing,
     generation: Generation,
     response_max_bytes: usize,
     idle_timeout: Duration,
@@ -195,6 +192,8 @@ struct State {
     waiting: BTreeMap<u64, Waiting>,
     /// The sum of their bodies, until the stream is closing.
     waiting_bytes: usize,
+    /// That of the waiting requests.
+    sharing: Sharing,
     /// When the last frame has arrived, or a request has ended an idle time.
     active_at: Instant,
     /// The stream takes no further requests.
@@ -232,6 +231,7 @@ impl State {
             next_id: 0,
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
+            sharing: Sharing::Shared,
             active_at: now,
             is_closing: false,
         }
@@ -239,6 +239,7 @@ impl State {
 
     fn takes_request(&self, request: &Request, now: Instant) -> bool {
         let may_join = request.sharing == Sharing::Shared
+            && self.sharing == Sharing::Shared
             && self.waiting_bytes + request.body.len() <= SHARED_MAX_BYTES
             && now <= self.active_at + SILENCE_MAX;
         !self.is_closing && (self.waiting.is_empty() || may_join)
@@ -264,6 +265,7 @@ impl Stream {
         state.next_id += 1;
         if state.waiting.is_empty() {
             state.active_at = now;
+            state.sharing = request.sharing;
         }
         let (caller, response) = oneshot::channel();
         let waiting = Waiting {
@@ -365,15 +367,20 @@ impl Stream {
             let Some(response) = self.receive(&mut state, &frame)? else {
                 continue;
             };
+            let Some(waiting) = state.remove(id) else {
+                continue;
+            };
             if response.is_ok() {
                 on_accepted();
             } else {
-                // A refusal may come before the end of its request.
+                // A refusal may come before the end of its request. The sockets' buffers may still
+                // hold much of a large one, and the next request would wait behind that.
                 self.outbox.withdraw(id);
+                if waiting.body_bytes > SHARED_MAX_BYTES {
+                    self.close_if_unused(&mut state);
+                }
             }
-            if let Some(waiting) = state.remove(id) {
-                waiting.complete(Ok(response));
-            }
+            waiting.complete(Ok(response));
         }
         Ok(())
     }

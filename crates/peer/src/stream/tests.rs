@@ -237,6 +237,19 @@ async fn a_refused_or_cancelled_request_does_not_disturb_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_request_follows_the_rest_of_a_large_one_that_was_refused() {
+    let mut rig = Rig::new();
+    let refused = rig.call("refuse", vec![0; 10 * DATA_MAX_BYTES]);
+    rig.accept_and_serve().await;
+    assert_eq!(refused.await, Ok(REFUSAL));
+    let next = rig.call("", "next");
+    settle().await;
+    assert_eq!(rig.accepted.len(), 1);
+    rig.accept_and_serve().await;
+    assert_eq!(next.await, echoed("next"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_counts_as_unsent_was_not_handled_wherever_the_stream_breaks() {
     let body = Bytes::from(vec![7; 5 * DATA_MAX_BYTES]);
     let mut results = Vec::new();
@@ -301,8 +314,8 @@ async fn a_silent_stream_is_bypassed_and_its_late_response_still_counts() {
 #[tokio::test(start_paused = true)]
 async fn an_exclusive_request_has_a_connection_to_itself_which_the_next_one_reuses() {
     let mut rig = Rig::new();
-    for new_connections in [3, 0] {
-        let sharing = [Sharing::Exclusive, Sharing::Shared].repeat(2);
+    let mixed = [Sharing::Exclusive, Sharing::Shared].repeat(2);
+    for (sharing, new_connections) in [(mixed, 3), (vec![Sharing::Exclusive; 4], 1)] {
         let calls: Vec<_> = sharing
             .into_iter()
             .map(|sharing| rig.call_with(sharing, "", "hello"))

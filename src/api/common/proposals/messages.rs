@@ -33,9 +33,6 @@ pub(crate) struct BatchHead {
     pub class: String,
     #[prost(uint64, tag = "5")]
     pub timeout_ms: u64,
-    /// The batch has its stream to itself, so its tenant pays for the socket.
-    #[prost(bool, tag = "6")]
-    pub is_exclusive: bool,
 }
 
 /// The write of one client.

@@ -235,29 +235,24 @@ async fn send_batch(
     let budget = last.budget.clone();
     let timeout = last.deadline.saturating_duration_since(Instant::now());
     let body = take_body(&mut writes);
-    let is_exclusive = result_size == ResultSize::Large;
     let head = BatchHead {
         addressee: forward::addressee(app, leader.node),
         sender: app.node_info.name.to_string(),
         tenant: budget.tenant().to_string(),
         class: budget.class().as_str().to_owned(),
         timeout_ms,
-        is_exclusive,
     };
     let request = stream::Request {
         head: head.encode_to_vec().into(),
         body,
-        sharing: if is_exclusive {
-            Sharing::Exclusive
-        } else {
-            Sharing::Shared
+        sharing: match result_size {
+            ResultSize::Small => Sharing::Shared,
+            ResultSize::Large => Sharing::Exclusive,
         },
     };
     let count = writes.len();
     let sending = async {
-        let _permits = is_exclusive
-            .then(|| forward::charge_connection(&budget))
-            .transpose()?;
+        let _permits = forward::charge_connection(&budget)?;
         let response = app.proxy.propose(&leader.url, request, timeout).await;
         decode_results(response.map_err(SendError::Peer)?, count)
     };
