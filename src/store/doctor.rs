@@ -216,7 +216,8 @@ pub fn not_bootstrapped(waits_for: &str) -> Diagnosis {
         "not_bootstrapped",
         format!("this node takes part in no cluster yet: {waits_for}"),
         "start every node that `peers` names; GET /readyz of each one says what it waits for. If \
-         the cluster already works, correct this node's advertise",
+         the cluster already works, correct this node's advertise. If all nodes run, look for \
+         peer_lost in their logs",
     );
     Diagnosis {
         status: finding.severity,
@@ -346,8 +347,8 @@ fn no_leader(cluster: &str, members: &[MemberReport], counts: VoterCounts) -> Fi
         "no_leader",
         format!("no writes: {responding} of {all} voters respond, but there is no leader"),
         "wait for an election: a few seconds, or ten syncs of a slow disk. If there is still no \
-         leader, the nodes cannot reach each other: compare \
-         GET /v1/cluster?forward=false of all nodes",
+         leader, the nodes cannot reach each other, or a proxy between them refuses their \
+         streams: look for peer_lost in the log of each node, and see docs/runbooks/README.md#links",
     )
 }
 

@@ -167,11 +167,11 @@ mod tests {
 
     #[test]
     fn a_long_error_of_a_peer_is_truncated() {
-        let problem = serde_json::json!({"detail": "ñ".repeat(100_000)}).to_string();
+        let problem = serde_json::json!({"code": "not_ready", "detail": "ñ".repeat(100_000)});
         let response = HttpResponse {
             status: 503,
             headers: HeaderMap::new(),
-            body: problem.into(),
+            body: problem.to_string().into(),
         };
         let Err(PeerError::Refused { detail, .. }) = response.into_body() else {
             panic!("not refused")

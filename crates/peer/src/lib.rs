@@ -274,7 +274,6 @@ impl PeerError {
 
     /// [`PeerError::Refused`], with the problem that the body of a response describes.
     fn from_problem(status: u16, body: &[u8]) -> Self {
-        // If the server is not a node, the body is not a problem. The status is still reported.
         let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
         let text = |name: &str| -> String {
             let text = problem
@@ -283,10 +282,33 @@ impl PeerError {
                 .unwrap_or_default();
             text.chars().take(QUOTE_MAX_CHARS).collect()
         };
+        let code = text("code");
+        if code.is_empty() {
+            return Self::from_other_server(status);
+        }
         Self::Refused {
             status,
-            code: text("code"),
+            code,
             detail: text("detail"),
+        }
+    }
+
+    /// [`PeerError::Refused`], for a response without a problem document, which no node sends.
+    fn from_other_server(status: u16) -> Self {
+        let is_gateway_error = matches!(status, 502..=504);
+        let detail = if is_gateway_error {
+            "a proxy has responded that it cannot reach the node".to_owned()
+        } else {
+            format!(
+                "another server has responded. A proxy between nodes must pass TCP through, or \
+                 the upgrade {}",
+                stream::PROTOCOL
+            )
+        };
+        Self::Refused {
+            status,
+            code: "not_a_node".to_owned(),
+            detail,
         }
     }
 
@@ -306,9 +328,24 @@ pub enum ConnectFailure {
     #[error("the two nodes have different cluster secrets; give both the same file")]
     OtherSecret,
     /// This node has a cluster secret, and the other one has none.
-    #[error("the other node speaks no TLS; give it the cluster secret too")]
+    #[error(
+        "the other node speaks no TLS; give it the cluster secret too. A proxy between nodes must \
+         pass TCP through"
+    )]
     NoTls,
     /// The reason is only for people to read.
     #[error("{0}")]
     Other(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_is_not_blamed_for_a_node_that_is_down() {
+        let message = |status| PeerError::from_problem(status, b"<html>").to_string();
+        assert!(message(400).contains("must pass TCP through"));
+        assert!(message(502).ends_with("it cannot reach the node"));
+    }
 }

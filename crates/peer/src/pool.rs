@@ -227,7 +227,7 @@ impl Connector for Pool {
             let response = self.send_head(&to, &HttpRequest::upgrade(path)).await?;
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 let refusal = self.read_body(response).await?;
-                return Err(upgrade_refusal(&refusal));
+                return Err(PeerError::from_problem(refusal.status, &refusal.body));
             }
             let address = response.remote_addr();
             let io = response
@@ -251,21 +251,6 @@ impl Connector for Pool {
             keys: self.schemes.keys_version(),
             addresses: self.resolver.version(),
         }
-    }
-}
-
-fn upgrade_refusal(response: &HttpResponse) -> PeerError {
-    match PeerError::from_problem(response.status, &response.body) {
-        PeerError::Refused { status, code, .. } if code.is_empty() => PeerError::Refused {
-            status,
-            code: "not_a_node".to_owned(),
-            detail: format!(
-                "another server has responded. A proxy between nodes must pass TCP through, or \
-                 the upgrade {}",
-                stream::PROTOCOL
-            ),
-        },
-        refusal => refusal,
     }
 }
 

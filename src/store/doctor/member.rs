@@ -479,13 +479,15 @@ fn lag_cause(member_report: &MemberReport, report: &Report) -> LagCause {
         return LagCause {
             cause: "it has stored no entries lately or reports no times, so the cause is unknown"
                 .to_owned(),
-            next: "check the bandwidth from the leader to the node, and the node's log output",
+            next: "look for peer_lost in the leader's log, and check the bandwidth from the leader \
+                   to the node",
         };
     }
     LagCause {
         cause: "its syncs, timers and round trips are fast; the bandwidth was not measured"
             .to_owned(),
-        next: "check again in a few seconds: the number of entries should fall",
+        next: "check again in a few seconds: the number of entries should fall. If it does not, \
+               look for peer_lost in the leader's log",
     }
 }
 
