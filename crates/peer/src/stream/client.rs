@@ -192,11 +192,13 @@ struct State {
     waiting: BTreeMap<u64, Waiting>,
     /// The sum of their bodies, until the stream is closing.
     waiting_bytes: usize,
+    /// The sum of the bodies of all cancelled requests, which may still be in the sockets' buffers.
+    cancelled_bytes: usize,
     /// That of the waiting requests.
     sharing: Sharing,
     /// When the last frame has arrived, or a request has ended an idle time.
     active_at: Instant,
-    /// The stream takes no further requests.
+    /// The stream takes no further requests, and ends after its last response.
     is_closing: bool,
 }
 
@@ -231,6 +233,7 @@ impl State {
             next_id: 0,
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
+            cancelled_bytes: 0,
             sharing: Sharing::Shared,
             active_at: now,
             is_closing: false,
@@ -291,9 +294,11 @@ impl Stream {
     /// response.
     fn cancel(&self, id: u64) {
         let mut state = lock(&self.state);
-        if state.remove(id).is_none() {
+        let Some(cancelled) = state.remove(id) else {
             return;
-        }
+        };
+        state.cancelled_bytes += cancelled.body_bytes;
+        state.is_closing |= state.cancelled_bytes > SHARED_MAX_BYTES;
         self.outbox.withdraw(id);
         self.outbox
             .push(Frame::new(id, Kind::Cancel(()), Bytes::new()));
@@ -376,9 +381,10 @@ impl Stream {
                 // A refusal may come before the end of its request. The sockets' buffers may still
                 // hold much of a large one, and the next request would wait behind that.
                 self.outbox.withdraw(id);
-                if waiting.body_bytes > SHARED_MAX_BYTES {
-                    self.close_if_unused(&mut state);
-                }
+                state.is_closing |= waiting.body_bytes > SHARED_MAX_BYTES;
+            }
+            if state.is_closing {
+                self.close_if_unused(&mut state);
             }
             waiting.complete(Ok(response));
         }

@@ -250,6 +250,28 @@ async fn no_request_follows_the_rest_of_a_large_one_that_was_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_with_many_cancelled_bytes_takes_no_request_and_ends_after_its_last_response() {
+    let mut rig = Rig::new();
+    let waiting = rig.call("wait", "waiting");
+    let server = rig.accept().await;
+    for _ in 0..3 {
+        let _cancelled = rig.call("wait", vec![0; SHARED_MAX_BYTES / 3 + 1]);
+        settle().await;
+    }
+    assert!(rig.accepted.is_empty());
+    let _next = rig.call("", "next");
+    settle().await;
+    assert_eq!(rig.accepted.len(), 1);
+
+    rig.echo.release.notify_one();
+    let started = tokio::time::Instant::now();
+    // The server fails if the stream ends within a cancelled request.
+    let (_, response) = tokio::join!(serve(server, &*rig.echo, pending()), waiting);
+    assert_eq!(response, echoed("waiting"));
+    assert_eq!(started.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_counts_as_unsent_was_not_handled_wherever_the_stream_breaks() {
     let body = Bytes::from(vec![7; 5 * DATA_MAX_BYTES]);
     let mut results = Vec::new();
