@@ -9,6 +9,7 @@ import re
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -34,10 +35,14 @@ class NodeExited(Exception):
     """A node has exited, so the rest of this turn cannot be measured."""
 
 
-def http(method, port, path, body=None):
+def http(method, port, path, body=None, ca_file=None, authorization=None):
+    """With `ca_file`, the request uses TLS."""
     data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data=data, method=method)
-    with urllib.request.urlopen(request, timeout=5) as response:
+    url = f"{'https' if ca_file else 'http'}://127.0.0.1:{port}{path}"
+    headers = {"Authorization": authorization} if authorization else {}
+    request = urllib.request.Request(url, data, headers, method=method)
+    context = ssl.create_default_context(cafile=ca_file) if ca_file else None
+    with urllib.request.urlopen(request, timeout=5, context=context) as response:
         return response.read().decode()
 
 
@@ -68,6 +73,7 @@ class System:
     nodes = NODES
     # Ports of each node: one for clients, and one for other nodes if that is separate.
     ports_per_node = 2
+    scheme = "http"
 
     @property
     def protocol(self):
@@ -149,6 +155,14 @@ class System:
     def prepare(self):
         """Creates what the first put needs."""
 
+    def http(self, method, port, path, body=None):
+        """Sends a request as an administrator."""
+        return http(method, port, path, body)
+
+    def load_options(self):
+        """The options that the load generator needs to be served."""
+        return []
+
     def leader(self):
         """The port of the node that receives the requests."""
         return wait_for(f"a leader of {self.name}", self.find_leader)
@@ -202,31 +216,32 @@ class Bitacora(System):
     def membership_options(self, node):
         """The options with which a node finds its cluster."""
         if node < self.nodes:
-            return peers_option(self.ports)
-        first, own = (f"http://127.0.0.1:{self.ports[number]}" for number in (0, node))
+            return peers_option(self.ports, self.scheme)
+        first, own = (f"{self.scheme}://127.0.0.1:{self.ports[number]}" for number in (0, node))
         return "--join", first, "--advertise", own
 
     def metric(self, name):
         """The sum of the series of the first node that match this pattern."""
-        metrics = http("GET", self.ports[0], "/metrics")
+        metrics = self.http("GET", self.ports[0], "/metrics")
         return sum(map(float, re.findall(rf"^bitacora_{name} (\S+)$", metrics, re.M)))
 
     def remove_member(self):
-        http("DELETE", self.ports[0], f"/v1/cluster/members/node{self.nodes + 1}")
+        self.http("DELETE", self.ports[0], f"/v1/cluster/members/node{self.nodes + 1}")
 
     def find_leader(self):
         return next(
             (
                 port
                 for port in self.ports
-                if json.loads(http("GET", port, "/heartbeat"))["role"] == "leader"
+                if json.loads(self.http("GET", port, "/heartbeat"))["role"] == "leader"
             ),
             None,
         )
 
     def has_keys(self, count):
         return all(
-            f"\nbitacora_keys {count}\n" in http("GET", port, "/metrics") for port in self.ports
+            f"\nbitacora_keys {count}\n" in self.http("GET", port, "/metrics")
+            for port in self.ports
         )
 
 
@@ -235,10 +250,10 @@ class Etcd(System):
 
     def arguments(self, node):
         client, peer = (
-            f"http://127.0.0.1:{ports[node]}" for ports in (self.ports, self.peer_ports)
+            f"{self.scheme}://127.0.0.1:{ports[node]}" for ports in (self.ports, self.peer_ports)
         )
         members = ",".join(
-            f"node{number}=http://127.0.0.1:{port}"
+            f"node{number}={self.scheme}://127.0.0.1:{port}"
             for number, port in enumerate(self.peer_ports, 1)
         )
         return [
@@ -265,20 +280,20 @@ class Etcd(System):
 
     def announce_node(self):
         super().announce_node()
-        member = {"peerURLs": [f"http://127.0.0.1:{self.peer_ports[-1]}"]}
+        member = {"peerURLs": [f"{self.scheme}://127.0.0.1:{self.peer_ports[-1]}"]}
         # etcd refuses this in the first seconds after a start.
         added = wait_for(
             "a new member of etcd",
-            lambda: http("POST", self.ports[0], "/v3/cluster/member/add", member),
+            lambda: self.http("POST", self.ports[0], "/v3/cluster/member/add", member),
         )
         self.added_id = json.loads(added)["member"]["ID"]
 
     def remove_member(self):
-        http("POST", self.ports[0], "/v3/cluster/member/remove", {"ID": self.added_id})
+        self.http("POST", self.ports[0], "/v3/cluster/member/remove", {"ID": self.added_id})
 
     def find_leader(self):
         for port in self.ports:
-            status = json.loads(http("POST", port, "/v3/maintenance/status", {}))
+            status = json.loads(self.http("POST", port, "/v3/maintenance/status", {}))
             if status["leader"] == status["header"]["member_id"]:
                 return port
         return None
@@ -288,7 +303,7 @@ class Etcd(System):
         # this node.
         every = {"key": "AA==", "range_end": "AA==", "count_only": True, "serializable": True}
         return all(
-            int(json.loads(http("POST", port, "/v3/kv/range", every))["count"]) == count
+            int(json.loads(self.http("POST", port, "/v3/kv/range", every))["count"]) == count
             for port in self.ports
         )
 

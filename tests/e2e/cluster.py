@@ -179,10 +179,10 @@ class Node(Process):
         return bool(self.heartbeat().get("role") == "leader")
 
 
-def peers_option(ports: Sequence[int]) -> tuple[str, str]:
+def peers_option(ports: Sequence[int], scheme: str = "http") -> tuple[str, str]:
     """The option that makes node1, node2… at these ports the initial members."""
     return "--peers", ",".join(
-        f"node{n}=http://127.0.0.1:{port}" for n, port in enumerate(ports, 1)
+        f"node{n}={scheme}://127.0.0.1:{port}" for n, port in enumerate(ports, 1)
     )
 
 

@@ -1,6 +1,8 @@
 //! The etcd client: gRPC, which is HTTP/2 with a prefix of five bytes before each message.
 
 use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -8,7 +10,13 @@ use h2::RecvStream;
 use h2::client::{Builder, SendRequest};
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::spawn_local;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::closed_loop::Client;
 use crate::wire::open;
@@ -126,17 +134,15 @@ pub(crate) async fn connect(
         .cycle()
         .take(connections.min(clients) as usize)
     {
-        let uri: Uri = format!("http://{address}/etcdserverpb.KV/{method}").parse()?;
         let stream = open(*address).await?;
-        let mut builder = Builder::new();
-        // The watchers of a connection read one after the other.
-        builder.initial_connection_window_size(u32::try_from(ANSWERS_MAX_BYTES)?);
-        let (connection, driver) = builder
-            .data_frame_budget(ANSWERS_MAX_BYTES)
-            .handshake(stream)
-            .await?;
-        // Ends with its connection. Requests report its errors.
-        spawn_local(driver);
+        let (scheme, connection) = match &request.tls {
+            Some(tls) => {
+                let stream = tls.connect(address.ip().into(), stream).await?;
+                ("https", handshake(stream).await?)
+            }
+            None => ("http", handshake(stream).await?),
+        };
+        let uri: Uri = format!("{scheme}://{address}/etcdserverpb.KV/{method}").parse()?;
         opened.push((connection, uri));
     }
     let shared = opened.into_iter().cycle().take(clients as usize);
@@ -147,6 +153,32 @@ pub(crate) async fn connect(
             request: request.clone(),
         })
         .collect())
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+) -> Result<SendRequest<Bytes>> {
+    let (connection, driver) = Builder::new()
+        // The watchers of a connection read one after the other.
+        .initial_connection_window_size(u32::try_from(ANSWERS_MAX_BYTES)?)
+        .data_frame_budget(ANSWERS_MAX_BYTES)
+        .handshake(stream)
+        .await?;
+    // Ends with its connection. Requests report its errors.
+    spawn_local(driver);
+    Ok(connection)
+}
+
+/// A client of TLS for HTTP/2, which trusts only the certificate in this PEM file.
+pub(crate) fn tls(ca_file: &Path) -> Result<TlsConnector> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(ca_file).context("cannot read --ca-file")?)?;
+    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(config).into())
 }
 
 impl Client for Etcd {
@@ -184,8 +216,9 @@ pub(crate) async fn watch(writer: Etcd, clients: Vec<Etcd>) -> Result<Audience> 
     };
     let mut watchers = Vec::new();
     for mut client in clients {
-        let address = client.uri.authority().context("a client has no address")?;
-        client.uri = format!("http://{address}/etcdserverpb.Watch/Watch").parse()?;
+        let mut uri = client.uri.into_parts();
+        uri.path_and_query = Some("/etcdserverpb.Watch/Watch".parse()?);
+        client.uri = Uri::from_parts(uri)?;
         let answers = client.begin(&create).await?.into_body();
         let mut watcher = Watcher {
             answers,
@@ -266,12 +299,15 @@ impl Etcd {
     }
 
     async fn begin(&mut self, message: &impl Message) -> Result<Response<RecvStream>> {
-        let request = http::Request::builder()
+        let mut request = http::Request::builder()
             .method(Method::POST)
             .uri(self.uri.clone())
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())?;
+        if let Some(token) = &self.request.token {
+            request.headers_mut().insert("token", token.clone());
+        }
         let mut connection = self.connection.clone().ready().await?;
         let (response, mut body) = connection.send_request(request, false)?;
         body.send_data(framed(message)?, true)?;

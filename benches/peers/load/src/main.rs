@@ -16,13 +16,16 @@ mod wire;
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use clap::{Parser, ValueEnum};
+use http::HeaderValue;
 use tokio::task::LocalSet;
+use tokio_rustls::TlsConnector;
 
 use crate::closed_loop::{Plan, measure};
 use crate::usage::Servers;
@@ -70,6 +73,12 @@ struct Arguments {
     /// Number of connections that the clients share; only for etcd
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     connections: u32,
+    /// Uses TLS, and trusts the certificate in this PEM file; only for etcd
+    #[arg(long)]
+    ca_file: Option<PathBuf>,
+    /// Sent with each call; only for etcd
+    #[arg(long)]
+    token: Option<HeaderValue>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -99,6 +108,8 @@ struct Request {
     value: Bytes,
     /// With `--distinct-values`, each value is a part of this.
     pool: Option<Bytes>,
+    tls: Option<TlsConnector>,
+    token: Option<HeaderValue>,
 }
 
 /// The number of offsets in [`Request::pool`].
@@ -141,6 +152,8 @@ async fn run(arguments: Arguments) -> Result<()> {
         value: incompressible(arguments.value_size_bytes),
         pool: (arguments.distinct_values)
             .then(|| incompressible(POOL_OFFSETS + arguments.value_size_bytes)),
+        tls: arguments.ca_file.as_deref().map(etcd::tls).transpose()?,
+        token: arguments.token,
     };
     let plan = Plan {
         warm_up: Duration::from_millis(arguments.warm_up_ms),
