@@ -48,6 +48,10 @@ pub struct Record {
     pub time_ms: u64,
     /// The name of a token, `cert:NAME`, `system:anonymous` or `system:cluster`.
     pub author: String,
+    /// Of a `discard`: the names that have led to the author's token by creating or rotating one,
+    /// the first one first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub makers: Vec<String>,
     /// The reason that the author has given.
     pub message: Option<String>,
     pub kind: RecordKind,

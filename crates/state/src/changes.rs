@@ -17,7 +17,7 @@ use std::ops::Bound::{Included, Unbounded};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key, Message};
+use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key, Message, TokenId};
 use imbl::{OrdSet, Vector};
 
 use crate::key_range::KeyRange;
@@ -357,6 +357,8 @@ pub(super) struct ChangeSource {
     pub wall_unix_ms: u64,
     /// Who has requested the change.
     pub owner: Owner,
+    /// The token of the request, on a node that requires one.
+    pub token: Option<TokenId>,
 }
 
 impl ChangeSource {
@@ -366,6 +368,7 @@ impl ChangeSource {
             index,
             wall_unix_ms: 0,
             owner: Owner::default(),
+            token: None,
         }
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bitacora_types::{Position, TimelineId};
 
 use crate::command::txn::{Txn, TxnError, TxnKind, TxnOp, TxnResult};
-use crate::command::{Command, Outcome, Proposal, TokenChange, TokenOutcome};
+use crate::command::{Command, Outcome, Principal, Proposal, TokenChange, TokenOutcome};
 use crate::format::Format;
 use crate::kv::StateView;
-use crate::record::{Action, Author, RecordHeader, RecordOutcome, Rejection, TokenAction};
+use crate::record::{Action, Author, Makers, RecordHeader, RecordOutcome, Rejection, TokenAction};
 
 /// The content of a committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl From<Option<Proposal>> for EntryContent {
 impl RecordHeader {
     /// The header that a proposal has if it takes effect on `state`, without its message.
     pub(crate) fn of_proposal(state: &StateView, position: Position, proposal: &Proposal) -> Self {
-        let action = action(state, &proposal.command);
+        let action = action(state, proposal);
         let principal = proposal.principal.as_ref().map(|principal| &principal.name);
         let author = match principal.or(proposal.annotation.author.as_ref()) {
             Some(name) => Author::Client(name.clone()),
@@ -130,19 +130,30 @@ fn is_rejected(txn: &Txn, result: &TxnResult) -> bool {
     !result.succeeded && !txn.otherwise.iter().any(may_have_effect)
 }
 
-fn action(state: &StateView, command: &Command) -> Action {
-    match command {
-        Command::Put { .. } | Command::Delete { .. } => Action::Write,
+fn action(state: &StateView, proposal: &Proposal) -> Action {
+    match proposal.command.without_write_id() {
+        Command::Put { .. } | Command::Delete { .. } | Command::Idempotent { .. } => Action::Write,
         Command::Txn(txn) => txn_action(txn),
-        Command::Idempotent { command, .. } => action(state, command),
         Command::Cancel { .. } => Action::Cancel,
         Command::Upgrade { format } => Action::Upgrade(*format),
         Command::Token(change) => token_action(state, change),
-        Command::Discard(cutoff) => Action::Discard(cutoff.index),
+        Command::Discard(cutoff) => Action::Discard {
+            first: cutoff.index,
+            makers: author_makers(state, proposal),
+        },
         Command::Retention(retention) => Action::Retention {
             first: retention.cutoff.index,
             limit: retention.limit,
         },
+    }
+}
+
+/// The makers of the token that has sent a proposal.
+fn author_makers(state: &StateView, proposal: &Proposal) -> Makers {
+    match (&proposal.principal, &proposal.annotation.author) {
+        (Some(Principal { token, name }), _) => state.tokens.makers_of(Some(*token), name),
+        (None, Some(name)) => state.tokens.makers_of(None, name),
+        (None, None) => Makers::default(),
     }
 }
 

@@ -60,8 +60,8 @@ pub use self::leases::Lease;
 pub use self::machine::State;
 pub use self::owner::Owner;
 pub use self::record::{
-    Action, Author, HistoryItem, KeyChange, RecordHeader, RecordOutcome, Rejection, Sequence,
-    TokenAction,
+    Action, Author, HistoryItem, KeyChange, Makers, RecordHeader, RecordOutcome, Rejection,
+    Sequence, TokenAction,
 };
 pub use self::record_scan::{
     Detail, ItemVerdict, RecordExtras, RecordPage, RecordPiece, RecordScan,

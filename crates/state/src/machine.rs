@@ -156,6 +156,7 @@ impl State {
             index: at.index,
             wall_unix_ms: proposal.wall_unix_ms,
             owner: Owner::from(principal),
+            token: principal.map(|principal| principal.token),
         };
         let denied = principal.and_then(|principal| self.current.denial_reason(principal, command));
         let outcome = match denied {
@@ -305,7 +306,8 @@ impl State {
             Command::Token(change) => {
                 // A snapshot in an older format would lose the tombstones.
                 self.current.upgrade_format(command.format());
-                Outcome::Token(self.current.tokens.apply(source.index, change.clone()))
+                let tokens = &mut self.current.tokens;
+                Outcome::Token(tokens.apply(source.index, change.clone(), source.token))
             }
             Command::Discard(cutoff) => {
                 self.current.apply_discard(source, *cutoff);

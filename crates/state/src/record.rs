@@ -17,6 +17,13 @@ use crate::format::Format;
 use crate::key_range::KeyRange;
 use crate::retention::HistoryLimit;
 
+/// A token remembers this many makers. The first ones stay, so making more tokens hides none.
+pub(crate) const MAKERS_MAX: usize = 16;
+
+/// The names that have led to a token by creating, rotating or keeping one: the first one first, and
+/// each name once.
+pub type Makers = Arc<[PrincipalName]>;
+
 /// What all items of a record have in common. It is the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordHeader {
@@ -80,8 +87,8 @@ pub enum Action {
     Lease,
     /// Hides old revisions from etcd's API.
     Compaction,
-    /// Discards the records before this index.
-    Discard(Index),
+    /// Discards the records before the index `first`. `makers` are those of the author's token.
+    Discard { first: Index, makers: Makers },
     /// Removes the records before this index, because the history has reached a limit.
     Retention { first: Index, limit: HistoryLimit },
     /// A transaction that only reads. Only 0.2.0 has proposed these.

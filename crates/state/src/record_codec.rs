@@ -12,7 +12,7 @@ use crate::command::{Format, HistoryLimit, get_rights, put_rights};
 use crate::entry_codec::{EntryHeader, put_content, put_header, put_key_len};
 use crate::kv::with_digest;
 use crate::record::{
-    Action, HistoryItem, KeyChange, RecordHeader, RecordOutcome, Rejection, TokenAction,
+    Action, HistoryItem, KeyChange, Makers, RecordHeader, RecordOutcome, Rejection, TokenAction,
 };
 
 const OUTCOME_APPLIED: u8 = 0;
@@ -36,6 +36,7 @@ const ACTION_DISCARD: u8 = 12;
 const ACTION_RETENTION: u8 = 13;
 const ACTION_TOKEN_WITH_RIGHTS: u8 = 14;
 const ACTION_RESTORE: u8 = 15;
+const ACTION_DISCARD_WITH_MAKERS: u8 = 16;
 
 // The flags that say which entries a change has.
 const HAS_BEFORE: u8 = 1;
@@ -216,16 +217,17 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
         }
         Action::Membership { voters, learners } => {
             out.put_u8(ACTION_MEMBERSHIP);
-            for names in [voters, learners] {
-                for name in names {
-                    put_text(out, Some(name.as_str()));
-                }
-                put_text(out, None);
-            }
+            put_names(out, voters.iter().map(NodeName::as_str));
+            put_names(out, learners.iter().map(NodeName::as_str));
         }
-        Action::Discard(index) => {
+        Action::Discard { first, makers } if makers.is_empty() => {
             out.put_u8(ACTION_DISCARD);
-            out.put_u64_le(index.get());
+            out.put_u64_le(first.get());
+        }
+        Action::Discard { first, makers } => {
+            out.put_u8(ACTION_DISCARD_WITH_MAKERS);
+            out.put_u64_le(first.get());
+            put_names(out, makers.iter().map(PrincipalName::as_str));
         }
         Action::Retention { first, limit } => {
             out.put_u8(ACTION_RETENTION);
@@ -263,7 +265,14 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
             voters: get_names(input)?,
             learners: get_names(input)?,
         },
-        ACTION_DISCARD => Action::Discard(get_index(input)?),
+        ACTION_DISCARD => Action::Discard {
+            first: get_index(input)?,
+            makers: Makers::default(),
+        },
+        ACTION_DISCARD_WITH_MAKERS => Action::Discard {
+            first: get_index(input)?,
+            makers: get_names(input)?.into(),
+        },
         ACTION_RETENTION => Action::Retention {
             first: get_index(input)?,
             limit: get_one_of(input, HistoryLimit::ALL, HistoryLimit::as_str)?,
@@ -302,8 +311,16 @@ fn get_optional<T: FromStr>(input: &mut &[u8]) -> Result<Option<T>, InvalidText>
     }
 }
 
+/// Writes names, and an empty one after them.
+fn put_names<'a>(out: &mut Vec<u8>, names: impl Iterator<Item = &'a str>) {
+    for name in names {
+        put_text(out, Some(name));
+    }
+    put_text(out, None);
+}
+
 /// Reads names up to an empty one.
-fn get_names(input: &mut &[u8]) -> Option<Vec<NodeName>> {
+fn get_names<T: FromStr>(input: &mut &[u8]) -> Option<Vec<T>> {
     let mut names = Vec::new();
     while let Some(name) = get_optional(input).ok()? {
         names.push(name);

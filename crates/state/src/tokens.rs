@@ -13,18 +13,20 @@
 //! - TN5 A declared token that was removed is never valid again.
 //! - TN6 A client certificate has the rights that are declared for its name, or else for `*`.
 //!   Without any, it allows everything except administration.
+//! - TN7 The makers of a token begin with the makers of the token that has made it.
 
 use std::sync::Arc;
 
 use bitacora_types::{Index, PrincipalName, Rights, TokenId, TokenName};
 use imbl::{OrdMap, OrdSet};
+use itertools::Itertools;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::command::{Maker, NewToken, TokenChange, TokenExpiry, TokenOutcome, encode_token};
+use crate::record::{MAKERS_MAX, Makers};
 
 /// Maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
-
 /// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
@@ -39,6 +41,8 @@ pub struct Token {
     pub expiry: TokenExpiry,
     /// See [`NewToken::maker`].
     pub maker: Option<Maker>,
+    /// Empty unless `maker` names an administrator.
+    pub makers: Makers,
 }
 
 impl Token {
@@ -60,7 +64,7 @@ impl Token {
         };
     }
 
-    /// The token, encoded as in the command that created it.
+    /// The token, encoded as in the command that created it, and its makers.
     pub(super) fn encoded(&self, id: TokenId) -> Vec<u8> {
         let Self {
             name,
@@ -69,15 +73,17 @@ impl Token {
             created: _,
             expiry,
             maker,
+            makers,
         } = self.clone();
-        encode_token(&NewToken {
+        let token = NewToken {
             id,
             name,
             hash,
             rights,
             expiry,
             maker,
-        })
+        };
+        encode_token(&token, &makers)
     }
 }
 
@@ -136,14 +142,24 @@ impl Tokens {
         self.digest_sum
     }
 
-    pub(super) fn apply(&mut self, at: Index, change: TokenChange) -> TokenOutcome {
+    /// `sender` is the token of the request, on a node that requires one.
+    pub(super) fn apply(
+        &mut self,
+        at: Index,
+        change: TokenChange,
+        sender: Option<TokenId>,
+    ) -> TokenOutcome {
+        let makers = match change.administrator() {
+            Some(name) => self.makers_through(sender, name),
+            None => Makers::default(),
+        };
         match change {
             TokenChange::Declare { old_expiry, new } => self.declare(at, old_expiry, *new),
             TokenChange::Create(new) if is_declared(&new) => TokenOutcome::Exists,
             TokenChange::Create(new) if self.named(&new.name).next().is_some() => {
                 TokenOutcome::Exists
             }
-            TokenChange::Create(new) => self.create(at, new),
+            TokenChange::Create(new) => self.create(at, new, makers),
             TokenChange::Renew { id, expiry } if self.is_newest(id) && !id.is_declared() => {
                 self.update(id, |token| token.expiry = expiry);
                 TokenOutcome::Applied
@@ -153,18 +169,34 @@ impl Tokens {
                 old,
                 old_expiry,
                 new,
-            } => self.rotate(at, old, old_expiry, *new),
+            } => self.rotate(at, old, old_expiry, *new, makers),
             TokenChange::Revoke { name } => self.revoke(&name.into()),
             TokenChange::Expire {
                 id,
                 expires_unix_ms,
             } => self.expire(id, expires_unix_ms),
-            TokenChange::Keep { id, by } => self.keep(id, by),
+            TokenChange::Keep { id, by } => self.keep(id, by, makers),
         }
     }
 
+    /// The makers of the token `id`. A node that requires no token knows only its name, and then
+    /// these are the makers of the newest token with that name.
+    pub(super) fn makers_of(&self, id: Option<TokenId>, name: &PrincipalName) -> Makers {
+        id.or_else(|| self.named(name).next_back())
+            .and_then(|id| self.by_id.get(&id))
+            .map(|token| token.makers.clone())
+            .unwrap_or_default()
+    }
+
+    /// The makers of a token that this one makes (TN7).
+    fn makers_through(&self, id: Option<TokenId>, name: &PrincipalName) -> Makers {
+        let earlier = self.makers_of(id, name);
+        let all = earlier.iter().chain([name]);
+        all.unique().take(MAKERS_MAX).cloned().collect()
+    }
+
     /// Adds a token, without checking that its name is new. Also used to load a snapshot.
-    pub(super) fn create(&mut self, created: Index, new: NewToken) -> TokenOutcome {
+    pub(super) fn create(&mut self, created: Index, new: NewToken, makers: Makers) -> TokenOutcome {
         let NewToken {
             id,
             name,
@@ -190,6 +222,7 @@ impl Tokens {
                 created,
                 expiry,
                 maker,
+                makers,
             },
         );
         TokenOutcome::Applied
@@ -201,13 +234,14 @@ impl Tokens {
         old: TokenId,
         old_expiry: TokenExpiry,
         new: NewToken,
+        makers: Makers,
     ) -> TokenOutcome {
         let replaced: Vec<_> = self.named(&new.name).collect();
         let involves_declared = is_declared(&new) || replaced.iter().any(|id| id.is_declared());
         if involves_declared || !replaced.contains(&old) {
             return TokenOutcome::NotFound;
         }
-        let outcome = self.create(at, new);
+        let outcome = self.create(at, new, makers);
         if outcome == TokenOutcome::Applied {
             for id in replaced {
                 self.update(id, |token| token.expire_by(old_expiry));
@@ -251,7 +285,7 @@ impl Tokens {
                 token.rights = token.rights.limited_to(&new.rights);
             });
         }
-        self.create(at, new)
+        self.create(at, new, Makers::default())
     }
 
     /// Removes all tokens with this name.
@@ -286,11 +320,14 @@ impl Tokens {
         TokenOutcome::Applied
     }
 
-    fn keep(&mut self, id: TokenId, by: PrincipalName) -> TokenOutcome {
+    fn keep(&mut self, id: TokenId, by: PrincipalName, makers: Makers) -> TokenOutcome {
         match self.by_id.get(&id) {
             None => return TokenOutcome::NotFound,
             Some(token) if token.is_anonymous() => {
-                self.update(id, |token| token.maker = Some(Maker::KeptBy(by)));
+                self.update(id, |token| {
+                    token.maker = Some(Maker::KeptBy(by));
+                    token.makers = makers;
+                });
             }
             Some(_) => {}
         }

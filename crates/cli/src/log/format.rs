@@ -35,6 +35,10 @@ pub(crate) fn format_record(record: &Record, format: ChangeFormat, width: Option
         Some(1) => columns.push("(with 1 other key)".to_owned()),
         Some(count) => columns.push(format!("(with {count} other keys)")),
     }
+    if !record.makers.is_empty() {
+        let makers = escape(&record.makers.join(" > "));
+        columns.push(format!("(token made by {makers})"));
+    }
     if let Some(message) = &record.message {
         columns.push(format!("# {}", escape(message)));
     }
@@ -204,6 +208,10 @@ mod tests {
             (
                 json!({"kind": "write", "changes": [delete], "other_keys": 2, "message": "why\u{202e}"}),
                 r"b deleted (was 1)  (with 2 other keys)  # why\u{202e}",
+            ),
+            (
+                json!({"kind": "discard", "until": 7, "makers": ["admin", "bob"]}),
+                "discard all records up to 7  (token made by admin > bob)",
             ),
             (
                 json!({"kind": "leader", "node": "node2"}),

@@ -17,8 +17,7 @@ mod txn;
 
 pub use self::fields::DecodeError;
 pub use self::outcome::{decode_outcome, encode_outcome};
-pub use self::token::{decode_token, encode_token};
-pub(crate) use self::token::{get_rights, put_rights};
+pub(crate) use self::token::{decode_token, encode_token, get_rights, put_rights};
 
 use bitacora_types::{Index, Key, Message, PrincipalName, TokenId, Value};
 use bytes::{BufMut, Bytes, BytesMut};

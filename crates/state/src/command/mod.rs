@@ -13,10 +13,9 @@ pub mod txn;
 mod typing;
 
 pub use self::codec::{
-    DecodeError, command_hash, decode_outcome, decode_proposal, decode_token, encode_outcome,
-    encode_proposal, encode_token,
+    DecodeError, command_hash, decode_outcome, decode_proposal, encode_outcome, encode_proposal,
 };
-pub(crate) use self::codec::{get_rights, put_rights};
+pub(crate) use self::codec::{decode_token, encode_token, get_rights, put_rights};
 pub use self::expiry::Expiry;
 pub use self::growth::{LOCK_VALUE_MAX_BYTES, StateGrowth};
 pub use self::outcome::Outcome;

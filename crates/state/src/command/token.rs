@@ -63,6 +63,25 @@ pub enum TokenChange {
 }
 
 impl TokenChange {
+    /// The administrator who gets a valid token by this change.
+    pub(crate) fn administrator(&self) -> Option<&PrincipalName> {
+        let maker = match self {
+            Self::Keep { by, .. } => return Some(by),
+            Self::Create(new) => &new.maker,
+            Self::Rotate { new, .. } => &new.maker,
+            Self::Renew { .. }
+            | Self::Declare { .. }
+            | Self::Revoke { .. }
+            | Self::Expire { .. } => {
+                return None;
+            }
+        };
+        match maker {
+            Some(Maker::Admin(name)) => Some(name),
+            Some(Maker::Anonymous | Maker::KeptBy(_)) | None => None,
+        }
+    }
+
     /// The oldest format that has it.
     pub(super) fn format(&self) -> Format {
         match self {

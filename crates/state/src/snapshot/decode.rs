@@ -480,13 +480,13 @@ impl<'a, R: Read> Decoder<'a, R> {
             let created = Index::new(self.u64("token")?);
             let length = u32::from_le_bytes(self.array("token")?);
             let bytes = self.bytes(u64::from(length), "token")?;
-            let token = decode_token(bytes).map_err(|_| INVALID_TOKEN)?;
+            let (token, makers) = decode_token(bytes).map_err(|_| INVALID_TOKEN)?;
             let order = Some((token.name.clone(), created));
             if order <= last || Some(created) > applied {
                 return Err(INVALID_TOKEN);
             }
             last = order;
-            if tokens.create(created, token) != TokenOutcome::Applied {
+            if tokens.create(created, token, makers) != TokenOutcome::Applied {
                 return Err(INVALID_TOKEN);
             }
         }

@@ -119,7 +119,7 @@ pub(super) const fn record_kind(action: &Action) -> RecordKind {
         Action::Expiry => RecordKind::Expiry,
         Action::Lease => RecordKind::Lease,
         Action::Compaction => RecordKind::Compaction,
-        Action::Discard(_) => RecordKind::Discard,
+        Action::Discard { .. } => RecordKind::Discard,
         Action::Retention { .. } => RecordKind::Retention,
         Action::Read => RecordKind::Read,
         Action::Cancel => RecordKind::Cancel,
@@ -153,8 +153,9 @@ fn action_json(action: &Action) -> Record {
             undoes: Some(index.get()),
             ..Record::default()
         },
-        Action::Discard(first) => Record {
+        Action::Discard { first, makers } => Record {
             until: first.previous().map(Index::get),
+            makers: makers.iter().map(ToString::to_string).collect(),
             ..Record::default()
         },
         Action::Retention { first, limit } => Record {

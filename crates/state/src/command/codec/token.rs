@@ -1,31 +1,41 @@
 //! The encoding of tokens. `docs/internals/formats.md` specifies the bytes.
 
-use bitacora_types::{Prefix, Rights, TokenId};
+use bitacora_types::{Prefix, PrincipalName, Rights, TokenId};
 use bytes::{BufMut, BytesMut};
 
 use super::fields::{DecodeError, Decoder, put_text};
 use crate::command::{Maker, NewToken, TokenChange, TokenExpiry};
+use crate::record::{MAKERS_MAX, Makers};
 
 const MAKER_ADMIN: u8 = 1;
 const MAKER_ANONYMOUS: u8 = 2;
 const MAKER_KEPT: u8 = 3;
 
-/// Encodes a token, as the command that creates it.
-pub fn encode_token(token: &NewToken) -> Vec<u8> {
+/// Encodes a token as the command that creates it, followed by its makers.
+pub(crate) fn encode_token(token: &NewToken, makers: &[PrincipalName]) -> Vec<u8> {
+    debug_assert!(
+        token.maker.is_some() || makers.is_empty(),
+        "the makers follow the maker"
+    );
     let mut out = BytesMut::new();
     put_token(&mut out, token);
+    for name in makers {
+        put_text(&mut out, name.as_str());
+    }
     out.to_vec()
 }
 
-/// Decodes a token.
-///
-/// # Errors
-/// The bytes are truncated, have an invalid field, or continue after the token.
-pub fn decode_token(bytes: &[u8]) -> Result<NewToken, DecodeError> {
+/// Decodes a token and its makers. Fails if the bytes are truncated, have an invalid field, or
+/// continue after the token.
+pub(crate) fn decode_token(bytes: &[u8]) -> Result<(NewToken, Makers), DecodeError> {
     let mut input = Decoder::new(bytes);
     let token = input.read_new_token()?;
+    let mut makers = Vec::new();
+    while !input.rest.is_empty() && makers.len() < MAKERS_MAX {
+        makers.push(input.text("maker of a token")?);
+    }
     input.finish()?;
-    Ok(token)
+    Ok((token, makers.into()))
 }
 
 pub(super) fn put_token_change(out: &mut BytesMut, change: &TokenChange) {
