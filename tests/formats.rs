@@ -17,7 +17,7 @@ use bitacora_state::command::txn::{
 };
 use bitacora_state::command::{
     Annotation, Command, Cutoff, DecodeError, Expiry, Format, HistoryLimit, Maker, NewToken,
-    Precondition, Principal, Proposal, Retention, TokenChange, TokenExpiry, Typing,
+    Precondition, Principal, Proposal, Retention, SparedCutoffs, TokenChange, TokenExpiry, Typing,
     UnsupportedFormat, decode_proposal, encode_proposal,
 };
 use bitacora_state::{Action, EntryContent, HistoryItem, State, snapshot};
@@ -398,11 +398,35 @@ fn golden_retention() -> (&'static str, Proposal) {
         cutoff,
         changes_end: Index::new(0),
         limit: HistoryLimit::Age,
+        spared: None,
     };
     (
         "proposal-retention.bin",
         proposal(Command::Retention(retention)),
     )
+}
+
+/// Format 15.
+fn golden_key_history() -> [(&'static str, Proposal); 2] {
+    let retention = Retention {
+        cutoff: Cutoff {
+            index: Index::new(3),
+            unix_ms: 1_766_000_000_000,
+        },
+        changes_end: Index::new(2),
+        limit: HistoryLimit::Size,
+        spared: Some(SparedCutoffs {
+            earlier_changes: Index::new(2),
+            last_changes: Index::new(1),
+        }),
+    };
+    [
+        ("proposal-erase.bin", proposal(Command::Erase(key("clave")))),
+        (
+            "proposal-sparing-retention.bin",
+            proposal(Command::Retention(retention)),
+        ),
+    ]
 }
 
 /// Format 14.
@@ -475,6 +499,7 @@ fn all_proposals() -> impl Iterator<Item = (&'static str, Proposal)> {
         .chain([golden_retention(), golden_ttl_in_txn(), golden_annotation()])
         .chain(golden_makers())
         .chain([golden_json_keys()])
+        .chain(golden_key_history())
 }
 
 /// Format 15.
@@ -600,6 +625,33 @@ fn history_items_match_the_golden_file() {
         golden("history-items.bin", &all),
         "the bytes have changed"
     );
+}
+
+#[test]
+fn spared_and_erased_items_match_their_golden_files() {
+    let put = |number| {
+        (
+            "",
+            proposal(Command::put_all(vec![(key("clave"), Value::from(number))])),
+        )
+    };
+    let state = state_after([put(1), put(2)].into_iter().chain(golden_key_history()));
+    let view = state.current();
+    let mut bytes = Vec::new();
+    for found in view
+        .history_rule()
+        .apply(view.items(0..view.frontier().sequence))
+    {
+        found.unwrap().item.encode(&mut bytes);
+    }
+    assert_eq!(bytes, golden("history-items-spared.bin", &bytes));
+
+    let encoded = encode_snapshot(&state, b"");
+    let golden = golden("snapshot-erasure.bin", &encoded);
+    assert_eq!(encoded, golden);
+    let (decoded, _) = snapshot::decode(&*golden, snapshot::in_turn).unwrap();
+    assert_eq!(decoded.current().hash(), view.hash());
+    assert_eq!(decoded.current().erasures().count(), 1);
 }
 
 #[test]

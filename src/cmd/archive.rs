@@ -208,6 +208,7 @@ pub(super) fn describe_import(import: &Import) -> Description {
 pub(super) fn describe_history(history: Option<HistorySummary>) -> Description {
     let Some(HistorySummary {
         records,
+        spared_changes,
         first_index,
         is_damaged,
     }) = history
@@ -221,14 +222,18 @@ pub(super) fn describe_history(history: Option<HistorySummary>) -> Description {
     let from = first_index
         .map(|index| format!(", from index {index}"))
         .unwrap_or_default();
+    let spared = match spared_changes {
+        0 => String::new(),
+        changes => format!(", and {} before", count(changes, "spared change")),
+    };
     let damage = if is_damaged {
         "; older ones were damaged on the node, and are missing"
     } else {
         ""
     };
     Description {
-        text: format!("{}{from}{damage}", count(records, "record")),
-        json: json!({"records": records, "first_index": first_index, "damaged": is_damaged}),
+        text: format!("{}{from}{spared}{damage}", count(records, "record")),
+        json: json!({"records": records, "first_index": first_index, "spared_changes": spared_changes, "damaged": is_damaged}),
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ),
     (
         "Follow and undo changes",
-        &["log", "undo", "rollback", "watch", "discard"],
+        &["log", "undo", "rollback", "watch", "erase", "discard"],
     ),
     (
         "Diagnose",

@@ -198,14 +198,21 @@ pub enum StoreError {
     #[error("no key was changed. Index {0} cannot be undone: {1}")]
     Undo(Index, UndoError),
     #[error(
-        "the history begins at index {first}{}. Older values are only in backups. \
-         Read from a later index; a watch with state=true sends the current keys first",
+        "the complete history begins at index {first}{}. Use a later index or time; a watch with state=true \
+         sends the current keys first. Before it, only the last changes of each key may be left: \
+         bitacora log KEY lists them, and one key can be read or rolled back at their indexes",
         .first_unix_ms.map(|unix_ms| format!(", at {}", rfc3339(unix_ms))).unwrap_or_default()
     )]
     Compacted {
         first: Index,
         first_unix_ms: Option<u64>,
     },
+    #[error(
+        "an administrator has erased the values that {:?} had before index {first}, and this request \
+         needs one of them. Use a later index, or name only other keys",
+        .key.to_string_lossy()
+    )]
+    Erased { key: Key, first: Index },
     #[error(
         "the entries from index {first} on were lost: the cluster was restored without them, at index \
          {restore}. Read from an index before or after them; a watch with state=true sends the \
@@ -303,6 +310,10 @@ impl From<ReadError> for StoreError {
                 first: complete_from,
                 first_unix_ms: oldest_unix_ms,
             },
+            ReadError::Erased { key, values_end } => Self::Erased {
+                key,
+                first: values_end,
+            },
             ReadError::Lost { first, restore } => Self::Lost { first, restore },
             ReadError::AmbiguousTime { first, last } => Self::AmbiguousTime { first, last },
             ReadError::Damaged(_) => Self::Damaged(error),
@@ -394,7 +405,9 @@ impl StoreError {
             Self::AmbiguousTime { .. } | Self::AmbiguousAge(_) => {
                 not_applied(ErrorCode::AmbiguousTime)
             }
-            Self::Compacted { .. } | Self::Lost { .. } => not_applied(ErrorCode::Compacted),
+            Self::Compacted { .. } | Self::Erased { .. } | Self::Lost { .. } => {
+                not_applied(ErrorCode::Compacted)
+            }
             Self::ReadTimeout { .. } | Self::Behind { .. } => not_applied(ErrorCode::Timeout),
             Self::OutcomeUnknown { .. } => {
                 Classification::new(ErrorCode::Timeout, WriteOutcome::Unknown)

@@ -1,5 +1,6 @@
 //! Reads of keys and of the log, with the consistency that the client requests.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -9,8 +10,8 @@ use bitacora_consensus::error::BarrierError;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::command::{Cutoff, Outcome};
 use bitacora_state::{
-    ChangePage, HistoryItem, ItemVerdict, KeyChange, Load, Owner, RangeItem, ReadError, RecordPage,
-    RecordPiece, RecordScan, Sequence, StateView, borrowed,
+    ChangePage, Coverage, HistoryItem, ItemVerdict, KeyChange, Load, Owner, RangeItem, ReadError,
+    RecordPage, RecordPiece, RecordScan, Sequence, StateView, borrowed,
 };
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Position, Term, WriteId, whole_ms};
 use futures_util::{Stream, stream};
@@ -144,7 +145,7 @@ pub struct History {
     pub changes: Vec<KeyChange>,
     /// If there are older changes: they are before this index.
     pub next_before: Option<Index>,
-    /// Changes before this index may be evicted.
+    /// Before this index, changes may be missing.
     pub complete_from: Index,
 }
 
@@ -372,7 +373,15 @@ impl Store {
             }));
         };
         let view = self.view();
-        let value = build_page(&view, view.range_at(at, &query.keys)?, query)?;
+        let single_key = query.keys.single_key().and_then(|key| Key::new(key).ok());
+        let value = match (view.range_at(at, &query.keys), single_key) {
+            (Err(ReadError::Compacted { .. }), Some(key)) => {
+                let entry = view.spared_entry_at(at, &key)?;
+                let item = entry.map(|entry| Ok((Cow::Owned(key), Cow::Owned(entry))));
+                build_page(&view, item.into_iter(), query)?
+            }
+            (keys, _) => build_page(&view, keys?, query)?,
+        };
         Ok(ReadOutput {
             value,
             index: Some(at),
@@ -553,6 +562,25 @@ impl Store {
         Box::pin(self.run_blocking(budget, Instant::now() + STREAM_READ_TIMEOUT, read)).await?
     }
 
+    /// Checks that no value of these changes is erased.
+    ///
+    /// # Errors
+    /// [`StoreError::Erased`], with an index after the first such change.
+    pub fn check_not_erased(&self, changes: &[KeyChange]) -> Result<(), StoreError> {
+        let check = |state: &StateView, change: &KeyChange| {
+            let mut entries = change.entries();
+            match entries.try_for_each(|entry| state.values().check_not_erased(&change.key, entry))
+            {
+                Err(ReadError::Erased { key, values_end }) => Err(StoreError::Erased {
+                    key,
+                    first: values_end.max(change.index.next()),
+                }),
+                checked => Ok(checked?),
+            }
+        };
+        self.with_state(|state| changes.iter().try_for_each(|change| check(state, change)))
+    }
+
     /// Whether the next page of changes is in memory, and small.
     pub fn has_small_changes(&self, from: Index, keys: &KeyRange) -> bool {
         self.changes(from, keys).is_ok_and(|page| {
@@ -601,6 +629,7 @@ impl Store {
         &self,
         budget: &Budget,
         index: Index,
+        coverage: Coverage,
         is_wanted: F,
     ) -> impl Stream<Item = Result<Vec<HistoryItem>, StoreError>> + use<F>
     where
@@ -618,7 +647,9 @@ impl Store {
                     NextPiece::From(sequence) => Some(sequence),
                     NextPiece::End => return Ok(None),
                 };
-                let piece = store.read_piece(&budget, index, from, is_wanted).await?;
+                let piece = store
+                    .read_piece(&budget, index, from, coverage, is_wanted)
+                    .await?;
                 let next = piece.next.map_or(NextPiece::End, NextPiece::From);
                 Ok(Some((piece.items, next)))
             }
@@ -630,6 +661,7 @@ impl Store {
         budget: &Budget,
         index: Index,
         from: Option<Sequence>,
+        coverage: Coverage,
         is_wanted: impl Fn(&HistoryItem) -> bool + Clone + Send + 'static,
     ) -> Result<RecordPiece, StoreError> {
         loop {
@@ -637,7 +669,8 @@ impl Store {
             tokio::task::yield_now().await;
             budget.wait_for_memory().await?;
             let is_wanted = is_wanted.clone();
-            let read = move |store: &Self| store.view().record_piece(index, from, &is_wanted);
+            let read =
+                move |store: &Self| store.view().record_piece(index, from, coverage, &is_wanted);
             let deadline = Instant::now() + STREAM_READ_TIMEOUT;
             let piece = self.run_cached_first(budget, deadline, read).await?;
             // Other streams may have taken the memory during a read from disk.

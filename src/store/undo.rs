@@ -9,7 +9,9 @@ use bitacora_state::command::txn::{
     Condition, Field, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
 };
 use bitacora_state::command::{Command, Denied, Expiry, Typing};
-use bitacora_state::{Action, Detail, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView};
+use bitacora_state::{
+    Action, Coverage, Detail, HistoryItem, KeyChange, RecordHeader, RecordScan, StateView,
+};
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right, Value};
 use tokio::time::Instant;
 
@@ -374,12 +376,25 @@ fn read_record(
         keys: None,
         limit: 1,
         detail: Detail::Whole,
+        coverage: Coverage::Partial,
     };
     let mut summary = Summary::default();
     let page = view.records(&scan, |item| {
         summary.add(item, right(item));
         item.as_change().is_some() && summary.fits(max_bytes)
     })?;
+    // A record without a selected item has no extras, but then no undo passes the check below.
+    let is_partial = page
+        .extras
+        .get(&index)
+        .is_some_and(|extras| extras.is_partial);
+    let is_whole = summary.has_visible && !is_partial;
+    if index < page.complete_from && !is_whole {
+        return Err(StoreError::Compacted {
+            first: page.complete_from,
+            first_unix_ms: view.history_start_unix_ms(),
+        });
+    }
     summary.check(index, max_bytes)?;
 
     let changes = page.items.into_iter().filter_map(HistoryItem::into_change);

@@ -104,7 +104,7 @@ fn a_compaction_keeps_records_but_retention_does_not_and_the_error_names_the_old
         get("/v1/log?from=0"),
         get("/v1/log?since=1d"),
         get("/v1/kv/a?at=1d"),
-        undo(second),
+        get(format!("/v1/kv?prefix=a&at={first}")),
     ] {
         let gone = node.send(&request).expect_status(410);
         assert!(gone.field("first_index").as_u64() > Some(second), "{gone}");

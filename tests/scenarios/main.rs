@@ -40,6 +40,7 @@ mod followers;
 mod freshness;
 mod generations;
 mod grpc;
+mod key_history;
 mod leadership_transfer;
 mod leases;
 mod legacy;

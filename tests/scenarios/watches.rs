@@ -48,7 +48,7 @@ fn compacted_history_returns_410_with_the_first_available_index() {
         .expect_status(410);
     assert_eq!(gone.code(), "compacted");
     let first = gone.field("first_index").as_u64().unwrap();
-    node.send(&get(format!("/v1/kv/a?at={}", first - 2)))
+    node.send(&get(format!("/v1/kv?prefix=a&at={}", first - 2)))
         .expect_status(410);
     let oldest = node.send(&get(format!("/v1/kv/a?at={}", first - 1)));
     // The node may have pruned more since.
@@ -57,7 +57,7 @@ fn compacted_history_returns_410_with_the_first_available_index() {
         "{oldest}"
     );
     let history = node.send(&get("/v1/history/a")).expect_status(200);
-    assert_eq!(history.field("changes"), json!([]));
+    assert_eq!(history.field("changes")[0]["index"], index, "it is spared");
     assert!(history.field("complete_from").as_u64() >= Some(first));
 }
 

@@ -18,9 +18,9 @@ use bitacora_os::clock::Clock;
 use bitacora_os::disk::Disk;
 use bitacora_os::fake::MemDisk;
 use bitacora_os::random::Random;
-use bitacora_state::{HistoryItem, StateHash};
+use bitacora_state::StateHash;
 use bitacora_tasks::Tasks;
-use bitacora_types::{Index, IndexEntry};
+use bitacora_types::Index;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use crate::backup_store::{BackupStore, FOLDER, MountedDisk};
 use crate::gray_failures::{Checked, ensure};
 use crate::history::read_records;
+use crate::history_model::HistoryModel;
 use crate::run::Simulation;
 
 /// The pause between full backups grows with the time for which they were repeated.
@@ -39,7 +40,6 @@ pub struct BackupChecker {
     pub store: BackupStore,
     random: StdRng,
     hashes: BTreeMap<Index, StateHash>,
-    records: BTreeMap<Index, Vec<HistoryItem>>,
     saved: Option<Index>,
     /// The full backups at the last restore.
     full_backups: Vec<String>,
@@ -54,7 +54,6 @@ impl BackupChecker {
             store: BackupStore::new(seed),
             random: StdRng::seed_from_u64(seed),
             hashes: BTreeMap::new(),
-            records: BTreeMap::new(),
             saved: None,
             full_backups: Vec::new(),
             next_restore: Instant::now(),
@@ -82,28 +81,10 @@ impl BackupChecker {
             self.hashes
                 .extend(trusted_hash(&consensus.raft, index).map(|hash| (index, hash)));
         }
-        let next = self
-            .records
-            .last_key_value()
-            .map_or(Index::default(), |(last, _)| last.next());
-        // A record that has left the memory stays unknown.
-        let items = view
-            .recent_items(next, 0)
-            .or_else(|| view.recent_items(view.applied()?.index, 0));
-        for item in items
-            .into_iter()
-            .flatten()
-            .filter(|item| item.index() >= next)
-        {
-            self.records
-                .entry(item.index())
-                .or_default()
-                .push(without_value_ids(item.clone()));
-        }
     }
 
     /// Returns whether the nodes were seen at the index of the restore.
-    fn compare(&self, restored: &Loaded) -> Result<bool, String> {
+    fn compare(&self, restored: &Loaded, model: &HistoryModel) -> Result<bool, String> {
         let view = restored.state.view().blocking();
         let last = restored.last().index;
         let hash = self.hashes.get(&last);
@@ -120,21 +101,15 @@ impl BackupChecker {
             is_complete,
             &format!("the records before {start} are missing"),
         )?;
-        let (items, _) = read_records(&view, start).map_err(|error| error.to_string())?;
-        let items: Vec<_> = items.into_iter().map(without_value_ids).collect();
-        let records: Vec<_> = items
-            .chunk_by(|one, next| one.index() == next.index())
-            .collect();
+        let page = read_records(&view, start).map_err(|error| error.to_string())?;
+        let records = page.items.chunk_by(|one, next| one.index() == next.index());
         ensure(
-            records.len() as u64 == last.next().get() - start.get(),
+            records.count() as u64 == last.next().get() - start.get(),
             "a record is missing",
         )?;
-        for record in records {
-            let expected = self.records.get(&record[0].index());
-            if expected.is_some_and(|expected| expected != record) {
-                return Err(format!("the record is {record:?}, and not {expected:?}"));
-            }
-        }
+        // Damage costs a backup the older items.
+        let is_damaged = backup.history.unwrap().is_damaged;
+        model.compare(&view, if is_damaged { start } else { Index::default() })?;
         Ok(hash.is_some())
     }
 }
@@ -178,19 +153,6 @@ impl Operator {
         };
         loader.load(source)
     }
-}
-
-/// A restore gives large values other ids.
-fn without_value_ids(mut item: HistoryItem) -> HistoryItem {
-    if let HistoryItem::Change(change) = &mut item {
-        for entry in change.before.iter_mut().chain(&mut change.after) {
-            if let Some(mut value) = entry.reference() {
-                value.id = 0;
-                *entry = IndexEntry::referring_to(value, entry.metadata());
-            }
-        }
-    }
-    item
 }
 
 impl Simulation {
@@ -277,7 +239,7 @@ impl Simulation {
             last.get() <= self.checks.applied(),
             &format!("{last} is not committed"),
         )?;
-        if self.backups.compare(&restored)? {
+        if self.backups.compare(&restored, &self.history_model)? {
             self.net.count("backups_restored");
         }
         let replayed = restored.replayed.unwrap();
@@ -290,7 +252,7 @@ impl Simulation {
                 earlier.last().index == index,
                 &format!("it does not stop at {index}"),
             )?;
-            self.backups.compare(&earlier)?;
+            self.backups.compare(&earlier, &self.history_model)?;
             self.net.count("backups_restored_to_an_index");
         }
         Ok(())

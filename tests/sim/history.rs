@@ -1,39 +1,78 @@
-//! Checks that only committed entries remove history: each record after the cutoff is readable, and is
-//! the same on all nodes that have caught up.
+//! Checks that only committed entries remove history: all nodes that have caught up show the items of
+//! the model, and their files follow each erasure.
 
-use bitacora_state::{Detail, HistoryItem, KeyChange, Load, ReadError, RecordScan, StateView};
-use bitacora_types::{Index, KeyEntry};
+use std::time::Duration;
+
+use bitacora_state::{
+    Coverage, Detail, HistoryItem, Load, ReadError, RecordPage, RecordScan, Salvage, Salvaged,
+    StateView,
+};
+use bitacora_types::{Content, Index};
+use tokio::time::Instant;
 
 use crate::run::Simulation;
 
-/// All records of a node, and their changes with the values.
-pub type Logbook = (Vec<HistoryItem>, Vec<KeyChange<KeyEntry>>);
+const PURGE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Reads the records from the cutoff on.
-pub fn read_logbook(view: &StateView) -> Result<Logbook, ReadError> {
-    read_records(view, view.cutoff().index)
+/// All items that a node shows, with their values, but without what only spared items store.
+pub fn read_logbook(view: &StateView) -> Result<Vec<HistoryItem<Salvaged>>, ReadError> {
+    let load = |item| {
+        let mut loaded = Salvage(item).load(view.values())?;
+        let header = match &mut loaded {
+            HistoryItem::Change(change) => {
+                let mut entries = change.before.iter().chain(&change.after);
+                if entries.any(|entry| matches!(entry, Salvaged::Damaged(_))) {
+                    return Err(ReadError::Damaged(Some(change.key.clone())));
+                }
+                &mut change.header
+            }
+            HistoryItem::Unchanged(header, _) => header,
+        };
+        let header = std::sync::Arc::make_mut(header);
+        header.message = None;
+        header.record = None;
+        Ok(loaded)
+    };
+    read_records(view, Index::default())?
+        .items
+        .into_iter()
+        .map(load)
+        .collect()
 }
 
-pub fn read_records(view: &StateView, start: Index) -> Result<Logbook, ReadError> {
-    let indexes = start..view.next_index();
+/// All records from `start` on, as one page.
+pub fn read_records(view: &StateView, start: Index) -> Result<RecordPage, ReadError> {
     let mut scan = RecordScan {
-        indexes,
+        indexes: start..view.next_index(),
         is_reverse: false,
         keys: None,
         limit: usize::MAX,
         detail: Detail::Whole,
+        coverage: Coverage::Partial,
     };
-    let mut items = Vec::new();
+    let mut all = RecordPage::default();
     while !scan.indexes.is_empty() {
         let page = view.records(&scan, |_| true)?;
-        items.extend(page.items);
+        all.items.extend(page.items);
+        all.extras.extend(page.extras);
         scan.indexes = page.rest;
     }
-    let changes = items.iter().filter_map(HistoryItem::as_change);
-    let changes = changes
-        .map(|change| change.load(view.values()))
-        .collect::<Result<_, _>>()?;
-    Ok((items, changes))
+    Ok(all)
+}
+
+/// Whether a history table of a blocking view has a value that is erased.
+fn has_erased_value_in_table(view: &StateView) -> bool {
+    let items = view.items(0..view.frontier().sequence).flatten();
+    // The last erasure is in a table by now, and so are all earlier items.
+    let flushed = items.take_while(|found| found.item.index() < view.erasures_end());
+    flushed
+        .filter_map(|found| found.item.into_change())
+        .any(|change| {
+            let mut stored = change
+                .entries()
+                .filter(|entry| entry.content() != Content::Erased);
+            stored.any(|entry| view.values().check_not_erased(&change.key, entry).is_err())
+        })
 }
 
 impl Simulation {
@@ -51,7 +90,12 @@ impl Simulation {
             self.highest_cutoff = self
                 .highest_cutoff
                 .max(applied)
-                .max(consensus.raft.storage().cutoff());
+                .max(consensus.raft.storage().cutoffs().records);
+            if !consensus.raft.divergence().is_suspect() {
+                consensus
+                    .raft
+                    .with_state(|view| self.history_model.observe(view));
+            }
         }
         for (at, consensus) in nodes {
             let start = consensus.raft.with_state(StateView::records_start);
@@ -61,6 +105,46 @@ impl Simulation {
                     self.highest_cutoff
                 ));
             }
+        }
+    }
+
+    fn compare_with_model(&mut self, views: &[StateView]) {
+        for view in views {
+            match self.history_model.compare(view, Index::default()) {
+                Ok(compared) => {
+                    if compared.spared_items > 0 {
+                        self.net.count("spared_items_compared");
+                    }
+                    if compared.erased_values > 0 {
+                        self.net.count("erased_values_compared");
+                    }
+                }
+                Err(violation) => return self.report_violation(violation),
+            }
+        }
+    }
+
+    /// Waits until the files of all members follow the last erasure.
+    pub async fn wait_for_erasures(&mut self) {
+        let deadline = Instant::now() + PURGE_TIMEOUT;
+        let mut waiting = self.converged_members().unwrap_or_default();
+        while let Some(&at) = waiting.last() {
+            let Some(consensus) = self.consensus(at) else {
+                return;
+            };
+            let view = consensus.raft.view().blocking();
+            let is_erased = consensus.raft.storage().is_erased(&view);
+            if view.erasures_end() == Index::default()
+                || (is_erased && !has_erased_value_in_table(&view))
+            {
+                waiting.pop();
+                continue;
+            }
+            drop(view);
+            if Instant::now() > deadline {
+                return self.report_violation(format!("the files of {at} keep an erased value"));
+            }
+            self.tick().await;
         }
     }
 
@@ -89,8 +173,9 @@ impl Simulation {
         if logbooks.iter().any(|logbook| *logbook != logbooks[0]) {
             return self.report_violation("two nodes have different records".to_owned());
         }
+        self.compare_with_model(views);
         self.net.count("logbooks_compared");
-        if first.cutoff().index > Index::default() && !first.is_discarded() {
+        if first.cutoff().index > first.discarded_before() {
             self.net.count(if first.is_history_full() {
                 "retentions_by_size"
             } else {

@@ -191,8 +191,8 @@ impl LogReader {
             .changes
             .iter()
             .flat_map(|change| change.prev.iter().chain([&change.item]));
-        let is_damaged = items.any(|item| item.damaged == Some(true));
-        if !is_damaged && *self.hashes.entry(record.index).or_insert(hash) != hash {
+        let lacks_value = items.any(|item| item.damaged.or(item.erased) == Some(true));
+        if !lacks_value && *self.hashes.entry(record.index).or_insert(hash) != hash {
             self.report_violation(&format!(
                 "another node has shown another record: {text:.300}"
             ));
@@ -288,17 +288,20 @@ pub fn contiguous_suffix(mut parts: Vec<NodeLog>, last: u64) -> Vec<NodeLog> {
 
 /// Converts a record for the history checker.
 fn parse_entry(mut record: Record) -> Entry {
-    // The writes of `bank`, `counter`, `quota_client`, `lease_client` and `lock_client` are checked
-    // there, and so is the end of a lease.
-    let is_lock = record
-        .changes
-        .iter()
-        .any(|change| change.item.key.starts_with("lock-"));
+    // The writes of `bank`, `counter`, `quota_client`, `lease_client`, `lock_client` and `secrets` are
+    // checked there, and so is the end of a lease.
+    let is_foreign = record.changes.iter().any(|change| {
+        let key = &change.item.key;
+        key.starts_with("lock-") || key.starts_with(crate::secrets::PREFIX)
+    });
     let has_lease = record
         .changes
         .iter()
         .any(|change| change.item.lease.is_some());
-    if record.kind != RecordKind::Write || record.idempotency_key.is_some() || is_lock || has_lease
+    if record.kind != RecordKind::Write
+        || record.idempotency_key.is_some()
+        || is_foreign
+        || has_lease
     {
         record.changes.clear();
     }

@@ -34,6 +34,7 @@ mod documents;
 mod etcd;
 mod gray_failures;
 mod history;
+mod history_model;
 mod host;
 mod illness;
 mod invariants;
@@ -52,6 +53,7 @@ mod replicate;
 mod restore;
 mod run;
 mod secret_rotation;
+mod secrets;
 mod stream;
 mod tables;
 mod token_client;
@@ -76,7 +78,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Counters that must not be zero if `floors` is set, besides those of the faults. Otherwise the
 /// faults had no effect.
-const REQUIRED_COUNTERS: [&str; 74] = [
+const REQUIRED_COUNTERS: [&str; 77] = [
     "backups_restored",
     "backups_restored_to_an_index",
     "backup_files_late",
@@ -87,6 +89,9 @@ const REQUIRED_COUNTERS: [&str; 74] = [
     "retentions_by_age",
     "large messages",
     "discards",
+    "erasures",
+    "erased_values_compared",
+    "spared_items_compared",
     "writes_undone",
     "undos_stepped_back",
     "value_cache_misses",

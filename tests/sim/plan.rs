@@ -284,6 +284,11 @@ impl Plan {
     }
 
     /// Maximum number of nodes.
+    pub const fn has_erasures(&self) -> bool {
+        // The log of the other runs is replayed from its start.
+        self.seed.is_multiple_of(4) || self.history_max_bytes < 1 << 20
+    }
+
     pub fn nodes(&self) -> usize {
         self.initial_members + SPARE_NODES
     }

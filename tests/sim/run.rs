@@ -30,6 +30,7 @@ use crate::counter::{self, CounterClient};
 use crate::disk_faults::BitFlip;
 use crate::disk_rollback::DiskImage;
 use crate::documents;
+use crate::history_model::HistoryModel;
 use crate::host::{Host, derive_seed};
 use crate::invariants::InvariantChecker;
 use crate::lease_client::LeaseClient;
@@ -40,6 +41,7 @@ use crate::operator::MembershipChurn;
 use crate::plan::{Fault, Plan};
 use crate::quota_client;
 use crate::secret_rotation::SecretRotation;
+use crate::secrets;
 use crate::token_client::TokenClient;
 use crate::watcher::{Keys, Watcher};
 
@@ -97,6 +99,7 @@ pub struct Simulation {
     pub damaged_table: Option<(usize, std::path::PathBuf)>,
     /// The highest cutoff that a node has applied, or has acted on.
     pub highest_cutoff: Index,
+    pub history_model: HistoryModel,
     /// An older copy of a node's disk.
     pub disk_image: Option<DiskImage>,
     /// The node whose disk has lost entries that the node had acknowledged.
@@ -143,7 +146,8 @@ pub async fn run(plan: Plan) -> Report {
         .into_iter()
         .map(|locker| client_scope.spawn(locker.run()));
     let documents = client_scope.spawn(documents::run(clients.clone()));
-    let lock_clients: Vec<_> = lock_clients.chain([documents]).collect();
+    let secrets = client_scope.spawn(secrets::run(clients.clone()));
+    let lock_clients: Vec<_> = lock_clients.chain([documents, secrets]).collect();
     let filler =
         (plan.state_max_bytes > 0).then(|| client_scope.spawn(quota_client::run(clients.clone())));
     let token_client = plan
@@ -272,6 +276,7 @@ impl Simulation {
             bit_flip: None,
             damaged_table: None,
             highest_cutoff: Index::default(),
+            history_model: HistoryModel::default(),
             disk_image: None,
             rolled_back: None,
             secrets: None,
@@ -928,6 +933,7 @@ impl Simulation {
             self.tick().await;
         }
         self.wait_for_repairs().await;
+        self.wait_for_erasures().await;
         let client_scope = SimulatedProcess::new(0);
         if !self.wait_for_convergence(&client_scope, clients).await {
             return;

@@ -8,7 +8,7 @@ use bitacora_os::Os;
 use bitacora_os::disk::Disk;
 use bitacora_os::random::Random;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{Load, ReadError, StateView};
+use bitacora_state::{ReadError, StateView};
 use bitacora_storage::Storage;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -32,7 +32,8 @@ fn read_oldest_changes(view: &StateView) -> Result<(), ReadError> {
         usize::MAX,
         usize::MAX,
     )?;
-    page.changes.load(view.values()).map(drop)
+    let mut changes = page.changes.iter();
+    changes.try_for_each(|change| change.salvage(view.values()).map(drop))
 }
 
 impl Simulation {

@@ -14,9 +14,9 @@ use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use crate::client::ClientContext;
-use crate::etcd;
 use crate::host::derive_seed;
 use crate::net::{EXTERNAL, SimResponse, WATCH_DURATION};
+use crate::{etcd, secrets};
 
 /// How long a watcher waits for the end of a watch.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -368,7 +368,8 @@ impl Watcher {
                 seen.push(change);
             }
         }
-        if !reported.iter().copied().eq(&seen) {
+        // `history_model` checks the keys that are erased.
+        if !reported.iter().copied().eq(&seen) && !key.starts_with(secrets::PREFIX) {
             self.report_violation(&format!(
                 "the changes of {key} were {seen:?}, and now {reported:?}"
             ));
@@ -426,6 +427,7 @@ fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
         };
         let before = match &prev {
             Some(prev) if prev["damaged"] == true => before.map(as_damaged),
+            Some(prev) if prev["erased"] == true => continue,
             _ => before,
         };
         if prev != before && prev != Some(etcd::MAYBE_COMPACTED.into()) {

@@ -163,7 +163,7 @@ def item(document: Json, index: int = 0) -> Item:
     if document.get("op") == "delete":
         return Item(key, None, index, exists=False)
     index = document.get("modify_index", index)
-    if document.get("damaged"):
+    if document.get("damaged") or document.get("erased"):
         return Item(key, None, index)
     try:
         value = _decode(_data(document, "value"), document.get("content_type", ""))

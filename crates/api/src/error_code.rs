@@ -42,7 +42,7 @@ error_codes! {
     BodyTooLarge = 413 "body_too_large" "The body is too large";
     ChangeInProgress = 409 "change_in_progress" "Another change is in progress";
     ChangeRefused = 409 "change_refused" "The change is refused";
-    Compacted = 410 "compacted" "The changes since this index are no longer kept";
+    Compacted = 410 "compacted" "The history no longer has this";
     CrossOrigin = 403 "cross_origin" "A web page of another origin may not do this";
     DataDamaged = 503 "data_damaged" "The data is damaged on this node's disk";
     DiskFull = 507 "disk_full" "Not enough disk space";

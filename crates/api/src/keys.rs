@@ -35,6 +35,8 @@ pub struct Item {
     pub lease: Option<String>,
     /// Only in the log and in `prev`: the value is missing, because this node cannot read it from its disk.
     pub damaged: Option<bool>,
+    /// Only in the log, in a key's history and in `prev`: an administrator has erased the value.
+    pub erased: Option<bool>,
     /// Only in a summary of the log: the length of a value of which only the beginning is here.
     pub value_bytes: Option<usize>,
 }

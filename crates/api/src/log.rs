@@ -17,6 +17,7 @@ string_enum! {
         Lease = "lease",
         Compaction = "compaction",
         Discard = "discard",
+        Erase = "erase",
         Retention = "retention",
         Read = "read",
         Cancel = "cancel",
@@ -48,7 +49,7 @@ pub struct Record {
     pub time_ms: u64,
     /// The name of a token, `cert:NAME`, `system:anonymous` or `system:cluster`.
     pub author: String,
-    /// Of a `discard`: the names that have led to the author's token by creating or rotating one,
+    /// Of a `discard` or an `erase`: the names that have led to the author's token by creating or rotating one,
     /// the first one first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub makers: Vec<String>,
@@ -67,6 +68,10 @@ pub struct Record {
     pub until: Option<u64>,
     /// Why a `retention` removes them: `history_max_bytes` or `history_max_age`.
     pub limit: Option<String>,
+    /// Of a `retention` that spares changes: the last one of each key stays if it is not before this index.
+    pub last_changes_from: Option<u64>,
+    /// The same for the nine changes before the last one.
+    pub earlier_changes_from: Option<u64>,
     pub idempotency_key: Option<String>,
     /// The new `leader`.
     pub node: Option<String>,
@@ -82,6 +87,8 @@ pub struct Record {
     pub token: Option<Token>,
     /// How many more keys it has that the client may read, but the filters have left out.
     pub other_keys: Option<u64>,
+    /// Only before the complete history: some of its changes were removed.
+    pub partial: Option<bool>,
     /// In a summary: how many more `keys` or `changes` it has.
     pub omitted: Option<u64>,
     /// If it has no changes: the keys that it would have written.

@@ -6,8 +6,8 @@ use crate::error::CliError;
 use crate::exit::{Exit, run_until_signal};
 use crate::options::{ClientArgs, OutputArgs};
 use crate::{
-    bench, cluster, doctor, edit, export, fault, import, kv, lease, lock, log, login, rollback,
-    secret, status, token, verify, watch,
+    bench, cluster, doctor, edit, erase, export, fault, import, kv, lease, lock, log, login,
+    rollback, secret, status, token, verify, watch,
 };
 
 // Not a doc comment: clap would take it for the description of the whole program.
@@ -112,13 +112,22 @@ pub enum ClientCommand {
     ///
     /// Example: bitacora rollback --prefix app/ --exclude '*/status' --to 10m --dry-run
     Rollback(rollback::RollbackArgs),
+    /// Erase the former values of one key for ever
+    ///
+    /// Who has changed the key, when and why stays in the log, and so do all other keys. The
+    /// current value stays too: to erase it, delete or overwrite the key first. Asks, and needs the
+    /// right admin.
+    ///
+    /// Older backups keep the values, and so may parts of the disks: see SECURITY.md.
+    ///
+    /// Example: bitacora erase db/password -m leaked
+    Erase(erase::EraseArgs),
     /// Discard the older history for ever
     ///
     /// Afterwards no client can read or undo these records, or read the keys as they were before
     /// them. Current keys do not change. Needs the right admin.
     ///
-    /// A later record still shows the value that it has replaced. So to hide a secret, delete its
-    /// key and pass the index of that delete. The bytes may stay on disk: see SECURITY.md.
+    /// This removes the older history of all keys. To remove a secret, use erase instead.
     ///
     /// Example: bitacora discard --until 42
     Discard(log::DiscardArgs),
@@ -221,6 +230,7 @@ impl ClientCommand {
             Self::Log(args) => run_until_signal(log::print_log(args)).await,
             Self::Undo(args) => log::undo(args).await,
             Self::Rollback(args) => rollback::rollback(args).await,
+            Self::Erase(args) => erase::erase(args).await,
             Self::Discard(args) => log::discard(args).await,
             Self::Watch(args) => run_until_signal(watch::watch(args)).await,
             Self::Lease(args) => lease::lease(args).await,

@@ -585,6 +585,7 @@ pub fn format_value(item: &Item, max: usize) -> String {
             output::describe_binary(item.value_bytes.unwrap_or_else(|| decoded_length(base64)))
         }
         (None, None) if item.damaged == Some(true) => DAMAGED.to_owned(),
+        (None, None) if item.erased == Some(true) => "<erased>".to_owned(),
         (None, None) => "-".to_owned(),
     }
 }

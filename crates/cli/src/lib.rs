@@ -9,6 +9,7 @@ pub mod curl;
 mod diff;
 pub mod doctor;
 pub mod edit;
+pub mod erase;
 pub mod error;
 pub mod exit;
 pub mod export;

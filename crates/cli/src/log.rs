@@ -5,9 +5,7 @@
 
 mod format;
 
-use bitacora_api::{
-    ErrorCode, History, LogEvent, PAGE_MAX, Receipt, Record, RecordOutcome, UndoPlan,
-};
+use bitacora_api::{History, LogEvent, PAGE_MAX, Receipt, Record, RecordOutcome, UndoPlan};
 use bitacora_client::tools::{
     HISTORY_ID_HEADER, ResumableStream, StreamEvent, is_explicit_node_list,
 };
@@ -138,6 +136,17 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
     if printed == Printed::StdoutClosed {
         return Ok(Exit::Ok);
     }
+    if printed == Printed::Nothing && args.limit > 0 && !args.follow {
+        let hint = if args.key.is_some() {
+            "; for several keys, use --prefix"
+        } else {
+            ""
+        };
+        output::print_stderr(&format!("no record matches{hint}"));
+    }
+    if args.limit > 0 {
+        pages.report_incomplete();
+    }
     if args.follow {
         let from = Position {
             index: Some(pages.applied.map_or(0, |applied| applied + 1)),
@@ -148,30 +157,8 @@ pub async fn print_log(mut args: LogArgs) -> Result<Exit, CliError> {
 
     if printed == Printed::Records {
         pages.report_continuation();
-    } else if args.limit > 0 {
-        let hint = if args.key.is_some() {
-            "; for several keys, use --prefix"
-        } else {
-            ""
-        };
-        output::print_stderr(&format!("no record matches{hint}"));
-        report_history_start(&pages.client).await?;
     }
     Ok(Exit::Ok)
-}
-
-/// Says where the history begins, if older records are gone.
-async fn report_history_start(client: &Client) -> Result<(), Error> {
-    let first = Request::new(Method::GET, "/v1/log")
-        .query("since", Some(0))
-        .query("until", Some(0));
-    match client.send(&first).await {
-        Err(Error::Refused { problem, .. }) if problem.code == ErrorCode::Compacted => {
-            output::print_stderr(&problem.detail);
-            Ok(())
-        }
-        response => response.map(drop),
-    }
 }
 
 impl LogArgs {
@@ -247,13 +234,14 @@ struct Pages<'a> {
     client: Client,
     /// Whether the records are read from the newest to the oldest.
     is_reverse: bool,
-    since: Option<String>,
     /// Where the next page begins. `None` after the last one.
     from: Option<String>,
     /// The index that the node had applied at the first page. `--follow` continues after it.
     applied: Option<u64>,
     /// The history to which the pages belong.
     history_id: Option<String>,
+    /// Where the complete history begins, if a page has reached before it.
+    complete_from: Option<u64>,
 }
 
 /// The result of printing the pages of the log.
@@ -272,10 +260,10 @@ impl<'a> Pages<'a> {
             client,
             // Without `--from`, the newest records are wanted, so reading begins at the end.
             is_reverse: args.reverse || args.from.is_none(),
-            since: args.since.clone(),
             from: args.from.clone(),
             applied: None,
             history_id: None,
+            complete_from: None,
         }
     }
 
@@ -286,7 +274,9 @@ impl<'a> Pages<'a> {
 
     fn request(&self, limit: u64) -> Request {
         self.args
-            .request(self.since.as_ref())
+            .request(self.args.since.as_ref())
+            // A script that continues with `--from` must fail if records were removed.
+            .query("partial", self.is_reverse.then_some(true))
             .query("reverse", self.is_reverse.then_some(true))
             .query("from", self.from.as_ref())
             .query("history_id", self.history_id.as_ref())
@@ -327,6 +317,16 @@ impl<'a> Pages<'a> {
         Ok(printed)
     }
 
+    /// Says so if records may be missing.
+    fn report_incomplete(&self) {
+        if let Some(index) = self.complete_from {
+            output::print_stderr(&format!(
+                "the history is complete from index {index}. Before it, at most the last ten \
+                 changes of each existing key are left"
+            ));
+        }
+    }
+
     /// Says how to see the next records, if there may be more.
     fn report_continuation(&self) {
         let Some(next) = &self.from else {
@@ -344,19 +344,7 @@ impl<'a> Pages<'a> {
 
     /// Reads one page, and moves `from` to the next one.
     async fn next_page(&mut self, limit: u64) -> Result<Response, Error> {
-        let response = match self.client.send(&self.request(limit)).await {
-            // `--since` is before the oldest record. Says so, and shows the records that remain.
-            Err(Error::Refused { problem, .. })
-                if problem.code == ErrorCode::Compacted
-                    && self.is_reverse
-                    && self.since.is_some() =>
-            {
-                output::print_stderr(&format!("bitacora: {}", problem.detail));
-                self.since = None;
-                self.client.send(&self.request(limit)).await
-            }
-            response => response,
-        }?;
+        let response = self.client.send(&self.request(limit)).await?;
         // Stays at this node: another node may have fewer records, which would look like the end.
         if self.client.urls().len() > 1 {
             self.client = self
@@ -371,6 +359,9 @@ impl<'a> Pages<'a> {
         };
         self.applied = self.applied.or_else(|| response.header("bitacora-index"));
         self.history_id = response.header(HISTORY_ID_HEADER);
+        self.complete_from = response
+            .header("bitacora-complete-from")
+            .or(self.complete_from);
         Ok(response)
     }
 }
@@ -454,16 +445,9 @@ async fn print_plan(request: &Request, args: &ClientArgs) -> Result<Exit, CliErr
 async fn last_write(key: &Key, args: &ClientArgs) -> Result<u64, CliError> {
     let client = args.client()?;
     let name = key.to_string_lossy();
-    let history = Request::new(
-        Method::GET,
-        checked_key_path(key)?.replacen("/v1/kv/", "/v1/history/", 1),
-    )
-    .query("limit", Some(1))
-    .timeout(args.timeout);
-    let history: History = client.send(&history).await?.json()?;
-    let Some(index) = history.changes.first().and_then(|change| change.index) else {
+    let Some(index) = last_change(key, args).await? else {
         return Err(CliError::NotFound(format!(
-            "the history has no change of {name:?}"
+            "the history has no change of {name:?}. Of a deleted key it keeps only recent changes"
         )));
     };
     let others = if let Some(record) = find_record(&client, key, index).await? {
@@ -487,6 +471,20 @@ async fn last_write(key: &Key, args: &ClientArgs) -> Result<u64, CliError> {
     )))
 }
 
+/// The path of a key's history.
+pub(crate) fn history_path(key: &Key) -> Result<String, CliError> {
+    Ok(checked_key_path(key)?.replacen("/v1/kv/", "/v1/history/", 1))
+}
+
+/// The index of the newest change of `key` that the history has.
+pub(crate) async fn last_change(key: &Key, args: &ClientArgs) -> Result<Option<u64>, CliError> {
+    let request = Request::new(Method::GET, history_path(key)?)
+        .query("limit", Some(1))
+        .timeout(args.timeout);
+    let history: History = args.client()?.send(&request).await?.json()?;
+    Ok(history.changes.first().and_then(|change| change.index))
+}
+
 /// The summary of the record `index`, with its change of `key`; `None` if the node lacks it.
 pub(crate) async fn find_record(
     client: &Client,
@@ -496,6 +494,7 @@ pub(crate) async fn find_record(
     let request = Request::new(Method::GET, "/v1/log")
         .query("key", Some(key.to_string_lossy()))
         .query("from", Some(index))
+        .query("partial", Some(true))
         .query("summary", Some(true))
         .query("limit", Some(1));
     let response = client.send(&request).await?;

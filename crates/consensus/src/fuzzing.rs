@@ -168,6 +168,7 @@ fn key_and_value_bytes(command: &Command) -> usize {
         | Command::Idempotent { .. }
         | Command::Cancel { .. }
         | Command::Discard(_)
+        | Command::Erase(_)
         | Command::Retention(_)
         | Command::Token(_) => 0,
     }

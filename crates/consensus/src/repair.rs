@@ -151,16 +151,7 @@ async fn repair_table(raft: &Raft, file: u64) -> io::Result<RepairAttempt> {
     let leader = raft.status().leader;
     let mut members = other_members(raft);
     members.sort_by_key(|member| Some(member.node) != leader);
-    for member in members {
-        if let Err(error) = fetch_missing_records(raft, &member, &mut repair).await {
-            tracing::warn!(
-                event = "repair_fetch_failed",
-                peer = %member.name,
-                %error,
-                "cannot fetch the records of a damaged table from this member"
-            );
-        }
-    }
+    gather_records(raft, &members, &mut repair).await?;
 
     let finish = move |storage: &Storage| storage.finish_repair(&repair);
     match raft.write_storage("storage-repair", finish).await? {
@@ -178,19 +169,60 @@ fn other_members(raft: &Raft) -> Vec<Arc<Member>> {
         .collect()
 }
 
-/// Asks one member for each record that is still missing.
-async fn fetch_missing_records(
+/// Asks the members for the missing records, and this node for what its damage has left.
+async fn gather_records(
     raft: &Raft,
-    member: &Member,
+    members: &[Arc<Member>],
     repair: &mut Repair,
-) -> Result<(), PeerError> {
-    let invalid = || PeerError::Broken("it has no records, or a wrong checksum".to_owned());
-    let mut next = 0;
-    while let Some(request) = repair.request(next) {
-        let response = request_records(raft, member, &request).await?;
-        next = repair.add(&request, response).ok_or_else(invalid)?;
+) -> io::Result<()> {
+    loop {
+        let before = repair.first_request();
+        if repair.is_history() && !raft.divergence().is_suspect() {
+            fetch_records(repair, |request| read_own_records(raft, request)).await?;
+        }
+        for member in members {
+            let ask = |request| request_records(raft, member, request);
+            if let Err(error) = fetch_records(repair, ask).await {
+                tracing::warn!(
+                    event = "repair_fetch_failed",
+                    peer = %member.name,
+                    %error,
+                    "cannot fetch the records of a damaged table from this member"
+                );
+            }
+        }
+        if !repair.is_history() || repair.first_request() == before {
+            return Ok(());
+        }
+    }
+}
+
+/// Asks one node for as long as it gives records.
+async fn fetch_records<E, F>(
+    repair: &mut Repair,
+    ask: impl Fn(RecordsRequest) -> F,
+) -> Result<(), E>
+where
+    F: Future<Output = Result<RecordsResponse, E>>,
+{
+    let mut next = repair.first_request();
+    while let Some(request) = next {
+        let response = ask(request.clone()).await?;
+        if !repair.add(&request, response) {
+            break;
+        }
+        next = repair.next_request();
     }
     Ok(())
+}
+
+async fn read_own_records(raft: &Raft, request: RecordsRequest) -> io::Result<RecordsResponse> {
+    let storage = raft.storage().clone();
+    let view = raft.view().blocking();
+    let read = move || storage.read_records(&view, &request);
+    let tasks = &raft.context().tasks;
+    let response = tasks.spawn_blocking("storage-records", read).await;
+    response.map_err(io::Error::other)
 }
 
 /// Whether a majority of the voters, not counting this node, has applied the entry at `index`.
@@ -198,7 +230,7 @@ async fn has_majority_applied(raft: &Raft, index: Index) -> bool {
     let mut ahead = Vec::new();
     for member in other_members(raft) {
         // A member that does not respond does not count.
-        let response = request_records(raft, &member, &RecordsRequest::default()).await;
+        let response = request_records(raft, &member, RecordsRequest::default()).await;
         if response.is_ok_and(|response| response.next_index > index.get()) {
             ahead.push(member.node);
         }
@@ -209,7 +241,7 @@ async fn has_majority_applied(raft: &Raft, index: Index) -> bool {
 async fn request_records(
     raft: &Raft,
     member: &Member,
-    request: &RecordsRequest,
+    request: RecordsRequest,
 ) -> Result<RecordsResponse, PeerError> {
     let context = raft.context();
     let body = envelope::seal(context.me, member.node, &request.encode_to_vec());
@@ -231,13 +263,8 @@ pub(super) async fn handle_records(raft: &Raft, body: Bytes) -> Result<Bytes, Re
             "the state of this node may be wrong",
         ));
     }
-    let storage = raft.storage().clone();
-    let view = raft.view().blocking();
-    let read = move || storage.read_records(&view, &request).encode_to_vec().into();
-    let response = raft
-        .context()
-        .tasks
-        .spawn_blocking("storage-records", read)
-        .await;
-    response.map_err(|error| Refusal::new(RefusalReason::NotReady, error))
+    match read_own_records(raft, request).await {
+        Ok(response) => Ok(response.encode_to_vec().into()),
+        Err(error) => Err(Refusal::new(RefusalReason::NotReady, error)),
+    }
 }

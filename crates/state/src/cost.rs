@@ -28,7 +28,7 @@ impl StateView {
         match command.without_write_id() {
             Command::Txn(txn) => estimate.add_txn(txn),
             Command::Put { value, .. } => estimate.add_key(value.stored_bytes().len()),
-            Command::Discard(_) => estimate.add(self.writes.len() as u64),
+            Command::Discard(_) | Command::Erase(_) => estimate.add(self.writes.len() as u64),
             _ => {}
         }
         command.for_each_value(|put| {

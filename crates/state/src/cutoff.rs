@@ -1,4 +1,4 @@
-//! The cutoff: the first entry whose record is kept. Only a discard and retention raise it
+//! The cutoff: the first entry from which all records are kept. Only a discard and retention raise it
 //! (`docs/adr/0043-only-an-entry-removes-history.md`).
 
 use std::collections::BTreeSet;
@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use bitacora_types::{Index, PrincipalName, TokenId, WriteId};
 
 use crate::changes::ChangeSource;
-use crate::command::{Command, Cutoff, HistoryLimit, Proposal, Retention};
+use crate::command::{
+    Command, Cutoff, Cutoffs, Format, HistoryLimit, Proposal, Retention, SparedCutoffs,
+};
 use crate::entry::token_action;
 use crate::kv::StateView;
 use crate::owner::Owner;
@@ -14,10 +16,24 @@ use crate::record::Action;
 use crate::tables::ReadError;
 
 impl StateView {
-    /// Where the history begins on all nodes. Nodes may remove the older records.
+    /// Where the complete history begins on all nodes.
     pub fn cutoff(&self) -> Cutoff {
         self.newest_retention()
             .map_or(self.discarded, |retention| retention.cutoff)
+    }
+
+    /// That cutoff, and those of the spared changes.
+    pub fn cutoffs(&self) -> Cutoffs {
+        Cutoffs {
+            records: self.cutoff().index,
+            spared: self.spared,
+        }
+    }
+
+    /// The index after the last *purge*, or 0: an entry whose effect must reach the files at once. It
+    /// is a discard, an erasure or a retention by age.
+    pub const fn purges_end(&self) -> Index {
+        self.purges_end
     }
 
     /// An administrator has discarded the records before this index.
@@ -32,14 +48,14 @@ impl StateView {
             .is_some_and(|retention| retention.limit == HistoryLimit::Size)
     }
 
-    /// Whether an administrator has last shortened the history.
-    pub fn is_discarded(&self) -> bool {
-        self.discarded.index > Index::default() && self.newest_retention().is_none()
-    }
-
     /// The command that removes the records before `cutoff`, which must be applied. Reads at most
     /// one table, so it blocks.
-    pub fn retention(&self, cutoff: Cutoff, limit: HistoryLimit) -> Retention {
+    pub fn retention(
+        &self,
+        cutoff: Cutoff,
+        limit: HistoryLimit,
+        spared: Option<SparedCutoffs>,
+    ) -> Retention {
         // If the table is unreadable, the cutoff itself is a safe answer: it only keeps a watch
         // from beginning earlier.
         let changes_end = self.find_changes_end(cutoff.index).unwrap_or(cutoff.index);
@@ -47,6 +63,7 @@ impl StateView {
             cutoff,
             changes_end,
             limit,
+            spared,
         }
     }
 
@@ -62,7 +79,7 @@ impl StateView {
             return Ok(end);
         }
         let Some(span) = self
-            .spans()
+            .complete_spans()
             .iter()
             .find(|span| span.indexes.contains(&index))
         else {
@@ -70,7 +87,7 @@ impl StateView {
         };
         let mut end = span.earlier_changes_end;
         for item in self.stored()?.items(span.sequences.start) {
-            let item = item?;
+            let item = item?.item;
             if item.index() >= index {
                 break;
             }
@@ -89,12 +106,31 @@ impl StateView {
         self.discarded.index = self.discarded.index.max(index);
         self.discarded.unix_ms = self.discarded.unix_ms.max(unix_ms);
         self.writes.evict_results_before(self.discarded.index);
+        self.raise_spared(Cutoffs::all(index));
+        if self.format() >= Format::KEY_HISTORY {
+            self.purges_end = source.index.next();
+        }
     }
 
-    /// Raises the cutoff for the retention in the entry `at`. The record of that entry stays.
+    fn raise_spared(&mut self, cutoffs: Cutoffs) {
+        let before = self.spared;
+        self.spared = self.cutoffs().max(cutoffs).spared;
+        if self.spared.last_changes > before.last_changes {
+            self.values.erasures.remove_before(self.spared.last_changes);
+        }
+    }
+
+    /// Raises the cutoffs for the retention in the entry `at`. The record of that entry stays.
     pub(crate) fn apply_retention(&mut self, at: Index, retention: Retention) {
+        let cutoffs = retention.cutoffs().clamped(at);
+        self.raise_spared(cutoffs);
+        if retention.limit == HistoryLimit::Age && self.format() >= Format::KEY_HISTORY {
+            self.writes.evict_results_before(cutoffs.records);
+            self.purges_end = at.next();
+        }
+
         let cutoff = Cutoff {
-            index: retention.cutoff.index.min(at),
+            index: cutoffs.records,
             ..retention.cutoff
         };
         if cutoff.index <= self.cutoff().index {
@@ -107,15 +143,16 @@ impl StateView {
         self.retention = Some(Retention {
             cutoff,
             changes_end,
-            ..retention
+            limit: retention.limit,
+            spared: None,
         });
     }
 }
 
-/// Finds the cutoff that committed entries are certain to set, without applying them.
+/// Finds the cutoffs that committed entries are certain to set, without applying them.
 #[derive(Debug, Default)]
 pub struct PendingCutoff {
-    index: Index,
+    cutoffs: Cutoffs,
     /// A later entry with one of these ids may be a duplicate, or cancelled.
     write_ids: BTreeSet<WriteId>,
     /// A later entry may find the tokens with these names invalid.
@@ -123,9 +160,9 @@ pub struct PendingCutoff {
 }
 
 impl PendingCutoff {
-    /// The cutoff after the entries that were added is at least this index.
-    pub const fn index(&self) -> Index {
-        self.index
+    /// The cutoffs after the entries that were added are at least these.
+    pub const fn cutoffs(&self) -> Cutoffs {
+        self.cutoffs
     }
 
     /// Adds the entry `at`. The caller must add all proposals after `state`, in order.
@@ -142,8 +179,9 @@ impl PendingCutoff {
             }
             _ => true,
         };
-        let cutoff = match command.without_write_id() {
-            Command::Discard(cutoff) | Command::Retention(Retention { cutoff, .. }) => cutoff,
+        let cutoffs = match command.without_write_id() {
+            Command::Discard(cutoff) => Cutoffs::all(cutoff.index),
+            Command::Retention(retention) => retention.cutoffs(),
             Command::Token(change) => {
                 if let Action::Token { name, .. } = token_action(state, change) {
                     self.changed_tokens.extend(name);
@@ -158,7 +196,7 @@ impl PendingCutoff {
             !may_have_changed && state.denial_reason(principal, command).is_none()
         });
         if is_first_attempt && is_allowed {
-            self.index = self.index.max(cutoff.index.min(at));
+            self.cutoffs = self.cutoffs.max(cutoffs.clamped(at));
         }
     }
 }
@@ -169,7 +207,7 @@ mod tests {
 
     use super::*;
     use crate::State;
-    use crate::command::{Annotation, Format, Outcome, Principal};
+    use crate::command::{Annotation, Outcome, Principal};
     use crate::snapshot::{self, Form};
 
     fn proposal(command: Command) -> Proposal {
@@ -221,7 +259,9 @@ mod tests {
         ] {
             apply(&mut state, proposal);
         }
-        let retention = state.current().retention(cutoff(3), HistoryLimit::Size);
+        let retention = state
+            .current()
+            .retention(cutoff(3), HistoryLimit::Size, None);
         apply(&mut state, proposal(Command::Retention(retention)));
         let view = state.view();
         assert_eq!(
@@ -285,8 +325,8 @@ mod tests {
             pending.add(&before, state.current().next_index(), &proposal);
             apply(&mut state, proposal);
             assert_eq!(
-                [pending.index(), state.current().cutoff().index],
-                [Index::new(expected); 2]
+                [pending.cutoffs(), state.current().cutoffs()],
+                [Cutoffs::all(Index::new(expected)); 2]
             );
         }
     }

@@ -190,6 +190,18 @@ impl DedupTable {
         }
     }
 
+    /// Evicts the long outcomes that `is_evicted` selects.
+    pub(super) fn evict_results_if(&mut self, is_evicted: impl Fn(&Outcome) -> bool) {
+        let long = self.iter().filter(|(_, _, record)| long_bytes(record) > 0);
+        let evicted: Vec<_> = long
+            .filter(|(_, _, record)| is_evicted(&record.outcome()))
+            .map(|(owner, _, record)| (owner, record.position.index))
+            .collect();
+        for (owner, index) in evicted {
+            self.evict_details(owner, index);
+        }
+    }
+
     /// The oldest write of all if it is no longer protected, or else the oldest write of the owner
     /// with the most records (WR3).
     fn next_to_evict(&self, now_unix_ms: u64) -> Option<(Owner, Index)> {

@@ -144,14 +144,26 @@ fn action(state: &StateView, proposal: &Proposal) -> Action {
         Command::Retention(retention) => Action::Retention {
             first: retention.cutoff.index,
             limit: retention.limit,
+            spared: retention.spared,
         },
+        Command::Erase(_) => Action::Erase {
+            makers: author_makers(state, proposal),
+        },
+    }
+}
+
+impl StateView {
+    /// The makers of a token: who has begun its chain of creations and rotations, first.
+    pub fn makers(&self, principal: &Principal) -> Makers {
+        self.tokens
+            .makers_of(Some(principal.token), &principal.name)
     }
 }
 
 /// The makers of the token that has sent a proposal.
 fn author_makers(state: &StateView, proposal: &Proposal) -> Makers {
     match (&proposal.principal, &proposal.annotation.author) {
-        (Some(Principal { token, name }), _) => state.tokens.makers_of(Some(*token), name),
+        (Some(principal), _) => state.makers(principal),
         (None, Some(name)) => state.tokens.makers_of(None, name),
         (None, None) => Makers::default(),
     }

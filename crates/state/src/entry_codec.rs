@@ -12,9 +12,14 @@ pub(crate) const HEADER_BYTES: usize = 4 + 4 * 8 + 1;
 /// The id and the hash of a large value.
 pub(crate) const REFERENCE_BYTES: usize = 16;
 
+/// Takes the place of the length of a value that is erased.
+const ERASED: u32 = u32::MAX;
+
 /// What precedes the value, or the reference to it.
 pub(crate) struct EntryHeader {
     value_len: u32,
+    /// Only valid in the history.
+    pub(crate) is_erased: bool,
     pub(crate) metadata: KeyMetadata,
     pub(crate) content_type_len: u8,
 }
@@ -23,20 +28,25 @@ impl EntryHeader {
     /// `None` if it is truncated or not valid.
     pub(crate) fn decode(input: &mut &[u8]) -> Option<Self> {
         let mut bytes = input.split_off(..HEADER_BYTES)?;
-        let value_len = bytes.get_u32_le();
+        let length = bytes.get_u32_le();
+        let is_erased = length == ERASED;
+        let value_len = if is_erased { 0 } else { length };
         let metadata = KeyMetadata {
             create_index: Index::new(bytes.get_u64_le()),
             modify_index: Index::new(bytes.get_u64_le()),
             version: bytes.get_u64_le(),
             lease: LeaseId::new(bytes.get_u64_le()),
         };
+        let content_type_len = bytes.get_u8();
         let is_valid = metadata.version > 0
             && metadata.create_index <= metadata.modify_index
-            && value_len as usize <= VALUE_MAX_BYTES;
-        is_valid.then(|| Self {
+            && value_len as usize <= VALUE_MAX_BYTES
+            && !(is_erased && content_type_len > 0);
+        is_valid.then_some(Self {
             value_len,
+            is_erased,
             metadata,
-            content_type_len: bytes.get_u8(),
+            content_type_len,
         })
     }
 
@@ -62,9 +72,13 @@ impl EntryHeader {
     pub(crate) fn with_content(&self, mut content: &[u8]) -> Option<IndexEntry> {
         let Self {
             value_len,
+            is_erased,
             metadata,
             content_type_len,
         } = *self;
+        if is_erased {
+            return Some(IndexEntry::erased(metadata));
+        }
         if !self.is_large() {
             let value = Value::from_stored_bytes(content, content_type_len.into()).ok()?;
             return Some(IndexEntry::inline(value, metadata));
@@ -100,7 +114,13 @@ pub(crate) fn put_header(out: &mut impl BufMut, entry: &IndexEntry) {
         version,
         lease.map_or(0, LeaseId::get),
     ];
-    out.put_u32_le(u32::try_from(entry.value_len()).unwrap_or(u32::MAX));
+    out.put_u32_le(match entry.content() {
+        Content::Erased => ERASED,
+        // A value is far shorter than that.
+        Content::Inline(_) | Content::Reference(_) => {
+            u32::try_from(entry.value_len()).unwrap_or(ERASED - 1)
+        }
+    });
     out.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
     out.put_u8(u8::try_from(entry.stored_len() - entry.value_len()).unwrap_or(u8::MAX));
 }
@@ -112,5 +132,6 @@ pub(crate) fn put_content(out: &mut impl BufMut, entry: &IndexEntry) {
             out.put_u64_le(value.id);
             out.put_u64_le(value.hash);
         }
+        Content::Erased => {}
     }
 }

@@ -27,6 +27,8 @@ impl Format {
     pub const TOKEN_MAKERS: Self = Self::TIMELINES;
     /// It also adds puts that keep the type of a JSON key, and the new TTL in the change of a key.
     pub const JSON_KEYS: Self = Self::TIMELINES;
+    /// It also adds spared changes, erasures, and the eviction of expired results.
+    pub const KEY_HISTORY: Self = Self::TIMELINES;
     /// The newest format that this release reads.
     pub const NEWEST: Self = Self::TIMELINES;
 

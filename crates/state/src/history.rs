@@ -9,14 +9,14 @@ use bitacora_types::{Index, IndexEntry, Key};
 use itertools::{Either, EitherOrBoth, Itertools};
 
 use crate::changes::ChangeHistory;
-use crate::command::Cutoff;
+use crate::command::{Cutoff, SparedCutoffs};
 use crate::key_range::KeyRange;
 use crate::kv::StateView;
 use crate::leases::granting_index;
-use crate::record::{HistoryItem, KeyChange, Sequence};
+use crate::record::{HistoryItem, KeyChange, NumberedItem, Sequence};
 use crate::record_scan::LARGE_RECORD_BYTES;
 use crate::stored_history::StoredHistory;
-use crate::tables::{HistorySpan, ReadError, Tables};
+use crate::tables::{HistorySpan, HistoryStart, ReadError, Tables};
 
 /// Looking up a key in the index takes about as long as scanning this many changes.
 const SCANNED_PER_LOOKUP: usize = if cfg!(test) { 1 } else { 8 };
@@ -110,7 +110,7 @@ pub struct PinMark {
 }
 
 impl StateView {
-    /// The index of the oldest record, or else of the next one.
+    /// The index from which no record is missing.
     pub fn records_start(&self) -> Index {
         self.skip_lost(self.unpruned_start().max(self.cutoff().index))
     }
@@ -118,28 +118,39 @@ impl StateView {
     /// Like [`Self::records_start`], but includes the records before the cutoff that this node has
     /// not pruned yet.
     fn unpruned_start(&self) -> Index {
-        let Some(tables) = &self.values.tables else {
-            return self.changes.complete_from();
+        self.complete_start().index
+    }
+
+    /// From where on this node has all items, whatever the cutoff is.
+    pub fn complete_start(&self) -> HistoryStart {
+        if let Some(span) = self.complete_spans().first() {
+            return HistoryStart {
+                sequence: span.sequences.start,
+                index: span.indexes.start,
+                earlier_changes_end: span.earlier_changes_end,
+            };
+        }
+        let index = match &self.values.tables {
+            Some(tables) => tables.frontier().index,
+            None => self.changes.complete_from(),
         };
-        tables
-            .history()
-            .first()
-            .map_or(tables.frontier().index, |span| span.indexes.start)
+        HistoryStart {
+            sequence: self.changes.flushed,
+            index,
+            earlier_changes_end: self.changes_end_before(index).unwrap_or(index),
+        }
     }
 
     /// The first index from which no change is missing. Records without changes may be missing.
     pub fn history_start(&self) -> Index {
-        let start = self.unpruned_start();
-        let changes_end = match self.spans().first() {
-            Some(span) => span.earlier_changes_end,
-            None => self.changes_end_before(start).unwrap_or(start),
-        };
+        let start = self.complete_start();
+        let changes_end = start.earlier_changes_end.min(start.index);
         let discarded = self.discarded.index.min(self.changes.changes_end);
         let retained = self
             .retention
             .map(|retention| retention.changes_end)
             .unwrap_or_default();
-        self.skip_lost(changes_end.min(start).max(discarded).max(retained))
+        self.skip_lost(changes_end.max(discarded).max(retained))
     }
 
     /// The index after the last change before the entry `index`, if that entry is in memory.
@@ -154,7 +165,7 @@ impl StateView {
         if cutoff.unix_ms > 0 && cutoff.index >= self.unpruned_start() {
             return Some(cutoff.unix_ms);
         }
-        if let Some(span) = self.spans().first() {
+        if let Some(span) = self.complete_spans().first() {
             return Some(span.first_unix_ms);
         }
         let first_unflushed = self.changes.get(self.changes.flushed)?;
@@ -182,6 +193,34 @@ impl StateView {
     /// The items from this one on, which must not be flushed yet.
     pub fn unflushed_items(&self, from: Sequence) -> impl Iterator<Item = &HistoryItem> {
         self.changes.since(from)
+    }
+
+    /// All items with these numbers that this node has, also those that are not shown. An error
+    /// skips the rest of its table. Blocks.
+    pub fn items(
+        &self,
+        sequences: Range<Sequence>,
+    ) -> impl Iterator<Item = Result<NumberedItem, ReadError>> {
+        let Range { start, end } = sequences;
+        let tables = self.values.tables.as_deref().into_iter();
+        let stored = tables.flat_map(move |tables| {
+            let spans = tables.history().iter();
+            spans
+                .filter(move |span| start < span.sequences.end && span.sequences.start < end)
+                .flat_map(move |span| {
+                    let items = tables.items(start.max(span.sequences.start));
+                    items.take_while_inclusive(Result::is_ok)
+                })
+        });
+        let first_unflushed = self.changes.flushed.max(start);
+        let unflushed = (first_unflushed..end).zip(self.unflushed_items(first_unflushed));
+        let unflushed = unflushed.map(|(sequence, item)| {
+            let item = item.clone();
+            Ok(NumberedItem { sequence, item })
+        });
+        stored
+            .chain(unflushed)
+            .take_while(move |read| !matches!(read, Ok(found) if found.sequence >= end))
     }
 
     /// Marks the start of a long read.
@@ -214,12 +253,21 @@ impl StateView {
         self
     }
 
+    /// Like [`Self::without_history`], and it keeps no table on the disk. It reads no large value.
+    #[must_use]
+    pub fn without_files(self) -> Self {
+        let mut view = self.without_history();
+        view.values.tables = None;
+        view
+    }
+
     /// The same view, which also reads the records before the cutoff that are not pruned yet. Never
     /// for a client.
     #[must_use]
     pub fn with_discarded(mut self) -> Self {
         self.discarded = Cutoff::default();
         self.retention = None;
+        self.spared = SparedCutoffs::default();
         self
     }
 
@@ -295,7 +343,7 @@ impl StateView {
         (from >= self.changes.complete_from()).then(|| self.changes.since(first))
     }
 
-    /// The changes of a key in entries before `end`, the newest first. Older ones may be pruned.
+    /// The changes of a key in entries before `end`, the newest first, as far as they are shown.
     pub fn key_history(
         &self,
         key: &Key,
@@ -305,7 +353,15 @@ impl StateView {
         let unflushed_end = self.changes.sequence(end).max(flushed);
         let unflushed = self.changes.of_key(key, flushed..unflushed_end).rev();
 
-        let start = self.cutoff().index;
+        let rule = self.history_rule();
+        // Only a key that exists has spared changes.
+        let start = match self.get(key) {
+            Some(entry) => {
+                let first_spared = entry.metadata().create_index.max(self.spared.last_changes);
+                first_spared.min(rule.cutoffs.records)
+            }
+            None => rule.cutoffs.records,
+        };
         let stored = self
             .spans()
             .iter()
@@ -318,7 +374,7 @@ impl StateView {
         let sequences = unflushed.map(Ok).chain(stored);
         sequences
             .map(|sequence| self.change(sequence?))
-            .take_while(move |change| !matches!(change, Ok(change) if change.index < start))
+            .take_while(move |change| !matches!(change, Ok(change) if !rule.shows_change(change)))
     }
 
     /// Refuses an index that a client has compacted. Only etcd's API does that.
@@ -374,6 +430,36 @@ impl StateView {
                 change.map(replaced).transpose()
             }
         }))
+    }
+
+    /// A key after the entry `index`, which is before the complete history. `None` if it did not
+    /// exist then.
+    ///
+    /// # Errors
+    /// [`ReadError::Compacted`] unless a change that is shown, or the current value, proves the
+    /// answer. The other errors mean that a table cannot be read.
+    pub fn spared_entry_at(
+        &self,
+        index: Index,
+        key: &Key,
+    ) -> Result<Option<IndexEntry>, ReadError> {
+        let from = index.next();
+        let compacted = || self.compacted(self.history_start());
+        let cutoffs = self.cutoffs();
+        if !(cutoffs.spared.last_changes..cutoffs.records).contains(&from) {
+            return Err(compacted());
+        }
+        self.check_not_lost(from)?;
+
+        let replaced = match self.first_changes(&key.into(), from)?.next().transpose()? {
+            None => self.get(key).cloned(),
+            Some(next) if !self.history_rule().shows_change(&next) => return Err(compacted()),
+            Some(next) if next.index == from => return Ok(next.before),
+            Some(next) => next.before,
+        };
+        // Otherwise a change in between was removed.
+        let entry = replaced.filter(|entry| entry.metadata().modify_index <= index);
+        entry.map(Some).ok_or_else(compacted)
     }
 
     /// The first change of each key of a range from the entry `from` on, in the order of the keys.
@@ -475,6 +561,12 @@ impl StateView {
         self.values.tables.as_deref().map_or(&[], Tables::history)
     }
 
+    /// The tables after the last sparse one.
+    pub(crate) fn complete_spans(&self) -> &[HistorySpan] {
+        let mut runs = self.spans().rsplit(|span| span.is_sparse);
+        runs.next().unwrap_or_default()
+    }
+
     pub(crate) fn stored(&self) -> Result<StoredHistory<'_>, ReadError> {
         let tables = self.values.disk()?;
         Ok(StoredHistory { tables })
@@ -500,9 +592,13 @@ impl StateView {
         if from >= complete_from {
             return self.check_not_lost(from);
         }
-        Err(ReadError::Compacted {
+        Err(self.compacted(complete_from))
+    }
+
+    fn compacted(&self, complete_from: Index) -> ReadError {
+        ReadError::Compacted {
             complete_from,
             oldest_unix_ms: self.history_start_unix_ms(),
-        })
+        }
     }
 }

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 use crate::ancestry::Ancestry;
 use crate::changes::{ChangeHistory, ChangeSource};
 use crate::command::txn::{KeyRange, KeySnapshot};
-use crate::command::{Cutoff, Format, Retention};
+use crate::command::{Cutoff, Format, Retention, SparedCutoffs};
 use crate::dedup::DedupTable;
 use crate::entry_codec::REFERENCE_BYTES;
 use crate::leases::Leases;
@@ -46,6 +46,7 @@ pub(super) fn entry_digest(key: &Key, entry: &IndexEntry) -> u128 {
     let value: &[u8] = match entry.content() {
         Content::Inline(entry) => entry.value().stored_bytes(),
         Content::Reference(value) => &value.hash.to_le_bytes(),
+        Content::Erased => &[],
     };
     let key = key.as_bytes();
     let metadata = entry.metadata();
@@ -132,6 +133,11 @@ pub struct StateView {
     pub(super) discarded: Cutoff,
     /// The last retention that has raised the cutoff.
     pub(super) retention: Option<Retention>,
+    pub(super) spared: SparedCutoffs,
+    /// See [`Self::purges_end`].
+    pub(super) purges_end: Index,
+    /// See [`Self::erasures_end`].
+    pub(super) erasures_end: Index,
     /// The indexes that each restore has skipped, in order. A range ends at the entry of its
     /// restore.
     pub(super) lost: Arc<[Range<Index>]>,
@@ -228,12 +234,14 @@ impl StateView {
         self.value_bytes
     }
 
-    /// The memory that the index, the leases and the tokens take, roughly.
+    /// The memory that the index, the leases, the erasures and the tokens take, roughly.
     pub fn estimated_bytes(&self) -> u64 {
-        let count = self.map.len().saturating_add(self.leases.by_id.len()) as u64;
-        let fixed = count
+        let erasures = &self.values.erasures;
+        let count = self.map.len() + self.leases.by_id.len() + erasures.len();
+        let fixed = (count as u64)
             .saturating_mul(KEY_OVERHEAD_BYTES)
-            .saturating_add(self.tokens.total_bytes());
+            .saturating_add(self.tokens.total_bytes())
+            .saturating_add(erasures.key_bytes());
         fixed
             .saturating_add(self.key_bytes)
             .saturating_add(self.inline_bytes)
@@ -282,11 +290,26 @@ impl StateView {
         if let Some(retention) = self.retention {
             sum = sum.wrapping_add(xxh3_128(&retention.to_bytes()));
         }
+        if let Some(numbers) = self.key_history_numbers() {
+            sum = sum.wrapping_add(xxh3_128(numbers.map(u64::to_le_bytes).as_flattened()));
+            sum = sum.wrapping_add(self.values.erasures.digest_sum());
+        }
         for lost in self.lost.iter() {
             let bounds = [lost.start.get(), lost.end.get()].map(u64::to_le_bytes);
             sum = sum.wrapping_add(xxh3_128(bounds.as_flattened()));
         }
         StateHash(sum.wrapping_add(self.ancestry.digest_sum()))
+    }
+
+    /// The numbers that [`Format::KEY_HISTORY`] adds to the hash and to a snapshot.
+    pub(super) fn key_history_numbers(&self) -> Option<[u64; 4]> {
+        let indexes = [
+            self.spared.earlier_changes,
+            self.spared.last_changes,
+            self.purges_end,
+            self.erasures_end,
+        ];
+        (self.format >= Format::KEY_HISTORY).then(|| indexes.map(Index::get))
     }
 
     /// The part of the hash that covers the position, the format and the counters.

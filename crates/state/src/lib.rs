@@ -25,6 +25,8 @@ mod cutoff;
 mod dedup;
 mod entry;
 mod entry_codec;
+mod erase;
+mod erasures;
 mod format;
 mod history;
 mod integrity;
@@ -48,11 +50,13 @@ mod tokens;
 mod txn;
 mod values;
 mod view;
+mod visibility;
 
 pub use self::cost::BYTES_PER_COST_UNIT;
 pub use self::cutoff::PendingCutoff;
 pub use self::dedup::{DEDUP_WRITES_MAX, WriteRecord};
 pub use self::entry::EntryContent;
+pub use self::erasures::Erasure;
 pub use self::history::{ChangePage, PinMark, RangeItem, borrowed};
 pub use self::integrity::Corruption;
 pub use self::kv::{StateHash, StateView};
@@ -60,11 +64,11 @@ pub use self::leases::Lease;
 pub use self::machine::State;
 pub use self::owner::Owner;
 pub use self::record::{
-    Action, Author, HistoryItem, KeyChange, Makers, RecordHeader, RecordOutcome, Rejection,
-    Sequence, TokenAction,
+    Action, Author, HistoryItem, KeyChange, Makers, NumberedItem, RecordHeader, RecordOutcome,
+    Rejection, Sequence, TokenAction,
 };
 pub use self::record_scan::{
-    Detail, ItemVerdict, RecordExtras, RecordPage, RecordPiece, RecordScan,
+    Coverage, Detail, ItemVerdict, RecordExtras, RecordPage, RecordPiece, RecordScan,
 };
 pub use self::tables::{Frontier, HistorySpan, HistoryStart, KeyIndex, ReadError, Records, Tables};
 pub use self::times::{CLOCK_SKEW_MAX_MS, RecordTimes};
@@ -73,6 +77,7 @@ pub use self::txn::TxnAbort;
 pub use self::values::{
     DiscardValues, INLINE_VALUE_MAX_BYTES, LargeValue, Load, Salvage, Salvaged, ValueSink, Values,
 };
+pub use self::visibility::{HistoryRule, SPARED_CHANGES_MAX};
 
 #[cfg(test)]
 mod tests;

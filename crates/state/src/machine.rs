@@ -318,6 +318,11 @@ impl State {
                 self.current.apply_retention(source.index, *retention);
                 Outcome::Applied
             }
+            Command::Erase(key) => {
+                self.current.upgrade_format(command.format());
+                self.current.apply_erasure(source.index, key);
+                Outcome::Applied
+            }
         };
         Ok(outcome)
     }

@@ -5,6 +5,7 @@
 //! header, so an item that is found by its key needs no second read. Only the message is stored
 //! once.
 
+use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use bitacora_types::{
 
 use crate::format::Format;
 use crate::key_range::KeyRange;
-use crate::retention::HistoryLimit;
+use crate::retention::{HistoryLimit, SparedCutoffs};
 
 /// A token remembers this many makers. The first ones stay, so making more tokens hides none.
 pub(crate) const MAKERS_MAX: usize = 16;
@@ -35,8 +36,11 @@ pub struct RecordHeader {
     pub outcome: RecordOutcome,
     /// The id that the client gave to the write.
     pub write_id: Option<WriteId>,
-    /// Only in the first item of a record. See [`crate::RecordPage::extras`].
+    /// Only in the first item of a record, and in those that have `record`. See
+    /// [`crate::RecordPage::extras`].
     pub message: Option<Message>,
+    /// The numbers of all items of the record. Only in a spared item, beside which some may be missing.
+    pub record: Option<Range<Sequence>>,
 }
 
 /// Who has requested an entry.
@@ -89,8 +93,14 @@ pub enum Action {
     Compaction,
     /// Discards the records before the index `first`. `makers` are those of the author's token.
     Discard { first: Index, makers: Makers },
-    /// Removes the records before this index, because the history has reached a limit.
-    Retention { first: Index, limit: HistoryLimit },
+    /// Removes the records before the index `first`, because the history has reached a limit.
+    Retention {
+        first: Index,
+        limit: HistoryLimit,
+        spared: Option<SparedCutoffs>,
+    },
+    /// Erases the former values of the key in its item.
+    Erase { makers: Makers },
     /// A transaction that only reads. Only 0.2.0 has proposed these.
     Read,
     /// Cancels the write with the id in the header.
@@ -199,7 +209,19 @@ pub enum HistoryItem<E = IndexEntry> {
     Unchanged(Arc<RecordHeader>, Option<Key>),
 }
 
+/// An item with its number.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NumberedItem {
+    pub sequence: Sequence,
+    pub item: HistoryItem,
+}
+
 impl<E> HistoryItem<E> {
+    pub(crate) const fn header_mut(&mut self) -> &mut Arc<RecordHeader> {
+        let (Self::Change(KeyChange { header, .. }) | Self::Unchanged(header, _)) = self;
+        header
+    }
+
     pub fn header(&self) -> &Arc<RecordHeader> {
         match self {
             Self::Change(KeyChange { header, .. }) | Self::Unchanged(header, _) => header,
@@ -231,8 +253,7 @@ impl<E> HistoryItem<E> {
 
     /// Gives this item a header of its own, with the message of its record.
     pub(crate) fn set_message(&mut self, message: Message) {
-        let (Self::Change(KeyChange { header, .. }) | Self::Unchanged(header, _)) = self;
-        Arc::make_mut(header).message = Some(message);
+        Arc::make_mut(self.header_mut()).message = Some(message);
     }
 
     pub fn as_change(&self) -> Option<&KeyChange<E>> {
@@ -284,6 +305,7 @@ impl RecordHeader {
             outcome: RecordOutcome::Applied,
             write_id: None,
             message: None,
+            record: None,
         }
     }
 

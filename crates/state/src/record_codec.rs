@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bitacora_types::{Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, WriteId};
 use bytes::{Buf, BufMut};
 
-use crate::command::{Format, HistoryLimit, get_rights, put_rights};
+use crate::command::{Format, HistoryLimit, SparedCutoffs, get_rights, put_rights};
 use crate::entry_codec::{EntryHeader, put_content, put_header, put_key_len};
 use crate::kv::with_digest;
 use crate::record::{
@@ -20,6 +20,8 @@ const OUTCOME_REJECTED: u8 = 1;
 const OUTCOME_DUPLICATE: u8 = 2;
 /// Precedes the optional message. The outcome follows, so this differs from all outcomes.
 const MESSAGE_TAG: u8 = 3;
+/// Precedes the optional numbers of the record, which follow the message.
+const RECORD_TAG: u8 = 4;
 
 const ACTION_WRITE: u8 = 1;
 const ACTION_UNDO: u8 = 2;
@@ -37,6 +39,8 @@ const ACTION_RETENTION: u8 = 13;
 const ACTION_TOKEN_WITH_RIGHTS: u8 = 14;
 const ACTION_RESTORE: u8 = 15;
 const ACTION_DISCARD_WITH_MAKERS: u8 = 16;
+const ACTION_SPARING_RETENTION: u8 = 17;
+const ACTION_ERASE: u8 = 18;
 
 // The flags that say which entries a change has.
 const HAS_BEFORE: u8 = 1;
@@ -126,6 +130,11 @@ impl RecordHeader {
             out.put_u8(MESSAGE_TAG);
             put_text(out, Some(message.as_str()));
         }
+        if let Some(record) = &self.record {
+            out.put_u8(RECORD_TAG);
+            out.put_u64_le(record.start);
+            out.put_u64_le(record.end);
+        }
         put_outcome(out, self.outcome);
         put_action(out, &self.action);
     }
@@ -142,6 +151,13 @@ impl RecordHeader {
                 Some((&MESSAGE_TAG, rest)) => {
                     *input = rest;
                     Some(get_text(input)?.parse().ok()?)
+                }
+                _ => None,
+            },
+            record: match input.split_first() {
+                Some((&RECORD_TAG, rest)) => {
+                    *input = rest;
+                    Some(input.try_get_u64_le().ok()?..input.try_get_u64_le().ok()?)
                 }
                 _ => None,
             },
@@ -229,10 +245,23 @@ fn put_action(out: &mut Vec<u8>, action: &Action) {
             out.put_u64_le(first.get());
             put_names(out, makers.iter().map(PrincipalName::as_str));
         }
-        Action::Retention { first, limit } => {
-            out.put_u8(ACTION_RETENTION);
+        Action::Retention {
+            first,
+            limit,
+            spared,
+        } => {
+            out.put_u8(if spared.is_some() {
+                ACTION_SPARING_RETENTION
+            } else {
+                ACTION_RETENTION
+            });
             out.put_u64_le(first.get());
             put_text(out, Some(limit.as_str()));
+            out.extend(spared.map(SparedCutoffs::to_bytes).unwrap_or_default());
+        }
+        Action::Erase { makers } => {
+            out.put_u8(ACTION_ERASE);
+            put_names(out, makers.iter().map(PrincipalName::as_str));
         }
         Action::Restore { last } => {
             out.put_u8(ACTION_RESTORE);
@@ -273,9 +302,20 @@ fn get_action(input: &mut &[u8]) -> Option<Action> {
             first: get_index(input)?,
             makers: get_names(input)?.into(),
         },
-        ACTION_RETENTION => Action::Retention {
+        kind @ (ACTION_RETENTION | ACTION_SPARING_RETENTION) => Action::Retention {
             first: get_index(input)?,
             limit: get_one_of(input, HistoryLimit::ALL, HistoryLimit::as_str)?,
+            spared: if kind == ACTION_SPARING_RETENTION {
+                Some(SparedCutoffs {
+                    earlier_changes: get_index(input)?,
+                    last_changes: get_index(input)?,
+                })
+            } else {
+                None
+            },
+        },
+        ACTION_ERASE => Action::Erase {
+            makers: get_names(input)?.into(),
         },
         ACTION_RESTORE => Action::Restore {
             last: get_index(input)?,

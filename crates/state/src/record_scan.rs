@@ -41,6 +41,15 @@ pub enum Detail {
     Summary,
 }
 
+/// What a read does before [`StateView::records_start`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Coverage {
+    /// It fails.
+    Complete,
+    /// It has the spared changes.
+    Partial,
+}
+
 /// Which records to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordScan {
@@ -52,6 +61,7 @@ pub struct RecordScan {
     /// The maximum number of records, at least 1.
     pub limit: usize,
     pub detail: Detail,
+    pub coverage: Coverage,
 }
 
 impl RecordScan {
@@ -76,6 +86,8 @@ pub struct RecordPage {
     pub large: Option<Index>,
     /// The applied entries that were not scanned. If it is empty, it is where the scan has ended.
     pub rest: Range<Index>,
+    /// [`StateView::records_start`] at the time of the scan.
+    pub complete_from: Index,
 }
 
 /// What the items of a page do not tell about their record.
@@ -86,6 +98,8 @@ pub struct RecordExtras {
     pub omitted: u64,
     /// How many items were only [counted](ItemVerdict::Count).
     pub other_keys: u64,
+    /// Some of its items were removed.
+    pub is_partial: bool,
 }
 
 /// What a page does with an item.
@@ -131,6 +145,10 @@ struct RecordProgress {
     /// How many of its items the page has. They are the last ones of the page.
     len: usize,
     memory_bytes: usize,
+    /// How many of its items are shown.
+    shown: u64,
+    /// How many items it had.
+    total: u64,
     extras: RecordExtras,
 }
 
@@ -142,10 +160,20 @@ impl Progress {
             || self.large.is_some()
     }
 
-    fn add(&mut self, scan: &RecordScan, item: Cow<'_, HistoryItem>, verdict: ItemVerdict) {
-        if let Some(message) = &item.header().message {
+    /// `verdict` is `None` for an item that is not shown.
+    fn add(&mut self, scan: &RecordScan, item: Cow<'_, HistoryItem>, verdict: Option<ItemVerdict>) {
+        let header = item.header();
+        if let Some(message) = &header.message {
             self.record.extras.message = Some(message.clone());
         }
+        self.record.total = match &header.record {
+            Some(sequences) => sequences.end.saturating_sub(sequences.start),
+            None => self.record.total.saturating_add(1),
+        };
+        let Some(verdict) = verdict else {
+            return;
+        };
+        self.record.shown += 1;
         match verdict {
             ItemVerdict::Select if scan.keys.as_ref().is_none_or(|keys| item.is_within(keys)) => {
                 self.push(scan, item);
@@ -181,7 +209,8 @@ impl Progress {
     }
 
     fn finish_record(&mut self, index: Index) {
-        let record = std::mem::take(&mut self.record);
+        let mut record = std::mem::take(&mut self.record);
+        record.extras.is_partial = record.shown < record.total;
         let has_selected_items = record.memory_bytes > 0;
         if !has_selected_items {
             return;
@@ -200,7 +229,7 @@ impl StateView {
     /// A page of the items that `scan` selects and `is_wanted` accepts.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] if the scan begins before [`Self::records_start`],
+    /// [`ReadError::Compacted`] if a complete scan begins before [`Self::records_start`],
     /// [`ReadError::Lost`] if it begins after an entry that a restore lacks, and the other errors
     /// if a table cannot be read.
     pub fn records(
@@ -226,8 +255,8 @@ impl StateView {
         scan: &RecordScan,
         mut judge: impl FnMut(&HistoryItem) -> ItemVerdict,
     ) -> Result<RecordPage, ReadError> {
-        self.check_records_retained(scan.indexes.start)?;
-        let start = scan.indexes.start;
+        self.check_coverage(scan.indexes.start, scan.coverage)?;
+        let start = scan.indexes.start.max(self.spared.last_changes);
         let end = scan.indexes.end.min(self.next_index()).max(start);
         let mut progress = Progress::default();
         let mut next = None;
@@ -260,7 +289,15 @@ impl StateView {
             extras: progress.extras,
             large: progress.large,
             rest,
+            complete_from: self.records_start(),
         })
+    }
+
+    fn check_coverage(&self, from: Index, coverage: Coverage) -> Result<(), ReadError> {
+        match coverage {
+            Coverage::Complete => self.check_records_retained(from),
+            Coverage::Partial => self.check_not_lost(from),
+        }
     }
 
     /// A piece of the applied record `index`, with the items that `is_wanted` accepts. `from` is
@@ -273,9 +310,10 @@ impl StateView {
         &self,
         index: Index,
         from: Option<Sequence>,
+        coverage: Coverage,
         is_wanted: impl Fn(&HistoryItem) -> bool,
     ) -> Result<RecordPiece, ReadError> {
-        self.check_records_retained(index)?;
+        self.check_coverage(index, coverage)?;
         let from = match from {
             Some(from) => from,
             None if index >= self.changes.complete_from() => self.changes.sequence(index),
@@ -284,14 +322,18 @@ impl StateView {
                 first
             }
         };
-        let items = match self.changes.get(from) {
-            Some(_) => Either::Left(self.changes.since(from).map(Cow::Borrowed).map(Ok)),
-            None => Either::Right(self.stored()?.items(from).map_ok(Cow::Owned)),
+        let items = if self.changes.get(from).is_some() {
+            let recent = self.changes.since(from).map(Cow::Borrowed);
+            Either::Left((from..).zip(recent).map(Ok))
+        } else {
+            let stored = self.stored()?.items(from);
+            Either::Right(stored.map_ok(|found| (found.sequence, Cow::Owned(found.item))))
         };
+        let rule = self.history_rule();
         let mut piece = RecordPiece::default();
         let mut scanned_bytes = 0;
-        for (item, sequence) in items.zip(from..) {
-            let item = item?;
+        for found in items {
+            let (sequence, item) = found?;
             if item.index() != index {
                 break;
             }
@@ -300,7 +342,7 @@ impl StateView {
                 break;
             }
             scanned_bytes += item.memory_len();
-            if is_wanted(&item) {
+            if rule.shows(&item) && is_wanted(&item) {
                 piece.items.push(item.into_owned());
             }
         }
@@ -312,11 +354,12 @@ impl StateView {
         &self,
         index: Index,
     ) -> impl Iterator<Item = Result<KeyChange, ReadError>> {
-        let first = self.record_piece(index, None, |_| true);
+        let read = move |from| self.record_piece(index, from, Coverage::Complete, |_| true);
+        let first = read(None);
         let pieces = std::iter::successors(Some(first), move |previous| {
             // An error is the last element.
             let next = previous.as_ref().ok()?.next?;
-            Some(self.record_piece(index, Some(next), |_| true))
+            Some(read(Some(next)))
         });
         pieces
             .map_ok(|piece| piece.items)
@@ -333,7 +376,7 @@ impl StateView {
         if index >= self.next_index() {
             return Ok(None);
         }
-        let piece = self.record_piece(self.skip_lost(index), None, |_| true)?;
+        let piece = self.record_piece(self.skip_lost(index), None, Coverage::Complete, |_| true)?;
         Ok(piece.items.first().map(|item| item.header().wall_unix_ms))
     }
 
@@ -385,12 +428,13 @@ impl StateView {
         };
         let item_cost = if span.is_some() { STORED_ITEM_COST } else { 1 };
 
+        let rule = self.history_rule();
         let mut items = items.peekable();
         while let Some(item) = items.next() {
             let item = item?;
             let index = item.index();
             progress.cost += item_cost;
-            let verdict = judge(&item);
+            let verdict = rule.shows(&item).then(|| judge(&item));
             progress.add(scan, item, verdict);
             // If the next item is an error, the next iteration returns it.
             let next = items
@@ -451,6 +495,7 @@ mod tests {
                 keys: None,
                 limit: 9,
                 detail,
+                coverage: Coverage::Complete,
             },
             |_| true,
         )
@@ -484,7 +529,10 @@ mod tests {
             (Some(large), large.next())
         );
 
-        let read = |from| view.record_piece(large, from, |_| true).unwrap();
+        let read = |from| {
+            view.record_piece(large, from, Coverage::Complete, |_| true)
+                .unwrap()
+        };
         let pieces = std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?))));
         let pieces: Vec<_> = pieces.map(|piece| piece.items).collect();
         assert!(pieces.len() > 3);

@@ -12,6 +12,84 @@ pub struct Retention {
     /// here.
     pub changes_end: Index,
     pub limit: HistoryLimit,
+    /// `None` if it spares no change.
+    pub spared: Option<SparedCutoffs>,
+}
+
+/// From where on the last changes of each key are kept, although they are before the cutoff.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SparedCutoffs {
+    /// For the nine changes before the last one.
+    pub earlier_changes: Index,
+    /// For the last change. Nothing before it is kept.
+    pub last_changes: Index,
+}
+
+impl SparedCutoffs {
+    /// Its encoding in proposals and records.
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        [self.earlier_changes, self.last_changes]
+            .map(|index| index.get().to_le_bytes())
+            .concat()
+    }
+}
+
+/// All cutoffs of the history.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Cutoffs {
+    /// The first entry from which all records are kept.
+    pub records: Index,
+    pub spared: SparedCutoffs,
+}
+
+impl Cutoffs {
+    /// The cutoffs that keep nothing before this index.
+    pub const fn all(index: Index) -> Self {
+        Self {
+            records: index,
+            spared: SparedCutoffs {
+                earlier_changes: index,
+                last_changes: index,
+            },
+        }
+    }
+
+    /// Only the cutoff of the records.
+    pub fn of_records(records: Index) -> Self {
+        Self {
+            records,
+            ..Self::default()
+        }
+    }
+
+    /// The later one of each cutoff.
+    #[must_use]
+    pub fn max(self, other: Self) -> Self {
+        Self {
+            records: self.records.max(other.records),
+            spared: SparedCutoffs {
+                earlier_changes: self
+                    .spared
+                    .earlier_changes
+                    .max(other.spared.earlier_changes),
+                last_changes: self.spared.last_changes.max(other.spared.last_changes),
+            },
+        }
+    }
+
+    /// The same cutoffs, but in their order and not after `end`.
+    #[must_use]
+    pub(crate) fn clamped(self, end: Index) -> Self {
+        let records = self.records.min(end);
+        let earlier_changes = self.spared.earlier_changes.min(records);
+        Self {
+            records,
+            spared: SparedCutoffs {
+                earlier_changes,
+                last_changes: self.spared.last_changes.min(earlier_changes),
+            },
+        }
+    }
 }
 
 names! {
@@ -26,8 +104,17 @@ impl Retention {
     /// The length of [`Self::to_bytes`].
     pub(crate) const BYTES: usize = 25;
 
-    /// Its encoding in proposals, snapshots and the hash of the state. The first byte is never 0,
-    /// so a snapshot can store zeros for no retention.
+    /// The cutoffs that it asks for.
+    pub const fn cutoffs(self) -> Cutoffs {
+        let records = self.cutoff.index;
+        match self.spared {
+            Some(spared) => Cutoffs { records, spared },
+            None => Cutoffs::all(records),
+        }
+    }
+
+    /// Its encoding in proposals, snapshots and the hash of the state, without `spared`. The first
+    /// byte is never 0, so a snapshot can store zeros for no retention.
     pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         let mut out = bytes.as_mut_slice();
@@ -57,6 +144,7 @@ impl Retention {
             cutoff,
             changes_end: Index::new(input.get_u64_le()),
             limit,
+            spared: None,
         })
     }
 }

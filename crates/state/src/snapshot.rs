@@ -27,6 +27,7 @@ pub use self::history::{History, HistoryDecoder, HistorySink, HistorySummary};
 use crate::command::{Format, Retention, UnsupportedFormat};
 use crate::dedup::WriteRecord;
 use crate::entry_codec::{self, HEADER_BYTES};
+use crate::erasures::Erasure;
 use crate::kv::{KEY_OVERHEAD_BYTES, StateView};
 use crate::leases::Lease;
 use crate::owner::Owner;
@@ -47,6 +48,8 @@ const FRAME_BYTES: u64 = 8 + 1 + 17 + 5 * 8 + 6 * 8 + 16 + 4;
 const LEASE_BYTES: u64 = 33;
 /// What precedes an encoded token.
 const TOKEN_FIXED_BYTES: u64 = 8 + 4;
+/// An erasure, without its key.
+const ERASURE_FIXED_BYTES: u64 = 2 + 2 * 8;
 /// A write with an id, without the id and the outcome.
 const WRITE_FIXED_BYTES: u64 = 32 + 16 + 1 + 4;
 
@@ -158,6 +161,11 @@ fn sections(view: &StateView) -> impl Iterator<Item = Section<'_>> + Send {
         .chain(retention_field(view).map(|bytes| Section::Bytes(bytes.to_vec())))
         .chain(lost_list(view).map(Section::Number))
         .chain(ancestry_field(view).map(Section::Bytes))
+        .chain(key_history_list(view).map(Section::Number))
+        .chain(
+            view.erasures()
+                .map(|(key, erasure)| Section::Erasure(key, *erasure)),
+        )
         .chain(counters.map(Section::Number))
         .chain(once(Section::Bytes(view.hash().to_bytes().to_vec())))
         .chain(once(Section::Checksum))
@@ -190,6 +198,14 @@ fn lost_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
     )
 }
 
+/// The numbers of [`Format::KEY_HISTORY`] and the number of the erasures, if the format has them.
+fn key_history_list(view: &StateView) -> impl Iterator<Item = u64> + Send {
+    let count = view.values.erasures.len() as u64;
+    view.key_history_numbers()
+        .into_iter()
+        .flat_map(move |numbers| numbers.into_iter().chain([count]))
+}
+
 /// The length of the ancestry and its bytes, if the format has them.
 fn ancestry_field(view: &StateView) -> Option<Vec<u8>> {
     (view.format() >= Format::TIMELINES).then(|| {
@@ -216,6 +232,8 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         (view.tokens_len() as u64, TOKEN_FIXED_BYTES),
         (tombstone_list(view).count() as u64, 8),
         (lost_list(view).count() as u64, 8),
+        (key_history_list(view).count() as u64, 8),
+        (view.values.erasures.len() as u64, ERASURE_FIXED_BYTES),
     ];
     let content = [
         extra.len() as u64,
@@ -227,6 +245,7 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         },
         view.writes.content_bytes(),
         view.tokens.total_bytes(),
+        view.values.erasures.key_bytes(),
         ancestry_field(view).map_or(0, |bytes| bytes.len() as u64),
         retention_field(view).map_or(0, |bytes| bytes.len() as u64),
     ];
@@ -247,6 +266,7 @@ enum Section<'a> {
     Write(Owner, &'a WriteId, &'a WriteRecord),
     Lease(LeaseId, Lease),
     Token(TokenId, &'a Token),
+    Erasure(&'a Key, Erasure),
     Number(u64),
     Bytes(Vec<u8>),
     /// The CRC of all bytes before it.
@@ -283,6 +303,12 @@ impl<I> ChunkEncoder<'_, I> {
             Section::Lease(id, lease) => put_lease(&mut self.pending, id, lease),
             Section::Token(id, token) => put_token(&mut self.pending, id, token),
             Section::Write(owner, id, write) => put_write(&mut self.pending, owner, id, write),
+            Section::Erasure(key, erasure) => {
+                entry_codec::put_key_len(&mut self.pending, key);
+                self.put(key.as_bytes());
+                self.pending.put_u64_le(erasure.index.get());
+                self.pending.put_u64_le(erasure.values_end.get());
+            }
             Section::Checksum => {
                 let crc = crc32c::crc32c_append(self.crc, &self.pending);
                 self.put(&crc.to_le_bytes());

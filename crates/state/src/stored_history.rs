@@ -7,7 +7,7 @@ use bitacora_types::{Index, Key};
 use itertools::{Either, Itertools};
 
 use crate::key_range::KeyRange;
-use crate::record::{HistoryItem, Sequence};
+use crate::record::{HistoryItem, NumberedItem, Sequence};
 use crate::tables::{HistorySpan, KeyIndex, ReadError, Records, Tables};
 
 /// If a range has this many keys in the index of a table, the table is scanned instead.
@@ -16,8 +16,6 @@ const INDEXED_KEYS_MAX: usize = 256;
 const SCANNED_PER_LOOKUP: u64 = 8;
 /// [`StoredHistory::first_changes`] has this many keys in memory, however many tables there are.
 const PAGE_KEYS: usize = 1024;
-/// A table is read only forwards, so a reverse scan reads this many items at a time.
-const WINDOW_ITEMS: usize = 128;
 
 /// The order in which a scan visits the history.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,15 +42,18 @@ pub(crate) struct StoredHistory<'a> {
 
 impl<'a> StoredHistory<'a> {
     /// See [`Tables::items`].
-    pub(crate) fn items(self, from: Sequence) -> Records<'a, HistoryItem> {
+    pub(crate) fn items(self, from: Sequence) -> Records<'a, NumberedItem> {
         self.tables.items(from)
     }
 
     pub(crate) fn get(self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        self.tables.item(sequence)
+        match self.tables.item_from(sequence)? {
+            Some(found) if found.sequence == sequence => Ok(found.item),
+            _ => Err(ReadError::Removed),
+        }
     }
 
-    /// The first of some items for which `is_before` is false.
+    /// The number after the last of some items for which `is_before` is true, or else their start.
     fn partition_point(
         self,
         mut rest: Range<Sequence>,
@@ -60,10 +61,11 @@ impl<'a> StoredHistory<'a> {
     ) -> Result<Sequence, ReadError> {
         while !rest.is_empty() {
             let middle = rest.start.midpoint(rest.end);
-            rest = if is_before(&self.get(middle)?) {
-                middle + 1..rest.end
-            } else {
-                rest.start..middle
+            rest = match self.tables.item_from(middle)? {
+                Some(found) if found.sequence < rest.end && is_before(&found.item) => {
+                    found.sequence + 1..rest.end
+                }
+                _ => rest.start..middle,
             };
         }
         Ok(rest.start)
@@ -84,11 +86,13 @@ impl<'a> StoredHistory<'a> {
     pub(crate) fn seek(self, index: Index) -> Result<(Sequence, &'a [HistorySpan]), ReadError> {
         let all = self.tables.history();
         let (_, spans) = all.split_at(all.partition_point(|span| span.indexes.end <= index));
-        let sequence = match spans.first() {
-            Some(span) => self.sequence(span, index)?,
-            None => self.tables.frontier().sequence,
+        let Some((span, later)) = spans.split_first() else {
+            return Ok((self.tables.frontier().sequence, spans));
         };
-        Ok((sequence, spans))
+        let sequence = self.sequence(span, index)?;
+        // A sparse table may have no item from there on.
+        let is_at_end = sequence == span.sequences.end;
+        Ok((sequence, if is_at_end { later } else { spans }))
     }
 
     /// See [`Tables::indexed_keys`].
@@ -139,7 +143,7 @@ impl<'a> StoredHistory<'a> {
     ) -> Result<Records<'a, HistoryItem>, ReadError> {
         let sequences = from..span.sequences.end;
         let Some(found) = self.lookup(&[KeyIndex::Changed], &sequences, keys)? else {
-            return Ok(self.items(from));
+            return Ok(self.read(sequences, Direction::Forward));
         };
         Ok(Box::new(
             found.into_iter().map(move |sequence| self.get(sequence)),
@@ -193,23 +197,17 @@ impl<'a> StoredHistory<'a> {
 
     /// Reads consecutive items of one table.
     fn read(self, sequences: Range<Sequence>, direction: Direction) -> Records<'a, HistoryItem> {
-        let end = sequences.end;
-        let read_from = move |from| (from..end).zip(self.items(from)).map(|(_, item)| item);
-        if direction == Direction::Forward {
-            return Box::new(read_from(sequences.start));
-        }
-
-        let window_starts = sequences.step_by(WINDOW_ITEMS).collect_vec();
-        let read_window_reversed = move |from| {
-            let window = read_from(from).take(WINDOW_ITEMS).collect_vec();
-            window.into_iter().rev()
+        let items = match direction {
+            _ if sequences.is_empty() => return Box::new(std::iter::empty()),
+            Direction::Forward => self.tables.items(sequences.start),
+            Direction::Reverse => self.tables.items_back(sequences.end - 1),
         };
-        Box::new(
-            window_starts
-                .into_iter()
-                .rev()
-                .flat_map(read_window_reversed),
-        )
+        // The limit on their count keeps a complete table from reading a block beyond them.
+        let count = usize::try_from(sequences.end - sequences.start).unwrap_or(usize::MAX);
+        let within = items.take(count).take_while(
+            move |read| !matches!(read, Ok(found) if !sequences.contains(&found.sequence)),
+        );
+        Box::new(within.map_ok(|found| found.item))
     }
 
     /// The items of the record that has the item `sequence`. All of them are within `bounds`.
@@ -218,7 +216,11 @@ impl<'a> StoredHistory<'a> {
         sequence: Sequence,
         bounds: Range<Sequence>,
     ) -> Result<Range<Sequence>, ReadError> {
-        let index = self.get(sequence)?.index();
+        let item = self.get(sequence)?;
+        if let Some(record) = &item.header().record {
+            return Ok(record.start.max(bounds.start)..record.end.min(bounds.end));
+        }
+        let index = item.index();
         let is_in_record = |other| -> Result<bool, ReadError> {
             Ok(bounds.contains(&other) && self.get(other)?.index() == index)
         };

@@ -6,7 +6,7 @@ use std::ops::{Range, RangeInclusive};
 
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
 
-use crate::record::{HistoryItem, Sequence};
+use crate::record::{HistoryItem, NumberedItem, Sequence};
 
 /// Why a value or a change cannot be read. It depends on the node, so it is never an outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +21,9 @@ pub enum ReadError {
         /// The time of the oldest record, in milliseconds since 1970.
         oldest_unix_ms: Option<u64>,
     },
+    /// An administrator has erased the values that the key got before the entry `values_end`.
+    #[error("the values of {:?} before index {values_end} are erased", .key.to_string_lossy())]
+    Erased { key: Key, values_end: Index },
     /// The reader has seen an entry from `first` on, but the restore at the entry `restore` lacks
     /// these entries.
     #[error("the entries from index {first} on were lost before the restore at index {restore}")]
@@ -54,11 +57,13 @@ pub struct Frontier {
     pub index: Index,
 }
 
-/// The items of one history table: all those of some consecutive entries.
+/// The items of one history table, which are those of some consecutive entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistorySpan {
     pub sequences: Range<Sequence>,
     pub indexes: Range<Index>,
+    /// The table has only spared items. The other numbers of the span were removed.
+    pub is_sparse: bool,
     /// No entry from this index up to the table has changed a key.
     pub earlier_changes_end: Index,
     /// The wall clock of the first item, in milliseconds since 1970.
@@ -79,6 +84,16 @@ pub struct HistoryStart {
 }
 
 impl HistoryStart {
+    /// The start of a sparse table whose first item this is.
+    pub fn of_spared(first: &NumberedItem) -> Self {
+        let record = first.item.header().record.as_ref();
+        Self {
+            sequence: record.map_or(first.sequence, |record| record.start),
+            index: first.item.index(),
+            earlier_changes_end: first.item.index(),
+        }
+    }
+
     /// Moves past the first item.
     pub fn skip(&mut self, item: &HistoryItem) {
         self.sequence += 1;
@@ -122,15 +137,19 @@ pub trait Tables: fmt::Debug + Send + Sync {
     /// [`ReadError::Removed`] if its table is gone.
     fn read_value(&self, value: ValueRef, metadata: KeyMetadata) -> Result<KeyEntry, ReadError>;
 
-    /// The item with this number. Blocks.
+    /// The item with this number. In a sparse table, that may be the next one of the table, or
+    /// `None`. Blocks.
     ///
     /// # Errors
     /// [`ReadError::Damaged`] if the item is unreadable, and [`ReadError::Removed`] if its table
     /// is gone.
-    fn item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError>;
+    fn item_from(&self, sequence: Sequence) -> Result<Option<NumberedItem>, ReadError>;
 
-    /// The items from this one to the end of its table. Blocks.
-    fn items(&self, from: Sequence) -> Records<'_, HistoryItem>;
+    /// The items from this number to the end of its table. Blocks.
+    fn items(&self, from: Sequence) -> Records<'_, NumberedItem>;
+
+    /// The items from this number back to the start of its table. Blocks.
+    fn items_back(&self, from: Sequence) -> Records<'_, NumberedItem>;
 
     /// The keys from `first_key` on in the table that has the item `from`, in order. Each has
     /// those of its items that are not before `from`, which may be none. Blocks.

@@ -983,7 +983,7 @@ fn model_apply(model: &mut Model, index: Index, command: &Command) -> Outcome {
             }
         }
         Command::Upgrade { .. } => Outcome::Noop,
-        Command::Discard(_) | Command::Retention(_) => Outcome::Applied,
+        Command::Discard(_) | Command::Retention(_) | Command::Erase(_) => Outcome::Applied,
         Command::Idempotent { .. } | Command::Cancel { .. } | Command::Token(_) => {
             unreachable!("the model has neither ids nor tokens")
         }
@@ -1404,6 +1404,7 @@ fn the_rights_of_tokens_count_against_the_size_of_a_page() {
         keys: None,
         limit: 9,
         detail: Detail::Summary,
+        coverage: Coverage::Complete,
     };
     let page = state.current().records(&scan, |_| true).unwrap();
     assert_eq!((page.items.len(), page.rest.start), (1, Index::new(2)));
@@ -2132,7 +2133,7 @@ proptest! {
             let before = place.checked_sub(1).map(|place| &seen[place]);
             let changes = changes_since(now, index, &KeyRange::all(), 1);
             let changes: Vec<_> = changes.iter().filter(|change| change.index == index).collect();
-            let scan = RecordScan { indexes: index..index.next(), is_reverse: place % 2 == 0, keys: None, limit: 1, detail: Detail::Whole };
+            let scan = RecordScan { indexes: index..index.next(), is_reverse: place % 2 == 0, keys: None, limit: 1, detail: Detail::Whole, coverage: Coverage::Complete };
             let record = now.records(&scan, |_| true).unwrap().items;
             prop_assert!(record.iter().filter_map(HistoryItem::as_change).eq(changes.iter().copied()));
             prop_assert!(!record.is_empty());

@@ -8,11 +8,12 @@
 use std::ops::{Range, RangeInclusive};
 
 use bitacora_types::Index;
-use itertools::Itertools;
+use itertools::{Either, Itertools};
 
 use crate::kv::StateView;
 use crate::record::{Action, HistoryItem};
-use crate::record_scan::{Detail, Part, RecordScan};
+use crate::record_scan::{Coverage, Detail, Part, RecordScan};
+use crate::stored_history::Direction;
 use crate::tables::ReadError;
 
 /// Clocks that differ by at most this many milliseconds are not wrong.
@@ -172,6 +173,15 @@ impl RecordTimes for StateView {
     }
 }
 
+/// How far the spared items have expired.
+#[derive(Default)]
+struct SparedSearch {
+    /// The first one after all that have expired.
+    first_kept: Option<Index>,
+    /// One from there on has a right time that has not expired, so later records do not matter.
+    is_final: bool,
+}
+
 impl StateView {
     /// The first entry after the time `unix_ms`, or else the next one. `now_unix_ms` is this node's
     /// clock.
@@ -221,9 +231,9 @@ impl StateView {
         Ok(self.entry_before(after).unwrap_or_default())
     }
 
-    /// The index after the oldest records that are all before the time `unix_ms`. A record that is
-    /// later than `now_unix_ms` counts among them if the next right one does. `None` if there are
-    /// none, or only those of retention itself.
+    /// The index after the oldest records that are all before the time `unix_ms`, or removed. A
+    /// record that is later than `now_unix_ms` counts among them if the next right one does. `None`
+    /// if there are none, or only those of retention itself.
     ///
     /// # Errors
     /// [`ReadError::Damaged`] if the table that has this time is damaged.
@@ -233,9 +243,61 @@ impl StateView {
         };
         let start = self.records_start();
         let horizon = horizon(unix_ms, now_unix_ms);
-        let kept = self.first_within(start..self.next_index(), &(unix_ms..=horizon))?;
-        let end = self.end_of_last_within(start..kept, &(0..=last_expired))?;
-        Ok((!self.has_only_retention(start..end)).then_some(end))
+        let unexpired = unix_ms..=horizon;
+        let cutoffs = self.cutoffs();
+        let spared = self.find_unexpired_spared(&unexpired)?;
+        if !spared.is_final {
+            let kept = self.first_within(start..self.next_index(), &unexpired)?;
+            let end = self.end_of_last_within(start..kept, &(0..=last_expired))?;
+            if !self.has_only_retention(start..end) {
+                return Ok(Some(end));
+            }
+        }
+        // What retention by size has removed may still be in files and in stored results, and its
+        // time is unknown. So the cut also passes it.
+        let end = spared.first_kept.unwrap_or(cutoffs.records);
+        Ok((end > cutoffs.spared.last_changes).then_some(end))
+    }
+
+    /// Reads the spared items up to the first one whose time is among `unexpired`.
+    fn find_unexpired_spared(
+        &self,
+        unexpired: &RangeInclusive<u64>,
+    ) -> Result<SparedSearch, ReadError> {
+        let rule = self.history_rule();
+        let mut search = SparedSearch::default();
+        for Part { indexes, span } in
+            self.parts(rule.cutoffs.spared.last_changes..rule.cutoffs.records)
+        {
+            let items = match span {
+                // It is not read, so damage does not keep it from expiring.
+                Some(span)
+                    if span.times.end() < unexpired.start() && search.first_kept.is_none() =>
+                {
+                    continue;
+                }
+                Some(span) => {
+                    Either::Left(
+                        self.stored()?
+                            .scan(span, indexes, None, Direction::Forward)?,
+                    )
+                }
+                None => Either::Right(self.changes.of_entries(indexes).cloned().map(Ok)),
+            };
+            for item in items.filter_ok(|item| rule.shows(item)) {
+                let header = item?.header().clone();
+                if header.wall_unix_ms < *unexpired.start() {
+                    search.first_kept = None;
+                    continue;
+                }
+                search.first_kept.get_or_insert(header.position.index);
+                if unexpired.contains(&header.wall_unix_ms) {
+                    search.is_final = true;
+                    return Ok(search);
+                }
+            }
+        }
+        Ok(search)
     }
 
     /// Whether all these records are known to be those of retention. True if there are none.
@@ -246,6 +308,7 @@ impl StateView {
             keys: None,
             limit: 1,
             detail: Detail::Whole,
+            coverage: Coverage::Complete,
         };
         let mut has_other = false;
         // Selects only the first item of another kind, which ends the page.
@@ -293,7 +356,8 @@ impl StateView {
                 return Ok(Some(indexes));
             }
             let items = self.stored()?.items(span.sequences.start);
-            items.process_results(|items| items.filter_map(|item| matching(&item)).minmax())?
+            items
+                .process_results(|items| items.filter_map(|found| matching(&found.item)).minmax())?
         } else {
             let items = self.changes.of_entries(indexes.clone());
             items.filter_map(matching).minmax()

@@ -27,6 +27,7 @@ use crate::record::{MAKERS_MAX, Makers};
 
 /// Maximum number of tokens.
 pub const TOKENS_MAX: usize = 10_000;
+
 /// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {

@@ -4,10 +4,11 @@
 use std::io;
 use std::sync::Arc;
 
-use bitacora_types::{Content, IndexEntry, Key, KeyEntry, KeyMetadata, Value, ValueRef};
+use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, KeyMetadata, Value, ValueRef};
 use imbl::Vector;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::erasures::Erasures;
 use crate::record::{HistoryItem, KeyChange};
 use crate::tables::{ReadError, Tables};
 
@@ -93,6 +94,7 @@ pub struct Values {
     pub(crate) first_id: u64,
     unflushed: Vector<LargeValue>,
     pub(crate) unflushed_bytes: u64,
+    pub(crate) erasures: Erasures,
 }
 
 impl Values {
@@ -102,9 +104,11 @@ impl Values {
     /// # Errors
     /// [`ReadError::NotCached`] if the value is only on disk and this view must not block,
     /// [`ReadError::Damaged`] if it is unreadable or does not match the entry, and
-    /// [`ReadError::Removed`] if its table is gone.
+    /// [`ReadError::Removed`] if its table is gone. [`ReadError::Erased`] if it is erased.
     pub fn load(&self, key: &Key, entry: &IndexEntry) -> Result<KeyEntry, ReadError> {
+        self.check_not_erased(key, entry)?;
         let value = match entry.content() {
+            Content::Erased => return Err(self.erased(key, entry)),
             Content::Inline(entry) => return Ok(entry.clone()),
             Content::Reference(value) => value,
         };
@@ -134,6 +138,27 @@ impl Values {
                 ReadError::Damaged(_) => damaged(),
                 error => error,
             })
+    }
+
+    /// Refuses an entry whose value is erased.
+    ///
+    /// # Errors
+    /// [`ReadError::Erased`].
+    pub fn check_not_erased(&self, key: &Key, entry: &IndexEntry) -> Result<(), ReadError> {
+        if matches!(entry.content(), Content::Erased) || self.erasures.covers(key, entry) {
+            return Err(self.erased(key, entry));
+        }
+        Ok(())
+    }
+
+    fn erased(&self, key: &Key, entry: &IndexEntry) -> ReadError {
+        // A table may follow an erasure that this state has not replayed yet.
+        let values_end = self.erasures.get(key).map(|erasure| erasure.values_end);
+        let after_entry = entry.metadata().modify_index.next();
+        ReadError::Erased {
+            key: key.clone(),
+            values_end: values_end.unwrap_or_default().max(after_entry),
+        }
     }
 
     /// The value with this id, if it is not in a table yet.
@@ -217,25 +242,34 @@ pub trait Load {
     fn load(&self, values: &Values) -> Result<Self::Loaded, ReadError>;
 }
 
-/// An entry of the history whose value may be damaged.
+/// An entry of the history whose value may be damaged or erased.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Salvaged {
     Intact(KeyEntry),
     Damaged(KeyMetadata),
+    /// `values_end` is that of [`ReadError::Erased`].
+    Erased {
+        metadata: KeyMetadata,
+        values_end: Index,
+    },
 }
 
-/// Loads an item without failing at a damaged value.
+/// Loads an item without failing at a damaged or an erased value.
 #[derive(Debug, Clone)]
 pub struct Salvage(pub HistoryItem);
 
 impl KeyChange {
-    /// Like [`Load::load`], but a damaged value is no error.
+    /// Like [`Load::load`], but a damaged or an erased value is no error.
     ///
     /// # Errors
-    /// Those of [`Values::load`], except for [`ReadError::Damaged`].
+    /// Those of [`Values::load`], except for [`ReadError::Damaged`] and [`ReadError::Erased`].
     pub fn salvage(&self, values: &Values) -> Result<KeyChange<Salvaged>, ReadError> {
         self.try_map(|entry| match values.load(&self.key, entry) {
             Err(ReadError::Damaged(_)) => Ok(Salvaged::Damaged(entry.metadata())),
+            Err(ReadError::Erased { values_end, .. }) => Ok(Salvaged::Erased {
+                metadata: entry.metadata(),
+                values_end,
+            }),
             loaded => loaded.map(Salvaged::Intact),
         })
     }

@@ -1,14 +1,17 @@
 //! Garbage collection: rewrites the value tables that have values which nothing needs any more.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bitacora_types::Index;
 use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
+use crate::history::Sweep;
 use crate::snapshot::Snapshot;
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::TableSet;
@@ -37,6 +40,15 @@ impl GarbageShare {
     }
 }
 
+/// What a search for garbage looks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) share: GarbageShare,
+    /// The checkpoint and the history follow the purges before this index. So a table that does not
+    /// is rewritten for any garbage.
+    pub(crate) purges_end: Index,
+}
+
 /// The state of garbage collection. None of it is durable.
 #[derive(Default)]
 pub(crate) struct Collector {
@@ -46,12 +58,19 @@ pub(crate) struct Collector {
     pub(crate) has_changed: bool,
     /// Whether [`Storage::maintain`] has found nothing to do since the last commit.
     pub(crate) is_idle: bool,
-    /// When a history table was last trimmed, or when a rewrite of one has last failed.
-    pub(crate) history_paused_at: Option<Duration>,
+    /// When a history table was last trimmed.
+    pub(crate) trimmed_at: Option<Duration>,
+    /// When a rewrite of history tables has last failed.
+    pub(crate) rewrite_failed_at: Option<Duration>,
     /// The monotonic time of the last search for garbage.
     searched_at: Duration,
-    /// The share of garbage that the last search has looked for.
-    share: GarbageShare,
+    pub(crate) sweep: Sweep,
+    /// The damaged value tables for which the sweep has got a whole round.
+    pub(crate) swept_for_files: BTreeSet<u64>,
+    /// What the last search has looked for.
+    target: Target,
+    /// The tables in which it has found nothing to purge.
+    purged: Vec<Arc<Table>>,
     /// The ids that were needed at the last search. They stay sufficient for the tables in
     /// `rewrites`, because a value that is garbage is never needed again.
     needed: RoaringTreemap,
@@ -108,22 +127,24 @@ impl Collector {
     pub(crate) fn search_if_due(
         &mut self,
         durable: &TableSet,
-        share: GarbageShare,
+        target: Target,
         table_bytes: u64,
         now: Duration,
     ) {
         let tables = u32::try_from(durable.iter().count()).unwrap_or(u32::MAX);
         let has_paused = now >= self.searched_at + SEARCH_PAUSE_PER_TABLE * tables;
-        let is_outdated = self.has_changed && self.rewrites.is_empty();
-        if share != self.share || (is_outdated && has_paused) {
-            self.share = share;
+        let is_outdated = self.has_changed && !self.has_work();
+        // A pass is finished first. Otherwise frequent purges would starve its last tables.
+        let is_new_purge = target.purges_end > self.target.purges_end && !self.has_work();
+        if target.share != self.target.share || is_new_purge || (is_outdated && has_paused) {
+            self.target = target;
             self.searched_at = now;
             self.search(durable, table_bytes);
         }
     }
 
-    pub(crate) const fn has_rewrite(&self) -> bool {
-        !self.rewrites.is_empty()
+    pub(crate) const fn has_work(&self) -> bool {
+        !self.rewrites.is_empty() || !self.purged.is_empty()
     }
 
     /// Groups neighbouring tables that are small or have garbage into rewrites.
@@ -131,11 +152,22 @@ impl Collector {
         let needed = self.needed_ids(durable);
         let mut rewrites = Vec::new();
         let mut group = Rewrite::default();
+        self.purged.clear();
         for table in &durable.values {
             if table.meta.start < needed.unknown_end {
                 continue;
             }
-            let candidate = Rewrite::of(table, &needed.known, self.share)
+            let is_purge_due = table.meta.purged_before < self.target.purges_end.get();
+            let share = if is_purge_due {
+                GarbageShare::Any
+            } else {
+                self.target.share
+            };
+            let rewrite = Rewrite::of(table, &needed.known, share);
+            if is_purge_due && rewrite.as_ref().is_some_and(|rewrite| !rewrite.has_garbage) {
+                self.purged.push(table.clone());
+            }
+            let candidate = rewrite
                 .filter(|rewrite| rewrite.has_garbage || rewrite.raw_bytes < table_bytes / 4);
             match candidate {
                 Some(next) if group.can_append(&next, table_bytes) => group.append(next),
@@ -197,11 +229,17 @@ impl Rewrite {
 }
 
 impl Storage {
-    /// Does the next rewrite that [`Collector::search_if_due`] has found.
+    /// Does the next rewrite that [`Collector::search_if_due`] has found. After the last one, marks the
+    /// tables that needed none.
     pub(crate) fn collect(&self, writer: &mut Collector, durable: &Snapshot) -> io::Result<()> {
-        debug_assert!(writer.has_rewrite(), "a search has found a rewrite");
+        debug_assert!(writer.has_work(), "a search has found work");
         let Some(rewrite) = writer.rewrites.pop() else {
-            return Ok(());
+            let mut purged = std::mem::take(&mut writer.purged);
+            purged.retain(|table| durable.tables.contains(table));
+            let end = writer.target.purges_end;
+            return self
+                .mark_purged(writer, durable, &purged, end)
+                .inspect_err(|_| writer.has_changed = true);
         };
         // A repair or an installed snapshot may have replaced a table since the search.
         let is_current = rewrite
@@ -214,6 +252,7 @@ impl Storage {
         self.rewrite(writer, durable, &rewrite).inspect_err(|_| {
             // The remaining rewrites are larger, so they would not fit either.
             writer.rewrites.clear();
+            writer.purged.clear();
             writer.has_changed = true;
         })
     }
@@ -240,6 +279,11 @@ impl Storage {
         let mut new = None;
         if writer.needed.range_cardinality(span.clone()) > 0 {
             let mut out = TableWriter::create(&self.dir, FileKind::Values, rewrite.file_bytes)?;
+            let purged = rewrite.tables.iter().map(|table| table.meta.purged_before);
+            out.meta.purged_before = purged
+                .min()
+                .unwrap_or_default()
+                .max(writer.target.purges_end.get());
             let records = rewrite
                 .tables
                 .iter()
@@ -255,7 +299,8 @@ impl Storage {
             }
             new = Some(out.finish(span.clone())?);
         }
-        let replace = |tables: &mut TableSet| tables.replace(FileKind::Values, &span, new.as_ref());
+        let replace =
+            |tables: &mut TableSet| tables.replace(FileKind::Values, &span, new.as_slice());
         self.commit(writer, durable.checkpoint.clone(), replace)?;
         Ok(())
     }

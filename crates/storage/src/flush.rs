@@ -1,7 +1,6 @@
 //! Writes the new values and changes of a state to tables.
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,7 +99,7 @@ impl Storage {
         self.drop_reusable_tables()?;
         // The history has no gaps, so a flush omits records only after all tables are pruned.
         let cutoff = if version.tables.history.is_empty() {
-            self.cutoff()
+            self.cutoffs().spared.last_changes
         } else {
             start.index
         };
@@ -139,7 +138,7 @@ impl Storage {
     ) -> io::Result<()> {
         let start = old.end;
         let end = view.frontier();
-        let new_values = self.write_values(view, start.value_id..end.value_id)?;
+        let new_values = self.write_values(view, start)?;
         let all_values = [old.values.as_slice(), &new_values].concat();
         let history = self.write_history(view, start, cutoff, &all_values)?;
         self.require_free(kept_free_bytes)?;
@@ -157,9 +156,9 @@ impl Storage {
         Ok(())
     }
 
-    fn write_values(&self, view: &StateView, ids: Range<u64>) -> io::Result<Vec<Arc<Table>>> {
-        let mut writer = ValueWriter::new(self, ids.start, 2 * self.table_bytes);
-        for id in ids {
+    fn write_values(&self, view: &StateView, start: Frontier) -> io::Result<Vec<Arc<Table>>> {
+        let mut writer = ValueWriter::new(self, start, 2 * self.table_bytes);
+        for id in start.value_id..view.frontier().value_id {
             let value = view
                 .values()
                 .unflushed(id)
@@ -191,9 +190,11 @@ impl Storage {
         if items.peek().is_none() {
             return Ok(None);
         }
-        let mut writer = HistoryWriter::create(&self.dir, start, values)?;
-        for item in items {
-            writer.add(item)?;
+        let mut writer = HistoryWriter::create(&self.dir, start, view.next_index(), values)?;
+        for (sequence, item) in (start.sequence..).zip(items) {
+            let mut item = item.clone();
+            view.remove_erased_values(&mut item);
+            writer.add(sequence, &item)?;
         }
         writer.finish().map(Some)
     }
@@ -251,17 +252,20 @@ pub(crate) struct ValueWriter<'a> {
     storage: &'a Storage,
     table_bytes: u64,
     next_id: u64,
+    /// The values were written from this entry on.
+    first_index: Index,
     /// The table that is being written.
     open: Option<TableWriter>,
     tables: Vec<Arc<Table>>,
 }
 
 impl<'a> ValueWriter<'a> {
-    pub(crate) fn new(storage: &'a Storage, next_id: u64, table_bytes: u64) -> Self {
+    pub(crate) fn new(storage: &'a Storage, start: Frontier, table_bytes: u64) -> Self {
         Self {
             storage,
             table_bytes,
-            next_id,
+            next_id: start.value_id,
+            first_index: start.index,
             open: None,
             tables: Vec::new(),
         }
@@ -284,7 +288,8 @@ impl<'a> ValueWriter<'a> {
 
     /// Finishes the table that is being written, if any. Returns all tables so far.
     pub(crate) fn finish_table(&mut self) -> io::Result<&[Arc<Table>]> {
-        if let Some(table) = self.open.take() {
+        if let Some(mut table) = self.open.take() {
+            table.meta.purged_before = self.first_index.get();
             let span = self.next_id - table.meta.records..self.next_id;
             self.tables.push(table.finish(span)?);
         }

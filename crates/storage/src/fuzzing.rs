@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bitacora_os::Os;
 use bitacora_os::fake::MemDisk;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::command::{Annotation, Command, Proposal};
+use bitacora_state::command::{Annotation, Command, Cutoffs, Proposal};
 use bitacora_state::{Load, State, StateView};
 use bitacora_types::{Index, Key, Position, Term, Value};
 use bytes::Bytes;
@@ -120,7 +120,7 @@ pub fn fuzz_tables(input: &[u8]) {
     read_everything(&view);
     storage.read_records(&view, &RecordsRequest::decode(bytes).unwrap_or_default());
     storage.recover().unwrap();
-    repair_and_maintain(&storage);
+    repair_and_maintain(&storage, &view);
 }
 
 /// Runs each kind of read. Errors are expected; only a panic or a wrong value is a bug.
@@ -143,16 +143,23 @@ fn read_everything(view: &StateView) {
 }
 
 /// Runs each kind of rewrite. Errors are expected; only a panic is a bug.
-fn repair_and_maintain(storage: &Storage) {
+fn repair_and_maintain(storage: &Storage, view: &StateView) {
     for file_number in storage.damaged_tables() {
-        if let Some(repair) = storage.start_repair(file_number) {
-            let _ = storage.finish_repair(&repair);
+        let Some(mut repair) = storage.start_repair(file_number) else {
+            continue;
+        };
+        if let Some(request) = repair.first_request() {
+            repair.add(&request, storage.read_records(view, &request));
         }
+        let _ = storage.finish_repair(&repair);
     }
     let _ = storage.cutoff_for_size(0, &(0..9));
-    for cutoff in 0..4 {
-        storage.raise_cutoff(Index::new(cutoff));
-        let _ = storage.maintain(&Goals::default());
+    for cutoff in (0..4).map(Index::new) {
+        for cutoffs in [Cutoffs::of_records(cutoff.next()), Cutoffs::all(cutoff)] {
+            storage.raise_cutoffs(cutoffs);
+            let _ = storage.maintain(&Goals::default(), Some(view));
+            let _ = storage.spared_cutoffs_for_size(0);
+        }
     }
 }
 

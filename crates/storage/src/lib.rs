@@ -9,7 +9,8 @@
 //! - Replacing the manifest is the only commit. Each file that it names is durable before.
 //! - A file is removed only after a manifest without it is durable.
 //! - A value is kept while the durable checkpoint, a later state or the history has its id.
-//! - History is removed only before the index of [`Storage::raise_cutoff`].
+//! - An item is removed only if a committed state hides it, with the cutoffs of
+//!   [`Storage::raise_cutoffs`].
 //! - No table has records from both sides of a checkpoint.
 //! - No read returns bytes that differ from those written.
 //! - Readers take no lock that is held during I/O.
@@ -22,6 +23,8 @@ mod flush;
 #[cfg(any(test, feature = "test-util"))]
 pub mod fuzzing;
 mod history;
+mod history_repair;
+mod history_size;
 mod import;
 mod maintenance;
 mod manifest;
@@ -38,11 +41,13 @@ mod version;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+use std::slice;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bitacora_os::clock::Clock;
 use bitacora_os::{Os, lock};
+use bitacora_state::command::Cutoffs;
 use bitacora_state::snapshot::{Form, encoded_len};
 use bitacora_state::{State, StateView};
 use bitacora_types::Index;
@@ -59,7 +64,9 @@ pub use self::transfer::{IncomingSnapshot, OwnTables};
 use self::cache::Cache;
 use self::collector::Collector;
 use self::directory::{Directory, Retirement};
+use self::manifest::TableMeta;
 use self::snapshot::Checkpoint;
+use self::table::Table;
 use self::version::{TableSet, Version};
 
 /// The directory of these files in a data directory.
@@ -93,8 +100,8 @@ struct Current {
     refused_snapshot: Option<RefusedSnapshot>,
     /// See [`Storage::set_disk_reserve`].
     disk_reserve_bytes: u64,
-    /// See [`Storage::raise_cutoff`].
-    cutoff: Index,
+    /// See [`Storage::raise_cutoffs`].
+    cutoffs: Cutoffs,
 }
 
 /// A snapshot of another node for which the disk had no room.
@@ -158,7 +165,7 @@ impl Storage {
             next_checkpoint: None,
             refused_snapshot: None,
             disk_reserve_bytes: 0,
-            cutoff: Index::default(),
+            cutoffs: Cutoffs::default(),
         };
         Ok(Self {
             dir,
@@ -215,16 +222,16 @@ impl Storage {
         lock(&self.current).durable.clone()
     }
 
-    /// Allows removing the records before this index. An entry that sets this cutoff must be
-    /// committed, but need not be applied.
-    pub fn raise_cutoff(&self, index: Index) {
+    /// Allows removing what these cutoffs hide. An entry that sets them must be committed, but need
+    /// not be applied.
+    pub fn raise_cutoffs(&self, cutoffs: Cutoffs) {
         let mut current = lock(&self.current);
-        current.cutoff = current.cutoff.max(index);
+        current.cutoffs = current.cutoffs.max(cutoffs);
     }
 
-    /// The highest index that was passed to [`Self::raise_cutoff`].
-    pub fn cutoff(&self) -> Index {
-        lock(&self.current).cutoff
+    /// The latest ones that were passed to [`Self::raise_cutoffs`].
+    pub fn cutoffs(&self) -> Cutoffs {
+        lock(&self.current).cutoffs
     }
 
     /// Sets the free space that a snapshot of another node must leave if it adds to the data.
@@ -241,11 +248,13 @@ impl Storage {
     pub fn reserve_bytes(&self, view: &StateView) -> u64 {
         let checkpoint_bytes = encoded_len(view, &[], Form::Checkpoint);
         let version = self.version();
-        let table_sizes = version
-            .tables
-            .values
-            .iter()
-            .map(|table| table.meta.file.bytes);
+        // A history table is longer than usual only with a large delete, of which nothing is spared.
+        let history = version.tables.history.iter();
+        let history_sizes = history.map(|table| table.meta.file.bytes.min(self.table_bytes));
+        let values = version.tables.values.iter();
+        let table_sizes = values
+            .map(|table| table.meta.file.bytes)
+            .chain(history_sizes);
         let rewrite_bytes = table_sizes.max().unwrap_or_default();
         checkpoint_bytes + view.unflushed_bytes() + rewrite_bytes
     }
@@ -346,6 +355,32 @@ impl Storage {
         writer.has_changed = true;
         writer.is_idle = false;
         Ok(snapshot)
+    }
+
+    /// Records that these durable tables follow the purges before the entry `end`.
+    fn mark_purged(
+        &self,
+        writer: &mut Collector,
+        durable: &Snapshot,
+        tables: &[Arc<Table>],
+        end: Index,
+    ) -> io::Result<()> {
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let mark = |table: &Arc<Table>| {
+            table.with_meta(&TableMeta {
+                purged_before: end.get(),
+                ..table.meta
+            })
+        };
+        let marked: Vec<_> = tables.iter().map(mark).collect();
+        self.commit(writer, durable.checkpoint.clone(), |tables| {
+            for table in &marked {
+                tables.replace(table.file.kind, &table.meta.span(), slice::from_ref(table));
+            }
+        })?;
+        Ok(())
     }
 
     /// Marks the files of `previous` that `next` no longer names.

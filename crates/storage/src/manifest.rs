@@ -62,6 +62,10 @@ pub(crate) struct TableMeta {
     /// Empty for a value table.
     #[prost(message, required, tag = "9")]
     pub(crate) history: HistoryMeta,
+    /// A history table has no value that an entry before this index has erased. A value table has
+    /// none that such an entry has purged.
+    #[prost(uint64, tag = "10")]
+    pub(crate) purged_before: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -87,6 +91,19 @@ pub(crate) struct HistoryMeta {
     /// `None` in a table of 0.2.0, whose `replaced_bytes` also ignores compression.
     #[prost(message, optional, tag = "8")]
     pub(crate) extremes: Option<Extremes>,
+    /// `Some` if the table has only the spared items of these entries.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) sparse: Option<Sparse>,
+    /// A value that one of its changes has replaced is erased.
+    #[prost(bool, tag = "10")]
+    pub(crate) has_erased_values: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Sparse {
+    /// The cutoff of the earlier changes that the table follows.
+    #[prost(uint64, tag = "1")]
+    pub(crate) earlier_cutoff: u64,
 }
 
 /// The extremes among the records of a history table.
@@ -104,6 +121,10 @@ pub(crate) struct Extremes {
 impl TableMeta {
     pub(crate) const fn span(&self) -> Range<u64> {
         self.start..self.end
+    }
+
+    pub(crate) const fn is_sparse(&self) -> bool {
+        self.history.sparse.is_some()
     }
 
     /// What a history table counts against the limit of the history.
@@ -221,8 +242,8 @@ impl Manifest {
 
     /// Whether the history has no gaps, and ends at the checkpoint. Each table must be valid.
     fn has_valid_history(&self, checkpoint: &CheckpointMeta) -> bool {
-        let is_complete = |table: &TableMeta| {
-            table.end - table.start <= table.records
+        let has_its_items = |table: &TableMeta| {
+            (table.is_sparse() || table.end - table.start <= table.records)
                 && table.history.start_index < table.history.end_index
         };
         let adjoins = |table: &TableMeta, next: &TableMeta| {
@@ -231,7 +252,7 @@ impl Manifest {
         let ends_at_checkpoint = |last: &TableMeta| {
             last.end == checkpoint.sequence && last.history.end_index == checkpoint.index
         };
-        self.history.iter().all(is_complete)
+        self.history.iter().all(has_its_items)
             && self.history.is_sorted_by(adjoins)
             && self.history.last().is_none_or(ends_at_checkpoint)
     }

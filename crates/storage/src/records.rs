@@ -12,13 +12,16 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bitacora_state::{HistoryItem, HistoryStart, KeyIndex, ReadError, RecordHeader, Sequence};
-use bitacora_types::{Index, IndexEntry, Key, Value, ValueRef};
+use bitacora_state::{
+    HistoryItem, HistoryStart, KeyIndex, NumberedItem, ReadError, RecordHeader, Sequence,
+};
+use bitacora_types::{Content, Index, IndexEntry, Key, Value, ValueRef};
 use bytes::Bytes;
+use itertools::Either;
 use roaring::RoaringTreemap;
 
 use crate::directory::{Directory, FileKind};
-use crate::manifest::{Extremes, HistoryMeta, TableMeta, invalid};
+use crate::manifest::{Extremes, HistoryMeta, Sparse, TableMeta, invalid};
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::stored_bytes;
 
@@ -64,6 +67,16 @@ impl TableMeta {
             earlier_changes_end: Index::new(self.history.earlier_changes_end),
         }
     }
+
+    /// Where the next table begins.
+    pub(crate) const fn history_end(&self) -> HistoryStart {
+        let index = Index::new(self.history.end_index);
+        HistoryStart {
+            sequence: self.end,
+            index,
+            earlier_changes_end: index,
+        }
+    }
 }
 
 /// The size of one entry's record in the history.
@@ -88,7 +101,7 @@ pub(crate) struct WrittenHistory {
     pub(crate) replaced_ids: RoaringTreemap,
 }
 
-/// Writes a history table from consecutive items.
+/// Writes a history table from items in the order of their numbers.
 pub(crate) struct HistoryWriter<'a> {
     table: TableWriter,
     /// The tables that have the replaced values.
@@ -109,11 +122,14 @@ impl<'a> HistoryWriter<'a> {
     pub(crate) fn create(
         dir: &Arc<Directory>,
         start: HistoryStart,
+        purged_before: Index,
         values: &'a [Arc<Table>],
     ) -> io::Result<Self> {
+        // The size is not known in advance, so no free space is required.
+        let mut table = TableWriter::create(dir, FileKind::History, 0)?;
+        table.meta.purged_before = purged_before.get();
         Ok(Self {
-            // The size is not known in advance, so no free space is required.
-            table: TableWriter::create(dir, FileKind::History, 0)?,
+            table,
             values,
             sequences: start.sequence..start.sequence,
             meta: HistoryMeta {
@@ -136,9 +152,29 @@ impl<'a> HistoryWriter<'a> {
         })
     }
 
-    pub(crate) fn add(&mut self, item: &HistoryItem) -> io::Result<()> {
+    /// Whether this can be the next item of a complete table.
+    pub(crate) fn can_add(&self, next: &NumberedItem) -> bool {
+        next.sequence == self.sequences.end && self.is_in_order(next.item.index())
+    }
+
+    /// Whether this can be the next item of a sparse table.
+    pub(crate) fn can_add_spared(&self, next: &NumberedItem) -> bool {
+        (self.sequences.end..Sequence::MAX).contains(&next.sequence)
+            && self.is_in_order(next.item.index())
+            && next.item.header().record.is_some()
+    }
+
+    /// Whether a sparse table can end where this table begins.
+    pub(crate) fn can_end_at(&self, next: HistoryStart) -> bool {
+        self.sequences.start < next.sequence && self.sequences.end <= next.sequence
+    }
+
+    fn is_in_order(&self, index: Index) -> bool {
+        self.meta.start_index <= index.get() && self.meta.end_index <= index.next().get()
+    }
+
+    pub(crate) fn add(&mut self, sequence: Sequence, item: &HistoryItem) -> io::Result<()> {
         item.check().map_err(io::Error::other)?;
-        let sequence = self.sequences.end;
         self.buffer.clear();
         item.encode(&mut self.buffer);
         self.table.add(&numbered_key(sequence), &[&self.buffer])?;
@@ -156,6 +192,8 @@ impl<'a> HistoryWriter<'a> {
             index.push((key.clone(), sequence));
         }
         let before = item.as_change().and_then(|change| change.before.as_ref());
+        self.meta.has_erased_values |=
+            before.is_some_and(|entry| entry.content() == Content::Erased);
         if let Some(value) = before.and_then(IndexEntry::reference) {
             self.count_replaced(value);
         }
@@ -165,7 +203,7 @@ impl<'a> HistoryWriter<'a> {
         if self.last_record.total_bytes() > self.largest_record.total_bytes() {
             self.largest_record = self.last_record;
         }
-        self.sequences.end += 1;
+        self.sequences.end = sequence + 1;
         Ok(())
     }
 
@@ -188,6 +226,18 @@ impl<'a> HistoryWriter<'a> {
         self.extremes.earliest_unix_ms = self.extremes.earliest_unix_ms.min(unix_ms);
         self.extremes.latest_unix_ms = self.extremes.latest_unix_ms.max(unix_ms);
         self.last_record = RecordSize::default();
+    }
+
+    /// Like [`Self::finish`], for a sparse table that reaches to the start of the next table.
+    pub(crate) fn finish_sparse(
+        mut self,
+        next: HistoryStart,
+        sparse: Sparse,
+    ) -> io::Result<Arc<Table>> {
+        self.sequences.end = next.sequence;
+        self.meta.end_index = next.index.get();
+        self.meta.sparse = Some(sparse);
+        Ok(self.finish()?.table)
     }
 
     /// Adds the indexes and the ids of the replaced values, and syncs the file.
@@ -252,33 +302,63 @@ fn decode_sequences(record: &[u8], from: Sequence) -> Vec<Sequence> {
 
 /// The records of a history table.
 impl Table {
-    fn invalid_record(&self) -> ReadError {
+    pub(crate) fn invalid_record(&self) -> ReadError {
         self.report(&invalid("a record is not valid"))
     }
 
-    /// The item with this number. A missing item is an error.
-    pub(crate) fn item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        debug_assert_eq!(self.file.kind, FileKind::History, "only history has items");
-        self.item_record(sequence)
-            .map_err(|error| self.report(&error))?
-            .and_then(|record| HistoryItem::decode(&record))
-            .ok_or_else(|| self.invalid_record())
+    fn decode_item(
+        &self,
+        (sequence, record): (Sequence, Bytes),
+    ) -> Result<NumberedItem, ReadError> {
+        let item = HistoryItem::decode(&record).ok_or_else(|| self.invalid_record())?;
+        Ok(NumberedItem { sequence, item })
     }
 
-    /// The items from this one to the end of the table. A missing item is an error.
+    /// See [`bitacora_state::Tables::item_from`].
+    pub(crate) fn item_from(&self, sequence: Sequence) -> Result<Option<NumberedItem>, ReadError> {
+        debug_assert_eq!(self.file.kind, FileKind::History, "only history has items");
+        let record = self
+            .item_record(sequence)
+            .map_err(|error| self.report(&error));
+        let mut items = self.decode_items(record.transpose().into_iter(), sequence..=sequence);
+        items.next().transpose()
+    }
+
+    /// The items from this number to the end of the table.
     pub(crate) fn items(
         &self,
         from: Sequence,
-    ) -> impl Iterator<Item = Result<HistoryItem, ReadError>> {
+    ) -> impl Iterator<Item = Result<NumberedItem, ReadError>> {
+        self.decode_items(self.numbered(from), from..self.meta.end)
+    }
+
+    /// The items from this number back to the start of the table.
+    pub(crate) fn items_back(
+        &self,
+        from: Sequence,
+    ) -> impl Iterator<Item = Result<NumberedItem, ReadError>> {
+        self.decode_items(self.numbered_back(from), (self.meta.start..=from).rev())
+    }
+
+    /// Decodes records. In a complete table, it is an error unless they have the `expected` numbers.
+    fn decode_items(
+        &self,
+        mut records: impl Iterator<Item = Result<(Sequence, Bytes), ReadError>>,
+        expected: impl Iterator<Item = Sequence>,
+    ) -> impl Iterator<Item = Result<NumberedItem, ReadError>> {
         debug_assert_eq!(self.file.kind, FileKind::History, "only history has items");
-        let mut records = self.numbered(from);
-        (from..self.meta.end).map(move |sequence| {
-            let item = match records.next().transpose()? {
-                Some((found, record)) if found == sequence => HistoryItem::decode(&record),
-                _ => None,
-            };
-            item.ok_or_else(|| self.invalid_record())
-        })
+        if self.meta.is_sparse() {
+            let span = self.meta.span();
+            let within = records
+                .take_while(move |read| !matches!(read, Ok((found, _)) if !span.contains(found)));
+            return Either::Left(within.map(|record| self.decode_item(record?)));
+        }
+        Either::Right(
+            expected.map(move |sequence| match records.next().transpose()? {
+                Some((found, record)) if found == sequence => self.decode_item((found, record)),
+                _ => Err(self.invalid_record()),
+            }),
+        )
     }
 
     /// The keys of an index from `first_key` on, each with its sequence numbers from `from` on.

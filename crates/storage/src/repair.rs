@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 
 use bitacora_os::lock;
-use bitacora_state::{HistoryItem, HistoryStart, LargeValue, StateView};
-use bitacora_types::{Index, VALUE_MAX_BYTES};
+use bitacora_state::{LargeValue, StateView};
+use bitacora_types::VALUE_MAX_BYTES;
 use bytes::Bytes;
 use itertools::Itertools;
 use prost::Message;
@@ -18,7 +18,8 @@ use roaring::RoaringTreemap;
 use crate::Storage;
 use crate::collector::Collector;
 use crate::directory::FileKind;
-use crate::records::{HistoryWriter, decode_value, encode_value};
+use crate::history_repair::{HistoryRepair, ItemsRequest, ItemsResponse, read_items};
+use crate::records::{decode_value, encode_value};
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::{TableSet, find};
 
@@ -27,52 +28,66 @@ const REQUEST_NUMBERS_MAX: usize = 1024;
 /// A response ends with the record that reaches this many bytes.
 const RESPONSE_BYTES: usize = 512 << 10;
 
-/// Asks another node for values or changes.
+/// Asks a node for values, or for the items of a history table.
 #[derive(Clone, PartialEq, Message)]
 pub struct RecordsRequest {
-    /// Whether the numbers are sequence numbers, and not value ids.
-    #[prost(bool, tag = "1")]
-    is_history: bool,
+    // 0.3.0 has used the tag 1.
     #[prost(uint64, repeated, tag = "2")]
-    numbers: Vec<u64>,
+    value_ids: Vec<u64>,
+    #[prost(message, optional, tag = "3")]
+    items: Option<ItemsRequest>,
 }
 
 /// The response to a [`RecordsRequest`].
 #[derive(Clone, PartialEq, Message)]
 pub struct RecordsResponse {
-    /// For the first numbers of the request; empty where the node has no readable record.
+    /// For the first ids of the request; empty where the node has no readable value.
     #[prost(bytes = "bytes", repeated, tag = "1")]
-    records: Vec<Bytes>,
-    /// The CRC-32C of the request and of these records.
+    values: Vec<Bytes>,
+    /// The CRC-32C of the request, and of the values and the items.
     #[prost(fixed32, tag = "2")]
     crc: u32,
     /// The index after the last entry that the node has applied.
     #[prost(uint64, tag = "3")]
     pub next_index: u64,
-    /// The sequence number of the node's oldest history item, and the index of its entry.
-    #[prost(uint64, tag = "4")]
-    first_sequence: u64,
-    #[prost(uint64, tag = "5")]
-    first_index: u64,
+    // 0.3.0 has used the tags 4 and 5.
+    #[prost(message, optional, tag = "6")]
+    items: Option<ItemsResponse>,
 }
 
 impl RecordsResponse {
     /// The largest encoded response: the last record may be the largest value. The rest allows for
     /// its content type and for the lengths of all records.
     pub const MAX_BYTES: usize = RESPONSE_BYTES + VALUE_MAX_BYTES + 8 * REQUEST_NUMBERS_MAX;
-}
 
-fn checksum(request: &RecordsRequest, records: &[Bytes]) -> u32 {
-    records
-        .iter()
-        .fold(crc32c::crc32c(&request.encode_to_vec()), |crc, record| {
-            crc32c::crc32c_append(crc, record)
-        })
+    fn checksum(&self, request: &RecordsRequest) -> u32 {
+        let items = self.items.as_ref().map(Message::encode_to_vec);
+        let parts = self
+            .values
+            .iter()
+            .map(Bytes::as_ref)
+            .chain(items.as_deref());
+        parts.fold(
+            crc32c::crc32c(&request.encode_to_vec()),
+            crc32c::crc32c_append,
+        )
+    }
 }
 
 /// The records of one damaged table, while they are gathered.
 pub struct Repair {
     table: Arc<Table>,
+    gathered: Gathered,
+}
+
+enum Gathered {
+    Values(ValueRepair),
+    History(HistoryRepair),
+}
+
+struct ValueRepair {
+    /// The node that is being asked has answered for the ids before this one.
+    next_id: u64,
     /// The records that the table still gives. They are read again for the new one.
     readable: RoaringTreemap,
     /// The records that were found in the cache or on other nodes.
@@ -84,16 +99,13 @@ pub struct Repair {
     required: RoaringTreemap,
     /// Whether another node has given a record.
     has_gained: bool,
-    /// Where a new history table begins. Other nodes may have removed what is before the cutoff.
-    start: HistoryStart,
-    cutoff: Index,
 }
 
 /// Which records of a damaged table its replacement should have.
 struct NeededRecords {
     /// Those that may be needed.
     wanted: RoaringTreemap,
-    /// See [`Repair::required`].
+    /// See [`ValueRepair::required`].
     required: RoaringTreemap,
 }
 
@@ -106,87 +118,85 @@ pub struct ScrubbedFile {
 }
 
 impl Repair {
-    fn is_history(&self) -> bool {
-        self.table.file.kind == FileKind::History
+    /// Whether the table is one of the history. Its own node is then worth asking too: a node gives
+    /// the items up to its next damage, so ask all in turn while one of them gives any.
+    pub const fn is_history(&self) -> bool {
+        matches!(self.gathered, Gathered::History(_))
     }
 
-    /// The request for the missing records from this number on, if there are any.
-    pub fn request(&self, from: u64) -> Option<RecordsRequest> {
-        let numbers: Vec<_> = self
-            .missing
-            .iter()
-            .skip_while(|number| *number < from)
-            .take(REQUEST_NUMBERS_MAX)
-            .collect();
-        (!numbers.is_empty()).then(|| RecordsRequest {
-            is_history: self.is_history(),
-            numbers,
-        })
+    /// The first request for a node, unless no record is missing.
+    pub fn first_request(&mut self) -> Option<RecordsRequest> {
+        if let Gathered::Values(values) = &mut self.gathered {
+            values.next_id = 0;
+        }
+        self.next_request()
     }
 
-    /// Takes the records of a response. Returns the number to continue at; `None` if it is not
-    /// valid.
-    pub fn add(&mut self, request: &RecordsRequest, response: RecordsResponse) -> Option<u64> {
-        if checksum(request, &response.records) != response.crc {
-            return None;
-        }
-        self.skip_to(response.first_sequence, Index::new(response.first_index));
-        let mut next = None;
-        for (number, record) in request.numbers.iter().zip(response.records) {
-            self.has_gained |= self.insert(*number, record);
-            next = number.checked_add(1);
-        }
-        next
-    }
-
-    /// Gives up the items before another node's first one, if they are all before the cutoff.
-    fn skip_to(&mut self, sequence: u64, index: Index) {
-        let is_inside = self.start.sequence < sequence && sequence < self.table.meta.end;
-        if !self.is_history() || !is_inside || index > self.cutoff {
-            return;
-        }
-        self.start = HistoryStart {
-            sequence,
-            index,
-            earlier_changes_end: index,
+    /// The next request for the same node, after its response was added.
+    pub fn next_request(&self) -> Option<RecordsRequest> {
+        let request = match &self.gathered {
+            Gathered::Values(values) => RecordsRequest {
+                value_ids: values.next_ids(),
+                items: None,
+            },
+            Gathered::History(history) => RecordsRequest {
+                value_ids: Vec::new(),
+                items: history.request(),
+            },
         };
-        self.missing.remove_range(..sequence);
-        self.readable.remove_range(..sequence);
-        self.fetched = self.fetched.split_off(&sequence);
+        (request != RecordsRequest::default()).then_some(request)
     }
 
-    /// Whether the record can be decoded and, for an item, belongs to an entry of this table.
-    fn is_valid(&self, record: &[u8]) -> bool {
-        if !self.is_history() {
-            return decode_value(record).is_some();
+    /// Takes the records of a response. False if the node can give no more, or the response is not
+    /// valid.
+    pub fn add(&mut self, request: &RecordsRequest, response: RecordsResponse) -> bool {
+        if response.checksum(request) != response.crc {
+            return false;
         }
-        let history = self.table.meta.history;
-        let indexes = history.start_index..history.end_index;
-        HistoryItem::decode(record).is_some_and(|item| indexes.contains(&item.index().get()))
+        match &mut self.gathered {
+            Gathered::Values(values) => values.add(&request.value_ids, response.values),
+            Gathered::History(history) => response.items.is_some_and(|items| history.add(items)),
+        }
+    }
+}
+
+impl ValueRepair {
+    fn next_ids(&self) -> Vec<u64> {
+        let unasked = self.missing.iter().skip_while(|id| *id < self.next_id);
+        unasked.take(REQUEST_NUMBERS_MAX).collect()
+    }
+
+    fn add(&mut self, ids: &[u64], records: Vec<Bytes>) -> bool {
+        let has_records = !records.is_empty();
+        for (id, record) in ids.iter().zip(records) {
+            self.has_gained |= self.insert(*id, record);
+            self.next_id = id.saturating_add(1);
+        }
+        has_records
     }
 
     /// Keeps a record if it is valid and was missing. Returns whether it was kept.
-    fn insert(&mut self, number: u64, record: Bytes) -> bool {
-        let is_new = self.is_valid(&record) && self.missing.remove(number);
+    fn insert(&mut self, id: u64, record: Bytes) -> bool {
+        let is_new = decode_value(&record).is_some() && self.missing.remove(id);
         if is_new {
             debug_assert!(
-                !self.readable.contains(number),
+                !self.readable.contains(id),
                 "a record is either readable or fetched"
             );
-            self.fetched.insert(number, record);
+            self.fetched.insert(id, record);
         }
         is_new
     }
 
-    /// The readable and the fetched records, in the order of their numbers. Unreadable blocks are
+    /// The readable and the fetched records, in the order of their ids. Unreadable blocks are
     /// skipped, so some records are absent if the damage has spread since the repair began.
-    fn records(&self) -> impl Iterator<Item = (u64, Bytes)> {
-        let own = self.table.numbered(self.table.meta.start).flatten();
+    fn records(&self, table: &Table) -> impl Iterator<Item = (u64, Bytes)> {
+        let own = table.numbered(table.meta.start).flatten();
         let fetched = self
             .fetched
             .iter()
-            .map(|(number, record)| (*number, record.clone()));
-        own.filter(|(number, _)| self.readable.contains(*number))
+            .map(|(id, record)| (*id, record.clone()));
+        own.filter(|(id, _)| self.readable.contains(*id))
             .merge_by(fetched, |(own, _), (fetched, _)| own < fetched)
     }
 }
@@ -254,53 +264,58 @@ impl Storage {
             .find(|table| table.file.number == file_number)?
             .clone();
         let wrong_ids = lock(&table.damage).clone()?;
-        let needed = self.needed_records(&table);
+        let gathered = if table.file.kind == FileKind::History {
+            Gathered::History(self.start_history_repair(&table))
+        } else {
+            Gathered::Values(self.start_value_repair(&table, &wrong_ids))
+        };
+        Some(Repair { table, gathered })
+    }
+
+    fn start_value_repair(&self, table: &Table, wrong_ids: &RoaringTreemap) -> ValueRepair {
+        let needed = self.needed_records(table);
         debug_assert!(
             needed.required.is_subset(&needed.wanted),
             "a repair asks for each required record"
         );
-        let mut repair = Repair {
-            table: table.clone(),
+        let mut repair = ValueRepair {
+            next_id: 0,
             readable: RoaringTreemap::new(),
             fetched: BTreeMap::new(),
             missing: needed.wanted,
             required: needed.required,
             has_gained: false,
-            start: table.meta.history_start(),
-            cutoff: self.cutoff(),
         };
 
         // The records of unreadable blocks stay missing.
-        for (number, record) in table.numbered(table.meta.start).flatten() {
-            if table.meta.span().contains(&number)
-                && !wrong_ids.contains(number)
-                && repair.is_valid(&record)
+        for (id, record) in table.numbered(table.meta.start).flatten() {
+            if table.meta.span().contains(&id)
+                && !wrong_ids.contains(id)
+                && decode_value(&record).is_some()
             {
-                repair.readable.insert(number);
+                repair.readable.insert(id);
             }
         }
         repair.missing -= &repair.readable;
 
         // The cache may still have values that the file has lost.
-        if !repair.is_history() {
-            for id in repair.missing.clone() {
-                if let Some(record) = self.dir.cache.value(id).as_ref().and_then(intact_record) {
-                    repair.insert(id, record);
-                }
+        for id in repair.missing.clone() {
+            if let Some(record) = self.dir.cache.value(id).as_ref().and_then(intact_record) {
+                repair.insert(id, record);
             }
         }
-        Some(repair)
+        repair
     }
 
-    /// Only a value table that the checkpoint covers can have garbage. Of any other table, all
+    /// Only a table that the checkpoint covers can have garbage. Of any other table, all
     /// records are required.
     fn needed_records(&self, table: &Table) -> NeededRecords {
         let writer = lock(&self.writer);
         let span = table.meta.span();
         let all: RoaringTreemap = span.clone().collect();
-        let covering_snapshot = self.snapshot().filter(|durable| {
-            table.file.kind == FileKind::Values && span.end <= durable.tables.end.value_id
-        });
+        let covering_snapshot = self
+            .snapshot()
+            .filter(|durable| span.end <= durable.tables.end.value_id);
         let Some(durable) = covering_snapshot else {
             return NeededRecords {
                 wanted: all.clone(),
@@ -325,36 +340,49 @@ impl Storage {
     /// The storage is closed, or the new table or the manifest cannot be written.
     pub fn finish_repair(&self, repair: &Repair) -> io::Result<bool> {
         let old = &repair.table;
-        let is_complete = repair.missing.is_empty();
         let writer = &mut lock(&self.writer);
-        let is_better =
-            is_complete || (repair.has_gained && repair.missing.is_disjoint(&repair.required));
-        if !is_better || !self.version().tables.contains(old) {
+        let version = self.version();
+        let (missing_records, is_better) = match &repair.gathered {
+            Gathered::History(history) => (0, history.request().is_none()),
+            Gathered::Values(values) => {
+                let has_required = values.missing.is_disjoint(&values.required);
+                let is_complete = values.missing.is_empty();
+                // The others may have collected values that only garbage in sparse tables has.
+                if !is_complete && writer.swept_for_files.insert(old.file.number) {
+                    writer.sweep.add_credit(&version.tables.history, u64::MAX);
+                }
+                (
+                    values.missing.len(),
+                    is_complete || (values.has_gained && has_required),
+                )
+            }
+        };
+        if !is_better || !version.tables.contains(old) {
             return Ok(false);
         }
+        drop(version);
         let is_replaced = self.with_sweep(|| self.replace_damaged(writer, repair))?;
         if !is_replaced {
             return Ok(false);
         }
         let file = old.file.path.display();
-        let missing_records = repair.missing.len();
         tracing::info!(event = "table_repaired", %file, missing_records, "replaced a damaged file");
-        Ok(is_complete)
+        Ok(missing_records == 0)
     }
 
-    /// Writes the new table and commits it. False if it could not be written completely.
+    /// Writes the new tables and commits them. False if they could not be written completely.
     fn replace_damaged(&self, writer: &mut Collector, repair: &Repair) -> io::Result<bool> {
-        let written = if repair.is_history() {
-            self.write_repaired_history(repair)?
-        } else {
-            self.write_repaired_values(repair)?
+        let old = &repair.table;
+        let written = match &repair.gathered {
+            Gathered::History(history) => self.write_repaired_history(old, history)?,
+            Gathered::Values(values) => self
+                .write_repaired_values(old, values)?
+                .map(|new| vec![new]),
         };
         let Some(new) = written else {
             return Ok(false);
         };
-        let old = &repair.table;
-        let replace =
-            |tables: &mut TableSet| tables.replace(old.file.kind, &old.meta.span(), Some(&new));
+        let replace = |tables: &mut TableSet| tables.replace(old.file.kind, &old.meta.span(), &new);
         if let Some(durable) = self.snapshot() {
             self.commit(writer, durable.checkpoint.clone(), replace)?;
         } else {
@@ -364,77 +392,50 @@ impl Storage {
     }
 
     /// `None` if a record that was readable no longer is.
-    fn write_repaired_values(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
-        let meta = &repair.table.meta;
-        let mut out = TableWriter::create(&self.dir, FileKind::Values, meta.file.bytes)?;
+    fn write_repaired_values(
+        &self,
+        old: &Table,
+        repair: &ValueRepair,
+    ) -> io::Result<Option<Arc<Table>>> {
+        let mut out = TableWriter::create(&self.dir, FileKind::Values, old.meta.file.bytes)?;
         out.meta.is_damaged = !repair.missing.is_empty();
-        for (id, record) in repair.records() {
+        for (id, record) in repair.records(old) {
             out.add(&numbered_key(id), &[&record])?;
         }
         let expected_records = repair.readable.len() + repair.fetched.len() as u64;
         if out.meta.records != expected_records {
             return Ok(None);
         }
-        out.finish(meta.span()).map(Some)
+        out.finish(old.meta.span()).map(Some)
     }
 
-    /// `None` if the new table would leave a gap in the history.
-    fn write_repaired_history(&self, repair: &Repair) -> io::Result<Option<Arc<Table>>> {
-        debug_assert!(
-            repair.start.sequence == repair.table.meta.start || repair.start.index <= repair.cutoff,
-            "a repair gives up only history before the cutoff"
-        );
-        let tables = &self.version().tables;
-        let is_oldest = tables
-            .history
-            .first()
-            .is_some_and(|oldest| Arc::ptr_eq(oldest, &repair.table));
-        if repair.start.sequence != repair.table.meta.start && !is_oldest {
-            // The new table begins later than the old one, so the older tables must be pruned
-            // first.
-            return Ok(None);
-        }
-        let mut writer = HistoryWriter::create(&self.dir, repair.start, &tables.values)?;
-        let items = repair
-            .records()
-            .filter_map(|(_, record)| HistoryItem::decode(&record));
-        for item in items {
-            writer.add(&item)?;
-        }
-        let new = writer.finish()?.table;
-        Ok((new.meta.end == repair.table.meta.end).then_some(new))
-    }
-
-    /// Serves another node's repair from a blocking view. Blocks.
+    /// Serves a repair from a blocking view. Blocks.
     pub fn read_records(&self, view: &StateView, request: &RecordsRequest) -> RecordsResponse {
+        let mut response = RecordsResponse {
+            next_index: view.next_index().get(),
+            ..RecordsResponse::default()
+        };
+        match request.items {
+            Some(items) => response.items = Some(read_items(view, items, RESPONSE_BYTES)),
+            None => response.values = self.value_records(view, &request.value_ids),
+        }
+        response.crc = response.checksum(request);
+        response
+    }
+
+    fn value_records(&self, view: &StateView, ids: &[u64]) -> Vec<Bytes> {
         let mut records = Vec::new();
         let mut bytes = 0;
-        for number in request.numbers.iter().take(REQUEST_NUMBERS_MAX) {
-            let record = if request.is_history {
-                change_record(view, *number)
-            } else {
-                self.value_record(view, *number)
-            };
-            bytes += record.as_ref().map_or(0, Bytes::len);
+        for id in ids.iter().take(REQUEST_NUMBERS_MAX) {
             // An empty record says that this node cannot supply it.
-            records.push(record.unwrap_or_default());
+            let record = self.value_record(view, *id).unwrap_or_default();
+            bytes += record.len();
+            records.push(record);
             if bytes >= RESPONSE_BYTES {
                 break;
             }
         }
-
-        let tables = &self.version().tables;
-        let oldest = tables
-            .history
-            .first()
-            .map(|table| table.meta.history_start());
-        RecordsResponse {
-            crc: checksum(request, &records),
-            records,
-            next_index: view.next_index().get(),
-            first_sequence: oldest.map_or(tables.end.sequence, |start| start.sequence),
-            first_index: oldest.map_or(tables.end.index, |start| start.index).get(),
-        }
+        records
     }
 
     /// `None` if this node has no intact value with this id. The other node then asks elsewhere.
@@ -454,13 +455,4 @@ impl Storage {
 
 fn intact_record(value: &LargeValue) -> Option<Bytes> {
     value.is_intact().then(|| encode_value(value.entry.value()))
-}
-
-/// `None` if this node has no intact item with this number. The other node then asks elsewhere.
-fn change_record(view: &StateView, sequence: u64) -> Option<Bytes> {
-    let item = view.history_item(sequence).ok()?;
-    item.check().ok()?;
-    let mut record = Vec::new();
-    item.encode(&mut record);
-    Some(record.into())
 }

@@ -15,7 +15,8 @@ use bitacora_types::Index;
 
 use crate::directory::Directory;
 use crate::manifest::Manifest;
-use crate::version::TableSet;
+use crate::table::Table;
+use crate::version::{TableSet, from_number};
 use crate::{STATE_DIR, Storage};
 
 impl Storage {
@@ -58,9 +59,12 @@ impl Storage {
         }
 
         // The snapshot is older than the tables. Its values that were replaced since are still
-        // there only if the history reaches back to it.
+        // there only if the history reaches back to it, with all its values.
         let oldest = tables.history.first().map(|table| table.meta)?;
-        if oldest.start > end.sequence {
+        let lacks_values =
+            |table: &Arc<Table>| table.meta.is_sparse() || table.meta.history.has_erased_values;
+        let later = from_number(&tables.history, end.sequence);
+        if oldest.start > end.sequence || later.iter().any(lacks_values) {
             return None;
         }
         tables.values.retain(|table| table.meta.end <= end.value_id);

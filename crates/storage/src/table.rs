@@ -97,6 +97,13 @@ impl Table {
         })
     }
 
+    /// A table on the same file, with the same damage.
+    pub(crate) fn with_meta(&self, meta: &TableMeta) -> Arc<Self> {
+        let table = Self::new(&self.dir, self.file.clone(), meta);
+        lock(&table.damage).clone_from(&lock(&self.damage));
+        table
+    }
+
     pub(crate) fn is_damaged(&self) -> bool {
         lock(&self.damage).is_some()
     }
@@ -189,9 +196,34 @@ impl Table {
         }
     }
 
-    /// The history item with this number, if the table has it. Its block is cached: searches
+    /// The history items from this number back to the first one of the file.
+    pub(crate) fn numbered_back(
+        &self,
+        from: u64,
+    ) -> impl Iterator<Item = Result<(u64, Bytes), ReadError>> {
+        let handles = self.index().map(|index| {
+            let positions = (0..=index.seek(&numbered_key(from))).rev();
+            positions.filter_map(move |position| index.get(position))
+        });
+        let blocks = std::iter::once(handles)
+            .flatten_ok()
+            .map(move |index_record| {
+                let (_, handle) = index_record?;
+                let handle = BlockHandle::decode(handle)?;
+                let block = self.read_block(handle.offset, handle.length, handle.crc)?;
+                let numbered = records_from(block, &[])
+                    .map_while(|(key, item)| Some((key_number(&key)?, item)));
+                let wanted = numbered.take_while(|(number, _)| *number <= from);
+                Ok(wanted.collect_vec().into_iter().rev())
+            });
+        blocks
+            .map(|block| block.map_err(|error| self.report(&error)))
+            .flatten_ok()
+    }
+
+    /// The first history item from this number on, with its number. Its block is cached: searches
     /// probe the same blocks, and so do the watches that resume after an outage.
-    pub(crate) fn item_record(&self, number: u64) -> io::Result<Option<Bytes>> {
+    pub(crate) fn item_record(&self, number: u64) -> io::Result<Option<(u64, Bytes)>> {
         let key = numbered_key(number);
         let Some((_, handle)) = records_from(self.index()?, &key).next() else {
             return Ok(None);
@@ -204,7 +236,7 @@ impl Table {
         let read = || self.read_block(handle.offset, handle.length, handle.crc);
         let block = self.dir.cache.history_block(id, read)?;
         let record = records_from(block, &key).next();
-        Ok(record.and_then(|(found, item)| (*found == key).then_some(item)))
+        Ok(record.and_then(|(found, item)| Some((key_number(&found)?, item))))
     }
 
     /// Estimates the disk space of the values that are not in `needed`. Reads only the index, and

@@ -1,5 +1,7 @@
 //! Compares states on tables with a model: the same entries in a state that is never flushed.
 
+mod spared;
+
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,10 +15,11 @@ use bitacora_state::command::txn::{
     Condition, KeyRange, LeaseUpdate, Operand, Relation, Txn, TxnOp,
 };
 use bitacora_state::command::{
-    Annotation, Command, Expiry, Outcome, Precondition, Proposal, Typing,
+    Annotation, Command, Cutoffs, Expiry, Outcome, Precondition, Proposal, Typing,
 };
 use bitacora_state::{
-    Detail, KeyChange, Load, ReadError, RecordPage, RecordScan, State, StateView, borrowed,
+    Coverage, Detail, KeyChange, Load, ReadError, RecordPage, RecordScan, State, StateView,
+    borrowed,
 };
 use bitacora_types::{Index, Key, KeyEntry, Position, Term, Value};
 use bytes::Bytes;
@@ -30,7 +33,6 @@ const TABLE_BYTES: u64 = 12_000;
 const FULL: Goals = Goals {
     collect_more_below_free_bytes: 0,
     collect_all_below_free_bytes: Some(u64::MAX),
-    is_discarded: false,
 };
 
 fn key(number: u64) -> Key {
@@ -216,6 +218,23 @@ impl Node {
         Self::open(&self.disk.after_crash(TearPolicy::Nothing, 0)).unwrap()
     }
 
+    /// Without a state, but with its tables from the quarantine.
+    fn rejoined(&self) -> Self {
+        let disk = MemDisk::new();
+        for (path, bytes) in self.disk.all_file_contents() {
+            disk.put(
+                &Path::new("/old").join(path.strip_prefix("/").unwrap()),
+                &bytes,
+            );
+        }
+        let os = Os {
+            disk: Arc::new(disk.clone()),
+            ..Os::system()
+        };
+        Storage::move_tables(&os, Path::new("/old"), Path::new("/")).unwrap();
+        Self::open(&disk).unwrap().restarted()
+    }
+
     fn next(&self) -> usize {
         self.state.current().next_index().get().try_into().unwrap()
     }
@@ -274,12 +293,12 @@ impl Node {
             .storage
             .cutoff_for_size(max_bytes, &(u64::MAX..u64::MAX))
             .unwrap_or_default();
-        self.storage.raise_cutoff(cutoff.index);
+        self.storage.raise_cutoffs(Cutoffs::all(cutoff.index));
         self.maintain(Goals::default())
     }
 
     fn cut(&mut self, index: usize) -> io::Result<()> {
-        self.storage.raise_cutoff(at(index).index);
+        self.storage.raise_cutoffs(Cutoffs::all(at(index).index));
         self.maintain(Goals::default())
     }
 
@@ -290,7 +309,10 @@ impl Node {
     fn maintain(&mut self, goals: Goals) -> io::Result<()> {
         for _ in 0..1000 {
             self.clock.advance(Duration::from_secs(10));
-            if !self.storage.maintain(&goals)? {
+            if !self
+                .storage
+                .maintain(&goals, Some(&self.state.view().without_files()))?
+            {
                 self.storage.attach(&mut self.state);
                 return Ok(());
             }
@@ -321,13 +343,17 @@ impl Node {
         std::iter::successors(Some(0), |from| Some(self.storage.scrub(*from)?.number + 1)).count();
         for file in self.storage.damaged_tables() {
             let mut repair = self.storage.start_repair(file).unwrap();
-            for peer in peers {
-                let mut next = 0;
-                while let Some(request) = repair.request(next) {
-                    let response = peer
-                        .storage
-                        .read_records(&peer.state.view().blocking(), &request);
-                    next = repair.add(&request, response).unwrap();
+            let own = repair.is_history().then_some(&*self);
+            // Each node gives the items up to its next damage.
+            for peer in own.iter().chain(peers).cycle().take(3 * (peers.len() + 1)) {
+                let mut next = repair.first_request();
+                while let Some(request) = next {
+                    let view = peer.state.view().blocking();
+                    let response = peer.storage.read_records(&view, &request);
+                    next = repair
+                        .add(&request, response)
+                        .then(|| repair.next_request())
+                        .flatten();
                 }
             }
             self.storage.finish_repair(&repair)?;
@@ -404,6 +430,7 @@ impl Node {
                 keys,
                 limit: 1 + self.next() % 40,
                 detail: Detail::Whole,
+                coverage: Coverage::Complete,
             };
             assert_eq!(
                 all_records(&view, scan.clone())?,
@@ -772,7 +799,7 @@ fn flushes_leave_room_for_the_checkpoint_after_which_their_tables_can_be_collect
         .set_capacity(node.disk.used_bytes() + 20 * TABLE_BYTES);
     for _ in 0..200 {
         if node.apply(&model, 400).is_err() {
-            node.storage.raise_cutoff(at(400).index);
+            node.storage.raise_cutoffs(Cutoffs::all(at(400).index));
             node.maintain(FULL).unwrap();
         }
     }
@@ -902,7 +929,7 @@ fn a_full_disk_keeps_the_history_and_frees_each_deleted_value_after_a_cutoff() {
         .set_capacity(node.disk.used_bytes() + 2 * TABLE_BYTES);
     node.maintain(FULL).unwrap();
     assert_eq!((node.records_start(), node.check(&model)), (0, Ok(())));
-    node.storage.raise_cutoff(at(330).index);
+    node.storage.raise_cutoffs(Cutoffs::all(at(330).index));
     for _ in 0..100 {
         node.maintain(FULL).unwrap();
     }
@@ -1045,19 +1072,7 @@ fn a_node_that_rejoins_reuses_its_tables_for_an_older_or_a_newer_snapshot() {
         let leader = Node::at(&model, leader_end);
         let mut old = Node::at(&model, 100);
         old.cut(75).unwrap();
-        let disk = MemDisk::new();
-        for (path, bytes) in old.disk.all_file_contents() {
-            disk.put(
-                &Path::new("/old").join(path.strip_prefix("/").unwrap()),
-                &bytes,
-            );
-        }
-        let os = Os {
-            disk: Arc::new(disk.clone()),
-            ..Os::system()
-        };
-        Storage::move_tables(&os, Path::new("/old"), Path::new("/")).unwrap();
-        let mut node = Node::open(&disk).unwrap().restarted();
+        let mut node = old.rejoined();
         assert_eq!(node.next(), 0);
         assert!(node.install_from(&leader).unwrap() < leader.disk.used_bytes() / 3);
         assert_eq!(
@@ -1096,10 +1111,10 @@ fn the_block_of_an_item_is_cached_until_its_table_is_removed() {
     let mut node = Node::at(&model, 20);
     node.storage.set_cache_bytes(1 << 20);
     let table = node.storage.version().tables.history[0].clone();
-    let first = table.item(table.meta.start).unwrap();
+    let first = table.item_from(table.meta.start).unwrap();
 
     node.disk.remove(&table.file.path).unwrap();
-    assert_eq!(table.item(table.meta.start).unwrap(), first);
+    assert_eq!(table.item_from(table.meta.start).unwrap(), first);
 
     drop(table);
     node.cut(20).unwrap();
@@ -1120,7 +1135,10 @@ fn an_old_state_of_thousands_of_keys_is_read_in_pages() {
     let node = Node::at(&model, 4);
     node.check(&model).unwrap();
     let pieces = |view: &StateView| {
-        let read = |from| view.record_piece(Index::new(3), from, |_| true).unwrap();
+        let read = |from| {
+            view.record_piece(Index::new(3), from, Coverage::Complete, |_| true)
+                .unwrap()
+        };
         std::iter::successors(Some(read(None)), |last| Some(read(Some(last.next?)))).collect_vec()
     };
     assert!(pieces(&model.0[3].after).len() > 1);

@@ -1,6 +1,6 @@
 //! Copies a snapshot to another node, as one stream: the manifest, the value tables, the history
 //! tables and the checkpoint. The receiver skips the tables whose numbers it has, and the history
-//! before its cutoff.
+//! before all of its cutoffs.
 //!
 //! Its own tables are enough for those numbers: an old value that a later state or a later change
 //! has was in the receiver's index too. For the same reason, it takes no history that is older than
@@ -256,7 +256,7 @@ impl IncomingSnapshot {
             .ok_or_else(|| invalid("the snapshot has no checkpoint"))?;
         self.choose_own_tables(checkpoint.frontier());
         let own = self.own_end.unwrap_or_default();
-        let cutoff = self.storage.cutoff().get();
+        let cutoff = self.storage.cutoffs().spared.last_changes.get();
 
         let kind = FileKind::Values;
         for meta in manifest.values {
@@ -448,7 +448,7 @@ impl Storage {
             Skipped::Own => self.version().tables.clone(),
             Skipped::Reused(tables) => tables.clone(),
         };
-        let joined = self.join(own, &snapshot.tables);
+        let joined = join(own, &snapshot.tables);
         self.commit(&mut writer, snapshot.checkpoint.clone(), |tables| {
             tables.clone_from(&joined);
         })?;
@@ -460,41 +460,41 @@ impl Storage {
         }
         Ok(())
     }
+}
 
-    /// This node's tables, and the parts of the received ones that follow them.
-    fn join(&self, mut own: TableSet, received: &TableSet) -> TableSet {
-        let end = own.end;
-        let history = from_number(&received.history, end.sequence);
-        let received_start = history
-            .first()
-            .map_or(received.end.sequence, |first| first.meta.start);
-        if received_start > end.sequence {
-            // The history must have no gap. The sender has removed only what is before a committed
-            // cutoff, and this node's tables are older still.
-            own.history.clear();
-        }
-        for table in history {
-            own.history
-                .push(self.clip(table, end.sequence, history_from(table, end)));
-        }
-        for table in from_number(&received.values, end.value_id) {
-            own.values
-                .push(self.clip(table, end.value_id, table.meta.history));
-        }
-        own.end = received.end;
-        own
+/// This node's tables, and the parts of the received ones that follow them.
+fn join(mut own: TableSet, received: &TableSet) -> TableSet {
+    let end = own.end;
+    let history = from_number(&received.history, end.sequence);
+    let received_start = history
+        .first()
+        .map_or(received.end.sequence, |first| first.meta.start);
+    if received_start > end.sequence {
+        // The history must have no gap. The sender has removed only what no later state shows,
+        // and this node's tables are older still.
+        own.history.clear();
     }
+    for table in history {
+        own.history
+            .push(clip(table, end.sequence, history_from(table, end)));
+    }
+    for table in from_number(&received.values, end.value_id) {
+        own.values
+            .push(clip(table, end.value_id, table.meta.history));
+    }
+    own.end = received.end;
+    own
+}
 
-    /// A table on the same file that ignores the records before `start`.
-    fn clip(&self, table: &Table, start: u64, history: HistoryMeta) -> Arc<Table> {
-        let meta = TableMeta {
-            start: table.meta.start.max(start),
-            is_damaged: table.is_damaged(),
-            history,
-            ..table.meta
-        };
-        Table::new(&self.dir, table.file.clone(), &meta)
-    }
+/// A table on the same file that ignores the records before `start`.
+fn clip(table: &Table, start: u64, history: HistoryMeta) -> Arc<Table> {
+    let meta = TableMeta {
+        start: table.meta.start.max(start),
+        is_damaged: table.is_damaged(),
+        history,
+        ..table.meta
+    };
+    table.with_meta(&meta)
 }
 
 /// Describes the part of a history table from `start` on.
@@ -505,7 +505,7 @@ fn history_from(table: &Table, start: Frontier) -> HistoryMeta {
     }
     // If that item is unreadable, reads at earlier times are refused.
     let first = table.items(start.sequence).next().and_then(Result::ok);
-    let first_unix_ms = first.map_or(whole.last_unix_ms, |item| item.header().wall_unix_ms);
+    let first_unix_ms = first.map_or(whole.last_unix_ms, |found| found.item.header().wall_unix_ms);
     let start_index = start.index.get();
     HistoryMeta {
         start_index,

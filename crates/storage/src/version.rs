@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use bitacora_os::lock;
 use bitacora_state::{
-    Frontier, HistoryItem, HistorySpan, KeyIndex, LargeValue, ReadError, Records, Sequence, Tables,
+    Frontier, HistorySpan, KeyIndex, LargeValue, NumberedItem, ReadError, Records, Sequence, Tables,
 };
 use bitacora_types::{Index, Key, KeyEntry, KeyMetadata, ValueRef};
 use itertools::Itertools;
@@ -86,6 +86,18 @@ impl TableSet {
             .sum()
     }
 
+    /// The part of [`Self::history_bytes`] that is not in sparse tables.
+    pub(crate) fn complete_history_bytes(&self) -> u64 {
+        let complete = self.history.iter().filter(|table| !table.meta.is_sparse());
+        complete.map(|table| table.meta.history_bytes()).sum()
+    }
+
+    pub(crate) fn is_oldest_history(&self, table: &Table) -> bool {
+        self.history
+            .first()
+            .is_some_and(|oldest| oldest.meta.start == table.meta.start)
+    }
+
     /// The tables of an earlier state, at which a flush has ended.
     pub(crate) fn up_to(mut self, end: Frontier) -> Self {
         self.values.retain(|table| table.meta.start < end.value_id);
@@ -94,10 +106,10 @@ impl TableSet {
     }
 
     /// Replaces the tables of one kind that are within `span`.
-    pub(crate) fn replace(&mut self, kind: FileKind, span: &Range<u64>, new: Option<&Arc<Table>>) {
+    pub(crate) fn replace(&mut self, kind: FileKind, span: &Range<u64>, new: &[Arc<Table>]) {
         debug_assert_ne!(kind, FileKind::Checkpoint, "only tables are replaced");
         debug_assert!(
-            new.is_none_or(|table| table.file.kind == kind),
+            new.iter().all(|table| table.file.kind == kind),
             "a table is replaced by one of its kind"
         );
         let tables = if kind == FileKind::History {
@@ -107,7 +119,7 @@ impl TableSet {
         };
         let start = tables.partition_point(|table| table.meta.start < span.start);
         let end = tables.partition_point(|table| table.meta.start < span.end);
-        tables.splice(start..end, new.cloned());
+        tables.splice(start..end, new.iter().cloned());
     }
 }
 
@@ -142,6 +154,7 @@ fn history_span(table: &TableMeta) -> HistorySpan {
     HistorySpan {
         sequences: table.span(),
         indexes: Index::new(history.start_index)..Index::new(history.end_index),
+        is_sparse: table.is_sparse(),
         earlier_changes_end: Index::new(history.earlier_changes_end),
         first_unix_ms: history.first_unix_ms,
         last_unix_ms: history.last_unix_ms,
@@ -202,12 +215,16 @@ impl Tables for Version {
         Ok(found.entry)
     }
 
-    fn item(&self, sequence: Sequence) -> Result<HistoryItem, ReadError> {
-        find(&self.tables.history, sequence)?.item(sequence)
+    fn item_from(&self, sequence: Sequence) -> Result<Option<NumberedItem>, ReadError> {
+        find(&self.tables.history, sequence)?.item_from(sequence)
     }
 
-    fn items(&self, from: Sequence) -> Records<'_, HistoryItem> {
+    fn items(&self, from: Sequence) -> Records<'_, NumberedItem> {
         flatten(find(&self.tables.history, from).map(|table| table.items(from)))
+    }
+
+    fn items_back(&self, from: Sequence) -> Records<'_, NumberedItem> {
+        flatten(find(&self.tables.history, from).map(|table| table.items_back(from)))
     }
 
     fn indexed_keys(

@@ -30,12 +30,22 @@ struct Header {
     modify_index: Index,
     /// Little endian. It shares eight bytes with the next two fields.
     version: [u8; 6],
-    /// The buffer has a [`ValueRef`] instead of a value.
-    is_reference: bool,
+    holds: Holds,
     content_type_len: u8,
     lease: Option<LeaseId>,
     /// Little endian. A `u128` would need padding.
     digest: [u8; 16],
+}
+
+/// What follows the header of a buffer.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Holds {
+    #[default]
+    Value,
+    /// A [`ValueRef`].
+    Reference,
+    /// Nothing, because the value is erased.
+    Nothing,
 }
 
 /// A value: any bytes, up to [`VALUE_MAX_BYTES`], with an optional content type. Cloning is cheap.
@@ -292,6 +302,8 @@ pub struct ValueRef {
 pub enum Content<'a> {
     Inline(&'a KeyEntry),
     Reference(ValueRef),
+    /// Only in the history. Neither the length nor a hash of the value is left.
+    Erased,
 }
 
 /// The metadata of one key, with its value or a reference to it. Cloning is cheap.
@@ -315,7 +327,7 @@ impl IndexEntry {
         out.put_u32_le(value.value_len);
         out.put_u8(value.content_type_len);
         let header = Header {
-            is_reference: true,
+            holds: Holds::Reference,
             ..Header::default()
         };
         Self(KeyEntry::new(
@@ -324,15 +336,28 @@ impl IndexEntry {
         ))
     }
 
+    /// An entry whose value is erased. Its lengths are 0.
+    pub fn erased(metadata: KeyMetadata) -> Self {
+        let header = Header {
+            holds: Holds::Nothing,
+            ..Header::default()
+        };
+        let buffer = Value(ThinArc::from_header_and_slice(header, &[]));
+        Self(KeyEntry::new(buffer, metadata))
+    }
+
     pub fn content(&self) -> Content<'_> {
+        if self.0.value().header().holds == Holds::Nothing {
+            return Content::Erased;
+        }
         self.reference()
             .map_or(Content::Inline(&self.0), Content::Reference)
     }
 
-    /// `None` if the entry has its value.
+    /// `None` unless its value is stored elsewhere.
     pub fn reference(&self) -> Option<ValueRef> {
         let buffer = self.0.value();
-        if !buffer.header().is_reference {
+        if buffer.header().holds != Holds::Reference {
             return None;
         }
         // The reads cannot fail, because `referring_to` has written all fields.
@@ -400,10 +425,10 @@ impl fmt::Debug for IndexEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.content() {
             Content::Inline(entry) => entry.fmt(f),
-            Content::Reference(reference) => f
+            content @ (Content::Reference(_) | Content::Erased) => f
                 .debug_tuple("Entry")
                 .field(&self.metadata())
-                .field(&reference)
+                .field(&content)
                 .finish(),
         }
     }

@@ -149,5 +149,7 @@ pub(crate) struct CachedChunk {
     pub(crate) next: Index,
     /// Whether the chunk ended before the newest entry, because it was long enough.
     pub(crate) is_full: bool,
+    /// The `purges_end` of the state before the read. After a later purge, nobody may get the chunk.
+    pub(crate) purges_end: Index,
     pub(crate) bytes: Bytes,
 }

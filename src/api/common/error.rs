@@ -245,8 +245,8 @@ impl From<StoreError> for ApiError {
                 fields.first_index = Some(first.get());
                 fields.first_time_ms = *first_unix_ms;
             }),
-            StoreError::Lost { restore, .. } => {
-                converted.with_extensions(|fields| fields.first_index = Some(restore.get()))
+            StoreError::Lost { restore: first, .. } | StoreError::Erased { first, .. } => {
+                converted.with_extensions(|fields| fields.first_index = Some(first.get()))
             }
             StoreError::AcksMissing { receipt } => {
                 let receipt = Receipt::from(&**receipt);

@@ -28,7 +28,7 @@ use super::auth::access::Access;
 pub(crate) use super::replay::{Chunks, Replay};
 use super::replay::{SLICE_BYTES, release_while_unread};
 use crate::api::App;
-use crate::store::{KeyChange, StoreError, Subscriber, SubscriptionId};
+use crate::store::{KeyChange, StateView, StoreError, Subscriber, SubscriptionId};
 
 pub(crate) const MAX_STALENESS_DEFAULT: Duration = Duration::from_secs(10);
 /// How often a stream checks the age of the node's data.
@@ -448,7 +448,10 @@ impl<F: Feed> FeedStream<F> {
     ) -> Result<(Option<Begun>, Option<Index>), StoreError> {
         let cache = &self.app.caches.feeds;
         let key = self.feed.cache_key(id);
-        if let Some(cached) = key.and_then(|key| find_cached(cache, key, from, end)) {
+        let purges_end = self.app.store.with_state(StateView::purges_end);
+        if let Some(cached) = key.and_then(|key| find_cached(cache, key, from, end))
+            && cached.purges_end == purges_end
+        {
             if cached.id == id {
                 return Ok((Some(Begun::Whole(cached.bytes)), Some(cached.next)));
             }
@@ -478,6 +481,7 @@ impl<F: Feed> FeedStream<F> {
                 from,
                 next,
                 is_full: next < end,
+                purges_end,
                 bytes: bytes.clone(),
             };
             insert_cached(cache, key, chunk);

@@ -125,7 +125,7 @@ impl Sender {
         }
         if skipped != self.sent {
             return Err(StoreError::Internal {
-                reason: "a stream cannot continue the message in which it has paused".to_owned(),
+                reason: "a stream cannot continue the message in which it has paused, for example after an erasure".to_owned(),
             });
         }
         Ok(unsent)

@@ -8,7 +8,6 @@ use axum::response::{IntoResponse, Response};
 use bitacora_security::token::TokenText;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::Index;
-use itertools::Itertools;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -172,9 +171,13 @@ fn hash_keys(store: &Store, requested_revision: i64) -> Result<KeysHash, Status>
     let current_revision = budget::revision(&view);
     let at = range::revision_index(requested_revision).unwrap_or(current_revision);
     let hashed_revision = budget::check_revision(&view, at)?;
-    let sum = view
-        .range_at(hashed_revision, &all)?
-        .fold_ok(0, |sum, (_, entry)| entry.digest().wrapping_add(sum))?;
+    let mut sum = 0_u128;
+    for found in view.range_at(hashed_revision, &all)? {
+        let (key, entry) = found?;
+        // The digest of an erased value would let a client test guesses.
+        view.values().check_not_erased(&key, &entry)?;
+        sum = sum.wrapping_add(entry.digest());
+    }
     Ok(KeysHash {
         sum,
         hashed_revision,

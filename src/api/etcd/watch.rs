@@ -12,7 +12,7 @@ use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::{Budget, Exhausted, Permit, Resource};
 use bitacora_state::command::txn::KeyRange;
-use bitacora_types::Index;
+use bitacora_types::{Index, Key};
 use bytes::Bytes;
 use http_body::Frame;
 
@@ -343,8 +343,15 @@ impl WatchStream {
 
     /// Cancels a watch, because this node has forgotten the changes before `first`. The response
     /// has no revision. The client gets a new revision when it reads the keys again.
-    fn cancel_compacted(&mut self, id: i64, first: Index) -> Bytes {
+    fn cancel_compacted(&mut self, id: i64, first: Index, erased: Option<&Key>) -> Bytes {
         self.watches.remove(&id);
+        let cancel_reason = match erased {
+            Some(key) => format!(
+                "{COMPACTED}: values of {:?} were erased",
+                key.to_string_lossy()
+            ),
+            None => COMPACTED.to_string(),
+        };
         let header = Some(ResponseHeader {
             revision: 0,
             ..header(&self.app, first)
@@ -353,7 +360,7 @@ impl WatchStream {
             header,
             watch_id: id,
             canceled: true,
-            cancel_reason: COMPACTED.to_string(),
+            cancel_reason,
             compact_revision: to_i64(first.get()),
             ..WatchResponse::default()
         })
@@ -478,9 +485,14 @@ impl Feed for WatchStream {
     ) -> Result<(Chunks, Option<Index>), StoreError> {
         match self.read_events(id, from).await {
             Ok((responses, next)) => Ok((responses, Some(next))),
-            Err(StoreError::Compacted { first, .. }) => {
-                Ok((feed::single_chunk(self.cancel_compacted(id, first)), None))
-            }
+            Err(StoreError::Compacted { first, .. }) => Ok((
+                feed::single_chunk(self.cancel_compacted(id, first, None)),
+                None,
+            )),
+            Err(StoreError::Erased { key, first }) => Ok((
+                feed::single_chunk(self.cancel_compacted(id, first, Some(&key))),
+                None,
+            )),
             Err(error) => Err(error),
         }
     }

@@ -5,10 +5,11 @@
 //!   accepts fragments.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::future::ready;
 
 use bitacora_admission::Budget;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{ChangePage, HistoryItem};
+use bitacora_state::{ChangePage, Coverage, HistoryItem};
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry, KeyMetadata};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -124,7 +125,7 @@ impl Events {
         keys: &KeyRange,
     ) -> Result<Responses, StoreError> {
         let Some(index) = page.large else {
-            let chunks = self.of_changes(page.changes).await;
+            let chunks = self.of_changes(page.changes).await?;
             return Ok(Responses {
                 chunks,
                 is_repeatable: true,
@@ -142,14 +143,14 @@ impl Events {
         })
     }
 
-    async fn of_changes(self, changes: Vec<KeyChange>) -> Chunks {
-        let mut changes = self.select(changes);
+    async fn of_changes(self, changes: Vec<KeyChange>) -> Result<Chunks, StoreError> {
+        let mut changes = self.select(changes)?;
         for change in &mut changes {
             if self.is_previous_damaged(change).await {
                 change.before = None;
             }
         }
-        self.responses(changes, Continuation::Last)
+        Ok(self.responses(changes, Continuation::Last))
     }
 
     /// The responses for a record that is too large for a page.
@@ -268,17 +269,19 @@ impl Events {
         let events = self.clone();
         let select = move |items: Vec<HistoryItem>| {
             let changes = items.into_iter().filter_map(HistoryItem::into_change);
-            events.select(changes.collect())
+            ready(events.select(changes.collect()))
         };
         self.app
             .store
-            .record_pieces(&self.budget, index, is_wanted)
-            .map_ok(select)
+            .record_pieces(&self.budget, index, Coverage::Complete, is_wanted)
+            .and_then(select)
             .boxed()
     }
 
     /// Removes the changes that the watch filters out, and previous values that it must not get.
-    fn select(&self, mut changes: Vec<KeyChange>) -> Vec<KeyChange> {
+    /// Fails if it would need an erased value: an error within a response would end all watches of
+    /// the stream.
+    fn select(&self, mut changes: Vec<KeyChange>) -> Result<Vec<KeyChange>, StoreError> {
         let EventFormat {
             has_puts,
             has_deletes,
@@ -297,7 +300,8 @@ impl Events {
                 change.before = None;
             }
         }
-        changes
+        self.app.store.check_not_erased(&changes)?;
+        Ok(changes)
     }
 
     /// Whether the previous value cannot be read. The event then has no `prev_kv`, which is

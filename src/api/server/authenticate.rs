@@ -74,7 +74,10 @@ pub(super) async fn authenticate(
     if is_admin_change && !request.headers().contains_key(FORWARDED_BY) {
         let name = access.principal_name();
         let name = name.as_ref().map_or("", PrincipalName::as_str);
-        audit::log_admin_request(request.method(), route, name);
+        let makers = access
+            .principal()
+            .map(|principal| app.store.with_state(|view| view.makers(&principal)));
+        audit::log_admin_request(request.method(), route, name, &makers.unwrap_or_default());
     }
     Ok(access)
 }

@@ -25,7 +25,7 @@ use crate::api::common::auth::access::Permission::{
 use crate::api::common::paths::{ETCD_AUTHENTICATE_ROUTE, ETCD_ROUTE};
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
-    discard, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
+    discard, erase, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
 };
 use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, MESSAGE, WRITE};
 use crate::api::http::{legacy, web_ui};
@@ -346,6 +346,7 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
         "Bitacora-Index",
         "Bitacora-Next-Index",
         "Bitacora-Has-More",
+        "Bitacora-Complete-From",
         "Bitacora-History-Id",
         "Cache-Control",
         "X-Accel-Buffering",
@@ -373,6 +374,15 @@ pub(super) const ENDPOINTS: &[Endpoint] = &[
     .with_write_defaults()
     .query(discard::DISCARD_PARAMS)
     .errors(&[LEADER_ERRORS, WRITE_ERRORS, &[RecordNotFound]]),
+    delete(
+        "/v1/history/{key}",
+        Admin,
+        handler!(erase::erase),
+        "Erases the former values of a key for ever",
+    )
+    .with_write_defaults()
+    .query(erase::ERASE_PARAMS)
+    .errors(&[LEADER_ERRORS, WRITE_ERRORS, KEY_ERRORS]),
     post(
         "/v1/log/{index}/undo",
         WriteAnyKey,

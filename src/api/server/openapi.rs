@@ -87,6 +87,11 @@ const RESPONSE_HEADERS: &[ResponseHeader] = &[
         "Whether the next page may have records.",
     ),
     ResponseHeader::new(
+        "Bitacora-Complete-From",
+        "Unsigned",
+        "The index from which no record is missing, if the page reaches before it.",
+    ),
+    ResponseHeader::new(
         "Bitacora-Next-Cursor",
         "Text",
         "The `cursor` of the next page, percent-encoded.",

@@ -647,8 +647,8 @@ fn short_history(_: &MemberReport, report: &Report) -> CheckResult {
     Some(Warning.finding(
         "short_history",
         format!("history_max_bytes limits the history to {age}{writer}"),
-        "older changes cannot be read or undone. Write less, or raise history_max_bytes and \
-         enlarge the volume",
+        "before that, at most the last ten changes of each key are left, and a prefix cannot be \
+         rolled back. Write less, or raise history_max_bytes and enlarge the volume",
     ))
 }
 

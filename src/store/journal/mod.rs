@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{KeyChange, Load, ReadError, StateView};
+use bitacora_state::{ChangePage, KeyChange, Load, ReadError, StateView};
 use bitacora_tasks::{OnError, TaskFailure, Tasks};
 use bitacora_types::{Index, KeyEntry};
 
@@ -144,7 +144,13 @@ impl Journal {
 fn append_batch(file: &mut JournalFile, view: &StateView) -> io::Result<()> {
     let from = file.next_index();
     match view.change_page(from, &KeyRange::all(), BATCH_CHANGES, BATCH_BYTES) {
-        Ok(page) => {
+        Ok(mut page) => {
+            if let Some(index) = first_erased(view, &page)? {
+                page.changes.retain(|change| change.index < index);
+                let mut lines = line::encode_writes(&load_new_values(view, page.changes)?)?;
+                lines.extend(line::encode_gap(index..index.next())?);
+                return file.append(&lines, index.next());
+            }
             let lines = match page.large {
                 Some(index) => encode_large_record(view, index)?,
                 None => line::encode_writes(&load_new_values(view, page.changes)?)?,
@@ -156,6 +162,23 @@ fn append_batch(file: &mut JournalFile, view: &StateView) -> io::Result<()> {
         }
         Err(error) => Err(io::Error::other(error)),
     }
+}
+
+/// The first entry of a page that has written a value which is erased now.
+fn first_erased(view: &StateView, page: &ChangePage) -> io::Result<Option<Index>> {
+    let large = page
+        .large
+        .into_iter()
+        .flat_map(|index| view.record_changes(index));
+    for change in page.changes.iter().cloned().map(Ok).chain(large) {
+        let change = change.map_err(io::Error::other)?;
+        if let Some(entry) = &change.after
+            && view.values().check_not_erased(&change.key, entry).is_err()
+        {
+            return Ok(Some(change.index));
+        }
+    }
+    Ok(None)
 }
 
 /// Encodes a record change by change. Only the line stays in memory, and that is far smaller than

@@ -72,6 +72,9 @@ pub(crate) struct Basis {
     state_format: u8,
     /// An administrator has discarded the records before this index.
     pub(crate) discarded_before: u64,
+    /// The index after the last erasure.
+    #[serde(default)]
+    pub(crate) erased_before: u64,
 }
 
 impl Basis {
@@ -80,6 +83,7 @@ impl Basis {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             state_format: view.format().get(),
             discarded_before: view.discarded_before().get(),
+            erased_before: view.erasures_end().get(),
         }
     }
 }

@@ -72,6 +72,7 @@ pub(super) enum Reason {
     FromFuture,
     Daily,
     Discard,
+    Erasure,
     Upgrade,
     Key,
     Outgrown,
@@ -98,6 +99,7 @@ impl fmt::Display for Reason {
             }
             Self::Daily => "a day has passed",
             Self::Discard => "history was discarded",
+            Self::Erasure => "values were erased",
             Self::Upgrade => "the release or the format has changed",
             Self::Key => "the key has changed",
             Self::Outgrown => "the segments are larger than the full backup",
@@ -142,6 +144,8 @@ impl Progress {
             Some(Reason::FromFuture)
         } else if basis.discarded_before != former.discarded_before {
             Some(Reason::Discard)
+        } else if basis.erased_before != former.erased_before {
+            Some(Reason::Erasure)
         } else if basis != former {
             Some(Reason::Upgrade)
         } else if base.key_id.as_deref() != key_id {

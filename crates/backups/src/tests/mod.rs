@@ -19,7 +19,9 @@ use bitacora_os::fake::MemDisk;
 use bitacora_state::command::{
     Annotation, Command, Cutoff, Expiry, Precondition, Proposal, Typing, encode_proposal,
 };
-use bitacora_state::{Detail, HistoryItem, Load, RecordScan, Salvage, Salvaged, State, StateView};
+use bitacora_state::{
+    Coverage, Detail, HistoryItem, Load, RecordScan, Salvage, Salvaged, State, StateView,
+};
 use bitacora_storage::Storage;
 use bitacora_types::{ClusterId, Index, Key, Position, Term, TimelineId, Value};
 use bytes::{BufMut, Bytes};
@@ -257,6 +259,7 @@ fn records(view: &StateView, start: Index) -> Vec<HistoryItem<Salvaged>> {
         keys: None,
         limit: usize::MAX,
         detail: Detail::Whole,
+        coverage: Coverage::Complete,
     };
     let mut items = Vec::new();
     while !scan.indexes.is_empty() {

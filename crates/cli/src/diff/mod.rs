@@ -38,7 +38,9 @@ pub(crate) fn format_change(change: &KeyChange) -> String {
 
 fn describe_type_change(old: &Item, new: &Item) -> Option<String> {
     // The type is stored with the value.
-    let is_known = [old, new].iter().all(|item| item.damaged != Some(true));
+    let is_known = [old, new]
+        .iter()
+        .all(|item| item.damaged.or(item.erased) != Some(true));
     let [old, new] = [old, new].map(|item| escape(item.content_type.as_deref().unwrap_or(NONE)));
     (is_known && old != new).then(|| format!("content type: {old} → {new}"))
 }

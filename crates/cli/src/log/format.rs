@@ -35,9 +35,12 @@ pub(crate) fn format_record(record: &Record, format: ChangeFormat, width: Option
         Some(1) => columns.push("(with 1 other key)".to_owned()),
         Some(count) => columns.push(format!("(with {count} other keys)")),
     }
+    if record.partial == Some(true) {
+        columns.push("(its other changes are no longer kept)".to_owned());
+    }
     if !record.makers.is_empty() {
-        let makers = escape(&record.makers.join(" > "));
-        columns.push(format!("(token made by {makers})"));
+        let makers = escape(&record.makers.join(", then "));
+        columns.push(format!("(its token goes back to {makers})"));
     }
     if let Some(message) = &record.message {
         columns.push(format!("# {}", escape(message)));
@@ -96,11 +99,8 @@ fn format_action(record: &Record) -> String {
         RecordKind::Restore => {
             format!("restore of a backup that ends at {}", or_dash(record.until))
         }
-        RecordKind::Retention => format!(
-            "{} removes all records up to {}",
-            or_dash(record.limit.as_ref()),
-            or_dash(record.until)
-        ),
+        RecordKind::Erase => "erase the former values".to_owned(),
+        RecordKind::Retention => format_retention(record),
         RecordKind::Leader => format!(
             "{} leads in term {}",
             or_dash(record.node.as_ref()),
@@ -134,6 +134,21 @@ fn format_action(record: &Record) -> String {
         }
     };
     escape(&text)
+}
+
+fn format_retention(record: &Record) -> String {
+    let limit = or_dash(record.limit.as_ref());
+    let until = or_dash(record.until);
+    match (record.last_changes_from, record.earlier_changes_from) {
+        (Some(0), Some(0)) => {
+            format!("{limit} removes the records up to {until}, except each key's last ten changes")
+        }
+        (Some(last), Some(earlier)) => format!(
+            "{limit} removes the records up to {until}, except each key's last change from {last} \
+             on and nine more from {earlier} on"
+        ),
+        _ => format!("{limit} removes all records up to {until}"),
+    }
 }
 
 /// Formats the first items, and counts the rest. That count includes `omitted`, the number of items
@@ -211,7 +226,7 @@ mod tests {
             ),
             (
                 json!({"kind": "discard", "until": 7, "makers": ["admin", "bob"]}),
-                "discard all records up to 7  (token made by admin > bob)",
+                "discard all records up to 7  (its token goes back to admin, then bob)",
             ),
             (
                 json!({"kind": "leader", "node": "node2"}),

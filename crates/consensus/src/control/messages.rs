@@ -108,9 +108,12 @@ pub(crate) struct MembershipReport {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Poll {
     pub(crate) cluster_id: String,
-    /// The history before this index may be removed.
+    /// All history before this index may be removed.
     #[serde(default)]
     pub(crate) cutoff: u64,
+    /// The history before this index may be removed, unless it is spared.
+    #[serde(default)]
+    pub(crate) records_cutoff: u64,
     #[serde(default)]
     pub(crate) clock: Option<LeaderClock>,
 }

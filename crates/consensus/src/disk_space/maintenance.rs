@@ -5,6 +5,7 @@ use std::io;
 use bitacora_state::StateView;
 use bitacora_storage::{Goals, Storage};
 use bitacora_tasks::OnError;
+use bitacora_types::Index;
 
 use super::{DiskSpaceMonitor, POLL_INTERVAL};
 use crate::followers::SpaceLevel;
@@ -27,6 +28,7 @@ impl DiskSpaceMonitor {
     async fn run_maintenance(self) -> io::Result<()> {
         let stop = self.raft.context().tasks.stop_token();
         let mut counted_value_reads = 0;
+        let mut reported_erasures_end = Index::default();
         while !stop.is_requested() {
             let monitor = self.clone();
             let step = self
@@ -36,6 +38,7 @@ impl DiskSpaceMonitor {
                 });
             let has_more = step.await? == Some(true);
             self.update_metrics(&mut counted_value_reads);
+            self.report_erasure(&mut reported_erasures_end);
             if !has_more {
                 stop.sleep(POLL_INTERVAL).await;
             }
@@ -56,10 +59,10 @@ impl DiskSpaceMonitor {
         let unused_bytes = config.index_and_cache_bytes.saturating_sub(index_bytes);
         storage.set_cache_bytes(unused_bytes.max(config.table_bytes));
 
-        // The storage removes the records before the cutoff for good, so the cutoff must not come
-        // from a state that may be wrong.
-        if !self.raft.divergence().is_suspect() {
-            storage.raise_cutoff(self.raft.with_state(StateView::cutoff).index);
+        // The storage removes what this state hides for good, so it must not be one that may be wrong.
+        let view = (!self.raft.divergence().is_suspect()).then(|| self.raft.view().without_files());
+        if let Some(view) = &view {
+            storage.raise_cutoffs(view.cutoffs());
         }
 
         // Garbage collection has two thresholds of free space. Below the first, it also rewrites
@@ -69,11 +72,30 @@ impl DiskSpaceMonitor {
             .enough
             .saturating_add(COLLECT_MARGIN_TABLES * config.table_bytes);
         let restricts_writes = space.level != SpaceLevel::Enough;
-        storage.maintain(&Goals {
-            is_discarded: self.raft.with_state(StateView::is_discarded),
+        let goals = Goals {
             collect_more_below_free_bytes: collect_more_below,
             collect_all_below_free_bytes: restricts_writes.then_some(space.enough),
-        })
+        };
+        storage.maintain(&goals, view.as_ref())
+    }
+
+    /// Tells the operator when the files follow the last erasure. `reported_end` is the index after
+    /// the last one that needs no such line.
+    fn report_erasure(&self, reported_end: &mut Index) {
+        let storage = self.raft.storage();
+        let erased_end = self.raft.with_state(|state| {
+            let end = state.erasures_end();
+            (end > *reported_end && storage.is_erased(state)).then_some(end)
+        });
+        let Some(end) = erased_end else {
+            return;
+        };
+        *reported_end = end;
+        tracing::info!(
+            event = "values_erased",
+            index = end.previous().unwrap_or_default().get(),
+            "no table or checkpoint of this node has a value that was erased up to this index"
+        );
     }
 
     /// `counted_value_reads` is the number of reads from tables that the metrics already include.

@@ -22,7 +22,7 @@ use bitacora_api::{HealthProblem, NodeHealth};
 use bitacora_config::LogConfig;
 use bitacora_os::lock;
 use bitacora_peer::{PeerError, Refusal, RefusalReason};
-use bitacora_state::command::Command;
+use bitacora_state::command::{Command, Cutoffs};
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, NodeName, RaftId, whole_ms};
 use futures_util::future::join_all;
@@ -131,7 +131,9 @@ impl DiskSpaceMonitor {
         let space = self.local_space();
         // This node may have no space for the entries up to the one that has set the cutoff.
         if space.level != SpaceLevel::Enough || self.is_apply_waiting_for_space() {
-            self.raft.storage().raise_cutoff(Index::new(poll.cutoff));
+            let records = Cutoffs::of_records(Index::new(poll.records_cutoff));
+            let cutoffs = Cutoffs::all(Index::new(poll.cutoff)).max(records);
+            self.raft.storage().raise_cutoffs(cutoffs);
         }
         PollReport {
             disk: space,
@@ -472,9 +474,11 @@ impl DiskSpaceMonitor {
         member: &Member,
     ) -> Result<PollResult, PeerError> {
         let context = self.raft.context();
+        let cutoffs = self.raft.storage().cutoffs();
         let request = Poll {
             cluster_id: context.me.cluster.to_string(),
-            cutoff: self.raft.storage().cutoff().get(),
+            cutoff: cutoffs.spared.last_changes.get(),
+            records_cutoff: cutoffs.records.get(),
             clock: Some(self.leader_clock(status)),
         };
         let sent_at = self.raft.now();

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk;
 use bitacora_state::command::{
-    Annotation, Command, Cutoff, Format, HistoryLimit, Proposal, Retention,
+    Annotation, Command, Cutoff, Cutoffs, Format, HistoryLimit, Proposal, Retention,
 };
 use bitacora_state::{CLOCK_SKEW_MAX_MS, StateView};
 use bitacora_storage::Storage;
 use bitacora_tasks::OnError;
-use bitacora_types::{Index, Term, whole_ms};
+use bitacora_types::{Term, whole_ms};
 use tokio::time::timeout;
 
 use self::clock::{Reading, RetentionClock};
@@ -88,8 +88,8 @@ struct Leading {
     term: Term,
     /// The monotonic time at which retention first saw this node lead.
     since: Duration,
-    /// The highest cutoff that may be in the log.
-    proposed: Index,
+    /// The highest cutoffs that may be in the log.
+    proposed: Cutoffs,
     /// The limit of the last completed search by age: earlier records had expired.
     expired_unix_ms: u64,
 }
@@ -154,7 +154,7 @@ impl RetentionTask {
             _ => Leading {
                 term: status.term,
                 since: now,
-                proposed: Index::default(),
+                proposed: Cutoffs::default(),
                 expired_unix_ms: 0,
             },
         };
@@ -162,7 +162,7 @@ impl RetentionTask {
         // If applying waits for disk space, it cannot reach a later committed entry that would free
         // space by raising the cutoff. So the storage gets that cutoff in advance.
         if matches!(raft.blocked_apply(), Some(BlockedApply::Flush(_))) {
-            raft.storage().raise_cutoff(raft.unapplied_cutoff().await);
+            raft.storage().raise_cutoffs(raft.unapplied_cutoffs().await);
         }
         if !self.may_have_member_without_retention(&status, &leading) {
             let limits = self.majority_limits(&status, own_limits);
@@ -259,25 +259,27 @@ impl RetentionTask {
         HistoryLimits::of_majority(&voters, voters.len() / 2 + 1)
     }
 
-    /// Proposes a retention if the history is beyond these limits.
+    /// Proposes retentions if the history is beyond these limits.
     async fn enforce_limits(&self, leading: &mut Leading, limits: HistoryLimits) {
         let search = self.plan_search(leading, limits);
         let raft = self.consensus.raft.clone();
-        let find = move || find_retention(&raft.view().blocking(), raft.storage(), &search);
+        let find = move || find_retentions(&raft.view().blocking(), raft.storage(), &search);
         let tasks = &self.consensus.raft.context().tasks;
         // The task fails only after a panic, or when the runtime shuts down.
         let Ok(found) = tasks.spawn_blocking("retention", find).await else {
             return;
         };
 
-        if let Some(retention) = found
-            && retention.cutoff.index > leading.proposed
-        {
+        for retention in found {
+            let raised = leading.proposed.max(retention.cutoffs());
+            if raised == leading.proposed {
+                continue;
+            }
             let may_be_in_log = self.propose(retention).await;
             if !may_be_in_log {
                 return;
             }
-            leading.proposed = retention.cutoff.index;
+            leading.proposed = raised;
         }
         if search.is_age_due {
             leading.expired_unix_ms = limits.expired_unix_ms;
@@ -319,7 +321,8 @@ impl RetentionTask {
             tracing::info!(
                 event = "history_full",
                 first_index = retention.cutoff.index.get(),
-                "the history has reached history_max_bytes: new records now replace the oldest ones"
+                "the history has reached history_max_bytes: new records now replace the oldest ones, \
+                 except for the last changes of each key"
             );
         }
         let is_refused = matches!(
@@ -358,18 +361,33 @@ fn read_clocks(consensus: &Consensus) -> Reading {
     }
 }
 
-/// The retention that removes more, if a limit is reached. Blocks.
-fn find_retention(view: &StateView, storage: &Storage, search: &Search) -> Option<Retention> {
-    let by_size = cutoff_for_size(view, storage, search).map(|cutoff| (cutoff, HistoryLimit::Size));
-    let by_age = cutoff_for_age(view, search).map(|cutoff| (cutoff, HistoryLimit::Age));
-    let (cutoff, limit) = by_size
-        .into_iter()
-        .chain(by_age)
-        .max_by_key(|(cutoff, _)| cutoff.index)?;
-    (cutoff.index > view.cutoff().index).then(|| view.retention(cutoff, limit))
+/// The retentions for the limits that are reached. Blocks.
+fn find_retentions(view: &StateView, storage: &Storage, search: &Search) -> Vec<Retention> {
+    let by_age =
+        cutoff_for_age(view, search).map(|cutoff| view.retention(cutoff, HistoryLimit::Age, None));
+    let by_size = retention_for_size(view, storage, search);
+    by_age.into_iter().chain(by_size).collect()
 }
 
-/// The cutoff that brings the history down to its maximum size, if it is larger.
+/// The retention that brings the history down to its maximum size, if it is larger.
+fn retention_for_size(view: &StateView, storage: &Storage, search: &Search) -> Option<Retention> {
+    // The record of a retention must not cause the next retention.
+    let newest = view.next_index().previous()?..view.next_index();
+    if view.has_only_retention(newest) {
+        return None;
+    }
+    let cutoff = cutoff_for_size(view, storage, search)
+        .filter(|cutoff| cutoff.index > view.cutoff().index)
+        .unwrap_or_else(|| view.cutoff());
+    let wanted = Cutoffs {
+        records: cutoff.index,
+        spared: storage.spared_cutoffs_for_size(search.limits.max_bytes),
+    };
+    let raised = view.cutoffs().max(wanted);
+    (raised != view.cutoffs())
+        .then(|| view.retention(cutoff, HistoryLimit::Size, Some(raised.spared)))
+}
+
 fn cutoff_for_size(view: &StateView, storage: &Storage, search: &Search) -> Option<Cutoff> {
     let limits = search.limits;
     let recent_unix_ms = limits.now_unix_ms.saturating_sub(LARGEST_RECORD_GRACE_MS);
@@ -382,10 +400,7 @@ fn cutoff_for_size(view: &StateView, storage: &Storage, search: &Search) -> Opti
     if earlier_unix_ms < future_unix_ms {
         cutoff.unix_ms = cutoff.unix_ms.max(earlier_unix_ms);
     }
-
-    // The record of a retention must not cause the next retention.
-    let newest = view.next_index().previous()?..view.next_index();
-    (!view.has_only_retention(newest)).then_some(cutoff)
+    Some(cutoff)
 }
 
 /// The cutoff after the expired records, if there are any and the next step is due.

@@ -260,6 +260,7 @@ impl RangeRequest {
                 kept_bytes += self.item_bytes(&key, &entry);
                 candidates.push(key, entry, loaded);
             } else if matched <= limit {
+                self.check_not_erased(values, &key, &entry)?;
                 selection.rest_count += 1;
                 selection.rest_len += self.item_len(&key, &entry);
             }
@@ -271,6 +272,9 @@ impl RangeRequest {
         }
 
         self.keep_first(&mut candidates.list, limit);
+        for Candidate { key, entry, .. } in &candidates.list {
+            self.check_not_erased(values, key, entry)?;
+        }
         selection.items = candidates
             .list
             .into_iter()
@@ -285,6 +289,19 @@ impl RangeRequest {
         // The count is that of all keys in the range, regardless of the filters and the limit.
         selection.count = to_i64(scanned);
         Ok(selection)
+    }
+
+    /// A large response begins with its length, so an erased value must be found before it.
+    fn check_not_erased(
+        &self,
+        values: &Values,
+        key: &Key,
+        entry: &IndexEntry,
+    ) -> Result<(), ReadError> {
+        if self.keys_only {
+            return Ok(());
+        }
+        values.check_not_erased(key, entry)
     }
 
     /// The most keys that the response may have. A `limit` of 0 or less stands for none.

@@ -26,7 +26,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use self::fields::{Decoder, put_key, put_lease, put_text, put_value_and_typing};
 use super::txn::{Txn, TxnKind};
 use super::{
-    Annotation, Command, Cutoff, Expiry, Precondition, Principal, Proposal, Retention, TokenChange,
+    Annotation, Command, Cutoff, Expiry, Precondition, Principal, Proposal, Retention,
+    SparedCutoffs, TokenChange,
 };
 
 const KIND_WRITE: u8 = 1;
@@ -51,6 +52,8 @@ const KIND_DECLARE_TOKEN: u8 = 19;
 const KIND_RETENTION: u8 = 20;
 const KIND_ANNOTATED: u8 = 21;
 const KIND_KEEP_TOKEN: u8 = 22;
+const KIND_SPARING_RETENTION: u8 = 23;
+const KIND_ERASE: u8 = 24;
 
 const PRECONDITION_NONE: u8 = 0;
 const PRECONDITION_ABSENT: u8 = 1;
@@ -150,7 +153,9 @@ const fn command_kind(command: &Command) -> u8 {
         Command::Token(TokenChange::Declare { .. }) => KIND_DECLARE_TOKEN,
         Command::Token(TokenChange::Keep { .. }) => KIND_KEEP_TOKEN,
         Command::Discard(_) => KIND_DISCARD,
-        Command::Retention(_) => KIND_RETENTION,
+        Command::Retention(Retention { spared: None, .. }) => KIND_RETENTION,
+        Command::Retention(_) => KIND_SPARING_RETENTION,
+        Command::Erase(_) => KIND_ERASE,
     }
 }
 
@@ -201,7 +206,16 @@ fn put_body(out: &mut BytesMut, command: &Command) {
             out.put_u64_le(index.get());
             out.put_u64_le(*unix_ms);
         }
-        Command::Retention(retention) => out.put_slice(&retention.to_bytes()),
+        Command::Retention(retention) => {
+            out.put_slice(&retention.to_bytes());
+            out.extend(
+                retention
+                    .spared
+                    .map(SparedCutoffs::to_bytes)
+                    .unwrap_or_default(),
+            );
+        }
+        Command::Erase(key) => put_key(out, key),
     }
 }
 
@@ -260,10 +274,10 @@ fn encoded_size_hint(command: &Command) -> usize {
     };
     match command {
         Command::Put { key, value, .. } => key_and_value(key, Some(value)),
-        Command::Delete { key, .. } => key_and_value(key, None),
+        Command::Delete { key, .. } | Command::Erase(key) => key_and_value(key, None),
         Command::Idempotent { id, command } => 2 + id.as_str().len() + encoded_size_hint(command),
         Command::Discard(_) => 16,
-        Command::Retention(_) => Retention::BYTES,
+        Command::Retention(_) => Retention::BYTES + 16,
         // The buffer grows while they are encoded.
         Command::Txn(_) | Command::Upgrade { .. } | Command::Cancel { .. } | Command::Token(_) => 0,
     }
@@ -311,16 +325,25 @@ impl Decoder<'_> {
                 id: TokenId::new(self.u64("token id")?),
                 by: self.text("administrator")?,
             }),
-            KIND_RETENTION => {
-                let bytes: [u8; Retention::BYTES] = self.array("retention")?;
-                let [found, ..] = bytes;
-                let unknown = DecodeError::Unknown {
-                    what: "limit of the history",
-                    found,
-                };
-                Command::Retention(Retention::from_bytes(&bytes).ok_or(unknown)?)
+            KIND_RETENTION => Command::Retention(self.retention()?),
+            KIND_SPARING_RETENTION => {
+                let mut retention = self.retention()?;
+                retention.spared = Some(SparedCutoffs {
+                    earlier_changes: Index::new(self.u64("index")?),
+                    last_changes: Index::new(self.u64("index")?),
+                });
+                Command::Retention(retention)
             }
             kind => self.body(kind)?,
+        })
+    }
+
+    fn retention(&mut self) -> Result<Retention, DecodeError> {
+        let bytes: [u8; Retention::BYTES] = self.array("retention")?;
+        let [found, ..] = bytes;
+        Retention::from_bytes(&bytes).ok_or(DecodeError::Unknown {
+            what: "limit of the history",
+            found,
         })
     }
 
@@ -347,6 +370,7 @@ impl Decoder<'_> {
                 index: Index::new(self.u64("index")?),
                 unix_ms: self.u64("time")?,
             }),
+            KIND_ERASE => Command::Erase(self.key()?),
             KIND_UNDO => {
                 let index = Index::new(self.u64("index")?);
                 self.txn_command(TxnKind::Undo(index))?

@@ -25,7 +25,7 @@ pub use self::token::{
 };
 pub use self::typing::{PutValue, Typing};
 pub use crate::format::{Format, UnsupportedFormat};
-pub use crate::retention::{Cutoff, HistoryLimit, Retention};
+pub use crate::retention::{Cutoff, Cutoffs, HistoryLimit, Retention, SparedCutoffs};
 
 use std::collections::BTreeSet;
 
@@ -123,6 +123,8 @@ pub enum Command {
     Discard(Cutoff),
     /// Like `Discard`, but from the leader, because the history has reached a limit.
     Retention(Retention),
+    /// Makes the former values of a key unreadable, so that nodes remove them. It changes no key.
+    Erase(Key),
 }
 
 impl Command {
@@ -154,7 +156,8 @@ impl Command {
             Self::Txn(txn) if txn.has_op(reads_type) => Format::JSON_KEYS,
             Self::Txn(txn) if txn.has_op(has_ttl) => Format::TTL_IN_TXN,
             Self::Token(change) => change.format(),
-            Self::Retention(_) => Format::RETENTION,
+            Self::Retention(Retention { spared: None, .. }) => Format::RETENTION,
+            Self::Retention(_) | Self::Erase(_) => Format::KEY_HISTORY,
             Self::Put { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
@@ -169,12 +172,14 @@ impl Command {
     pub fn with_write_id(self, id: Option<WriteId>) -> Self {
         let Some(id) = id else { return self };
         match self {
-            Self::Put { .. } | Self::Delete { .. } | Self::Txn(_) | Self::Discard(_) => {
-                Self::Idempotent {
-                    id,
-                    command: Box::new(self),
-                }
-            }
+            Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::Txn(_)
+            | Self::Discard(_)
+            | Self::Erase(_) => Self::Idempotent {
+                id,
+                command: Box::new(self),
+            },
             Self::Idempotent { .. }
             | Self::Cancel { .. }
             | Self::Upgrade { .. }
@@ -184,10 +189,11 @@ impl Command {
     }
 
     /// The keys that it sets or removes if its conditions hold, without those of ranges and leases.
+    /// An erasure names its key too.
     pub(crate) fn written_keys(&self) -> BTreeSet<Key> {
         let mut keys = BTreeSet::new();
         match self.without_write_id() {
-            Self::Put { key, .. } | Self::Delete { key, .. } => {
+            Self::Put { key, .. } | Self::Delete { key, .. } | Self::Erase(key) => {
                 keys.insert(key.clone());
             }
             Self::Txn(txn) => txn.collect_written_keys(&mut keys),
@@ -228,6 +234,7 @@ impl Command {
             | Self::Cancel { .. }
             | Self::Token(_)
             | Self::Discard(_)
+            | Self::Erase(_)
             | Self::Retention(_) => StateGrowth::None,
             Self::Txn(txn) => txn.growth(),
         }
@@ -241,7 +248,10 @@ impl Command {
             |op: &TxnOp| matches!(op, Put { .. } | Update { .. } | Add { .. } | Grant { .. });
         match self.without_write_id() {
             Self::Txn(txn) => txn.has_op(removes) && !txn.has_op(adds),
-            command => matches!(command, Self::Delete { .. } | Self::Discard(_)),
+            command => matches!(
+                command,
+                Self::Delete { .. } | Self::Discard(_) | Self::Erase(_)
+            ),
         }
     }
 

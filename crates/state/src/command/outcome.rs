@@ -19,7 +19,7 @@ pub enum Outcome {
         /// The index of the last change; `None` if the key did not exist.
         previous: Option<Index>,
     },
-    /// A write, a batch or `Discard` was applied.
+    /// A write, a batch, `Discard` or `Erase` was applied.
     Applied,
     /// `Txn` was applied.
     Txn(TxnResult),

@@ -11,9 +11,10 @@ use bitacora_types::{
 use super::{ENTRY_FIXED, Form, SnapshotError};
 use crate::ancestry::Ancestry;
 use crate::changes::ChangeHistory;
-use crate::command::{Format, Retention, TokenOutcome, decode_outcome, decode_token};
+use crate::command::{Cutoffs, Format, Retention, TokenOutcome, decode_outcome, decode_token};
 use crate::dedup::{WriteRecord, record_digest};
 use crate::entry_codec::EntryHeader;
+use crate::erasures::Erasure;
 use crate::kv::{StateHash, StateView, entry_digest, insert_ascending};
 use crate::leases::{Lease, lease_digest};
 use crate::machine::State;
@@ -211,7 +212,41 @@ impl<'a, R: Read> Decoder<'a, R> {
             view.ancestry = Ancestry::from_bytes(self.bytes(length, "ancestry")?)
                 .ok_or(SnapshotError::Corrupt("its ancestry is not valid"))?;
         }
+        if view.format() >= Format::KEY_HISTORY {
+            self.key_history(view)?;
+        } else {
+            view.spared = Cutoffs::all(view.cutoff().index).spared;
+        }
         self.counters(view)
+    }
+
+    /// Reads the cutoffs of the spared changes, and the erasures.
+    fn key_history(&mut self, view: &mut StateView) -> Result<(), SnapshotError> {
+        view.spared.earlier_changes = Index::new(self.u64("cutoffs")?);
+        view.spared.last_changes = Index::new(self.u64("cutoffs")?);
+        view.purges_end = Index::new(self.u64("last purge")?);
+        view.erasures_end = Index::new(self.u64("last erasure")?);
+        let next = view.next_index();
+        if view.cutoffs().clamped(next) != view.cutoffs() || view.purges_end > next {
+            return Err(SnapshotError::Corrupt("its cutoffs are not valid"));
+        }
+
+        let mut last = None;
+        for _ in 0..self.u64("erasures")? {
+            let key_len = u16::from_le_bytes(self.array("erasure")?);
+            let key = Key::new(self.bytes(key_len.into(), "erasure")?).map_err(invalid("key"))?;
+            let erasure = Erasure {
+                index: Index::new(self.u64("erasure")?),
+                values_end: Index::new(self.u64("erasure")?),
+            };
+            let is_in_order = last.as_ref() < Some(&key);
+            if !is_in_order || erasure.values_end > erasure.index || erasure.index >= next {
+                return Err(SnapshotError::Corrupt("an erasure is not valid"));
+            }
+            last = Some(key.clone());
+            view.values.erasures.insert(key, erasure);
+        }
+        Ok(())
     }
 
     /// Reads the frontier and the revision into `view`.
@@ -526,7 +561,9 @@ impl<'a, R: Read> Decoder<'a, R> {
         // Read in one piece, because computing a checksum over many small pieces takes longer than
         // everything else here.
         let [low, high, header @ ..] = self.array::<ENTRY_FIXED>("entry")?;
-        let header = EntryHeader::decode(&mut header.as_slice()).ok_or(INVALID_ENTRY)?;
+        let header = EntryHeader::decode(&mut header.as_slice())
+            .filter(|header| !header.is_erased)
+            .ok_or(INVALID_ENTRY)?;
         let key = self.bytes(u16::from_le_bytes([low, high]).into(), "key")?;
         let key = Key::new(key).map_err(invalid("key"))?;
         let length = if self.sink.is_some() {

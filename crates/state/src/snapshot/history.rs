@@ -4,17 +4,16 @@
 //! backup. Any other value precedes the first item that refers to it. So the encoder and the
 //! decoder keep one number for each value that was current at the time of the last item.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bitacora_types::{Index, IndexEntry, Key, Value, ValueRef};
 use bytes::{Buf, BufMut};
-use itertools::Itertools;
 
 use super::SnapshotError;
+use crate::command::Cutoffs;
 use crate::kv::{StateView, with_digest};
-use crate::record::{HistoryItem, Sequence};
+use crate::record::{HistoryItem, NumberedItem, Sequence};
 use crate::tables::{Frontier, HistoryStart, ReadError};
 use crate::values::{DiscardValues, ValueSink, reference};
 
@@ -23,35 +22,42 @@ const VALUE: u8 = 2;
 const ITEM: u8 = 3;
 /// A record was unreadable. The history has no gaps, so the earlier items do not count.
 const DAMAGE: u8 = 4;
+/// A spared item with its number. All of them precede the start.
+const SPARED: u8 = 5;
 
 const INVALID: SnapshotError = SnapshotError::Corrupt("its history is not valid");
 
 /// Stores the history of a state that is imported. All calls block.
 pub trait HistorySink: ValueSink {
-    /// Begins the history. It must be empty.
-    fn start_history(&mut self, start: HistoryStart);
+    /// Begins the complete history, after the spared items.
+    ///
+    /// # Errors
+    /// The spared items cannot be written.
+    fn start_history(&mut self, start: HistoryStart) -> io::Result<()>;
 
     /// Adds the next item, whose large values this sink has stored.
     ///
     /// # Errors
     /// The item cannot be written.
-    fn add_item(&mut self, item: HistoryItem) -> io::Result<()>;
+    fn add_item(&mut self, item: NumberedItem) -> io::Result<()>;
 
     /// Removes all items.
     fn clear_history(&mut self);
 }
 
 impl HistorySink for DiscardValues {
-    fn start_history(&mut self, _: HistoryStart) {}
+    fn start_history(&mut self, _: HistoryStart) -> io::Result<()> {
+        Ok(())
+    }
 
-    fn add_item(&mut self, _: HistoryItem) -> io::Result<()> {
+    fn add_item(&mut self, _: NumberedItem) -> io::Result<()> {
         Ok(())
     }
 
     fn clear_history(&mut self) {}
 }
 
-/// The records of a view from its cutoff on. It keeps only the unflushed ones in memory.
+/// The items that a view shows. It keeps only the unflushed ones in memory.
 pub struct History {
     view: StateView,
     start: Index,
@@ -71,7 +77,7 @@ impl History {
         }
     }
 
-    /// The index of the oldest record.
+    /// The index from which no record is missing.
     pub const fn start(&self) -> Index {
         self.start
     }
@@ -80,44 +86,29 @@ impl History {
     pub fn parts(&self) -> impl Iterator<Item = Vec<u8>> {
         let mut encoder = Encoder {
             view: &self.view,
-            first_wanted: self.start,
+            first_wanted: Index::default(),
             phase: Phase::First {
                 earlier_changes_end: self.earlier_changes_end,
             },
             included: BTreeSet::new(),
         };
-        self.items()
-            .flat_map(move |(sequence, item)| encoder.encode(sequence, item))
+        self.items().flat_map(move |item| encoder.encode(item))
     }
 
     /// An error skips the rest of its table.
-    fn items(&self) -> impl Iterator<Item = (Sequence, Result<Cow<'_, HistoryItem>, ReadError>)> {
-        let tables = self.view.values.tables.as_deref().into_iter();
-        let stored = tables.flat_map(move |tables| {
-            let spans = tables
-                .history()
-                .iter()
-                .filter(move |span| self.start < span.indexes.end);
-            spans.flat_map(move |span| {
-                let items = tables
-                    .items(span.sequences.start)
-                    .take_while_inclusive(Result::is_ok);
-                span.sequences.clone().zip(items.map_ok(Cow::Owned))
-            })
-        });
-        let first_unflushed = self.view.changes.flushed;
-        let unflushed = self
-            .view
-            .unflushed_items(first_unflushed)
-            .map(Cow::Borrowed)
-            .map(Ok);
-        stored.chain((first_unflushed..).zip(unflushed))
+    fn items(&self) -> impl Iterator<Item = Result<NumberedItem, ReadError>> {
+        let rule = self.view.history_rule();
+        let rule = rule.raised_to(Cutoffs::of_records(self.start));
+        let spans = self.view.spans().iter();
+        let removed = spans.take_while(|span| span.indexes.end <= rule.cutoffs.spared.last_changes);
+        let first = removed.last().map_or(0, |span| span.sequences.end);
+        rule.apply(self.view.items(first..self.view.frontier().sequence))
     }
 }
 
 #[derive(Clone, Copy)]
 enum Phase {
-    /// No item was encoded yet.
+    /// No item was encoded yet, except for spared ones.
     First {
         earlier_changes_end: Index,
     },
@@ -128,7 +119,7 @@ enum Phase {
 
 struct Encoder<'a> {
     view: &'a StateView,
-    /// Items of earlier entries are skipped: they are before the start, or in a damaged record.
+    /// Items of earlier entries are skipped: they are in a damaged record.
     first_wanted: Index,
     phase: Phase,
     /// The values that were encoded, and that no item has replaced yet.
@@ -136,13 +127,11 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    fn encode(
-        &mut self,
-        sequence: Sequence,
-        item: Result<Cow<'_, HistoryItem>, ReadError>,
-    ) -> Vec<Vec<u8>> {
+    fn encode(&mut self, read: Result<NumberedItem, ReadError>) -> Vec<Vec<u8>> {
         // The decoder needs only the fact of the damage, not its cause.
-        let Ok(item) = item else { return self.damage() };
+        let Ok(NumberedItem { sequence, item }) = read else {
+            return self.damage();
+        };
         if item.index() < self.first_wanted {
             return Vec::new();
         }
@@ -151,6 +140,13 @@ impl Encoder<'_> {
             self.first_wanted = item.index().next();
             return self.damage();
         };
+        if item.header().record.is_some() {
+            let mut part = vec![SPARED];
+            part.put_u64_le(sequence);
+            item.encode(&mut part);
+            parts.push(part);
+            return parts;
+        }
         match std::mem::replace(&mut self.phase, Phase::Started) {
             Phase::First {
                 earlier_changes_end,
@@ -222,8 +218,11 @@ fn value_part(id: u64, value: &Value) -> Vec<u8> {
 /// What the history of a backup has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistorySummary {
+    /// The records of its complete history.
     pub records: u64,
-    /// The index of the oldest record.
+    /// The changes before these records.
+    pub spared_changes: u64,
+    /// The index of the oldest one of `records`.
     pub first_index: Option<Index>,
     /// Whether older records are missing, because the node could not read one of them.
     pub is_damaged: bool,
@@ -240,6 +239,8 @@ pub struct HistoryDecoder<'a> {
     values: BTreeMap<u64, ValueRef>,
     /// Where the next item is. `None` before the start.
     next: Option<HistoryStart>,
+    /// The next item is not before this. Until the start, it follows the spared items.
+    after_spared: HistoryStart,
     /// The memory of the items of the last record.
     record_bytes: u64,
     summary: HistorySummary,
@@ -255,6 +256,7 @@ impl<'a> HistoryDecoder<'a> {
             end,
             values: BTreeMap::new(),
             next: None,
+            after_spared: HistoryStart::default(),
             record_bytes: 0,
             summary,
         }
@@ -273,7 +275,9 @@ impl<'a> HistoryDecoder<'a> {
             }
             Some((&VALUE, bytes)) => self.add_value(bytes),
             Some((&ITEM, bytes)) => self.add_item(bytes),
+            Some((&SPARED, bytes)) if self.next.is_none() => self.add_spared_item(bytes),
             Some((&DAMAGE, [])) => {
+                self.after_spared = HistoryStart::default();
                 self.sink.clear_history();
                 self.next = None;
                 self.summary = HistorySummary {
@@ -300,7 +304,11 @@ impl<'a> HistoryDecoder<'a> {
     pub fn finish(self) -> Result<HistorySummary, SnapshotError> {
         let is_at_end =
             |next: HistoryStart| next.sequence == self.end.sequence && next.index == self.end.index;
-        if self.next.is_none_or(is_at_end) {
+        let is_complete = match self.next {
+            Some(next) => is_at_end(next) && self.summary.records > 0,
+            None => self.summary.spared_changes == 0,
+        };
+        if is_complete {
             Ok(self.summary)
         } else {
             Err(INVALID)
@@ -315,28 +323,62 @@ impl<'a> HistoryDecoder<'a> {
         Ok(())
     }
 
+    fn add_spared_item(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
+        let sequence = bytes.try_get_u64_le().map_err(|_| INVALID)?;
+        let item = HistoryItem::decode(bytes).ok_or(INVALID)?;
+        let record = item.header().record.clone().ok_or(INVALID)?;
+        let index = item.index();
+        let begins_record = index >= self.after_spared.index;
+        let is_in_order = if begins_record {
+            record.start >= self.after_spared.sequence
+        } else {
+            index.next() == self.after_spared.index && sequence >= self.after_spared.sequence
+        };
+        let is_before_end = index < self.end.index && record.end <= self.end.sequence;
+        if !is_in_order || !is_before_end || !record.contains(&sequence) {
+            return Err(INVALID);
+        }
+        if begins_record {
+            self.record_bytes = 0;
+        }
+        self.after_spared.sequence = sequence + 1;
+        self.after_spared.index = index.next();
+        self.summary.spared_changes += 1;
+        self.store(sequence, item)
+    }
+
     fn add_item(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        let mut item = HistoryItem::decode(bytes).ok_or(INVALID)?;
+        let item = HistoryItem::decode(bytes).ok_or(INVALID)?;
         let mut next = self.next.ok_or(INVALID)?;
         let index = item.index();
-        let is_beyond_end = index >= self.end.index || next.sequence >= self.end.sequence;
+        let sequence = next.sequence;
+        let is_beyond_end = index >= self.end.index || sequence >= self.end.sequence;
         let is_before_last_item = index.next() < next.index;
-        if is_beyond_end || is_before_last_item {
+        let is_among_spared =
+            index < self.after_spared.index || sequence < self.after_spared.sequence;
+        if is_beyond_end || is_before_last_item || is_among_spared || item.header().record.is_some()
+        {
             return Err(INVALID);
         }
         if self.summary.first_index.is_none() {
             self.summary.first_index = Some(index);
             next.index = index;
-            self.sink.start_history(next);
+            self.sink
+                .start_history(next)
+                .map_err(SnapshotError::Store)?;
         }
         let begins_record = index >= next.index;
         if begins_record {
             self.summary.records += 1;
             self.record_bytes = 0;
         }
-        self.record_bytes += item.memory_len() as u64;
         next.skip(&item);
         self.next = Some(next);
+        self.store(sequence, item)
+    }
+
+    fn store(&mut self, sequence: Sequence, mut item: HistoryItem) -> Result<(), SnapshotError> {
+        self.record_bytes += item.memory_len() as u64;
         if let HistoryItem::Change(change) = &mut item {
             let replaced = change.before.as_ref().and_then(IndexEntry::reference);
             for entry in change.before.iter_mut().chain(&mut change.after) {
@@ -346,7 +388,8 @@ impl<'a> HistoryDecoder<'a> {
                 self.values.remove(&replaced.id);
             }
         }
-        self.sink.add_item(item).map_err(SnapshotError::Store)
+        let numbered = NumberedItem { sequence, item };
+        self.sink.add_item(numbered).map_err(SnapshotError::Store)
     }
 
     /// The same entry, with the id that its value has in the sink. `None` if the backup lacks the

@@ -182,8 +182,15 @@ impl RateLimit {
 }
 
 /// Logs a change requested by an administrator.
-pub(crate) fn log_admin_request(method: &Method, route: &str, token: &str) {
-    tracing::info!(event = "administration", %method, route, token, "an administrator's request");
+pub(crate) fn log_admin_request(
+    method: &Method,
+    route: &str,
+    token: &str,
+    makers: &[PrincipalName],
+) {
+    let makers: Vec<_> = makers.iter().map(PrincipalName::as_str).collect();
+    let makers = makers.join(",");
+    tracing::info!(event = "administration", %method, route, token, makers, "an administrator's request");
 }
 
 #[cfg(test)]

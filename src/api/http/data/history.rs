@@ -3,13 +3,14 @@
 use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::{self as api, History};
-use bitacora_types::{Index, Key, KeyEntry};
+use bitacora_state::{HistoryItem, ReadError, Salvage, Salvaged};
+use bitacora_types::{Index, Key};
 
 use super::get;
-use super::records::change_json;
+use super::records::{change_json, salvaged_item, values_len};
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
-use crate::api::common::fields::{item, json_len, to_json};
+use crate::api::common::fields::{json_len, to_json};
 use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
@@ -51,14 +52,12 @@ pub(crate) async fn history(
 
     let encode = move |store: &Store, budget: &Budget| {
         let history = store.history(&key, before, limit)?;
-        let changes = store.try_load(&history.changes)?;
-        let values = changes
-            .iter()
-            .flat_map(|change| change.before.iter().chain(&change.after));
-        let values_len = values.map(|entry| json_len(entry.value().as_bytes())).sum();
-        let _permit = budget.acquire(values_len)?;
+        let items = history.changes.into_iter().map(HistoryItem::Change);
+        let items = store.try_load(&items.map(Salvage).collect::<Vec<_>>())?;
+        let _permit = budget.acquire(values_len(&items, json_len))?;
+        let changes = items.iter().filter_map(HistoryItem::as_change);
         Ok(to_json(&History {
-            changes: changes.iter().map(change_with_header).collect(),
+            changes: changes.map(change_with_header).collect::<Result<_, _>>()?,
             next_before: history.next_before.map(Index::get),
             complete_from: history.complete_from.get(),
         }))
@@ -73,12 +72,17 @@ pub(crate) async fn history(
     Ok(response::json_response(text))
 }
 
-/// A change with the index, the time and the author of its record.
-fn change_with_header(change: &KeyChange<KeyEntry>) -> api::KeyChange {
-    api::KeyChange {
+/// A change with the index, the time and the author of its record. Fails if a value is damaged, so
+/// that the client asks another node.
+fn change_with_header(change: &KeyChange<Salvaged>) -> Result<api::KeyChange, ReadError> {
+    let mut entries = change.before.iter().chain(&change.after);
+    if entries.any(|entry| matches!(entry, Salvaged::Damaged(_))) {
+        return Err(ReadError::Damaged(Some(change.key.clone())));
+    }
+    Ok(api::KeyChange {
         index: Some(change.index.get()),
         time_ms: Some(change.header.wall_unix_ms),
         author: Some(change.header.author.as_str().to_owned()),
-        ..change_json(change, item)
-    }
+        ..change_json(change, salvaged_item)
+    })
 }

@@ -1,6 +1,6 @@
 //! `GET /v1/log`: a page of records, or an unbounded stream, as NDJSON or server-sent events.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use bitacora_admission::Budget;
 use bitacora_api::{Bookmark, RecordKind, RecordOutcome};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{
-    Author, Detail, HistoryItem, ItemVerdict, RecordHeader, RecordPage, RecordScan,
+    Author, Coverage, Detail, HistoryItem, ItemVerdict, RecordHeader, RecordPage, RecordScan,
 };
 use bitacora_types::{Index, Key, Right, whole_ms};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 
 use super::framing::{self, Framing};
-use super::moment::Moment;
+use super::moment::{Limit, Moment};
 use super::records::{Encoder, View, record_kind, record_outcome};
 use crate::api::App;
 use crate::api::common::auth::access::Access;
@@ -36,8 +36,10 @@ const FOLLOW_PAGE_LEN: usize = 256;
 /// Headers of a page.
 const NEXT_INDEX: &str = "bitacora-next-index";
 const HAS_MORE: &str = "bitacora-has-more";
+const COMPLETE_FROM: &str = "bitacora-complete-from";
 /// The end of a range of indexes that has no upper bound.
 const NO_END: Index = Index::new(u64::MAX);
+const ALL_TIMES: RangeInclusive<u64> = 0..=u64::MAX;
 /// Parameters of `GET /v1/log`.
 pub(crate) const LOG_PARAMS: &[Param] = &[
     params::KEY,
@@ -91,6 +93,11 @@ pub(crate) const LOG_PARAMS: &[Param] = &[
         "Whether to return only the beginning of each record.",
     ),
     Param::new(
+        "partial",
+        ParamKind::Flag(false),
+        "Whether the page may reach before the complete history, where only the last changes of each key are left.",
+    ),
+    Param::new(
         "follow",
         ParamKind::Flag(false),
         "Whether new records follow; `limit` is ignored.",
@@ -107,18 +114,19 @@ enum Order {
     NewestFirst,
 }
 
-/// The indexes that a request covers.
-#[derive(Clone, Copy)]
+/// The records that a request covers.
 struct Bounds {
     /// The first index, if the request has a lower bound.
     start: Option<Index>,
     /// The index after the last one.
     end: Index,
+    /// The limits that have no index, because they are before the complete history.
+    times_unix_ms: RangeInclusive<u64>,
 }
 
 /// `GET /v1/log`.
 pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
-    let feed = LogFeed::new(&mut context)?;
+    let mut feed = LogFeed::new(&mut context)?;
     let params = &mut context.params;
     let limit = params.limit()?;
     let order = if params.flag("reverse", false)? {
@@ -129,10 +137,10 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     let follow = params.flag("follow", false)?;
     let max_staleness = framing::take_max_staleness(params)?;
     let has_until = params.len_of("until") > 0;
-    if follow && (order == Order::NewestFirst || has_until) {
+    if follow && (order == Order::NewestFirst || has_until || feed.coverage == Coverage::Partial) {
         return Err(params::bad_parameter(
             "follow",
-            "works neither with reverse nor with until",
+            "does not work with reverse, until or partial",
         ));
     }
 
@@ -147,7 +155,8 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     // Read before the page, so that the headers never claim newer data than it has.
     let staleness = feed.app.store.staleness();
     let applied = feed.app.store.next_index().previous();
-    let mut bounds = take_bounds(&mut context, order).await?;
+    let mut bounds = take_bounds(&mut context, order, feed.coverage).await?;
+    feed.times_unix_ms = bounds.times_unix_ms.clone();
     if order == Order::NewestFirst {
         bounds.end = bounds
             .end
@@ -163,15 +172,24 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
     let mut response = if follow {
         bounds.end = NO_END;
         // This page only finds the index at which the stream begins.
-        let page = feed.first_page(bounds, order, FOLLOW_PAGE_LEN).await?;
+        let page = feed.first_page(&bounds, order, FOLLOW_PAGE_LEN).await?;
         let first = page.items.first().map(HistoryItem::index).or(page.large);
         let start = first.unwrap_or(page.rest.start);
         let subscriber = app.store.subscribe(Topic::log(), start);
         feed::stream_response(&app, budget, feed, None, subscriber, max_staleness, access)
     } else {
-        let page = feed.first_page(bounds, order, limit).await?;
+        let page = feed.first_page(&bounds, order, limit).await?;
         let rest = page.rest.clone();
+        let complete_from = page.complete_from;
+        let lowest_read = match order {
+            Order::NewestFirst if !rest.is_empty() => rest.end,
+            _ => bounds.start.unwrap_or_default(),
+        };
         let mut response = feed.page_response(page).await?;
+        if feed.coverage == Coverage::Partial && lowest_read < complete_from {
+            let headers = response.headers_mut();
+            headers.insert(COMPLETE_FROM, complete_from.get().into());
+        }
         set_page_headers(response.headers_mut(), &rest, order);
         response
     };
@@ -184,7 +202,11 @@ pub(crate) async fn log(mut context: Context) -> Result<Response, ApiError> {
 }
 
 /// Takes `since=`, `until=` and `from=`, and finds their indexes.
-async fn take_bounds(context: &mut Context, order: Order) -> Result<Bounds, ApiError> {
+async fn take_bounds(
+    context: &mut Context,
+    order: Order,
+    coverage: Coverage,
+) -> Result<Bounds, ApiError> {
     let since = Moment::take_past(context, "since")?;
     let until = Moment::take(context, "until")?;
     let from = match order {
@@ -199,14 +221,29 @@ async fn take_bounds(context: &mut Context, order: Order) -> Result<Bounds, ApiE
     };
 
     let mut start = None;
+    let mut earliest_ms = 0;
     for moment in since.into_iter().chain(from_start) {
-        start = start.max(Some(moment.first_index(context).await?));
+        match moment.lower_limit(context, coverage).await? {
+            Limit::Index(index) => start = start.max(Some(index)),
+            Limit::BeforeComplete { unix_ms } => earliest_ms = earliest_ms.max(unix_ms),
+        }
     }
     let mut end = NO_END;
+    let mut latest_ms = u64::MAX;
     for moment in until.into_iter().chain(from_end) {
-        end = end.min(moment.index_after(context).await?);
+        match moment.upper_limit(context, coverage).await? {
+            Limit::Index(index) => end = end.min(index),
+            Limit::BeforeComplete { unix_ms } => {
+                end = end.min(context.app.store.with_state(StateView::records_start));
+                latest_ms = latest_ms.min(unix_ms);
+            }
+        }
     }
-    Ok(Bounds { start, end })
+    Ok(Bounds {
+        start,
+        end,
+        times_unix_ms: earliest_ms..=latest_ms,
+    })
 }
 
 /// Tells the client where the next page begins. `rest` has the indexes that this page has not read.
@@ -237,6 +274,8 @@ struct LogFeed {
     filter: Arc<Filter>,
     framing: Framing,
     detail: Detail,
+    coverage: Coverage,
+    times_unix_ms: RangeInclusive<u64>,
 }
 
 /// Decides which items of the history the client gets.
@@ -341,6 +380,11 @@ impl LogFeed {
         } else {
             Detail::Bounded
         };
+        let coverage = if params.flag("partial", false)? {
+            Coverage::Partial
+        } else {
+            Coverage::Complete
+        };
         let cache_key = format!(
             "log {selection:?} {framing:?} {detail:?} {}",
             access.cache_key()
@@ -361,6 +405,8 @@ impl LogFeed {
             filter,
             framing,
             detail,
+            coverage,
+            times_unix_ms: ALL_TIMES,
         })
     }
 
@@ -376,24 +422,32 @@ impl LogFeed {
             keys: self.searched_keys.clone(),
             limit,
             detail: self.detail,
+            coverage: self.coverage,
         };
         let filter = self.filter.clone();
-        self.app
-            .store
-            .read_records(&self.budget, scan, move |item| filter.judge(item))
-            .await
+        let times_unix_ms = self.times_unix_ms.clone();
+        let judge = move |item: &HistoryItem| {
+            if times_unix_ms.contains(&item.header().wall_unix_ms) {
+                filter.judge(item)
+            } else {
+                ItemVerdict::Ignore
+            }
+        };
+        self.app.store.read_records(&self.budget, scan, judge).await
     }
 
     /// Reads the first page of a request. Without a lower bound, the oldest record is the bound.
     async fn first_page(
         &self,
-        bounds: Bounds,
+        bounds: &Bounds,
         order: Order,
         limit: usize,
     ) -> Result<RecordPage, StoreError> {
-        let Bounds { start, end } = bounds;
-        let mut first =
-            start.unwrap_or_else(|| self.app.store.with_state(StateView::records_start));
+        let Bounds { start, end, .. } = *bounds;
+        let mut first = start.unwrap_or_else(|| match self.coverage {
+            Coverage::Complete => self.app.store.with_state(StateView::records_start),
+            Coverage::Partial => Index::default(),
+        });
         loop {
             match self.page(first..end, order, limit).await {
                 // It was pruned meanwhile. The loop ends, because each turn begins later.
@@ -424,10 +478,16 @@ impl LogFeed {
         let lines = encoder.lines(page.items, page.extras.clone());
         let filter = self.filter.clone();
         let is_selected = move |item: &HistoryItem| filter.judge(item) == ItemVerdict::Select;
+        // A record that began as a complete one must not lose items on the way.
+        let coverage = if index < page.complete_from {
+            Coverage::Partial
+        } else {
+            Coverage::Complete
+        };
         let pieces = self
             .app
             .store
-            .record_pieces(&self.budget, index, is_selected);
+            .record_pieces(&self.budget, index, coverage, is_selected);
         lines
             .chain(encoder.large_line(pieces.boxed(), page.extras))
             .boxed()

@@ -1,6 +1,7 @@
 //! Endpoints for keys, transactions, watches, the log, leases and locks.
 
 pub(crate) mod discard;
+pub(crate) mod erase;
 pub(crate) mod framing;
 pub(crate) mod get;
 pub(crate) mod history;

@@ -1,5 +1,6 @@
 //! A [`Moment`] as a parameter, and its index in the history.
 
+use bitacora_state::Coverage;
 use bitacora_types::Index;
 
 use crate::api::common::error::ApiError;
@@ -8,6 +9,30 @@ use crate::api::http::params;
 use crate::store::moment::Bounds;
 pub(super) use crate::store::moment::Moment;
 use crate::store::{ReadError, Store, StoreError};
+
+/// One end of a range of records.
+pub(super) enum Limit {
+    Index(Index),
+    /// A time before the complete history. It has no index, but each spared record has its time.
+    BeforeComplete {
+        unix_ms: u64,
+    },
+}
+
+impl Limit {
+    fn of_time(
+        unix_ms: u64,
+        found: Result<Index, StoreError>,
+        coverage: Coverage,
+    ) -> Result<Self, StoreError> {
+        match found {
+            Err(StoreError::Compacted { .. }) if coverage == Coverage::Partial => {
+                Ok(Self::BeforeComplete { unix_ms })
+            }
+            found => found.map(Self::Index),
+        }
+    }
+}
 
 impl Moment {
     /// Takes a parameter.
@@ -43,11 +68,33 @@ impl Moment {
         }
     }
 
-    /// The first entry after this moment.
-    pub(super) async fn index_after(self, context: &Context) -> Result<Index, StoreError> {
+    /// Like [`Self::first_index`], but `coverage` may allow a time before the complete history.
+    pub(super) async fn lower_limit(
+        self,
+        context: &Context,
+        coverage: Coverage,
+    ) -> Result<Limit, StoreError> {
         match self.resolve(context).await? {
-            Bounds::Index(index) => Ok(index.next()),
-            Bounds::Times { last_ms, .. } => search(context, last_ms, Store::index_after).await,
+            Bounds::Index(index) => Ok(Limit::Index(index)),
+            Bounds::Times { first_ms, .. } => {
+                let found = search(context, first_ms, Store::index_from).await;
+                Limit::of_time(first_ms, found, coverage)
+            }
+        }
+    }
+
+    /// The first entry after this moment, unless `coverage` allows a time before the complete history.
+    pub(super) async fn upper_limit(
+        self,
+        context: &Context,
+        coverage: Coverage,
+    ) -> Result<Limit, StoreError> {
+        match self.resolve(context).await? {
+            Bounds::Index(index) => Ok(Limit::Index(index.next())),
+            Bounds::Times { last_ms, .. } => {
+                let found = search(context, last_ms, Store::index_after).await;
+                Limit::of_time(last_ms, found, coverage)
+            }
         }
     }
 

@@ -26,7 +26,7 @@ const SUMMARY_VALUE_BYTES: usize = 16 << 10;
 const LARGE_BATCH_BYTES: usize = 128 << 10;
 
 /// The length of the messages and rights, plus `measure` of each value.
-fn values_len(items: &[HistoryItem<Salvaged>], measure: fn(&[u8]) -> usize) -> usize {
+pub(super) fn values_len(items: &[HistoryItem<Salvaged>], measure: fn(&[u8]) -> usize) -> usize {
     let headers: usize = items
         .iter()
         .map(|item| item.header().optional_bytes())
@@ -34,17 +34,21 @@ fn values_len(items: &[HistoryItem<Salvaged>], measure: fn(&[u8]) -> usize) -> u
     let changes = items.iter().filter_map(HistoryItem::as_change);
     let length = |entry: &Salvaged| match entry {
         Salvaged::Intact(entry) => measure(entry.value().as_bytes()),
-        Salvaged::Damaged(_) => 0,
+        Salvaged::Damaged(_) | Salvaged::Erased { .. } => 0,
     };
     let entries = changes.flat_map(|change| change.before.iter().chain(&change.after));
     headers + entries.map(length).sum::<usize>()
 }
 
-fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
+pub(super) fn salvaged_item(key: &Key, entry: &Salvaged) -> Item {
     match entry {
         Salvaged::Intact(entry) => item(key, entry),
         Salvaged::Damaged(metadata) => Item {
             damaged: Some(true),
+            ..metadata_item(key, *metadata)
+        },
+        Salvaged::Erased { metadata, .. } => Item {
+            erased: Some(true),
             ..metadata_item(key, *metadata)
         },
     }
@@ -107,6 +111,7 @@ fn record_json(header: &RecordHeader, extras: &RecordExtras) -> String {
             .map(|message| message.as_str().to_owned()),
         omitted: (extras.omitted > 0).then_some(extras.omitted),
         other_keys: (extras.other_keys > 0).then_some(extras.other_keys),
+        partial: extras.is_partial.then_some(true),
         idempotency_key: header.write_id.as_ref().map(ToString::to_string),
         ..action_json(&header.action)
     })
@@ -120,6 +125,7 @@ pub(super) const fn record_kind(action: &Action) -> RecordKind {
         Action::Lease => RecordKind::Lease,
         Action::Compaction => RecordKind::Compaction,
         Action::Discard { .. } => RecordKind::Discard,
+        Action::Erase { .. } => RecordKind::Erase,
         Action::Retention { .. } => RecordKind::Retention,
         Action::Read => RecordKind::Read,
         Action::Cancel => RecordKind::Cancel,
@@ -158,7 +164,17 @@ fn action_json(action: &Action) -> Record {
             makers: makers.iter().map(ToString::to_string).collect(),
             ..Record::default()
         },
-        Action::Retention { first, limit } => Record {
+        Action::Erase { makers } => Record {
+            makers: makers.iter().map(ToString::to_string).collect(),
+            ..Record::default()
+        },
+        Action::Retention {
+            first,
+            limit,
+            spared,
+        } => Record {
+            earlier_changes_from: spared.map(|spared| spared.earlier_changes.get()),
+            last_changes_from: spared.map(|spared| spared.last_changes.get()),
             until: first.previous().map(Index::get),
             limit: Some(limit.as_str().to_owned()),
             ..Record::default()
@@ -220,16 +236,21 @@ impl View {
         }
     }
 
-    /// Fails if a watch would get a damaged new value. Its client copies the new values, so it must
-    /// not miss one.
+    /// Fails if a watch would get a new value that is damaged or erased. Its client copies the new
+    /// values, so it must not miss one.
     fn check(self, item: &HistoryItem<Salvaged>) -> Result<(), ReadError> {
-        if let Self::Watch = self
-            && let Some(change) = item.as_change()
-            && let Some(Salvaged::Damaged(_)) = change.after
-        {
-            return Err(ReadError::Damaged(Some(change.key.clone())));
+        let (Self::Watch, Some(change)) = (self, item.as_change()) else {
+            return Ok(());
+        };
+        let key = || change.key.clone();
+        match change.after {
+            Some(Salvaged::Damaged(_)) => Err(ReadError::Damaged(Some(key()))),
+            Some(Salvaged::Erased { values_end, .. }) => Err(ReadError::Erased {
+                key: key(),
+                values_end,
+            }),
+            Some(Salvaged::Intact(_)) | None => Ok(()),
         }
-        Ok(())
     }
 }
 

@@ -9,7 +9,7 @@ use axum::response::Response;
 use bitacora_admission::Budget;
 use bitacora_api::WatchEvent;
 use bitacora_state::command::txn::KeyRange;
-use bitacora_state::{ChangePage, HistoryItem, KeyChange};
+use bitacora_state::{ChangePage, Coverage, HistoryItem, KeyChange};
 use bitacora_types::{Index, Key, whole_ms};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
@@ -244,7 +244,10 @@ impl WatchFeed {
         let keys = self.keys.clone();
         let with_prev = self.with_prev;
         let is_wanted = move |item: &HistoryItem| item.is_within(&keys);
-        let pieces = self.app.store.record_pieces(&self.budget, index, is_wanted);
+        let pieces =
+            self.app
+                .store
+                .record_pieces(&self.budget, index, Coverage::Complete, is_wanted);
         let pieces = pieces.map_ok(move |items| {
             items
                 .into_iter()

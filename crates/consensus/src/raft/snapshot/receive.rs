@@ -351,7 +351,7 @@ mod tests {
     fn files(disk: &MemDisk, receiver: &SnapshotReceiver) -> usize {
         lock(&receiver.receiving)
             .storage
-            .maintain(&Goals::default())
+            .maintain(&Goals::default(), None)
             .unwrap();
         disk.file_lengths().len() - 2
     }

@@ -1,5 +1,6 @@
 //! Looks for single entries in the log.
 
+use bitacora_state::command::Cutoffs;
 use bitacora_state::command::{Command, Proposal};
 use bitacora_state::{EntryContent, Owner, PendingCutoff};
 use bitacora_types::{Index, Position, WriteId};
@@ -15,8 +16,8 @@ use crate::status::Role;
 const SCAN_BYTES: u64 = 1 << 20;
 
 impl Raft {
-    /// The cutoff that the committed entries after the applied ones are certain to set, or 0.
-    pub(crate) async fn unapplied_cutoff(&self) -> Index {
+    /// The cutoffs that the committed entries after the applied ones are certain to set, or 0.
+    pub(crate) async fn unapplied_cutoffs(&self) -> Cutoffs {
         let view = self.view();
         let end = self
             .status()
@@ -37,13 +38,13 @@ impl Raft {
                 match content_at(next, entry) {
                     Some(EntryContent::Proposal(proposal)) => pending.add(&view, next, &proposal),
                     Some(EntryContent::Event { .. }) => {}
-                    None => return pending.index(),
+                    None => return pending.cutoffs(),
                 }
                 next = next.next();
             }
             tokio::task::yield_now().await;
         }
-        pending.index()
+        pending.cutoffs()
     }
 
     /// Whether this node lacks a committed entry: neither its log nor its state has it. False if

@@ -371,8 +371,7 @@ impl StateMachine {
         if since.is_due(&context.log, space, context.os.clock.monotonic()) {
             return true;
         }
-        let cutoff = self.with_state(StateView::cutoff);
-        self.shared.storage.is_checkpoint_due(cutoff.index)
+        self.with_state(|state| self.shared.storage.is_checkpoint_due(state))
     }
 
     fn last(&self) -> LockGuard<'_, AppliedMeta> {

@@ -1,0 +1,322 @@
+//! Each key keeps its own past, and an administrator can erase the former values of one key.
+
+use std::path::Path;
+
+use bitacora_etcd_api::proto::watch_request::Request::CreateRequest;
+use bitacora_etcd_api::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use serde_json::{Value as Json, json};
+
+use crate::fixtures::logbook::{records, write};
+use crate::support::cluster::{Cluster, Node, SHORT_HISTORY, random_bytes};
+use crate::support::grpc::Client;
+use crate::support::http::{Request, Response, delete, get, post, put};
+use crate::support::secret::{self, create_token};
+use crate::support::{WAIT_TIMEOUT, eventually};
+
+fn undo(index: u64) -> Request {
+    post(format!("/v1/log/{index}/undo"), "")
+}
+
+/// Writes heartbeats until the complete history begins after `index`. Ten of them are far less than
+/// the share of the spared changes.
+fn turn_history_over(node: &Node, index: u64) {
+    eventually("the history is cut", WAIT_TIMEOUT, || {
+        for _ in 0..10 {
+            write(node, &put("/v1/kv/heartbeat", random_bytes(20_000)));
+        }
+        let history = node.send(&get("/v1/history/none"));
+        (history.field("complete_from").as_u64()? > index).then_some(())
+    });
+}
+
+fn expect_compacted(response: Response, text: &str) {
+    let detail = response.expect_status(410).field("detail");
+    assert!(detail.as_str().unwrap().contains(text), "{detail}");
+}
+
+/// Whether a table or a checkpoint has these bytes, which LZ4 must not be able to compress.
+fn has_in_state_files(data_dir: &Path, bytes: &[u8]) -> bool {
+    let files = std::fs::read_dir(data_dir.join("state")).unwrap().flatten();
+    let mut contents = files.filter_map(|file| std::fs::read(file.path()).ok());
+    contents.any(|content| contains(&content, bytes))
+}
+
+fn contains(content: &[u8], bytes: &[u8]) -> bool {
+    let middle = &bytes[16..48];
+    content.windows(middle.len()).any(|window| window == middle)
+}
+
+fn read_key_in_txn(key: &str) -> Request {
+    let txn = json!({"then": [{"op": "get", "key": key}, {"key": "reads", "value": "1"}]});
+    post("/v1/txn", txn.to_string()).header("Idempotency-Key", format!("read-{key}"))
+}
+
+fn first_result(node: &Node, request: &Request) -> Json {
+    node.send(request).expect_status(200).field("results")[0].clone()
+}
+
+#[test]
+fn a_quiet_key_keeps_its_last_changes_beside_a_busy_one() {
+    let mut cluster = Cluster::start(3, &[&SHORT_HISTORY[..], &["--log-keep-bytes=0"]].concat());
+    let absent = cluster.followers()[0];
+    cluster.nodes[absent].stop();
+    let node = &cluster.nodes[cluster.leader()];
+    let set_price = |price: u64| {
+        let request = put("/v1/kv/price", price.to_string());
+        write(
+            node,
+            &request.header("Bitacora-Message", format!("list {price}")),
+        )
+    };
+    let prices: Vec<_> = (0..12).map(set_price).collect();
+    let mixed = write(node, &post("/write", r#"{"gone":"1","city":"Quito"}"#));
+    let deleted = write(node, &delete("/v1/kv/gone"));
+    turn_history_over(node, deleted);
+
+    // This node gets the history with a snapshot.
+    cluster.nodes[absent].start();
+    cluster.wait_all_caught_up();
+    for node in cluster.running() {
+        let log = records(node, &get("/v1/log?key=price&partial=true"));
+        let messages: Vec<_> = log.iter().map(|record| record["message"].clone()).collect();
+        assert_eq!(
+            messages,
+            Vec::from_iter((2..12).map(|price| format!("list {price}")))
+        );
+        let history = node.send(&get("/v1/history/price")).json();
+        assert_eq!(history["changes"].as_array().unwrap().len(), 10);
+
+        let page = get("/v1/log?key=city&partial=true");
+        assert_eq!(records(node, &page)[0]["partial"], true);
+        assert!(node.send(&page).header_u64("bitacora-complete-from") > Some(deleted));
+        assert!(records(node, &get("/v1/log?key=gone&partial=true")).is_empty());
+
+        let at = |index: u64| node.send(&get(format!("/v1/kv/price?at={index}")));
+        assert_eq!(
+            [1, 5, 11].map(|price| at(prices[price]).text()),
+            ["1", "5", "11"]
+        );
+        for refused in [
+            at(prices[0]),
+            node.send(&get(format!("/v1/kv?prefix=p&at={}", prices[5]))),
+            node.send(&get(format!("/v1/log?key=price&from={}", prices[5]))),
+            node.send(&get(format!("/v1/watch?key=price&from={}", prices[5]))),
+            node.send(&undo(mixed)),
+            node.send(&undo(deleted)),
+        ] {
+            expect_compacted(refused, "the complete history begins");
+        }
+    }
+
+    let node = &cluster.nodes[absent];
+    let (log, notes) = node.shell("bitacora log price", 0);
+    assert!(log.contains("price = 11 (was 10)  # list 11"), "{log}");
+    assert!(
+        notes.contains("the history is complete from index"),
+        "{notes}"
+    );
+    assert_eq!(node.shell("bitacora log price --since 1d", 0).0, log);
+    assert_eq!(node.shell("bitacora log price --until 1d", 0).0, "");
+    let (_, notes) = node.shell("bitacora log --limit 1", 0);
+    assert!(!notes.contains("the history is complete"), "{notes}");
+    node.shell(&format!("bitacora log --from {}", prices[5]), 1);
+    node.shell("bitacora undo --key price", 0);
+    assert_eq!(node.send(&get("/v1/kv/price")).text(), "10");
+    node.shell(
+        &format!("bitacora rollback price --to {} --yes", prices[5]),
+        0,
+    );
+    assert_eq!(node.send(&get("/v1/kv/price")).text(), "5");
+
+    let last = write(node, &put("/v1/kv/other", "1"));
+    write(node, &delete(format!("/v1/log?until={last}")));
+    eventually("the discard is applied", WAIT_TIMEOUT, || {
+        let log = records(node, &get("/v1/log?key=price&partial=true"));
+        log.is_empty().then_some(())
+    });
+}
+
+#[test]
+fn an_erasure_takes_the_former_values_of_one_key_from_every_api_and_file() {
+    let cluster = Cluster::start(3, &["--snapshot-entries=5"]);
+    let node = &cluster.nodes[cluster.leader()];
+    let [small, large] = [100, 2000].map(random_bytes);
+    let price = write(node, &put("/v1/kv/price", random_bytes(100_000)));
+    let first = write(node, &put("/v1/kv/password", small.clone()));
+    let reads = ["password", "price"].map(read_key_in_txn);
+    assert!(
+        reads
+            .iter()
+            .all(|read| first_result(node, read)["evicted"].is_null())
+    );
+    write(node, &put("/v1/kv/password", large.clone()));
+    let last = write(
+        node,
+        &put("/v1/kv/password", "current").header("Bitacora-Message", "rotated"),
+    );
+    eventually("the files have both values", WAIT_TIMEOUT, || {
+        write(node, &put("/v1/kv/other", "1"));
+        let has_both = |node: &Node| {
+            [&small, &large]
+                .iter()
+                .all(|it| has_in_state_files(&node.data_dir, it))
+        };
+        cluster.running().all(has_both).then_some(())
+    });
+
+    node.shell("bitacora erase password", 64);
+    node.shell("bitacora erase pass --yes", 3);
+    let (_, notes) = node.shell("bitacora erase password --yes -m leaked", 0);
+    assert!(
+        notes.contains("the current value stays") && notes.contains("older backups"),
+        "{notes}"
+    );
+    cluster.wait_all_caught_up();
+    for node in cluster.running() {
+        let (log, _) = node.shell("bitacora log password", 0);
+        assert!(
+            log.contains("password = current (was <erased>)  # rotated"),
+            "{log}"
+        );
+        assert!(
+            log.contains("erase the former values: password  # leaked"),
+            "{log}"
+        );
+        let history = node.send(&get("/v1/history/password")).json();
+        assert_eq!(history["changes"][2]["erased"], true);
+
+        expect_compacted(
+            node.send(&get(format!("/v1/kv/password?at={first}"))),
+            "password",
+        );
+        expect_compacted(
+            node.send(&get(format!("/v1/kv?prefix=p&at={first}"))),
+            "password",
+        );
+        expect_compacted(node.send(&undo(last)), "password");
+        let watch = node
+            .send(&get(format!("/v1/watch?prefix=p&from={price}")))
+            .text();
+        assert!(
+            watch.contains("compacted") && watch.contains("has erased"),
+            "{watch}"
+        );
+        let cancelled = watch_with_etcd(node, first);
+        assert!(cancelled.canceled && cancelled.cancel_reason.contains("password"));
+        assert!(cancelled.compact_revision > first as i64);
+
+        for (method, request) in [
+            ("maintenance/hashkv", json!({"revision": first})),
+            (
+                "kv/range",
+                json!({"key": "cGFzc3dvcmQ=", "revision": first}),
+            ),
+        ] {
+            let refused = node.send(&post(format!("/v3/{method}"), request.to_string()));
+            assert!(refused.text().contains("has been compacted"), "{refused}");
+        }
+
+        let backup = node.send(&get("/v1/backup")).expect_status(200).body;
+        assert!(!contains(&backup, &small) && !contains(&backup, &large));
+        eventually("the files follow the erasure", WAIT_TIMEOUT, || {
+            node.log_text().contains("values_erased").then_some(())
+        });
+        assert!(
+            ![&small, &large]
+                .iter()
+                .any(|it| has_in_state_files(&node.data_dir, it))
+        );
+    }
+
+    assert_eq!(first_result(node, &reads[0])["evicted"], true);
+    assert!(first_result(node, &reads[1])["evicted"].is_null());
+    assert_eq!(node.send(&get("/v1/kv/password")).text(), "current");
+    write(node, &undo(price));
+}
+
+/// The first response after the watch of the key `password` was created.
+fn watch_with_etcd(node: &Node, from: u64) -> WatchResponse {
+    let mut client = Client::connect(node.port);
+    let mut stream = client.start_call("Watch/Watch");
+    let create = WatchCreateRequest {
+        key: "password".into(),
+        start_revision: from as i64,
+        ..WatchCreateRequest::default()
+    };
+    let request = WatchRequest {
+        request: Some(CreateRequest(create)),
+    };
+    stream.send(&request, false);
+    assert!(stream.next::<WatchResponse>().unwrap().created);
+    stream.next().unwrap()
+}
+
+#[test]
+fn an_erasure_evicts_a_value_that_existed_only_within_a_transaction() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    let steps = json!([
+        {"key": "k", "value": "secret"},
+        {"op": "get", "key": "k"},
+        {"key": "k", "value": "clean"},
+    ]);
+    let txn = post("/v1/txn", json!({"then": steps}).to_string()).header("Idempotency-Key", "a");
+    assert!(node.send(&txn).text().contains("secret"));
+
+    write(node, &delete("/v1/history/k"));
+    assert_eq!(first_result(node, &txn)["evicted"], true);
+}
+
+#[test]
+fn an_expired_value_leaves_stored_results_and_tables_that_have_little_garbage() {
+    let cluster = Cluster::start(1, &["--history-max-age=2s"]);
+    let node = &cluster.nodes[0];
+    let secret = random_bytes(2000);
+    write(node, &put("/v1/kv/password", secret.clone()));
+    write(node, &put("/v1/kv/certificate", random_bytes(200_000)));
+    let read = read_key_in_txn("password");
+    let applied = write(node, &read);
+    eventually("a table has the value", WAIT_TIMEOUT, || {
+        has_in_state_files(&node.data_dir, &secret).then_some(())
+    });
+
+    write(node, &delete("/v1/kv/password"));
+    eventually("no file has the value", WAIT_TIMEOUT, || {
+        (!has_in_state_files(&node.data_dir, &secret)).then_some(())
+    });
+    let retried = node.send(&read).expect_status(200).json();
+    assert_eq!(retried["index"], applied);
+    assert_eq!(retried["results"][0]["evicted"], true);
+}
+
+#[test]
+fn an_administrator_cannot_remove_his_name_with_another_token() {
+    let cluster = Cluster::start_secured(1, &SHORT_HISTORY, &secret::new());
+    let node = &cluster.nodes[0];
+    let text = |response: Response| response.field("token").as_str().unwrap().to_owned();
+    let bob = create_token(node, "bob", r#""admin":true"#);
+    create_token(node, "alice", r#""admin":true"#);
+    let writer = create_token(node, "writer", r#""read":[""],"write":[""]"#);
+    let mask = text(node.send(&post("/v1/tokens", r#"{"name":"mask","admin":true}"#).token(&bob)));
+    let as_alice = text(node.send(&post("/v1/tokens/alice/rotate", "").token(&mask)));
+
+    let last = write(node, &put("/v1/kv/account", "evil").token(&bob));
+    let erase = delete("/v1/history/account");
+    node.send(&erase.clone().token(&writer)).expect_status(403);
+    write(
+        node,
+        &delete(format!("/v1/log?until={last}")).token(&as_alice),
+    );
+    let erased = write(node, &erase.token(&as_alice));
+    turn_history_over(node, erased);
+
+    let log = records(node, &get("/v1/log?partial=true&kind=discard&kind=erase"));
+    assert_eq!(log.len(), 2);
+    for record in log {
+        assert_eq!(record["author"], "alice");
+        assert_eq!(record["makers"], json!(["admin", "bob", "mask"]));
+    }
+    eventually("the node's log has the names too", WAIT_TIMEOUT, || {
+        node.log_text().contains("admin,bob,mask").then_some(())
+    });
+}
