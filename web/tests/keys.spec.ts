@@ -265,6 +265,25 @@ test('a merge marks the lines that both have changed, and a deleted key keeps it
     expect(await node!.text('a')).toBe('ours');
 });
 
+test('the former values of a key are erased, and its changes stay', async ({ page, cluster }) => {
+    const [node] = await cluster.start(1);
+    await node!.put('db/password', 'hunter2');
+    await node!.put('db/password', 'current');
+    await page.goto(`${node!.url}/#keys?key=db/password`);
+    await expect(history(page).last()).toContainText('hunter2');
+    await button(page, 'Erase former values…').click();
+    await expect(dialog(page)).toContainText('The current value stays');
+    await button(dialog(page), 'Erase for ever').click();
+
+    await expect(history(page).last()).toContainText('(erased)');
+    await expect(history(page)).toHaveCount(2);
+    await expect(page.locator('body')).not.toContainText('hunter2');
+    await expect(button(history(page).last(), 'Restore…')).toHaveCount(0);
+    await link(history(page).first(), 'Change db/password').click();
+    await expect(changedLines(page)).toHaveText(['+current']);
+    await expect(page.locator('main')).toContainText('the former value is erased');
+});
+
 test('any two versions are compared, and a key is deleted and restored', async ({
     page,
     cluster,
@@ -303,7 +322,7 @@ test('any two versions are compared, and a key is deleted and restored', async (
     await expect(value(page)).toHaveText('v2');
     await fetch(`${node!.url}/v1/log?until=${indexes[5]}`, { method: 'DELETE' });
     await page.reload();
-    await expect(section(page)).toContainText('The history does not go back that far');
+    await expect(section(page)).toContainText('The history no longer has this');
     await expect(button(page.locator('.past'), /^Restore/)).toBeHidden();
 });
 

@@ -86,7 +86,7 @@ function describeOutcome(problem: Problem, isWrite: boolean) {
     }
     if (outcome === 'not_applied') return t('Nothing was changed.', 'No se ha cambiado nada.');
     if (problem.code === 'compacted') {
-        return t('The history does not go back that far.', 'El historial no llega tan atrás.');
+        return t('The history no longer has this.', 'El historial ya no lo conserva.');
     }
     if (problem.status === 403) return t('This is not allowed.', 'Esto no está permitido.');
     return t('This did not work.', 'Esto no ha funcionado.');

@@ -32,7 +32,9 @@ export interface KeyDiffProps {
 }
 
 export const describeType = (old?: Item, now?: Item) => {
-    if (!now || now.damaged || old?.damaged || old?.content_type === now.content_type) return '';
+    const isUnknown = (item?: Item) => item?.damaged || item?.erased;
+    if (!now || isUnknown(now) || isUnknown(old) || old?.content_type === now.content_type)
+        return '';
     const name = (item: Item) => item.content_type ?? t('none', 'ninguno');
     return `${t('type', 'tipo')}: ${old ? `${name(old)} → ` : ''}${name(now)}`;
 };
@@ -74,7 +76,12 @@ function rowsOf(old?: Item, now?: Item) {
     if (old?.damaged || now?.damaged) {
         return [t('the value is damaged on this node', 'el valor está dañado en este nodo')];
     }
-    const rows = diffRows(old, now);
+    if (now?.erased || (old?.erased && !now)) {
+        return [t('the value is erased', 'el valor está eliminado')];
+    }
+    const rows = diffRows(old?.erased ? undefined : old, now);
+    if (old?.erased)
+        rows.unshift(t('the former value is erased', 'el valor anterior está eliminado'));
     if (old?.value_bytes || now?.value_bytes) {
         rows.unshift(t('only the beginning is compared', 'solo se compara el principio'));
     }

@@ -1,6 +1,6 @@
 // A key: its value now or in the past, who has set it, and its history.
 
-import { Pencil, Plus, Trash2 } from 'lucide';
+import { Eraser, Pencil, Plus, Trash2 } from 'lucide';
 import { useMemo, useState } from 'preact/hooks';
 import { Code, type EditorModule, useEditorModule } from '../components/code';
 import { Choice, Icon, Loading } from '../components/controls';
@@ -15,6 +15,7 @@ import type { Item, LogRecord } from '../lib/types';
 import { Byline } from '../log/entry';
 import { useSummary } from '../log/records';
 import { drafts } from './drafts';
+import { EraseDialog } from './erase';
 import { syntaxOf, typeLabel } from './formats';
 import { describeExpiry, ReadNotices, ScopeTitle } from './parts';
 import { readPage, toVersion, useWatched, type Version } from './read';
@@ -156,7 +157,9 @@ export function KeyPage({ name, at }: { name: Bytes; at?: Bytes }) {
 
     const scope = { key: name };
     const { page, ...state } = useWatched(scope, { at });
-    const [dialog, setDialog] = useState<'delete' | { restore: number }>();
+    const [dialog, setDialog] = useState<'delete' | 'erase' | { restore: number }>();
+    // An erasure changes no key, so no watch reports it.
+    const [erasures, setErasures] = useState(0);
     const close = () => setDialog(undefined);
     const item = page?.items[0];
     const index = at && (page?.index ?? undefined);
@@ -170,6 +173,7 @@ export function KeyPage({ name, at }: { name: Bytes; at?: Bytes }) {
         const version = isDelete ? index - 1 : index;
         if (isNewest && !isDelete) return <span class="tag good">{t('current', 'actual')}</span>;
         if (!isNewest && isDelete) return null;
+        if ((isDelete ? changes[0]?.prev : changes?.[0])?.erased) return null;
         return (
             <>
                 <a class="button small" href={toHash('#keys', { key: name, at: version })}>
@@ -191,6 +195,12 @@ export function KeyPage({ name, at }: { name: Bytes; at?: Bytes }) {
             <ScopeTitle scope={scope} at={index ?? textParam(at)}>
                 {!mayEdit && <span class="tag">{t('read only', 'solo lectura')}</span>}
                 <TimeButton scope={scope} />
+                {session.isAdmin && !at && page && (
+                    <button onClick={() => setDialog('erase')}>
+                        <Icon of={Eraser} />{' '}
+                        {t('Erase former values…', 'Eliminar valores anteriores…')}
+                    </button>
+                )}
                 {mayEdit && !at && item && (
                     <button class="bad" onClick={() => setDialog('delete')}>
                         <Icon of={Trash2} /> {t('Delete…', 'Borrar…')}
@@ -224,6 +234,7 @@ export function KeyPage({ name, at }: { name: Bytes; at?: Bytes }) {
                     {!page && !state.problem && <Loading />}
                 </div>
                 <Changes
+                    key={erasures}
                     scope={scope}
                     title={t('History', 'Historial')}
                     version={page?.index}
@@ -232,6 +243,14 @@ export function KeyPage({ name, at }: { name: Bytes; at?: Bytes }) {
                 />
             </div>
             {dialog === 'delete' && <DeleteDialog name={name} close={close} />}
+            {dialog === 'erase' && (
+                <EraseDialog
+                    name={name}
+                    exists={Boolean(item)}
+                    close={close}
+                    onDone={() => setErasures(erasures + 1)}
+                />
+            )}
             {typeof dialog === 'object' && (
                 <RollbackDialog scope={scope} to={dialog.restore} close={close} />
             )}

@@ -90,6 +90,8 @@ export interface Item extends Pair {
     value_bytes?: number;
     /** In the log: the node cannot read the value. */
     damaged?: boolean;
+    /** In the log: an administrator has erased the value. */
+    erased?: boolean;
     lease?: string;
     modify_index: number;
     version: number;
@@ -118,6 +120,12 @@ export interface LogRecord {
     omitted?: number;
     /** How many of its keys the filters have left out. */
     other_keys?: number;
+    /** Before the complete history: some of its changes were removed. */
+    partial?: boolean;
+    /** Of a discard or an erasure: who has made the token of its author. */
+    makers?: string[];
+    /** Of a retention that spares the last changes of each key. */
+    last_changes_from?: number;
     message?: string;
     token?: Token;
     index: number;

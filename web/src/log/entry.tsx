@@ -39,10 +39,17 @@ function describeAction(record: LogRecord) {
         leader: t(`${node} leads in term ${term}`, `${node} lidera en el término ${term}`),
         membership: t(`The voters are ${names}`, `Los votantes son ${names}`),
         upgrade: t('The nodes agree on a format', 'Los nodos acuerdan un formato'),
-        retention: t(
-            `${limit} removes all records up to ${until}`,
-            `${limit} elimina los registros hasta el ${until}`,
-        ),
+        retention:
+            record.last_changes_from === undefined
+                ? t(
+                      `${limit} removes all records up to ${until}`,
+                      `${limit} elimina los registros hasta el ${until}`,
+                  )
+                : t(
+                      `${limit} leaves only the last changes of each key up to ${until}`,
+                      `${limit} deja solo los últimos cambios de cada clave hasta el ${until}`,
+                  ),
+        erase: t('Erase the former values', 'Elimina los valores anteriores'),
         restore: t(
             `Restore of a backup that ends at ${until}`,
             `Restaura una copia que termina en el ${until}`,
@@ -128,6 +135,7 @@ function summarizeLines(old: string, now: string): Excerpt {
 /** A value that is not compared with another one. */
 function describeValue(item: Item) {
     if (item.damaged) return t('(damaged on this node)', '(dañado en este nodo)');
+    if (item.erased) return t('(erased)', '(eliminado)');
     const bytes = size(item.value_bytes ?? decodeValue(item).length);
     if (item.value === undefined) return t(`(${bytes}, not text)`, `(${bytes}, no es texto)`);
     const lines = item.value.trimEnd().split('\n').length;
@@ -213,6 +221,19 @@ export function Details({ record }: { record: LogRecord }) {
                 </div>
             )}
             {record.message && record.kind !== 'write' && <div>{describeAction(record)}</div>}
+            {record.makers && (
+                <div class="hint">
+                    {t('Token made by', 'Token creado por')} <bdi>{record.makers.join(' → ')}</bdi>
+                </div>
+            )}
+            {record.partial && (
+                <div class="hint">
+                    {t(
+                        'Its other changes are no longer kept.',
+                        'Sus otros cambios ya no se conservan.',
+                    )}
+                </div>
+            )}
             {record.token && (
                 <div class="data">
                     {t('rights', 'permisos')}:{' '}

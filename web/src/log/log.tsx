@@ -10,7 +10,7 @@ import { Entry } from './entry';
 import { useFollowedRecords } from './records';
 
 const KINDS =
-    'write undo expiry lease compaction discard retention cancel upgrade token leader membership restore';
+    'write undo expiry lease compaction discard erase retention cancel upgrade token leader membership restore';
 const OUTCOMES = 'applied rejected duplicate';
 
 export function Log() {
@@ -117,8 +117,8 @@ export function HistoryStart() {
     return (
         <p class="foot hint">
             {t(
-                `Records before ${problem.first_index} are no longer kept.`,
-                `Los registros anteriores al ${problem.first_index} ya no se conservan.`,
+                `Before record ${problem.first_index}, at most the last ten changes of each existing key are kept.`,
+                `Antes del registro ${problem.first_index} se conservan, como mucho, los diez últimos cambios de cada clave que existe.`,
             )}
         </p>
     );

@@ -29,7 +29,7 @@ export async function readRecords(
             limit: Math.min(limit - records.length, 1000),
             from: older ?? filter.from,
         };
-        const path = `/v1/log?${toQuery({ ...filter, ...bounds, summary: true, reverse: true })}`;
+        const path = `/v1/log?${toQuery({ ...filter, ...bounds, summary: true, reverse: true, partial: true })}`;
         const response = await send({ path }, withTimeout(signal));
         const lines = (await response.text()).split('\n').filter(Boolean);
         records.push(...lines.map((line) => JSON.parse(line)).filter(isWanted));
@@ -48,8 +48,14 @@ export const readChanges = (filter: Query, limit: number, signal: AbortSignal) =
 
 /** Undefined if the node lacks it, or the token may not see it. */
 export async function readRecord(index: number, filter: Query, signal: AbortSignal) {
-    const path = `/v1/log?${toQuery({ ...filter, since: index, until: index })}`;
-    const line = await (await send({ path }, withTimeout(signal))).text();
+    const read = (partial: boolean) => {
+        const path = `/v1/log?${toQuery({ ...filter, since: index, until: index, partial })}`;
+        return send({ path }, withTimeout(signal));
+    };
+    const response = await read(true);
+    const line = await response.text();
+    // This fails, and says where the history begins.
+    if (!line && index < Number(response.headers.get('Bitacora-Complete-From'))) await read(false);
     return line ? (JSON.parse(line) as LogRecord) : undefined;
 }
 
