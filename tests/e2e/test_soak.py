@@ -340,6 +340,65 @@ def test_many_watchers_get_a_large_record_while_another_tenant_writes(tmp_path, 
         assert max(cluster.peak_memory_bytes()) < cluster.limit_bytes // 2
 
 
+def directory_bytes(directory: Path) -> int:
+    total = 0
+    for file in directory.iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            total += file.stat().st_size
+    return total
+
+
+@pytest.mark.timeout(1200)
+def test_quiet_keys_keep_their_versions_while_heartbeats_turn_the_history_over(tmp_path):
+    limit_bytes = 32 << 20
+    heartbeat_bytes = 32 << 10
+    options = [f"--history-max-bytes={limit_bytes}", "--snapshot-log-bytes=8MiB"]
+    with LimitedCluster(tmp_path, 256 << 20, *options) as cluster:
+        for version, group in itertools.product(range(12), range(10)):
+            # Every second value is in a value table.
+            value = str(version) * (1 + 300 * (group % 2))
+            puts = [{"key": f"quiet/{group}/{n}", "value": value} for n in range(100)]
+            cluster.call("POST", "/v1/txn", {"then": puts})
+
+        leader = cluster.leader()
+        away = next(node for node in cluster.nodes if node is not leader)
+        directories = [tmp_path / node.name / "state" for node in cluster.nodes]
+        peak_bytes = 0
+        for turn in range(20):
+            # It returns with a snapshot.
+            if turn == 5:
+                away.kill()
+            if turn == 15:
+                away.start()
+            for number in range(limit_bytes // heartbeat_bytes):
+                path = f"/v1/kv/heartbeat/{number % 20}?timeout=60s"
+                cluster.call("PUT", path, os.urandom(heartbeat_bytes), node=leader)
+                if number % 50 == 0:
+                    peak_bytes = max(peak_bytes, *map(directory_bytes, directories))
+        logging.info("the tables have had at most %d MiB", peak_bytes >> 20)
+        # Garbage may double the history, and new tables wait for a checkpoint and a retention.
+        assert peak_bytes < 4 * limit_bytes
+
+        wait_until_ready(away.url)
+        for node, group, number in itertools.product(cluster.nodes, range(10), range(100)):
+            history = cluster.call("GET", f"/v1/history/quiet/{group}/{number}", node=node)
+            assert history["complete_from"] > 15 * limit_bytes // heartbeat_bytes
+            versions = [change["version"] for change in history["changes"]]
+            assert versions == list(range(12, 2, -1)), f"{node.name}: quiet/{group}/{number}"
+
+        def history_bytes(node: Node) -> float:
+            headers = {"Authorization": f"Bearer {cluster.admin}"}
+            metrics = node.request("/metrics", headers=headers)[1].decode()
+            return float(re.search(r"^bitacora_history_size_bytes (.+)$", metrics, re.M)[1])
+
+        def is_within_limit() -> bool:
+            # A retention does not follow another one.
+            cluster.call("DELETE", "/v1/kv/none")
+            return max(map(history_bytes, cluster.nodes)) < limit_bytes * 3 // 2
+
+        eventually("the history is within its limit", is_within_limit, 60)
+
+
 def test_a_large_delete_is_found_and_rolled_back_while_another_client_writes(tmp_path):
     with LimitedCluster(tmp_path, 256 << 20) as cluster, ThreadPoolExecutor(1) as pool:
         env = {"BITACORA_TOKEN": cluster.admin, "BITACORA_URL": cluster.nodes[0].url}
