@@ -165,7 +165,6 @@ fn an_erasure_takes_the_former_values_of_one_key_from_every_api_and_file() {
     });
 
     node.shell("bitacora erase password", 64);
-    node.shell("bitacora erase pass --yes", 3);
     let (_, notes) = node.shell("bitacora erase password --yes -m leaked", 0);
     assert!(
         notes.contains("the current value stays") && notes.contains("older backups"),
@@ -232,6 +231,8 @@ fn an_erasure_takes_the_former_values_of_one_key_from_every_api_and_file() {
     assert!(first_result(node, &reads[1])["evicted"].is_null());
     assert_eq!(node.send(&get("/v1/kv/password")).text(), "current");
     write(node, &undo(price));
+    // This is an erasure too, with a `values_erased` of its own. So it comes last.
+    node.shell("bitacora erase pass --yes", 3);
 }
 
 /// The first response after the watch of the key `password` was created.
