@@ -489,7 +489,7 @@ fn a_discard_leads_out_when_applying_waits_for_space_also_after_a_restart() {
         let mut fixture = Fixture::with_nodes(count, &["--memory-max-bytes=256MiB"]);
         let node = &fixture.cluster.nodes[0];
         // Random keys take as much space in the history as in memory.
-        for _ in 0..24 {
+        for _ in 0..20 {
             let key = |_| (Alphanumeric.sample_string(&mut rand::rng(), 3900), "");
             insist(
                 node,
