@@ -392,8 +392,6 @@ def test_quiet_keys_keep_their_versions_while_heartbeats_turn_the_history_over(t
             return float(re.search(r"^bitacora_history_size_bytes (.+)$", metrics, re.M)[1])
 
         def is_within_limit() -> bool:
-            # A retention does not follow another one.
-            cluster.call("DELETE", "/v1/kv/none")
             return max(map(history_bytes, cluster.nodes)) < limit_bytes * 3 // 2
 
         eventually("the history is within its limit", is_within_limit, 60)

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bitacora_etcd_api::proto::watch_request::Request::CreateRequest;
 use bitacora_etcd_api::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use rand::distr::{Alphanumeric, SampleString};
 use serde_json::{Value as Json, json};
 
 use crate::fixtures::logbook::{records, write};
@@ -133,6 +134,37 @@ fn a_quiet_key_keeps_its_last_changes_beside_a_busy_one() {
     eventually("the discard is applied", WAIT_TIMEOUT, || {
         let log = records(node, &get("/v1/log?key=price&partial=true"));
         log.is_empty().then_some(())
+    });
+}
+
+#[test]
+fn spared_changes_shrink_to_their_share_without_further_writes() {
+    let mut cluster = Cluster::start(1, &["--snapshot-entries=1", "--memory-max-bytes=256MiB"]);
+    let node = &mut cluster.nodes[0];
+    let history_bytes = |node: &Node| node.metric("bitacora_history_size_bytes", "");
+    for _ in 0..16 {
+        // Random keys take space in the history, unlike values that are still current.
+        let key = |_| (Alphanumeric.sample_string(&mut rand::rng(), 3900), "");
+        let keys: Json = (0..64).map(key).collect();
+        let index = write(node, &post("/write", keys.to_string()));
+        // Retention cuts only between tables, and each snapshot ends one.
+        eventually("a snapshot has the write", WAIT_TIMEOUT, || {
+            (node.metric("bitacora_raft_snapshot_index", "") >= index as f64).then_some(())
+        });
+    }
+    let unlimited_bytes = history_bytes(node);
+
+    // The first retention spares all that it passes, so it frees nothing.
+    assert_eq!(node.stop(), 0);
+    let limit_bytes = unlimited_bytes as u64 / 4;
+    node.set_flag("--history-max-bytes", &limit_bytes.to_string());
+    node.start();
+    cluster.wait_until_ready();
+    let node = &cluster.nodes[0];
+    eventually("the history is near its limit", WAIT_TIMEOUT, || {
+        (1.0..unlimited_bytes / 2.0)
+            .contains(&history_bytes(node))
+            .then_some(())
     });
 }
 

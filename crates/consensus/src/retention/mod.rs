@@ -371,14 +371,12 @@ fn find_retentions(view: &StateView, storage: &Storage, search: &Search) -> Vec<
 
 /// The retention that brings the history down to its maximum size, if it is larger.
 fn retention_for_size(view: &StateView, storage: &Storage, search: &Search) -> Option<Retention> {
-    // The record of a retention must not cause the next retention.
-    let newest = view.next_index().previous()?..view.next_index();
-    if view.has_only_retention(newest) {
-        return None;
-    }
+    let current = view.cutoff();
     let cutoff = cutoff_for_size(view, storage, search)
-        .filter(|cutoff| cutoff.index > view.cutoff().index)
-        .unwrap_or_else(|| view.cutoff());
+        .filter(|cutoff| cutoff.index > current.index)
+        // Otherwise each retention could cause the next one, for ever.
+        .filter(|cutoff| !view.has_only_retention(current.index..cutoff.index))
+        .unwrap_or(current);
     let wanted = Cutoffs {
         records: cutoff.index,
         spared: storage.spared_cutoffs_for_size(search.limits.max_bytes),
