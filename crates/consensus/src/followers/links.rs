@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bitacora_os::lock;
+use bitacora_peer::PeerError;
 use bitacora_types::RaftId;
 
 /// The slowest link that is expected, 64 kbit/s. At this speed, a message delays the heartbeats
@@ -36,8 +37,10 @@ pub(crate) struct Transfer {
 }
 
 /// The link from this leader to one follower.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Link {
+    /// The response to the last heartbeat, if it has come from another node at the same address.
+    pub(crate) wrong_node: Option<PeerError>,
     /// The follower's newest report.
     report: LinkReport,
     /// When the heartbeat of that report was sent.

@@ -23,6 +23,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 const LATE_HEARTBEATS_MAX: u32 = 20;
 /// How often a transfer is checked for a stall within one stall timeout.
 const STALL_CHECKS: u32 = 8;
+/// The HTTP status of a refusal by a node that is not the addressee.
+const STATUS_MISDIRECTED: u16 = 421;
 
 impl PeerClient {
     /// Sends a message, and waits for its response unless it stalls. Only a message that
@@ -30,6 +32,7 @@ impl PeerClient {
     ///
     /// # Errors
     /// Returns [`PeerError::Timeout`] if the transfer stalls, and otherwise the error of the call.
+    /// Sends nothing while another node responds to the heartbeats, and returns its refusal.
     pub(crate) async fn transfer(
         &self,
         span: &Span,
@@ -38,6 +41,12 @@ impl PeerClient {
         has_data: bool,
     ) -> Result<Bytes, PeerError> {
         let links = &self.shared.followers.links;
+        // That node would report these bytes as progress, and so hide a stall of its own transfer.
+        // It is usually the same machine, which has rejoined under a new id.
+        if let Some(refusal) = links.with(self.target, |link| link.wrong_node.clone()) {
+            return Err(refusal);
+        }
+
         let stall_timeout = self.shared.context.stall_timeout();
         let transfer = Transfer {
             started_at: self.now(),
@@ -88,7 +97,16 @@ impl PeerClient {
         let limit = context.timing.election_timeout_min;
         let call = self.call(Rpc::Heartbeat, body, limit * LATE_HEARTBEATS_MAX);
         let mut call = Box::pin(async move {
-            let response = call.await?;
+            let response = call.await;
+            let wrong_node = response
+                .as_ref()
+                .err()
+                .filter(|error| is_misdirected(error));
+            followers
+                .links
+                .with(target, |link| link.wrong_node = wrong_node.cloned());
+
+            let response = response?;
             // The caller decodes the same bytes, and reports a response that is not valid.
             if let Ok(report) = messages::decode_link_report(response.clone()) {
                 let now = context.os.clock.monotonic();
@@ -111,6 +129,10 @@ impl PeerClient {
         });
         Err(PeerError::Timeout(limit))
     }
+}
+
+fn is_misdirected(error: &PeerError) -> bool {
+    matches!(error, PeerError::Refused { status, .. } if *status == STATUS_MISDIRECTED)
 }
 
 /// The progress of the transfers to this node.
@@ -147,5 +169,90 @@ impl IncomingTransfers {
             self.record_progress();
         }
         self.progress.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::Mutex;
+
+    use bitacora_peer::{BoxFuture, Message, Transport};
+    use bitacora_types::NodeUrl;
+    use openraft::network::RaftNetworkFactory;
+
+    use super::*;
+    use crate::context::Context;
+    use crate::context::tests::context;
+    use crate::raft::election::heartbeat_stats::SentHeartbeats;
+    use crate::raft::network::outbound::{Network, NetworkContext};
+    use crate::raft::types::MemberNode;
+
+    pub(crate) const FOLLOWER: u64 = 2;
+
+    /// A leader's client for [`FOLLOWER`].
+    pub(crate) async fn peer_client(context: Context) -> PeerClient {
+        let shared = NetworkContext {
+            context: Arc::new(context),
+            followers: Arc::default(),
+            addresses: Arc::default(),
+            sent_heartbeats: Arc::new(SentHeartbeats::new(Duration::from_millis(100))),
+            backoff: Arc::default(),
+        };
+        Network(shared)
+            .new_client(FOLLOWER, &MemberNode::default())
+            .await
+    }
+
+    /// Whatever is at the follower's address.
+    struct Address {
+        response: Mutex<Result<Bytes, PeerError>>,
+        received: Mutex<Vec<Rpc>>,
+    }
+
+    impl Transport for Address {
+        fn call(
+            &self,
+            _: &NodeUrl,
+            message: Message,
+            _: Duration,
+        ) -> BoxFuture<Result<Bytes, PeerError>> {
+            self.received.lock().unwrap().push(message.rpc);
+            Box::pin(std::future::ready(self.response.lock().unwrap().clone()))
+        }
+
+        fn refuses_connections(&self, _: &NodeUrl, _: Duration) -> BoxFuture<bool> {
+            Box::pin(std::future::ready(false))
+        }
+    }
+
+    #[tokio::test]
+    async fn another_node_at_the_address_gets_only_heartbeats() {
+        let refused = Err(PeerError::Refused {
+            status: STATUS_MISDIRECTED,
+            code: "wrong_node".to_owned(),
+            detail: "this node has another raft id".to_owned(),
+        });
+        let address = Arc::new(Address {
+            response: Mutex::new(refused.clone()),
+            received: Mutex::default(),
+        });
+        let client = peer_client(Context {
+            transport: address.clone(),
+            ..context()
+        })
+        .await;
+        let span = Span::none();
+        let append = || client.transfer(&span, Rpc::Append, Bytes::new(), true);
+
+        assert_eq!(client.send_heartbeat(&[]).await, refused);
+        assert_eq!(append().await, refused);
+
+        *address.response.lock().unwrap() = Ok(Bytes::new());
+        client.send_heartbeat(&[]).await.unwrap();
+        append().await.unwrap();
+        assert_eq!(
+            *address.received.lock().unwrap(),
+            [Rpc::Heartbeat, Rpc::Heartbeat, Rpc::Append]
+        );
     }
 }

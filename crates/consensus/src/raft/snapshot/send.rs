@@ -252,19 +252,15 @@ mod tests {
     use bitacora_state::State;
     use bitacora_state::command::{Annotation, Command, Precondition, Proposal, Typing};
     use bitacora_types::{ClusterId, Index, Key, NodeUrl, Position, RaftId, Term, Value};
-    use openraft::network::RaftNetworkFactory;
     use tokio::time::Instant;
 
     use super::*;
     use crate::context::Context;
     use crate::context::tests::context;
-    use crate::followers::{ProgressTracker, SnapshotProgress};
-    use crate::raft::election::heartbeat_stats::SentHeartbeats;
-    use crate::raft::network::outbound::{Network, NetworkContext};
+    use crate::followers::SnapshotProgress;
+    use crate::raft::network::transfer::tests::{FOLLOWER, peer_client};
     use crate::raft::snapshot::files::recover_on;
-    use crate::raft::types::{MemberNode, SnapshotMeta, log_id};
-
-    const FOLLOWER: u64 = 2;
+    use crate::raft::types::{SnapshotMeta, log_id};
 
     fn address(node: u64) -> NodeIdentity {
         NodeIdentity {
@@ -375,18 +371,9 @@ mod tests {
             },
             ..context()
         };
-        let followers = Arc::new(ProgressTracker::default());
         let metrics = context.metrics.clone();
-        let shared = NetworkContext {
-            context: Arc::new(context),
-            followers: followers.clone(),
-            addresses: Arc::default(),
-            sent_heartbeats: Arc::new(SentHeartbeats::new(Duration::from_millis(100))),
-            backoff: Arc::default(),
-        };
-        let client = Network(shared)
-            .new_client(FOLLOWER, &MemberNode::default())
-            .await;
+        let client = peer_client(context).await;
+        let followers = &client.shared.followers;
         let snapshot = snapshot();
         let transfer = SnapshotProgress::new(1, snapshot.snapshot.files.stream_bytes());
         let sending = followers.start_snapshot_transfer(RaftId::new(FOLLOWER), transfer);
