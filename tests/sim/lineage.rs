@@ -74,6 +74,11 @@ impl Cluster {
         self.status().saved.is_some() && self.saved() == self.writes()
     }
 
+    fn has_saved_every_entry(&self) -> bool {
+        let applied = self.run.views(&[0])[0].applied();
+        self.status().saved == applied.map(|position| position.index)
+    }
+
     fn writes_up_to(&self, last: Index) -> Writes {
         let consensus = self.run.consensus(0);
         consensus
@@ -166,6 +171,7 @@ impl Simulation {
             initial_members: 1,
             has_backups: true,
             has_backup_key: seed.is_multiple_of(2),
+            history_max_age: Some(Duration::from_secs(20)),
             ..self.plan.without_faults()
         };
         let mut world = World {
@@ -256,8 +262,10 @@ impl World {
         if self.running.len() == RUNNING_MAX {
             self.stop(0).await;
         }
+        let seed: u64 = self.random.random();
         let mut plan = Plan {
-            seed: self.random.random(),
+            seed,
+            history_max_age: self.plan.history_max_age.filter(|_| seed.is_multiple_of(7)),
             ..self.plan.clone()
         };
         if let Start::Restore(point) = start {
@@ -497,6 +505,15 @@ impl World {
         ensure(
             self.wait_until(FINDING_TIMEOUT, is_settled).await,
             "a choice leaves the finding",
+        )?;
+
+        // A retention by age causes a snapshot. If the log keeps nothing before it, the backups have
+        // a gap, and a restore rightly refuses until the next full backup is complete.
+        self.plan.history_max_age = None;
+        let has_no_gap = |world: &Self| world.running[0].has_saved_every_entry();
+        ensure(
+            self.wait_until(CATCH_UP_TIMEOUT, has_no_gap).await,
+            "a cluster does not save its last entries",
         )?;
         for _ in 0..3 {
             self.kill_all().await;

@@ -31,6 +31,7 @@ pub struct Plan {
     /// Time that a follower needs to decode a snapshot, as if the state were large.
     pub snapshot_decode_time: Duration,
     pub history_max_bytes: u64,
+    pub history_max_age: Option<Duration>,
     /// The size of a table, and of the cache of values.
     pub table_bytes: u64,
     /// Maximum size of the state. 0: no client fills it.
@@ -252,6 +253,7 @@ impl Plan {
             faults: FaultWeights(faults),
             snapshot_decode_time: ms([0, 0, 2_000, 30_000][random.random_range(0..4)]),
             history_max_bytes: [10_000, 60_000, 1 << 28][random.random_range(0..3)],
+            history_max_age: seed.is_multiple_of(7).then_some(Duration::from_secs(20)),
             table_bytes: [3_000, 12_000, 100_000][random.random_range(0..3)],
             // Enough for the other clients: their keys grow by less than 200 bytes per second.
             state_max_bytes: match seed % 4 {
@@ -283,12 +285,12 @@ impl Plan {
         plan
     }
 
-    /// Maximum number of nodes.
     pub const fn has_erasures(&self) -> bool {
         // The log of the other runs is replayed from its start.
         self.seed.is_multiple_of(4) || self.history_max_bytes < 1 << 20
     }
 
+    /// Maximum number of nodes.
     pub fn nodes(&self) -> usize {
         self.initial_members + SPARE_NODES
     }
@@ -344,7 +346,7 @@ impl Plan {
         config.log.cache_bytes = self.cache_bytes;
         // A minority has smaller limits, which must have no effect while the others are voters.
         config.log.history_max_bytes = self.history_max_bytes / if at == 1 { 10 } else { 1 };
-        config.log.history_max_age = self.seed.is_multiple_of(7).then(|| ms(20_000));
+        config.log.history_max_age = self.history_max_age;
         config.log.table_bytes = self.table_bytes;
         config.log.index_and_cache_bytes = 0;
         config.log.disk_reserve_bytes = self.segment_bytes * 2;
