@@ -19,7 +19,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("wal_recovery", bitacora_wal::fuzzing::fuzz_recovery),
     ("peer_messages", bitacora_consensus::fuzzing::fuzz_messages),
     ("commands", bitacora_consensus::fuzzing::fuzz_state_machine),
-    ("tables", bitacora_storage::fuzzing::fuzz_tables),
+    ("tables", bitacora_tables::fuzzing::fuzz_tables),
     ("snapshots", bitacora_consensus::fuzzing::fuzz_data_files),
     ("backups", bitacora_backups::fuzzing::fuzz_backups),
     (

@@ -106,7 +106,7 @@ const REQUIRED_PACKAGES: [(&str, &str); 9] = [
     ("axum", "src/api/server/routes.rs"),
     ("tokio", "crates/tasks/src/lib.rs"),
     ("reqwest", "crates/peer/src/client.rs"),
-    ("serde", "crates/api/src/receipt.rs"),
+    ("serde", "crates/api-types/src/receipt.rs"),
     ("opentelemetry", "crates/telemetry/src/traces/otlp.rs"),
     ("opentelemetry-otlp", "crates/telemetry/src/traces/otlp.rs"),
     (
@@ -473,7 +473,7 @@ fn the_release_build_is_optimised_and_unwinds() {
         .collect();
     assert_eq!(
         ours,
-        ["-cli", "-client", "-verify", "-config", "-backups"],
+        ["-cli", "-client", "-checker", "-config", "-backups"],
         "the others serve requests"
     );
 }

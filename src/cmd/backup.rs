@@ -5,7 +5,7 @@ mod folder;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use bitacora_api::ErrorCode;
+use bitacora_api_types::ErrorCode;
 use bitacora_backups::{
     Access, Archive, Backup, BackupSummary, Content, Folder, HashCheck, Keys, Source, Uploaded,
     read_header,

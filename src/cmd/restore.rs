@@ -19,7 +19,7 @@ use bitacora_consensus::identity::{self, Identity, IdentityError};
 use bitacora_os::Os;
 use bitacora_os::disk::is_disk_failure;
 use bitacora_state::{StateView, Token};
-use bitacora_storage::STATE_DIR;
+use bitacora_tables::STATE_DIR;
 use bitacora_tasks::StopToken;
 use bitacora_types::{Index, NodeName, NodeUrl};
 use serde_json::{Map, Value as Json, json};

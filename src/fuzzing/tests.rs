@@ -54,7 +54,7 @@ fn the_first_inputs_are_written() {
     write_snapshot_seeds();
     write_backup_seeds();
     write_http_seeds();
-    for (kind, seed) in bitacora_storage::fuzzing::seeds().iter().enumerate() {
+    for (kind, seed) in bitacora_tables::fuzzing::seeds().iter().enumerate() {
         write_seed("tables", &format!("whole-{kind}"), seed);
         write_seed("tables", &format!("half-{kind}"), &seed[..seed.len() / 2]);
     }

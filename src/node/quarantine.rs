@@ -22,7 +22,7 @@ use bitacora_consensus::identity::{self, Identity, IdentityError};
 use bitacora_consensus::members::addresses::{RejoinPlan, configured_peer_urls};
 use bitacora_os::Os;
 use bitacora_os::disk::{self, Disk};
-use bitacora_storage::{STATE_DIR, Storage};
+use bitacora_tables::{STATE_DIR, Storage};
 use bitacora_types::{ClusterId, NodeUrl};
 use serde::{Deserialize, Serialize};
 

@@ -19,7 +19,7 @@ use bitacora_os::Os;
 use bitacora_os::clock::rfc3339;
 use bitacora_os::disk::{self, Disk};
 use bitacora_peer::BoxFuture;
-use bitacora_storage::STATE_DIR;
+use bitacora_tables::STATE_DIR;
 use bitacora_tasks::StopToken;
 use itertools::Itertools;
 

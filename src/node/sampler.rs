@@ -10,7 +10,7 @@ use bitacora_os::Os;
 use bitacora_os::clock::Clock;
 use bitacora_os::disk::{Disk, FileMetadata};
 use bitacora_os::process;
-use bitacora_storage::{FileKind, STATE_DIR};
+use bitacora_tables::{FileKind, STATE_DIR};
 use bitacora_tasks::{OnError, TaskFailure, Tasks, Worker};
 use bitacora_telemetry::Metrics;
 use bitacora_telemetry::metrics::StorageComponent;

@@ -19,7 +19,7 @@ mod security;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_api::{Finding, HealthProblem, NodeRole, Report, Severity};
+use bitacora_api_types::{Finding, HealthProblem, NodeRole, Report, Severity};
 use bitacora_consensus::members::plan::plan_stop;
 use bitacora_types::NodeName;
 use itertools::Itertools;
@@ -478,7 +478,7 @@ fn version_skew(input: &DiagnosisInput<'_>) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::{NodeHealth, Options, StartupPhase};
+    use bitacora_api_types::{NodeHealth, Options, StartupPhase};
     use bitacora_consensus::followers::VOTER_LAG_MAX_ENTRIES;
     use bitacora_types::RaftId;
 

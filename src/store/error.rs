@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_admission::Exhausted;
-pub use bitacora_api::{ErrorCode, Outcome as WriteOutcome};
+pub use bitacora_api_types::{ErrorCode, Outcome as WriteOutcome};
 use bitacora_consensus::error::ProposeError;
 use bitacora_consensus::followers::ClockSkew;
 use bitacora_os::clock::rfc3339;

@@ -31,7 +31,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api::{HealthProblem, NodeHealth};
+use bitacora_api_types::{HealthProblem, NodeHealth};
 use bitacora_backups::Schedule;
 use bitacora_config::{Config, TimingConfig};
 use bitacora_consensus::archive::StateCopy;
@@ -274,7 +274,7 @@ impl Store {
     }
 
     /// The sizes and the damage of this node's tables.
-    pub fn storage_usage(&self) -> bitacora_storage::Usage {
+    pub fn storage_usage(&self) -> bitacora_tables::Usage {
         self.inner.consensus.raft.storage().usage()
     }
 

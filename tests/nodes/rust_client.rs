@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{ErrorCode, LogEvent};
+use bitacora_api_types::{ErrorCode, LogEvent};
 use bitacora_client::{Client, Error};
 use serde_json::json;
 

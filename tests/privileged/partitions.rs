@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bitacora_verify::{Action, Change, Condition, Consistency, Operation, Outcome};
+use bitacora_checker::{Action, Change, Condition, Consistency, Operation, Outcome};
 
 use crate::support;
 use support::cluster::{Cluster, Leadership};

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use bitacora_verify::{Action, Operation, Outcome};
+use bitacora_checker::{Action, Operation, Outcome};
 use serde_json::Value as Json;
 
 use crate::fixtures::backup::{EXIT_CORRUPT, expect_exit, path, run};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use bitacora_checker::Outcome;
 use bitacora_os::process::raise_open_files_limit;
-use bitacora_verify::Outcome;
 
 use crate::support;
 use support::cluster::Cluster;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use bitacora_api::Outcome;
+use bitacora_api_types::Outcome;
 use bitacora_client::Client;
 use serde_json::json;
 

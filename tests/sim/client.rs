@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::http::{Method, Request, header};
-use bitacora_types::NodeUrl;
-use bitacora_verify::{
+use bitacora_checker::{
     Action, Change, Condition, Consistency, History, Operation, Outcome, VersionedValue,
 };
+use bitacora_types::NodeUrl;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -3,6 +3,7 @@
 use axum::http::{Request, Version, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bitacora_checker::{Action, Change, Condition, Consistency, Outcome, VersionedValue};
 use bitacora_etcd_api::proto::event::EventType;
 use bitacora_etcd_api::proto::watch_request::Request::{CreateRequest, ProgressRequest};
 use bitacora_etcd_api::proto::{
@@ -10,7 +11,6 @@ use bitacora_etcd_api::proto::{
     WatchResponse,
 };
 use bitacora_types::LeaseId;
-use bitacora_verify::{Action, Change, Condition, Consistency, Outcome, VersionedValue};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 use serde_json::{Value, json};

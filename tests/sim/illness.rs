@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_api::HealthProblem;
+use bitacora_api_types::HealthProblem;
 use bitacora_config::MEMORY_MIN_BYTES;
 use bitacora_os::fake::TearPolicy;
 use serde_json::json;

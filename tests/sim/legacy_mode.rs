@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
+use bitacora_checker::Outcome;
 use bitacora_os::fake::TearPolicy;
-use bitacora_verify::Outcome;
 use serde_json::Value as Json;
 use tokio::time::Instant;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::Request;
-use bitacora_api::{Record, RecordKind, RecordOutcome};
-use bitacora_verify::{Entry, NodeLog};
+use bitacora_api_types::{Record, RecordKind, RecordOutcome};
+use bitacora_checker::{Entry, NodeLog};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use axum::http::Request;
 use bitacora::node::NodeError;
+use bitacora_checker::{
+    Action, Change, Condition, Consistency, History, Operation, Outcome, Scan, ScannedKey,
+    VersionedValue, check_history,
+};
 use bitacora_consensus::{Consensus, Role, Status};
 use bitacora_os::fake::TearPolicy;
 use bitacora_os::scope::SimulatedProcess;
 use bitacora_state::StateView;
 use bitacora_telemetry::Metrics;
 use bitacora_types::{Index, RaftId};
-use bitacora_verify::{
-    Action, Change, Condition, Consistency, History, Operation, Outcome, Scan, ScannedKey,
-    VersionedValue, check_history,
-};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -9,7 +9,7 @@ use bitacora_os::disk::Disk;
 use bitacora_os::random::Random;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{ReadError, StateView};
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::Instant;

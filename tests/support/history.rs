@@ -1,11 +1,11 @@
 //! Requests of clients, and what clients and nodes report, in the form that the history checker
-//! (`bitacora_verify`) reads.
+//! (`bitacora_checker`) reads.
 
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use bitacora_api::{Item, Record};
-use bitacora_verify::{
+use bitacora_api_types::{Item, Record};
+use bitacora_checker::{
     Action, Change, Condition, Consistency, Entry, History, NodeLog, Operation, Outcome, Scan,
     Verdict,
 };
@@ -92,7 +92,7 @@ pub fn check_history(cluster: &Cluster, operations: Vec<Operation>) -> Verdict {
             .collect();
         (cluster.wait_all_caught_up() == before).then_some(before)
     });
-    let verdict = bitacora_verify::check_history(&history);
+    let verdict = bitacora_checker::check_history(&history);
     eprintln!("state {hash} at index {applied} on all nodes\n{verdict}");
     assert!(verdict.violations.is_empty(), "{verdict}");
     assert!(verdict.log.replayed && verdict.log.entries > 0, "{verdict}");

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use bitacora_checker::{Action, Change, Condition, Operation, Outcome};
 use bitacora_types::parse_duration;
-use bitacora_verify::{Action, Change, Condition, Operation, Outcome};
 
 use super::history::{now_ns, outcome, request};
 use super::http::{Connection, Response};

@@ -23,7 +23,7 @@ use crate::error::{
 use crate::hedge;
 use crate::node_url::{HTTPS, normalize_url, normalize_urls};
 use crate::request::Request;
-use bitacora_api::{Cluster, ClusterMember, ClusterView, Heartbeat, Outcome, Problem};
+use bitacora_api_types::{Cluster, ClusterMember, ClusterView, Heartbeat, Outcome, Problem};
 
 /// The nodes that `bitacora up` starts by default.
 pub const LOCAL_NODES: &str = "127.0.0.1:5000,127.0.0.1:5001,127.0.0.1:5002";

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use bitacora_api::{ErrorCode, Outcome, Problem};
+use bitacora_api_types::{ErrorCode, Outcome, Problem};
 
 /// What kind of request it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

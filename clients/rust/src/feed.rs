@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::client::{Client, Download, is_explicit_node_list};
 use crate::error::{Error, RequestKind};
 use crate::request::Request;
-use bitacora_api::{ErrorCode, InlineError, Problem};
+use bitacora_api_types::{ErrorCode, InlineError, Problem};
 
 /// The delay between attempts while no node responds.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::feed::{Feed, ResumableStream};
 use crate::lock::Lock;
 use crate::request::{Request, key_path};
-use bitacora_api::{
+use bitacora_api_types::{
     ChangeOp, ErrorCode, Item, KeyChange, LogEvent, PAGE_MAX, Page, Receipt, WatchEvent,
 };
 

@@ -3,7 +3,7 @@
 //! [`Client::send`](crate::Client::send) sends these requests. The query parameter `lease` of a
 //! `PUT` adds a key to a lease.
 
-pub use bitacora_api::Lease;
+pub use bitacora_api_types::Lease;
 use serde_json::json;
 
 use crate::client::Method;

@@ -14,7 +14,7 @@ mod lock;
 mod node_url;
 mod request;
 
-pub use bitacora_api as api;
+pub use bitacora_api_types as api;
 pub use client::{Client, Method, Response};
 pub use credentials::Credentials;
 pub use error::{Error, RequestKind, TlsFailure, TransportError};

@@ -11,7 +11,7 @@ use crate::client::{Client, Method, is_explicit_node_list, lock};
 use crate::error::{Error, RequestKind, is_denied};
 use crate::lease::{self, Lease};
 use crate::request::{Request, format_millis};
-use bitacora_api::{ErrorCode, Item};
+use bitacora_api_types::{ErrorCode, Item};
 
 /// How long a lock stays held without keep-alives, unless [`Lock::ttl`] is called.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);

@@ -4,7 +4,7 @@ mod checks;
 
 use std::time::Duration;
 
-use bitacora_api::{
+use bitacora_api_types::{
     Cluster, ClusterHealth, ClusterMember, ClusterView, ErrorCode, Heartbeat, NodeRole, Plan,
 };
 use bitacora_client::{Error, Method, Request, RequestKind};

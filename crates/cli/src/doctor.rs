@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bitacora_api::{Diagnosis, Finding, Severity};
+use bitacora_api_types::{Diagnosis, Finding, Severity};
 use bitacora_client::tools::{group_by_cause, is_explicit_node_list};
 use bitacora_client::{Client, Error, Method, Request, Response};
 use futures_util::StreamExt;

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::{Item, Page};
+use bitacora_api_types::{Item, Page};
 use bitacora_client::{Client, Method, Request};
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_tasks::Tasks;

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use bitacora_api::Receipt;
+use bitacora_api_types::Receipt;
 use bitacora_client::{Method, Request};
 use bitacora_types::Key;
 
@@ -55,7 +55,7 @@ async fn print_limits(key: &Key, write: &WriteArgs) -> Result<Exit, CliError> {
     let request = Request::new(Method::GET, "/v1/kv")
         .query("key", Some(&name))
         .timeout(write.client.timeout);
-    let page: bitacora_api::Page = write.client.client()?.send(&request).await?.json()?;
+    let page: bitacora_api_types::Page = write.client.client()?.send(&request).await?.json()?;
     if !page.items.is_empty() {
         output::print_stderr(&format!(
             "the current value stays. To erase it too, overwrite it or delete it first: \

@@ -4,7 +4,7 @@
 
 use std::io;
 
-use bitacora_api::{ErrorCode, Outcome};
+use bitacora_api_types::{ErrorCode, Outcome};
 use bitacora_client::{Error, RequestKind};
 use bitacora_os::disk;
 use bitacora_types::Key;
@@ -163,7 +163,7 @@ impl CliError {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::Problem;
+    use bitacora_api_types::Problem;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{Fault, FaultList};
+use bitacora_api_types::{Fault, FaultList};
 use bitacora_client::{Client, Error, Method, Request, RequestKind};
 use serde::Serialize;
 use serde_json::{Value as Json, json};

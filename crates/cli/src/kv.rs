@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::{
+use bitacora_api_types::{
     AckState, Effect, Item, OperationResult, PAGE_MAX, Page, Receipt, Token, TokenPrefix,
 };
 use bitacora_client::tools::key_path;
@@ -685,14 +685,14 @@ pub(super) fn checked_key_path(key: &Key) -> Result<String, CliError> {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::Ack;
+    use bitacora_api_types::Ack;
 
     use super::*;
 
     fn ack(node: &str, role: &str, state: &str, ms: Option<f64>) -> Ack {
         Ack {
             node: node.into(),
-            role: bitacora_api::NodeRole::from_name(role).unwrap(),
+            role: bitacora_api_types::NodeRole::from_name(role).unwrap(),
             state: AckState::from_name(state).unwrap(),
             ms,
             sent_ms: None,

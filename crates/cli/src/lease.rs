@@ -1,6 +1,6 @@
 //! `bitacora lease`: grants, renews, revokes and lists leases.
 
-use bitacora_api::Leases;
+use bitacora_api_types::Leases;
 use bitacora_client::lease::{Lease, PATH, grant, keep_alive, revoke};
 use bitacora_client::{Method, Request};
 use bitacora_types::LeaseId;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::ErrorCode;
+use bitacora_api_types::ErrorCode;
 use bitacora_client::{Error, Lock};
 use bitacora_os::process::{Termination, has_terminal, host_name, kill_group, kill_tree};
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};

@@ -5,7 +5,7 @@
 
 mod format;
 
-use bitacora_api::{History, LogEvent, PAGE_MAX, Receipt, Record, RecordOutcome, UndoPlan};
+use bitacora_api_types::{History, LogEvent, PAGE_MAX, Receipt, Record, RecordOutcome, UndoPlan};
 use bitacora_client::tools::{
     HISTORY_ID_HEADER, ResumableStream, StreamEvent, is_explicit_node_list,
 };

@@ -59,7 +59,7 @@ pub async fn login(args: LoginArgs) -> Result<Exit, CliError> {
     let urls = urls_or_default(args.urls, &credentials);
     let client = Client::with_credentials(urls, TIMEOUT, credentials)?;
     let response = request_own_token(&client).await?;
-    let token: bitacora_api::Token = response.json()?;
+    let token: bitacora_api_types::Token = response.json()?;
     let details: serde_json::Value = response.json()?;
 
     let credentials = client.credentials();

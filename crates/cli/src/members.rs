@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bitacora_api::Cluster;
+use bitacora_api_types::Cluster;
 use bitacora_client::Client;
 
 /// The URL of each member, by name. A URL that the user has given replaces the one that the member
@@ -37,7 +37,7 @@ pub async fn resolve_member_urls(client: &Client, cluster: &Cluster) -> BTreeMap
 mod tests {
     use std::time::Duration;
 
-    use bitacora_api::ClusterMember;
+    use bitacora_api_types::ClusterMember;
     use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
 

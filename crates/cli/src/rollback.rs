@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use bitacora_api::{Receipt, Record};
+use bitacora_api_types::{Receipt, Record};
 use bitacora_client::{Client, Method, Request};
 use bitacora_types::Key;
 use globset::Glob;

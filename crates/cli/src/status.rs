@@ -2,7 +2,7 @@
 //!
 //! The nodes make the diagnosis that `status` shows ([`super::doctor`]).
 
-use bitacora_api::{
+use bitacora_api_types::{
     CatchUp, CatchUpPhase, DiagnosedMember, Diagnosis, MemberRole, NodeRole, Severity,
 };
 use bitacora_client::tools::is_explicit_node_list;

@@ -1,6 +1,6 @@
 //! `bitacora token`: creates, generates, lists, renews, rotates and revokes client tokens.
 
-use bitacora_api::{CreatedToken, Token, TokenPrefix, Tokens};
+use bitacora_api_types::{CreatedToken, Token, TokenPrefix, Tokens};
 use bitacora_client::{Method, Request, RequestKind};
 use bitacora_os::Os;
 use bitacora_security::token::TokenText;

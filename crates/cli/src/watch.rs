@@ -1,6 +1,6 @@
 //! `bitacora watch` prints new changes of keys.
 
-use bitacora_api::{Item, KeyChange, WatchEvent};
+use bitacora_api_types::{Item, KeyChange, WatchEvent};
 use bitacora_client::tools::{ResumableStream, StreamEvent};
 use bitacora_client::{Error, Method, Request};
 use bitacora_types::Key;

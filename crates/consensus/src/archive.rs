@@ -9,7 +9,7 @@ use std::time::Duration;
 use bitacora_os::Os;
 use bitacora_peer::envelope::NodeIdentity;
 use bitacora_state::{EntryContent, StateHash, StateView};
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
 use bytes::Bytes;
 

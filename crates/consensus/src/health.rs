@@ -1,7 +1,7 @@
 //! Derives this node's [`NodeHealth`] from the parts that can find a problem. Readiness, routing,
 //! the doctor and leadership all read that one value (docs/adr/0047-node-health.md).
 
-use bitacora_api::{HealthProblem, NodeHealth};
+use bitacora_api_types::{HealthProblem, NodeHealth};
 use bitacora_os::disk::Failure;
 
 use crate::context::Context;

@@ -11,7 +11,7 @@ use bitacora_config::JoinAs;
 use bitacora_os::disk::{self, Disk, OpenMode};
 use bitacora_os::random::Random;
 use bitacora_state::command::{Format, UnsupportedFormat};
-use bitacora_storage::STATE_DIR;
+use bitacora_tables::STATE_DIR;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, RaftId};
 use serde::{Deserialize, Serialize};
 

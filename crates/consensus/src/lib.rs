@@ -60,7 +60,7 @@ pub mod fuzzing;
 use std::sync::{Arc, OnceLock};
 
 use bitacora_admission::ProcessMemory;
-use bitacora_api::NodeHealth;
+use bitacora_api_types::NodeHealth;
 use bitacora_config::Config;
 use bitacora_os::Os;
 use bitacora_os::disk::DiskHealth;

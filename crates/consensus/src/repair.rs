@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bitacora_peer::{Message, PeerError, Refusal, RefusalReason, Rpc, envelope};
-use bitacora_storage::{RecordsRequest, RecordsResponse, Repair, ScrubbedFile, Storage};
+use bitacora_tables::{RecordsRequest, RecordsResponse, Repair, ScrubbedFile, Storage};
 use bitacora_tasks::OnError;
 use bitacora_types::Index;
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bitacora_api::NodeRole;
+use bitacora_api_types::NodeRole;
 use bitacora_types::{Index, NodeName, NodeUrl, RaftId, Term, json_string};
 
 /// The role of a node.

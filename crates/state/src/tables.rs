@@ -1,4 +1,4 @@
-//! What the state needs of the files that have its large values and its history. `storage`
+//! What the state needs of the files that have its large values and its history. `crates/tables`
 //! implements this (`docs/adr/0039-values-and-history-on-disk.md`).
 
 use std::fmt;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Exhausted;
-use bitacora_api::{Extensions, InlineError, Problem, Receipt, Shortage};
+use bitacora_api_types::{Extensions, InlineError, Problem, Receipt, Shortage};
 use bitacora_peer::{PeerError, Refusal, RefusalReason};
 use bitacora_telemetry::Span;
 use bitacora_types::{NodeName, ValidationError, WriteId, whole_ms};

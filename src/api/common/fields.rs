@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::{Item, Token, TokenPrefix};
+use bitacora_api_types::{Item, Token, TokenPrefix};
 use bitacora_types::{Key, KeyEntry, KeyMetadata, Prefix, Rights, Value};
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! The JSON form of a planned membership change. An error that refuses the change has it too.
 
-use bitacora_api::{self as api, Objection, Plan};
+use bitacora_api_types::{self as api, Objection, Plan};
 use bitacora_types::Index;
 
 use super::membership::ChangeMode;

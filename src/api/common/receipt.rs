@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{self as api, Ack, AckState, Effect, NodeRole, OperationResult};
+use bitacora_api_types::{self as api, Ack, AckState, Effect, NodeRole, OperationResult};
 use bitacora_state::command::Outcome;
 use bitacora_state::command::txn::{TxnOpResult, TxnResult};
 use bitacora_types::NodeName;

@@ -63,7 +63,7 @@ impl IntoResponse for Written {
             (StatusCode::NO_CONTENT, headers).into_response()
         } else {
             let lease = lease.map(|lease| lease.to_string());
-            json_response(to_json(&bitacora_api::Receipt {
+            json_response(to_json(&bitacora_api_types::Receipt {
                 lease,
                 ..receipt.into()
             }))

@@ -9,7 +9,7 @@ use axum::extract::{Request, State};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use bitacora_api::Heartbeat;
+use bitacora_api_types::Heartbeat;
 use bitacora_peer::Rpc;
 use bitacora_peer::inbox::Inbox;
 use bitacora_telemetry::Metrics;

@@ -3,8 +3,8 @@
 //!
 //! In [`object`] and [`strict_object`], a name that ends with `?` is optional.
 
-use bitacora_api::{self as api, patterns};
-use bitacora_api::{RecordKind, RecordOutcome};
+use bitacora_api_types::{self as api, patterns};
+use bitacora_api_types::{RecordKind, RecordOutcome};
 use bitacora_types::{KEY_MAX_BYTES, WRITE_ID_MAX_BYTES};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{Heartbeat, Problem};
+use bitacora_api_types::{Heartbeat, Problem};
 use bitacora_cli::curl::curl_command;
 use bitacora_cli::error::CliError;
 use bitacora_cli::output;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{AckState, Heartbeat, NodeRole, Outcome, Receipt};
+use bitacora_api_types::{AckState, Heartbeat, NodeRole, Outcome, Receipt};
 use bitacora_cli::error::CliError;
 use bitacora_cli::fault;
 use bitacora_cli::output;

@@ -10,7 +10,7 @@ pub mod supervisor;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bitacora_api::Heartbeat;
+use bitacora_api_types::Heartbeat;
 use bitacora_cli::bench::UNOPTIMISED_NOTE;
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;

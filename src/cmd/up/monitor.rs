@@ -3,7 +3,7 @@
 //! [`ClusterView::observe`] adds one round of heartbeats to what is known, and [`describe_changes`]
 //! compares two views. Neither does any I/O. `up` polls every node five times a second.
 
-use bitacora_api::{Fault, Heartbeat, NodeRole};
+use bitacora_api_types::{Fault, Heartbeat, NodeRole};
 use bitacora_cli::fault::describe_fault;
 
 /// After this many rounds without a response, a node that still listens counts as missing. One slow

@@ -3,7 +3,7 @@
 //! # Invariants
 //! - Advice that destroys something comes last, and only if it would free enough.
 
-use bitacora_api::{Finding, HealthProblem, NodeRole, Report, Severity};
+use bitacora_api_types::{Finding, HealthProblem, NodeRole, Report, Severity};
 use bitacora_types::NodeUrl;
 
 use super::DiagnosisInput;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bitacora_admission::REFUSAL_PERCENT;
-use bitacora_api::{HealthProblem, StartupPhase};
+use bitacora_api_types::{HealthProblem, StartupPhase};
 
 use super::Severity::Warning;
 use super::{

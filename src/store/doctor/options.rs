@@ -1,7 +1,7 @@
 //! Findings about options that should be the same on every node. `docs/reference/configuration.md`
 //! says which options may differ.
 
-use bitacora_api::Options;
+use bitacora_api_types::Options;
 
 use super::{DiagnosisInput, Finding, Severity};
 

@@ -1,7 +1,7 @@
 //! Finds nodes that accept unauthenticated clients, nodes that do not have the same cluster secret,
 //! files that cannot be reloaded, and tokens and certificates that expire soon.
 
-use bitacora_api::Security;
+use bitacora_api_types::Security;
 
 use super::{DiagnosisInput, Finding, MemberReport, Report, Severity};
 

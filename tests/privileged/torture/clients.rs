@@ -4,7 +4,7 @@
 //! limits the search for an order of the operations. Every value is written once. A client that
 //! gets no response from a node uses other nodes for a while.
 //!
-//! `bitacora_verify` checks the responses.
+//! `bitacora_checker` checks the responses.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bitacora_verify::{Action, Change, Condition, Consistency, Operation, Outcome};
+use bitacora_checker::{Action, Change, Condition, Consistency, Operation, Outcome};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use bitacora_verify::{Entry, NodeLog};
+use bitacora_checker::{Entry, NodeLog};
 
 use crate::support::cluster::Node;
 use crate::support::history::parse_entry;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bitacora_verify::{
+use bitacora_checker::{
     Action, Change, Condition, Consistency, Event, History, Outcome, Rule, RunInfo, Verdict,
     check_history,
 };

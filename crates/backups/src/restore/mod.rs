@@ -22,7 +22,7 @@ use bitacora_consensus::identity::Identity;
 use bitacora_etcd_snapshot::Import;
 use bitacora_os::Os;
 use bitacora_state::{DiscardValues, State};
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_types::{Index, Position, RestoreRecord, Term, Timeline, TimelineId, TimelineOrigin};
 
 pub(crate) use self::clock::CLOCK_SKEW_MAX_MS;

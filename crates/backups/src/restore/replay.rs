@@ -3,7 +3,7 @@
 use std::io;
 
 use bitacora_state::{EntryContent, State};
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_types::{Index, Position, TimelineId};
 
 use super::plan::Plan;

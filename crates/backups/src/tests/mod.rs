@@ -22,7 +22,7 @@ use bitacora_state::command::{
 use bitacora_state::{
     Coverage, Detail, HistoryItem, Load, RecordScan, Salvage, Salvaged, State, StateView,
 };
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_types::{ClusterId, Index, Key, Position, Term, TimelineId, Value};
 use bytes::{BufMut, Bytes};
 

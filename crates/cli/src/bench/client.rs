@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use bitacora_api::Problem;
+use bitacora_api_types::Problem;
 use tokio::time::{Instant, timeout};
 
 use super::BenchContext;

@@ -1,6 +1,6 @@
 //! `bitacora cluster ok-to-stop` and `ok-to-scale`: checks whose exit code guards a deployment step.
 
-use bitacora_api::{Cluster, ClusterView, MemberRole, Verdict};
+use bitacora_api_types::{Cluster, ClusterView, MemberRole, Verdict};
 use bitacora_client::{Method, Request};
 use bitacora_types::NodeName;
 use futures_util::future::join_all;
@@ -105,7 +105,7 @@ fn report(verdict: &Verdict, format: OutputFormat) -> Exit {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::ClusterMember;
+    use bitacora_api_types::ClusterMember;
 
     use super::*;
 

@@ -4,7 +4,7 @@ mod json;
 
 use std::time::Duration;
 
-use bitacora_api::{ChangeOp, Item, KeyChange};
+use bitacora_api_types::{ChangeOp, Item, KeyChange};
 use bitacora_types::format_duration;
 use similar::algorithms::{Capture, Compact, Replace, myers};
 use similar::{DiffOp, group_diff_ops};

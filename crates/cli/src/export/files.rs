@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use bitacora_api::WatchEvent;
+use bitacora_api_types::WatchEvent;
 use bitacora_client::tools::ResumableStream;
 use bitacora_client::{Client, Method, Request};
 use serde_json::json;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::{Item, PAGE_MAX, Page};
+use bitacora_api_types::{Item, PAGE_MAX, Page};
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_types::{Key, LeaseId, Value, format_duration};
 use serde::{Deserialize, Serialize};

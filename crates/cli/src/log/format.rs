@@ -1,6 +1,6 @@
 //! Records as text.
 
-use bitacora_api::{Record, RecordKind};
+use bitacora_api_types::{Record, RecordKind};
 
 use crate::diff::{format_change, format_diff};
 use crate::kv::format_key;

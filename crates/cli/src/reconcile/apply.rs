@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bitacora_api::{ErrorCode, OperationResult, Receipt};
+use bitacora_api_types::{ErrorCode, OperationResult, Receipt};
 use bitacora_client::{Client, Error, lease};
 use serde_json::{Value as Json, json};
 

@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api::Item;
+use bitacora_api_types::Item;
 use bitacora_client::Client;
 use bitacora_types::{Key, Value, check_json, is_json_type};
 

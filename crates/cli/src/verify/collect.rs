@@ -4,10 +4,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bitacora_api::{ErrorCode, Heartbeat, PAGE_MAX, Page, Record};
+use bitacora_api_types::{ErrorCode, Heartbeat, PAGE_MAX, Page, Record};
+use bitacora_checker::{Action, Change, Condition, Entry, NodeLog, Outcome, Scan};
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
-use bitacora_verify::{Action, Change, Condition, Entry, NodeLog, Outcome, Scan};
 use tokio::time::Instant;
 
 use super::nodes::Node;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{Heartbeat, NodeRole};
+use bitacora_api_types::{Heartbeat, NodeRole};
 use bitacora_client::{Method, Request};
 use serde_json::json;
 use tokio::time::Instant;

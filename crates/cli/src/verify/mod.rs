@@ -16,11 +16,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bitacora_checker::{History, RunInfo, check_history};
 use bitacora_os::disk::read_file;
 use bitacora_os::random::Random;
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::Key;
-use bitacora_verify::{History, RunInfo, check_history};
 
 use super::error::CliError;
 use super::exit::Exit;

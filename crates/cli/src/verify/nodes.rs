@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::Heartbeat;
+use bitacora_api_types::Heartbeat;
 use bitacora_client::Client;
 use bitacora_client::tools::is_explicit_node_list;
 use futures_util::future::join_all;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use bitacora_verify::{Event, Verdict};
+use bitacora_checker::{Event, Verdict};
 use serde_json::json;
 
 use crate::exit::Exit;
@@ -131,7 +131,7 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_verify::{History, Rule, Violation, check_history};
+    use bitacora_checker::{History, Rule, Violation, check_history};
 
     use super::*;
 

@@ -3,10 +3,10 @@
 //! A response that docs/reference/api.md does not define proves nothing: the outcome of a write is
 //! then unknown.
 
+use bitacora_checker::{Action, Change, Condition, Consistency, Outcome};
 use bitacora_client::tools::{RawResponse, key_path};
 use bitacora_client::{Method, Request, TransportError};
 use bitacora_types::Key;
-use bitacora_verify::{Action, Change, Condition, Consistency, Outcome};
 
 /// The request for an action on one key. `None` if there is no request for it.
 pub(super) fn build_request(action: &Action) -> Option<Request> {
@@ -56,7 +56,7 @@ pub(super) fn classify_response(
 
 #[cfg(test)]
 mod tests {
-    use bitacora_verify::VersionedValue;
+    use bitacora_checker::VersionedValue;
     use reqwest::header::{HeaderName, HeaderValue};
 
     use super::*;

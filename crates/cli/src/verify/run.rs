@@ -3,9 +3,9 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use bitacora_checker::{Action, Event, History, Operation, Outcome};
 use bitacora_client::{Client, Error};
 use bitacora_os::random::Random;
-use bitacora_verify::{Action, Event, History, Operation, Outcome};
 use tokio::time::Instant;
 
 use super::nodes::{Node, Nodes};

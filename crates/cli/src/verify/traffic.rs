@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use bitacora_checker::{Action, Change, Condition, Consistency, Outcome};
 use bitacora_os::signal::wait_for_stop_signal;
-use bitacora_verify::{Action, Change, Condition, Consistency, Outcome};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 

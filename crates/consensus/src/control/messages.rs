@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bitacora_api::NodeHealth;
+use bitacora_api_types::NodeHealth;
 use serde::{Deserialize, Serialize};
 
 use crate::followers::{DiskSpace, HistoryLimits, LeaderClock};

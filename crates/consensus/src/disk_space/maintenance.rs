@@ -3,7 +3,7 @@
 use std::io;
 
 use bitacora_state::StateView;
-use bitacora_storage::{Goals, Storage};
+use bitacora_tables::{Goals, Storage};
 use bitacora_tasks::OnError;
 use bitacora_types::Index;
 

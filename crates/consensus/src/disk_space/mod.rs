@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api::{HealthProblem, NodeHealth};
+use bitacora_api_types::{HealthProblem, NodeHealth};
 use bitacora_config::LogConfig;
 use bitacora_os::lock;
 use bitacora_peer::{PeerError, Refusal, RefusalReason};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{CatchUp, CatchUpPhase};
+use bitacora_api_types::{CatchUp, CatchUpPhase};
 use bitacora_types::whole_ms;
 
 /// What a member must still do in its current phase.

@@ -1,6 +1,6 @@
 //! The space on a member's disk.
 
-use bitacora_api::HealthProblem;
+use bitacora_api_types::HealthProblem;
 use serde::{Deserialize, Serialize};
 
 /// What a disk has space for, in ascending order.

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{CatchUp, Fitness, HealthProblem, NodeHealth};
+use bitacora_api_types::{CatchUp, Fitness, HealthProblem, NodeHealth};
 use bitacora_types::{Index, NodeName, RaftId};
 
 /// A voter that lacks more entries than this cannot acknowledge a new one soon.

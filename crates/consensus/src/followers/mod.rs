@@ -21,4 +21,4 @@ pub use self::member_status::{ClusterHealth, Liveness, MemberStatus, VOTER_LAG_M
 pub use self::progress::LogSync;
 pub(crate) use self::progress::{PollResult, ProgressTracker, SnapshotTransferGuard};
 pub use self::vote_history::{VoteRecord, VoteResponse};
-pub use bitacora_api::{CatchUp, CatchUpPhase, SnapshotProgress};
+pub use bitacora_api_types::{CatchUp, CatchUpPhase, SnapshotProgress};

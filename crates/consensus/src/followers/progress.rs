@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use bitacora_api::{CatchUp, CatchUpPhase, HealthProblem, NodeHealth, SnapshotProgress};
+use bitacora_api_types::{CatchUp, CatchUpPhase, HealthProblem, NodeHealth, SnapshotProgress};
 use bitacora_os::{LockGuard, lock};
 use bitacora_state::command::Format;
 use bitacora_types::{Index, Position, RaftId, Term};

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api::{HealthProblem, NodeHealth};
+use bitacora_api_types::{HealthProblem, NodeHealth};
 use bitacora_types::Index;
 use tokio::time::Instant;
 

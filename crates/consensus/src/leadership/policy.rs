@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use bitacora_api::{Fitness, HealthProblem, NodeHealth};
+use bitacora_api_types::{Fitness, HealthProblem, NodeHealth};
 use bitacora_types::{NodeName, RaftId, Term};
 
 /// The pause between two attempts to transfer, for a leader that still serves some requests. A
@@ -229,7 +229,7 @@ fn voters_where(seen: &Observations, predicate: impl Fn(&Voter) -> bool) -> Vec<
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::HealthProblem::{
+    use bitacora_api_types::HealthProblem::{
         ApplyNeedsRepair, ApplyNeedsSpace, DiskFull, DiskLow, MemoryHigh, StateDiverged,
     };
 

@@ -15,7 +15,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use bitacora_api::{Fitness, HealthProblem, NodeHealth};
+use bitacora_api_types::{Fitness, HealthProblem, NodeHealth};
 use bitacora_peer::PeerError;
 use bitacora_tasks::OnError;
 use bitacora_telemetry::metrics::OkOrError;

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bitacora_api::NodeHealth;
+use bitacora_api_types::NodeHealth;
 use bitacora_types::{NodeName, RaftId};
 
 use crate::followers::{ClusterHealth, Liveness, MemberStatus};
@@ -479,7 +479,7 @@ fn joining_member(name: &NodeName, node: RaftId) -> MemberStatus {
 
 #[cfg(test)]
 mod tests {
-    use bitacora_api::HealthProblem;
+    use bitacora_api_types::HealthProblem;
 
     use super::*;
     use crate::followers::VOTER_LAG_MAX_ENTRIES;
@@ -578,7 +578,7 @@ mod tests {
             assert_eq!(stoppable(&members), [false, false, true], "{cluster}");
         }
         let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3");
-        members[2].catch_up = Some(bitacora_api::CatchUp::default());
+        members[2].catch_up = Some(bitacora_api_types::CatchUp::default());
         assert_eq!(stoppable(&members), [false, false, true]);
         assert!(plan_stop(Some(&name("n9")), &members).is_err());
     }

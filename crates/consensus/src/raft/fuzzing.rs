@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bitacora_os::fake::MemDisk;
-use bitacora_storage::OwnTables;
+use bitacora_tables::OwnTables;
 use bytes::{Buf, Bytes};
 
 use super::codec;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bitacora_os::lock;
 use bitacora_state::command::Outcome;
 use bitacora_state::{StateHash, StateView};
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::RestartReason;
 use bitacora_types::{Index, Position, RaftId, Term, TimelineId};

@@ -16,7 +16,7 @@ use bitacora_state::command::{
     Annotation, Command, Cutoff, Cutoffs, Format, HistoryLimit, Proposal, Retention,
 };
 use bitacora_state::{CLOCK_SKEW_MAX_MS, StateView};
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_tasks::OnError;
 use bitacora_types::{Term, whole_ms};
 use tokio::time::timeout;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::Method;
 use axum::response::Response;
-use bitacora_api::{
+use bitacora_api_types::{
     self as api, Activities, Activity, MemberActivity, RecentSync, RecentVote, RecentWrite,
 };
 use bitacora_tasks::OnError;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use bitacora_api::{
+use bitacora_api_types::{
     Cluster, ClusterMember, ClusterView, DiskStatus, Heartbeat, MemberRole, Verdict,
 };
 use bitacora_types::{Index, NodeName, whole_ms};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, Method, request::Parts};
-use bitacora_api::{DiagnosedMember, Diagnosis, ExpiringToken, Options, Report, Security};
+use bitacora_api_types::{DiagnosedMember, Diagnosis, ExpiringToken, Options, Report, Security};
 use bitacora_peer::{HttpRequest, HttpResponse};
 use bitacora_security::keyring::{Expiries, Keyring};
 use bitacora_types::{Index, NodeUrl, RaftId, whole_ms};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use bitacora_api::{Fault, FaultList, NewFault};
+use bitacora_api_types::{Fault, FaultList, NewFault};
 use bitacora_faults::{
     ActiveFault, Direction, Effect, FaultKind, Faults, Link, MessageDirection, PanicSite,
     Peer as FaultPeer, PeerRef,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{FromRequest, Request};
 use axum::response::{IntoResponse, Response};
-use bitacora_api::{Plan, Replacement, Transfer, TransferRequest};
+use bitacora_api_types::{Plan, Replacement, Transfer, TransferRequest};
 use bitacora_types::{NodeName, RaftId};
 use bytes::Bytes;
 

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bitacora_api::{
+use bitacora_api_types::{
     self as api, CreatedToken, Renewal, RenewedToken, RevokedToken, Rotation, TokenPrefix, Tokens,
 };
 use bitacora_security::token::TokenText;

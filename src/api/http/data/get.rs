@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_admission::Class;
-use bitacora_api::{Folder, Item, Page};
+use bitacora_api_types::{Folder, Item, Page};
 use bitacora_state::StateView;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_telemetry::metrics::ReadResult;

@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_api::{self as api, History};
+use bitacora_api_types::{self as api, History};
 use bitacora_state::{HistoryItem, ReadError, Salvage, Salvaged};
 use bitacora_types::{Index, Key};
 

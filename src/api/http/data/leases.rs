@@ -4,7 +4,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use bitacora_api::{Lease, Leases, NewLease};
+use bitacora_api_types::{Lease, Leases, NewLease};
 use bitacora_state::command::txn::{TxnOp, TxnOpResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_types::{LeaseId, parse_duration, whole_ms};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use axum::Json;
 use axum::http::{HeaderMap, Uri};
 use bitacora_admission::{Budget, Permit};
-use bitacora_api::{LockClient, LockQueue};
+use bitacora_api_types::{LockClient, LockQueue};
 use bitacora_state::command::txn::{KeyRange, TxnOp};
 use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES};
 use bitacora_tasks::{OnError, StopToken};

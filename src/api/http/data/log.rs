@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_api::{Bookmark, RecordKind, RecordOutcome};
+use bitacora_api_types::{Bookmark, RecordKind, RecordOutcome};
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{
     Author, Coverage, Detail, HistoryItem, ItemVerdict, RecordHeader, RecordPage, RecordScan,

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::sync::{Arc, Mutex};
 
 use bitacora_admission::{Budget, Class, Exhausted, Resource};
-use bitacora_api::{self as api, ChangeOp, Item, Record, RecordKind, WatchEvent};
+use bitacora_api_types::{self as api, ChangeOp, Item, Record, RecordKind, WatchEvent};
 use bitacora_os::lock;
 use bitacora_state::{
     Action, HistoryItem, ReadError, RecordExtras, RecordHeader, RecordOutcome, Salvage, Salvaged,

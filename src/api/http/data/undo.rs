@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::response::{IntoResponse, Response};
-use bitacora_api::{self as api, UndoPlan};
+use bitacora_api_types::{self as api, UndoPlan};
 use bitacora_state::HistoryItem;
 use bitacora_types::{Index, Key, KeyEntry, Right};
 

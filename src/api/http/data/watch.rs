@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::HeaderValue;
 use axum::response::Response;
 use bitacora_admission::Budget;
-use bitacora_api::WatchEvent;
+use bitacora_api_types::WatchEvent;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_state::{ChangePage, Coverage, HistoryItem, KeyChange};
 use bitacora_types::{Index, Key, whole_ms};

@@ -3,7 +3,7 @@
 
 use axum::Json;
 use axum::response::Response;
-use bitacora_api::{Durability, WriteState, WriteStatus};
+use bitacora_api_types::{Durability, WriteState, WriteStatus};
 use bitacora_state::Owner;
 use bitacora_state::command::txn::TxnOpResult;
 use bitacora_state::command::{Command, Outcome};

@@ -20,7 +20,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bitacora_api::StartupPhase;
+use bitacora_api_types::StartupPhase;
 use bitacora_config::{Bootstrap, NodeConfig, Peer};
 use bitacora_os::{Os, lock};
 use bitacora_peer::{BoxFuture, Handler, Message, Refusal, RefusalReason, Transport};

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bitacora_api::StartupPhase;
+use bitacora_api_types::StartupPhase;
 use bitacora_config::JoinAs;
 use bitacora_types::{Index, NodeUrl, Position, RaftId};
 use futures_util::StreamExt as _;

@@ -1,4 +1,4 @@
-//! The files of a snapshot (`storage`), as openraft sees them.
+//! The files of a snapshot (`crates/tables`), as openraft sees them.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bitacora_admission::ProcessMemory;
 use bitacora_os::{Os, lock};
 use bitacora_state::State;
-use bitacora_storage::{Progress, STATE_DIR, Snapshot, Storage};
+use bitacora_tables::{Progress, STATE_DIR, Snapshot, Storage};
 
 use crate::raft::codec;
 use crate::raft::error::StartError;

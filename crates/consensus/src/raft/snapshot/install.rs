@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bitacora_os::process;
 use bitacora_peer::Refusal;
-use bitacora_storage::OwnTables;
+use bitacora_tables::OwnTables;
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, RaftId};
 use bytes::Bytes;

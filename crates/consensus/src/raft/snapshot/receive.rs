@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bitacora_os::{LockGuard, lock};
 use bitacora_peer::Refusal;
-use bitacora_storage::{IncomingSnapshot, OwnTables, Storage};
+use bitacora_tables::{IncomingSnapshot, OwnTables, Storage};
 use bitacora_types::Index;
 use tokio::sync::watch;
 
@@ -290,7 +290,7 @@ mod tests {
 
     use bitacora_os::fake::MemDisk;
     use bitacora_state::State;
-    use bitacora_storage::Goals;
+    use bitacora_tables::Goals;
     use bytes::Bytes;
 
     use super::*;

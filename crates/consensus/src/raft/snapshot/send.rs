@@ -41,13 +41,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Reads the next chunk while the previous one is in transit.
 struct ChunkReader<'a> {
     tasks: &'a Tasks,
-    files: Arc<bitacora_storage::Snapshot>,
+    files: Arc<bitacora_tables::Snapshot>,
     next_offset: u64,
     next: BoxFuture<Result<io::Result<Bytes>, TaskFailure>>,
 }
 
 impl<'a> ChunkReader<'a> {
-    fn start(tasks: &'a Tasks, files: Arc<bitacora_storage::Snapshot>, offset: u64) -> Self {
+    fn start(tasks: &'a Tasks, files: Arc<bitacora_tables::Snapshot>, offset: u64) -> Self {
         let source = Arc::clone(&files);
         let read = move || source.read_stream(offset, CHUNK_BYTES);
         let next = Box::pin(tasks.spawn_blocking("snapshot-read", read));

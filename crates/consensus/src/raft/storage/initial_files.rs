@@ -8,7 +8,7 @@ use bitacora_config::LogConfig;
 use bitacora_os::{Os, lock};
 use bitacora_peer::envelope::NodeIdentity;
 use bitacora_state::StateView;
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_types::Position;
 use bitacora_wal::thread::{self, Limits};
 use bitacora_wal::{CreatePolicy, Driver as _, NoopObserver, Slot, WalError};

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use bitacora_os::Os;
 use bitacora_state::{EntryContent, ReadError, State};
-use bitacora_storage::Usage;
+use bitacora_tables::Usage;
 use bitacora_types::{Index, Key, Position};
 use bitacora_wal::ReadOnlyLog;
 use openraft::EntryPayload;

@@ -30,7 +30,7 @@ use bitacora_state::command::txn::{Txn, TxnKind};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_state::snapshot::{self, Form};
 use bitacora_state::{EntryContent, ReadError, State, StateHash, StateView};
-use bitacora_storage::Storage;
+use bitacora_tables::Storage;
 use bitacora_telemetry::metrics::{OkOrError, RestartReason, SnapshotOp};
 use bitacora_types::Index;
 use futures_util::{Stream, TryStreamExt};

@@ -1,6 +1,6 @@
 //! Converts between a history and the HTTP API, for `bitacora verify`, the tests and the simulator.
 
-use bitacora_api::{self as api, ChangeOp, ErrorCode, Item, Problem, Receipt, Record};
+use bitacora_api_types::{self as api, ChangeOp, ErrorCode, Item, Problem, Receipt, Record};
 
 use crate::history::{Action, Change, Condition, Entry, Outcome, ScannedKey, VersionedValue};
 
