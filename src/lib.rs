@@ -12,6 +12,7 @@
 
 pub mod api;
 pub mod cmd;
+pub mod doctor;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `src/`, in order. Each may import only those before it.
-const NODE_LAYERS: &[&str] = &["store", "api", "node", "cmd"];
+const NODE_LAYERS: &[&str] = &["store", "doctor", "api", "node", "cmd"];
 
 /// The submodules of `consensus`, in order. Each may import only those before it.
 const CONSENSUS_LAYERS: &[&str] = &[

@@ -11,7 +11,6 @@
 mod admission;
 mod blocking;
 mod credentials;
-pub mod doctor;
 pub mod error;
 mod journal;
 mod leases;

@@ -25,7 +25,7 @@ use crate::api::common::forward::{self, Served};
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param};
 use crate::api::{App, FaultInjector};
-use crate::store::doctor::{self, MemberReport, NoReport};
+use crate::doctor::{self, MemberReport, NoReport};
 use crate::store::{Member, MemberStatus, SpaceLevel, StateView, Token, configured_peer_urls};
 
 /// Maximum time for the report of one member.

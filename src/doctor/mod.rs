@@ -24,7 +24,7 @@ use bitacora_consensus::members::plan::plan_stop;
 use bitacora_types::NodeName;
 use itertools::Itertools;
 
-use super::{ClusterHealth, Force, Liveness, Member, MemberStatus, SnapshotProgress};
+use crate::store::{ClusterHealth, Force, Liveness, Member, MemberStatus, SnapshotProgress};
 
 /// A member: as the membership has it, as the leader sees it, and as it reports itself.
 #[derive(Debug, Clone)]
