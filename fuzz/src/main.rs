@@ -1,6 +1,6 @@
 //! Runs the fuzz targets of bitacora with libFuzzer. The variable `FUZZ_TARGET` selects one.
 //!
-//! The targets are in `src/fuzzing.rs` of bitacora. This file limits the memory that an input may
+//! The targets are in `src/fuzzing/mod.rs` of bitacora. This file limits the memory that an input may
 //! use.
 
 #![no_main]

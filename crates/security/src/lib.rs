@@ -7,7 +7,7 @@
 //! - A certificate proves only that the other side knows a key of the cluster. It does not
 //!   prove which node that is.
 //! - When a key is no longer trusted, connections that were opened with it carry no further
-//!   message (`api/server/listener.rs`).
+//!   message (`api/server/listener/mod.rs`).
 //! - No secret and no token is ever logged.
 //! - A certificate from `client_ca` never authenticates a node.
 

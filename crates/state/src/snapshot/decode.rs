@@ -1,4 +1,4 @@
-//! Decodes a snapshot. Keeps invariants SN2 and SN3, listed in `snapshot.rs`.
+//! Decodes a snapshot. Keeps invariants SN2 and SN3, listed in `mod.rs`.
 
 use std::io::{self, Read};
 use std::ops::Range;
