@@ -6,8 +6,7 @@
 use bitacora_api_types::{Finding, HealthProblem, NodeRole, Report, Severity};
 use bitacora_types::NodeUrl;
 
-use super::DiagnosisInput;
-use super::member::MIB;
+use super::{DiagnosisInput, MIB};
 
 const RUNBOOK: &str = "docs/runbooks/BitacoraDiskLow.md has the steps";
 const TOO_LITTLE_DATA: &str = "Deleting keys or history would not free enough";

@@ -9,7 +9,7 @@ use bitacora_api_types::{HealthProblem, StartupPhase};
 
 use super::Severity::Warning;
 use super::{
-    DiagnosisInput, Finding, MemberReport, NoReport, Report, Severity, SnapshotProgress,
+    DiagnosisInput, Finding, MIB, MemberReport, NoReport, Report, Severity, SnapshotProgress,
     disk_space, security,
 };
 
@@ -35,8 +35,6 @@ const SPACE_AMPLE_BYTES: u64 = 10 << 30;
 /// A history is short if it does not show what happened yesterday, as for the alert
 /// `BitacoraHistoryShort`.
 const HISTORY_AGE_MIN_MS: u64 = 24 * 3_600_000;
-
-pub(super) const MIB: u64 = 1 << 20;
 
 type CheckResult = Option<Finding>;
 

@@ -26,6 +26,8 @@ use itertools::Itertools;
 
 use crate::store::{ClusterHealth, Force, Liveness, Member, MemberStatus, SnapshotProgress};
 
+const MIB: u64 = 1 << 20;
+
 /// A member: as the membership has it, as the leader sees it, and as it reports itself.
 #[derive(Debug, Clone)]
 pub struct MemberReport {

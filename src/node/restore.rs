@@ -23,21 +23,12 @@ use bitacora_tables::STATE_DIR;
 use bitacora_tasks::StopToken;
 use itertools::Itertools;
 
-use super::shared_directory::SharedDirectory;
+use super::shared_directory::{Origin, SharedDirectory};
 use super::{LOG_DIR, Node};
 
 const MARKER_FILE: &str = "restoring";
 /// The progress of a restore is logged each time this many segments have been replayed.
 const SEGMENTS_PER_LOG_LINE: u64 = 1000;
-
-/// Where the backup in `restore_from` is.
-#[derive(Clone, Copy)]
-pub(super) enum Origin {
-    /// In `backup_dir`, to which the cluster writes its own backups. It may be empty.
-    BackupDir,
-    /// In another location, which must have a backup.
-    Elsewhere,
-}
 
 impl Node {
     /// Bootstraps, restores or joins a cluster.

@@ -19,12 +19,20 @@ use bitacora_types::NodeName;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
-use super::restore::Origin;
 
 /// How often a node creates its file, and how often the first node looks for the files.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long the first node waits for the files of the others.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Where the backup in `restore_from` is.
+#[derive(Clone, Copy)]
+pub(super) enum Origin {
+    /// In `backup_dir`, to which the cluster writes its own backups. It may be empty.
+    BackupDir,
+    /// In another location, which must have a backup.
+    Elsewhere,
+}
 
 /// A local `backup_dir`, which the initial members may have to share.
 pub(super) struct SharedDirectory {

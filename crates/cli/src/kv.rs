@@ -19,7 +19,6 @@ use super::error::{CliError, is_denied};
 use super::exit::Exit;
 use super::options::{ClientArgs, MessageArgs, PrefixArgs, parse_acks};
 use super::output::{self, OutputFormat, count, escape_and_truncate, or_dash};
-use super::reconcile::ATOMIC_KEYS_MAX;
 use super::token::whoami_request;
 
 /// The help of `--at`.
@@ -29,6 +28,8 @@ pub(super) const AT_HELP: &str = "Read an earlier state: after a log index, this
 pub(super) const MOMENT: &str = "INDEX|AGE|TIME";
 /// A list or a watch shows this many characters of each value.
 pub(super) const VALUE_CHARS_SHOWN: usize = 60;
+/// The most keys in a transaction on a node with the default options, with a condition for each.
+pub(super) const ATOMIC_KEYS_MAX: usize = 2048;
 
 /// The body of a write. It has no default, so a variable that is not set overwrites nothing.
 #[derive(Debug, clap::Args)]

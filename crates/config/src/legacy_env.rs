@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bitacora_types::NodeUrl;
 
-use super::validate::RawSettings;
+use super::validate::{LegacyRole, RawSettings};
 use super::{Bootstrap, DEFAULT_DATA_DIR, DEFAULT_LISTEN, TimingConfig};
 
 /// An environment variable of the legacy program.
@@ -66,13 +66,6 @@ pub const VARIABLES: [Variable; 9] = [
         help: "seconds without a heartbeat until an election",
     },
 ];
-
-/// The role that `ES_LIDER` gives to a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LegacyRole {
-    Leader,
-    Follower,
-}
 
 /// Maximum of the legacy heartbeat variables, in seconds.
 const SECONDS_MAX: f64 = 600.0;

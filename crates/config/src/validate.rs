@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bitacora_types::{NodeName, NodeUrl};
 
-use super::legacy_env::LegacyRole;
 use super::options::{ConfigDraft, OPTIONS};
 use super::{
     Bootstrap, CertificateFiles, Config, DEFAULT_DATA_DIR, DEFAULT_LISTEN, DEFAULT_NODE_NAME,
@@ -28,6 +27,13 @@ pub(super) struct Setting {
     /// Where the value comes from: a line of a file, a variable or a flag.
     origin: String,
     text: String,
+}
+
+/// The role that `ES_LIDER` gives to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LegacyRole {
+    Leader,
+    Follower,
 }
 
 /// The collected values. Later sources replace earlier ones.

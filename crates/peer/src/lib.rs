@@ -42,6 +42,10 @@ pub const FORWARDED_RESPONSE_MAX_BYTES: usize = 32 << 20;
 /// How much of a peer's error is kept. Nodes that wait for each other quote each other's errors,
 /// which would otherwise grow with every attempt.
 const QUOTE_MAX_CHARS: usize = 1000;
+/// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
+/// the time after which the other node closes it. No request is sent over a connection that is
+/// closing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A future that may move between threads.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

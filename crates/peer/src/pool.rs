@@ -16,11 +16,6 @@ use super::scheme::{Scheme, SchemeSelector, connect_error, request_error};
 use super::stream::{self, Connection, Connector, Generation};
 use super::{BoxFuture, PeerError, Rpc, envelope};
 
-/// How long an idle connection is used again: longer than any heartbeat interval, but shorter than
-/// the time after which the other node closes it. No request is sent over a connection that is
-/// closing.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// A request to another node.
 #[derive(Debug, Clone)]
 pub struct HttpRequest {
@@ -201,7 +196,7 @@ impl Pool {
             // A redirect could send data to an unknown machine, and a retry could repeat a write.
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
-            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_idle_timeout(crate::IDLE_TIMEOUT)
             .pool_max_idle_per_host(usize::try_from(idle_max).unwrap_or(usize::MAX))
             .connect_timeout(self.limits.connect_timeout);
         #[cfg(target_os = "linux")]

@@ -11,8 +11,8 @@ use roaring::RoaringTreemap;
 
 use crate::Storage;
 use crate::directory::FileKind;
-use crate::history::Sweep;
 use crate::snapshot::Snapshot;
+use crate::sweep::Sweep;
 use crate::table::{Table, TableWriter, numbered_key};
 use crate::version::TableSet;
 

@@ -32,6 +32,8 @@ mod records;
 mod repair;
 mod reuse;
 mod snapshot;
+mod span;
+mod sweep;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -22,8 +22,8 @@ use roaring::RoaringTreemap;
 
 use crate::directory::{Directory, FileKind};
 use crate::manifest::{Extremes, HistoryMeta, Sparse, TableMeta, invalid};
+use crate::span::stored_bytes;
 use crate::table::{Table, TableWriter, numbered_key};
-use crate::version::stored_bytes;
 
 /// The key of the record with the ids of the replaced values.
 const REPLACED: &[u8] = &[2];

@@ -20,8 +20,9 @@ use crate::collector::Collector;
 use crate::directory::FileKind;
 use crate::history_repair::{HistoryRepair, ItemsRequest, ItemsResponse, read_items};
 use crate::records::{decode_value, encode_value};
+use crate::span::find;
 use crate::table::{Table, TableWriter, numbered_key};
-use crate::version::{TableSet, find};
+use crate::version::TableSet;
 
 /// A request has at most this many numbers.
 const REQUEST_NUMBERS_MAX: usize = 1024;

@@ -15,8 +15,9 @@ use bitacora_types::Index;
 
 use crate::directory::Directory;
 use crate::manifest::Manifest;
+use crate::span::from_number;
 use crate::table::Table;
-use crate::version::{TableSet, from_number};
+use crate::version::TableSet;
 use crate::{STATE_DIR, Storage};
 
 impl Storage {

@@ -20,8 +20,9 @@ use crate::manifest::{
     CheckpointMeta, FileMeta, HistoryMeta, MANIFEST_MAX_BYTES, Manifest, TableMeta, invalid,
 };
 use crate::snapshot::{Checkpoint, Skipped, Snapshot};
+use crate::span::from_number;
 use crate::table::Table;
-use crate::version::{TableSet, from_number};
+use crate::version::TableSet;
 use crate::{RefusedSnapshot, Storage, live_ids};
 
 /// A chunk has parts of at most this many files, because the receiver syncs each file before it

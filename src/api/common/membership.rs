@@ -8,31 +8,13 @@ use tokio::time::Instant;
 use super::auth::access::Access;
 use super::error::ApiError;
 use super::forward::{self, Served};
-use super::plan;
+use super::plan::{self, ChangeMode};
 use super::route::RETRY_DELAY;
 use crate::api::App;
 use crate::store::{
     ChangeError, ChangePlan, ErrorCode, Force, MembershipChange, StoreError, TransferError,
     WriteOutcome,
 };
-
-/// How a change is made.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct ChangeMode {
-    pub is_dry_run: bool,
-    /// Make the change even if it stops writes.
-    pub is_forced: bool,
-}
-
-impl ChangeMode {
-    pub(crate) const fn force(self) -> Force {
-        if self.is_forced {
-            Force::Yes
-        } else {
-            Force::No
-        }
-    }
-}
 
 /// What a change has done, or would do.
 pub(crate) struct ChangeReport {

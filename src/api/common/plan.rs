@@ -3,8 +3,25 @@
 use bitacora_api_types::{self as api, Objection, Plan};
 use bitacora_types::Index;
 
-use super::membership::ChangeMode;
-use crate::store::{ChangePlan, ClusterHealth};
+use crate::store::{ChangePlan, ClusterHealth, Force};
+
+/// How a change is made.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ChangeMode {
+    pub is_dry_run: bool,
+    /// Make the change even if it stops writes.
+    pub is_forced: bool,
+}
+
+impl ChangeMode {
+    pub(crate) const fn force(self) -> Force {
+        if self.is_forced {
+            Force::Yes
+        } else {
+            Force::No
+        }
+    }
+}
 
 pub(crate) fn to_json(plan: &ChangePlan, mode: ChangeMode, applied_at: Option<Index>) -> Plan {
     let objections = plan.objections.iter().map(|objection| Objection {

@@ -11,7 +11,8 @@ use super::proto::{
 use super::reply::Reply;
 use super::status::Status;
 use crate::api::common::forward::Served;
-use crate::api::common::membership::{self, ChangeMode};
+use crate::api::common::membership;
+use crate::api::common::plan::ChangeMode;
 use crate::store::{MembershipChange, Role};
 
 pub(super) async fn list(

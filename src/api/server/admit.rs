@@ -7,19 +7,18 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, Method, header};
 use axum::response::{IntoResponse, Response};
-use bitacora_admission::{Budget, Class, Exhausted, Permit, Resource, Scheduled, Tenant};
-use bitacora_types::TokenName;
+use bitacora_admission::{Budget, Class, Exhausted, Permit, Resource, Scheduled};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 
 use super::route::Route;
+use super::tenant::tenant;
 use crate::api::App;
 use crate::api::common::auth::access::Access;
 use crate::api::common::auth::audit;
 use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
-use crate::api::common::headers::{FORWARDED_BY, FORWARDED_FOR};
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// The fixed charge of a request covers a response of this size.
@@ -140,29 +139,6 @@ pub(super) fn refusal_error(exhausted: Exhausted) -> ApiError {
     match exhausted {
         Exhausted(Resource::Sockets) => error.with_header(header::CONNECTION, "close"),
         Exhausted(_) => error,
-    }
-}
-
-/// The tenant for which another node forwards a request.
-pub(super) fn forwarded_tenant(headers: &HeaderMap) -> Option<Tenant> {
-    // Only the request of a node still has this header.
-    if !headers.contains_key(FORWARDED_BY) {
-        return None;
-    }
-    Tenant::parse_client(headers.get(FORWARDED_FOR)?.to_str().ok()?)
-}
-
-/// The tenant of an authenticated request.
-pub(super) fn tenant(caller: &Caller, headers: &HeaderMap) -> Tenant {
-    match &caller.access {
-        Access::Anonymous => Tenant::Anonymous,
-        Access::Admin(_) => Tenant::Token(TokenName::admin().into()),
-        Access::Token(_, token) => token.name.clone().into(),
-        Access::Certificate(name) => Tenant::Certificate(name.clone()),
-        Access::Node(_) => forwarded_tenant(headers).unwrap_or(Tenant::Node),
-        Access::AuthDisabled => {
-            forwarded_tenant(headers).unwrap_or_else(|| caller.connection.address.into())
-        }
     }
 }
 

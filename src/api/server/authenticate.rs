@@ -14,8 +14,8 @@ use bitacora_admission::Tenant;
 use bitacora_state::command::Principal;
 use bitacora_types::PrincipalName;
 
-use super::admit::forwarded_tenant;
 use super::route::Route;
+use super::tenant::forwarded_tenant;
 use crate::api::App;
 use crate::api::common::auth::access::{Access, Permission};
 use crate::api::common::auth::audit;

@@ -16,6 +16,7 @@ mod request_meter;
 mod route;
 pub(crate) mod routes;
 mod schemas;
+mod tenant;
 pub mod threads;
 mod timeouts;
 mod unread_body;

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use tokio::sync::Semaphore;
 
-use super::admit;
 use super::request_meter::ResponseCounter;
+use super::tenant::tenant;
 use crate::api::App;
 use crate::api::common::caller::{Caller, ConnectionInfo};
 use crate::api::common::error::{ApiError, panic_error};
@@ -89,7 +89,7 @@ pub(super) async fn accept(
     ];
     let mut response = (StatusCode::SWITCHING_PROTOCOLS, headers).into_response();
     response.extensions_mut().insert(AcceptedStream {
-        sender: admit::tenant(&caller, &head.headers),
+        sender: tenant(&caller, &head.headers),
         app: caller.app,
         kind,
         connection: caller.connection,

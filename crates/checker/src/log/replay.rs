@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 
-use super::MergedLog;
+use super::{LogCoverage, MergedLog};
 use crate::history::{Change, History, Operation, Outcome, Scan, VersionedValue};
-use crate::verdict::LogCoverage;
 use crate::violation::{Rule, Violation, printable};
 
 /// A key after the entries that were applied so far, or as a node showed it.

@@ -16,9 +16,7 @@ use serde_json::json;
 
 pub(crate) use self::apply::Writer;
 pub(crate) use self::filter::{Filter, parse_glob};
-pub(crate) use self::plan::{
-    ATOMIC_KEYS_MAX, ExtraKeys, LeasedKeys, Plan, Policy, Preview, UntypedValues,
-};
+pub(crate) use self::plan::{ExtraKeys, LeasedKeys, Plan, Policy, Preview, UntypedValues};
 use crate::exit::Exit;
 use crate::export::Expiry;
 use crate::options::ClientArgs;

@@ -11,14 +11,13 @@ use super::{Change, Put, Summary};
 use crate::diff::diff_key;
 use crate::error::CliError;
 use crate::export::{Entry, Expiry, KeyLine, KeyReader};
-use crate::kv::format_key;
+use crate::kv::{ATOMIC_KEYS_MAX, format_key};
 use crate::log::find_record;
 use crate::output::{self, OutputFormat, Stream, escape};
 use crate::progress::Progress;
 use crate::spool::Spool;
 
-/// The limits of a transaction on a node with the default options, with a condition for each key.
-pub(crate) const ATOMIC_KEYS_MAX: usize = 2048;
+/// The limit of a transaction's size on a node with the default options.
 const ATOMIC_MAX_BYTES: usize = 3 << 20;
 /// The JSON of a condition and an operation, without keys and values.
 const CHANGE_OVERHEAD_BYTES: usize = 192;

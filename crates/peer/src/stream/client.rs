@@ -25,7 +25,7 @@ use super::frame::{
     Frame, FrameReader, Kind, Outbox, PartialBody, RequestStart, ResponseStart, invalid,
 };
 use super::{Io, Request, Response, Sharing};
-use crate::{BoxFuture, Message, PeerError, pool};
+use crate::{BoxFuture, IDLE_TIMEOUT, Message, PeerError};
 
 /// How long a stream that owes a response may be silent, before requests go to another one.
 pub(super) const SILENCE_MAX: Duration = Duration::from_millis(250);
@@ -143,7 +143,7 @@ impl Streams {
 
         open.retain(|stream| !lock(&stream.state).is_closing);
         let idle_timeout = if open.len() < LASTING_STREAMS_MAX {
-            pool::IDLE_TIMEOUT
+            IDLE_TIMEOUT
         } else {
             SURPLUS_IDLE_TIMEOUT
         };

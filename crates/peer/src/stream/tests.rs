@@ -474,10 +474,7 @@ async fn a_client_closes_a_stream_that_is_idle_or_abandoned() {
     let (served, response) = tokio::join!(serve(server, &*rig.echo, pending()), call);
     served.unwrap();
     assert_eq!(response, echoed("hello"));
-    assert_eq!(
-        started.elapsed().as_secs(),
-        crate::pool::IDLE_TIMEOUT.as_secs()
-    );
+    assert_eq!(started.elapsed().as_secs(), crate::IDLE_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,8 +12,9 @@ use bytes::Bytes;
 use crate::api::common::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::forward::{self, Served};
-use crate::api::common::membership::{self, ChangeMode};
+use crate::api::common::membership;
 use crate::api::common::plan;
+use crate::api::common::plan::ChangeMode;
 use crate::api::http::extract::{
     Context, PathParam, WithBody, parse_json_object, parse_optional_json,
 };
