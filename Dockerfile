@@ -4,7 +4,7 @@
 FROM rust:1.95-slim-bookworm AS manifests
 WORKDIR /bitacora
 COPY . .
-RUN for crate in . clients/rust crates/*; do \
+RUN for crate in . clients/rust crates/* tools/*; do \
         rm -rf "$crate/src" "$crate/tests" && mkdir "$crate/src" && touch "$crate/src/lib.rs"; \
     done \
     && echo 'fn main() {}' >src/main.rs

@@ -46,7 +46,7 @@ x-node-environment: &node-environment
   BITACORA_ALLOWED_HOSTS: node1,node2,node3,host.docker.internal
   # Allows fault injection: run `bitacora fault disconnect leader` and watch the dashboards. This is
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
-  # important data: docs/guides/verify.md.
+  # important data: docs/guides/fault-injection.md.
   BITACORA_ENABLE_FAULTS: "true"
   BITACORA_BACKUP_DIR: /var/backups/bitacora
   # If all nodes have lost their volumes, the cluster returns from its backups.

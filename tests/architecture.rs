@@ -81,6 +81,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
             "crates/backups/src/restore/source.rs",
             "crates/cli/src/",
             "src/cmd/",
+            "tools/",
             "clients/rust/src/credentials.rs",
         ],
     ),
@@ -163,7 +164,7 @@ impl Source {
 
 fn sources() -> Vec<Source> {
     let mut paths = Vec::new();
-    for dir in ["src", "crates", "clients/rust/src"] {
+    for dir in ["src", "crates", "clients/rust/src", "tools"] {
         collect_files(Path::new(dir), "rs", &mut paths);
     }
     paths.retain(|path| path.contains("src/"));

@@ -27,7 +27,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
         &["backup", "restore", "export", "import"],
     ),
     ("Control access", &["login", "logout", "token", "secret"]),
-    ("Test a cluster", &["demo", "bench", "verify", "fault"]),
+    ("Test a cluster", &["demo", "bench", "fault"]),
     ("Set up the shell", &["completions", "man"]),
 ];
 
@@ -46,7 +46,6 @@ Examples:
   bitacora watch app/                        stream key changes
   bitacora status                            show the leader and replication lag
   bitacora doctor                            diagnose problems and suggest fixes
-  bitacora verify                            check the consistency guarantees
   bitacora cluster remove node4 --dry-run    preview a membership change
   bitacora token create ci --write app/      grant write access to a prefix
   bitacora get colour --curl                 print the same request for curl";

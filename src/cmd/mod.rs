@@ -16,12 +16,8 @@ use std::process::ExitCode;
 
 use bitacora_cli::error::CliError;
 use bitacora_cli::exit::Exit;
-use bitacora_cli::output::OutputFormat;
-use bitacora_cli::{ClientCommand, output};
-use bitacora_client::Error;
-use bitacora_os::signal;
-use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
-use futures_util::future::LocalBoxFuture;
+use bitacora_cli::{ClientCommand, entry, output};
+use clap::{CommandFactory, Parser};
 
 /// A replicated logbook and key-value store that shows what happened to every write.
 #[derive(Debug, Parser)]
@@ -108,101 +104,28 @@ fn is_subcommand(word: &str) -> bool {
 /// Parses the command line, runs the command and prints its error, if there is one.
 pub fn run() -> ExitCode {
     output::set_subcommand_matcher(is_subcommand);
-    let exit = match parse_arguments() {
-        Ok((format, cli)) => execute(cli.subcommand, format),
-        Err(error) => {
-            // clap knows which stream to use: stdout for help, stderr for errors.
-            output::record_stdout_result(error.print());
-            if error.use_stderr() {
-                Exit::Usage
-            } else {
-                Exit::Ok
-            }
+    entry::run(command(), |cli: Cli| Box::pin(dispatch(cli.subcommand)))
+}
+
+async fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
+    match subcommand {
+        CliCommand::Up(args) => up::up(args).await,
+        CliCommand::Demo(args) => demo::demo(args).await,
+        CliCommand::Serve(command) => serve::serve(*command).await,
+        CliCommand::Check(args) => check::check(&args),
+        CliCommand::Backup(args) => {
+            archive::run_blocking(move |stop| backup::backup(&args, stop)).await
         }
-    };
-
-    let Some(error) = output::stdout_error() else {
-        return exit.into();
-    };
-    let caveat = "this does not undo what the command has changed";
-    output::print_stderr(&format!(
-        "bitacora: cannot write to stdout: {error}; {caveat}"
-    ));
-    // An error keeps its own exit code.
-    if exit == Exit::Ok {
-        Exit::Disk.into()
-    } else {
-        exit.into()
-    }
-}
-
-fn parse_arguments() -> Result<(OutputFormat, Cli), clap::Error> {
-    let matches = command().try_get_matches()?;
-    Ok((output_format(&matches), Cli::from_arg_matches(&matches)?))
-}
-
-/// The output format of the command. Its errors use the same format.
-fn output_format(matches: &ArgMatches) -> OutputFormat {
-    if let Some((_, matches)) = matches.subcommand() {
-        return output_format(matches);
-    }
-    // Some commands do not have this option.
-    let format = matches.try_get_one::<OutputFormat>("output").ok().flatten();
-    format.copied().unwrap_or(OutputFormat::Table)
-}
-
-fn execute(subcommand: CliCommand, format: OutputFormat) -> Exit {
-    dispatch(subcommand).unwrap_or_else(|failure| {
-        print_error(&failure, format);
-        failure.exit_code()
-    })
-}
-
-fn dispatch(subcommand: CliCommand) -> Result<Exit, CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| CliError::io("cannot start the runtime", error))?;
-    // Boxed: `block_on` would be compiled twice, each time with all commands.
-    let running: LocalBoxFuture<'_, _> = Box::pin(async {
-        // If this fails, the command still works, but a file above `ulimit -f` kills the process.
-        let _ = signal::ignore_sigxfsz();
-        match subcommand {
-            CliCommand::Up(args) => up::up(args).await,
-            CliCommand::Demo(args) => demo::demo(args).await,
-            CliCommand::Serve(command) => serve::serve(*command).await,
-            CliCommand::Check(args) => check::check(&args),
-            CliCommand::Backup(args) => {
-                archive::run_blocking(move |stop| backup::backup(&args, stop)).await
-            }
-            CliCommand::Restore(args) => {
-                archive::run_blocking(move |stop| restore::restore(&args, stop)).await
-            }
-            CliCommand::Completions(args) => Ok(completions::completions(&args, command())),
-            CliCommand::Man(args) => completions::man(&args, command()),
-            CliCommand::Version => {
-                output::print_line(command().render_version().trim_end());
-                Ok(Exit::Ok)
-            }
-            CliCommand::Client(command) => command.run().await,
+        CliCommand::Restore(args) => {
+            archive::run_blocking(move |stop| restore::restore(&args, stop)).await
         }
-    });
-    let result = runtime.block_on(running);
-    // Does not wait for lookups at a name server that does not respond: they block a thread for ten
-    // seconds. Other blocking threads have ended, or end with the process.
-    runtime.shutdown_background();
-    result
-}
-
-fn print_error(failure: &CliError, format: OutputFormat) {
-    // Programs read stdout only.
-    if format == OutputFormat::Json {
-        output::print_line(&failure.to_json());
-    }
-    // With JSON, an error of the server is complete on stdout. All other errors also go to stderr.
-    let is_refusal = matches!(failure, CliError::Request(Error::Refused { .. }));
-    if format == OutputFormat::Table || !is_refusal {
-        output::print_stderr(&format!("bitacora: {failure}"));
+        CliCommand::Completions(args) => Ok(completions::completions(&args, command())),
+        CliCommand::Man(args) => completions::man(&args, command()),
+        CliCommand::Version => {
+            output::print_line(command().render_version().trim_end());
+            Ok(Exit::Ok)
+        }
+        CliCommand::Client(command) => command.run().await,
     }
 }
 

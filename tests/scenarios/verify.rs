@@ -1,29 +1,35 @@
-//! Tests `bitacora verify` against a healthy cluster, a cluster with faults, a cluster that it
+//! Tests `bitacora-verify` against a healthy cluster, a cluster with faults, a cluster that it
 //! cannot check, and a saved history with a planted error.
 
 use crate::support;
 
 use std::fs;
 use std::path::Path;
-use std::process::Output;
+use std::process::{Command, Output};
 
 use serde_json::{Value as Json, json};
 use support::cluster::{Cluster, FAST_ELECTIONS};
 use support::load::WriteLoad;
 use support::process::Signal;
-use support::{BITACORA, WAIT_TIMEOUT, assert_when_timed, eventually, process};
+use support::{WAIT_TIMEOUT, assert_when_timed, eventually, process};
+
+fn verify_command() -> Command {
+    let program = std::env::var("BITACORA_TEST_VERIFY")
+        .unwrap_or_else(|_| panic!("run scripts/test-scenarios, which builds tools/verify"));
+    process::command(&program)
+}
 
 fn verify(cluster: &Cluster, arguments: &[&str]) -> Output {
     let url = cluster.nodes[0].url();
-    let mut command = process::command(BITACORA);
-    command.args(["verify", "--url", &url]).args(arguments);
+    let mut command = verify_command();
+    command.args(["--url", &url]).args(arguments);
     command.current_dir(cluster.path()).output().unwrap()
 }
 
 fn check_history_file(file: &Path) -> Output {
-    let mut command = process::command(BITACORA);
+    let mut command = verify_command();
     command
-        .args(["verify", "-o", "json", "--check"])
+        .args(["-o", "json", "--check"])
         .arg(file)
         .output()
         .unwrap()
@@ -74,6 +80,7 @@ fn mutate_history(text: &str, mut change: impl FnMut(&mut Json) -> bool) -> Stri
 }
 
 #[test]
+#[ignore = "needs tools/verify"]
 fn a_healthy_cluster_passes_and_a_tampered_history_fails() {
     let cluster = Cluster::start_three();
     let file = cluster.path().join("run.jsonl");
@@ -142,7 +149,7 @@ fn a_healthy_cluster_passes_and_a_tampered_history_fails() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "needs tools/verify"]
 fn faults_are_injected_and_observed_and_all_checks_pass() {
     let cluster = Cluster::start(3, &[&["--enable-faults"], &FAST_ELECTIONS[..]].concat());
     let output = verify(
@@ -187,7 +194,7 @@ fn faults_are_injected_and_observed_and_all_checks_pass() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "needs tools/verify"]
 fn a_cluster_that_keeps_trimming_is_checked_against_the_retained_log() {
     let flags = [
         "--snapshot-entries=20",
@@ -209,11 +216,12 @@ fn a_cluster_that_keeps_trimming_is_checked_against_the_retained_log() {
 }
 
 #[test]
+#[ignore = "needs tools/verify"]
 fn a_second_signal_terminates_verify_immediately() {
     let cluster = Cluster::start_three();
     let printed = cluster.path().join("verify.out");
-    let mut command = process::command(BITACORA);
-    command.args(["verify", "--url", &cluster.nodes[0].url(), "--for", "10m"]);
+    let mut command = verify_command();
+    command.args(["--url", &cluster.nodes[0].url(), "--for", "10m"]);
     command.current_dir(cluster.path());
     let mut verify = process::Process::start(command, &printed);
     let wait_for_output = |text: &str| {
@@ -244,6 +252,7 @@ fn a_second_signal_terminates_verify_immediately() {
 }
 
 #[test]
+#[ignore = "needs tools/verify"]
 fn an_inconclusive_run_is_void_and_setup_errors_are_explained() {
     let cluster = Cluster::start_three();
     let output = verify(&cluster, &["--for", "1s", "--rate", "5", "-o", "json"]);
@@ -265,10 +274,10 @@ fn an_inconclusive_run_is_void_and_setup_errors_are_explained() {
     assert!(err.contains("5 s or more"), "{err}");
     let (_, err) = expect_exit(&verify(&cluster, &["--for", "60m"]), 64);
     assert!(err.contains("3600000 requests"), "{err}");
-    let mut unreachable = process::command(BITACORA);
+    let mut unreachable = verify_command();
     // No process listens on port 1 here.
     let unreachable = unreachable
-        .args(["verify", "--url", "http://127.0.0.1:1"])
+        .args(["--url", "http://127.0.0.1:1"])
         .output()
         .unwrap();
     assert!(expect_exit(&unreachable, 1).1.contains("cannot connect"));

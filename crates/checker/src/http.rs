@@ -1,4 +1,4 @@
-//! Converts between a history and the HTTP API, for `bitacora verify`, the tests and the simulator.
+//! Converts between a history and the HTTP API, for `bitacora-verify`, the tests and the simulator.
 
 use bitacora_api_types::{self as api, ChangeOp, ErrorCode, Item, Problem, Receipt, Record};
 

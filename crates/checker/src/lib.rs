@@ -1,6 +1,6 @@
 //! A history checker: verifies linearizability, and that the logs agree with the responses.
 //!
-//! Used by `bitacora verify`, by the simulator, and by the tests with real processes. There is no
+//! Used by `bitacora-verify`, by the simulator, and by the tests with real processes. There is no
 //! I/O, no clock and no thread: the same history always has the same verdict.
 //!
 //! # How to use it

@@ -7,7 +7,7 @@ use crate::exit::{Exit, run_until_signal};
 use crate::options::{ClientArgs, OutputArgs};
 use crate::{
     bench, cluster, doctor, edit, erase, export, fault, import, kv, lease, lock, log, login,
-    rollback, secret, status, token, verify, watch,
+    rollback, secret, status, token, watch,
 };
 
 // Not a doc comment: clap would take it for the description of the whole program.
@@ -196,11 +196,6 @@ pub enum ClientCommand {
     Fault(fault::FaultArgs),
     /// Benchmark the throughput and latency of a cluster
     Bench(bench::BenchArgs),
-    /// Send test traffic, and check that the responses are linearizable
-    ///
-    /// Sends reads and writes to all nodes, records the responses, and checks them against the
-    /// guarantees of bitacora.
-    Verify(Box<verify::VerifyArgs>),
 }
 
 impl ClientCommand {
@@ -245,7 +240,6 @@ impl ClientCommand {
             Self::Token(args) => token::token(args).await,
             Self::Fault(args) => fault::fault(args).await,
             Self::Bench(args) => bench::bench(args).await,
-            Self::Verify(args) => verify::verify(*args).await,
         }
     }
 }

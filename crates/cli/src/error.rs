@@ -1,6 +1,6 @@
 //! Errors of commands: their text, their JSON and their exit code.
 //!
-//! Every command returns a [`CliError`]. `cmd::run` prints it and ends the process.
+//! Every command returns a [`CliError`]. [`crate::entry::run`] prints it and ends the process.
 
 use std::io;
 

@@ -12,7 +12,7 @@ pub enum Exit {
     Ok,
     /// 1: an error; a write did not happen.
     Error,
-    /// 2: it is not known whether the write happened. For `doctor` and `verify`, the worst result.
+    /// 2: it is not known whether the write happened. For `doctor`, the worst result.
     Unknown,
     /// 3: the key does not exist.
     NotFound,

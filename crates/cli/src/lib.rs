@@ -9,6 +9,7 @@ pub mod curl;
 mod diff;
 pub mod doctor;
 pub mod edit;
+pub mod entry;
 pub mod erase;
 pub mod error;
 pub mod exit;
@@ -31,7 +32,6 @@ mod spool;
 pub mod status;
 mod syntax;
 pub mod token;
-pub mod verify;
 pub mod watch;
 
 pub use self::command::ClientCommand;

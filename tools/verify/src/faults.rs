@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bitacora_api_types::{Heartbeat, NodeRole};
+use bitacora_cli::error::CliError;
+use bitacora_cli::fault::inject_request;
 use bitacora_client::{Method, Request};
 use serde_json::json;
 use tokio::time::Instant;
@@ -10,8 +12,6 @@ use tokio::time::Instant;
 use super::nodes::Node;
 use super::options::{FaultKind, FaultKinds};
 use super::run::VerifyRun;
-use crate::error::CliError;
-use crate::fault::inject_request;
 
 /// The limits for the duration of one fault.
 const FAULT_DURATION_MIN: Duration = Duration::from_secs(1);

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use bitacora_api_types::Heartbeat;
+use bitacora_cli::error::CliError;
+use bitacora_cli::members::resolve_member_urls;
+use bitacora_cli::output;
 use bitacora_client::Client;
 use bitacora_client::tools::is_explicit_node_list;
 use futures_util::future::join_all;
-
-use crate::error::CliError;
-use crate::members::resolve_member_urls;
-use crate::output;
 
 /// How long a node may take to send its heartbeat.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use bitacora_checker::{Event, Verdict};
+use bitacora_cli::exit::Exit;
+use bitacora_cli::output::{self, OutputFormat};
 use serde_json::json;
-
-use crate::exit::Exit;
-use crate::output::{self, OutputFormat};
 
 /// A longer description of an event is truncated.
 const EVENT_CHARS_SHOWN: usize = 200;
@@ -122,7 +121,7 @@ impl Report {
         if let Some(file) = &self.history_file {
             let file = file.display();
             lines.push(format!(
-                "The history is in {file}; `bitacora verify --check {file}` checks it again."
+                "The history is in {file}; `bitacora-verify --check {file}` checks it again."
             ));
         }
         lines.join("\n")

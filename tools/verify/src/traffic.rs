@@ -1,4 +1,4 @@
-//! The traffic of `bitacora verify`: clients that send one request after another, to all nodes.
+//! The traffic of `bitacora-verify`: clients that send one request after another, to all nodes.
 //!
 //! At most five clients share a key, and after 500 operations a new key replaces it. This keeps the
 //! search for a valid order of the operations short (`verify::linearizability`).
@@ -7,14 +7,14 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use bitacora_checker::{Action, Change, Condition, Consistency, Outcome};
+use bitacora_cli::error::CliError;
+use bitacora_cli::output;
 use bitacora_os::signal::wait_for_stop_signal;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::faults;
 use super::run::VerifyRun;
-use crate::error::CliError;
-use crate::output;
 
 /// How many clients share a key.
 const CLIENTS_PER_KEY: usize = 5;

@@ -1,9 +1,11 @@
-//! One run of `bitacora verify`: what its traffic, its faults and its checks share.
+//! One run of `bitacora-verify`: what its traffic, its faults and its checks share.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bitacora_checker::{Action, Event, History, Operation, Outcome};
+use bitacora_cli::error::CliError;
+use bitacora_cli::output;
 use bitacora_client::{Client, Error};
 use bitacora_os::random::Random;
 use tokio::time::Instant;
@@ -11,8 +13,6 @@ use tokio::time::Instant;
 use super::nodes::{Node, Nodes};
 use super::options::VerifyArgs;
 use super::{OPERATIONS_MIN, requests};
-use crate::error::CliError;
-use crate::output;
 
 /// A run with too few operations is extended up to this many times its duration.
 const EXTENSION_FACTOR: u32 = 4;

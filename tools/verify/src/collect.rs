@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bitacora_api_types::{ErrorCode, Heartbeat, PAGE_MAX, Page, Record};
 use bitacora_checker::{Action, Change, Condition, Entry, NodeLog, Outcome, Scan};
+use bitacora_cli::error::CliError;
+use bitacora_cli::output;
 use bitacora_client::tools::key_path;
 use bitacora_client::{Client, Error, Method, Request};
 use tokio::time::Instant;
 
 use super::nodes::Node;
 use super::run::VerifyRun;
-use crate::error::CliError;
-use crate::output;
 
 /// How long the cluster may take to accept a write, and the nodes to catch up.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);

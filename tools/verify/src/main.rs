@@ -1,4 +1,4 @@
-//! `bitacora verify`: tests whether a cluster upholds its guarantees. It sends traffic, records the
+//! `bitacora-verify`: tests whether a cluster upholds its guarantees. It sends traffic, records the
 //! responses, and compares them with the logs and the keys of all nodes.
 //!
 //! With `--check` it checks a saved history instead.
@@ -15,19 +15,21 @@ mod traffic;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use bitacora_checker::{History, RunInfo, check_history};
+use bitacora_cli::error::CliError;
+use bitacora_cli::exit::Exit;
+use bitacora_cli::options::build_client;
+use bitacora_cli::{entry, output};
 use bitacora_os::disk::read_file;
 use bitacora_os::random::Random;
 use bitacora_os::signal::{StopSignal, wait_for_stop_signal};
 use bitacora_types::Key;
+use clap::CommandFactory;
 
-use super::error::CliError;
-use super::exit::Exit;
-use super::options::build_client;
-use super::output;
 use nodes::Nodes;
-pub use options::VerifyArgs;
+use options::VerifyArgs;
 use report::Report;
 use run::VerifyRun;
 
@@ -37,12 +39,16 @@ const REQUESTS_MAX: u64 = 1_000_000;
 /// A run is conclusive only with this many acknowledged writes and as many completed reads.
 const OPERATIONS_MIN: usize = 100;
 
+fn main() -> ExitCode {
+    entry::run(VerifyArgs::command(), |args| Box::pin(verify(args)))
+}
+
 /// Verifies a cluster or a history.
 ///
 /// # Errors
 /// Fails if the options do not allow a run, if the cluster accepts no write or its nodes cannot be
 /// read, or if a history cannot be read or saved. A violated guarantee only changes the exit code.
-pub async fn verify(args: VerifyArgs) -> Result<Exit, CliError> {
+async fn verify(args: VerifyArgs) -> Result<Exit, CliError> {
     let report = if let Some(file) = &args.check {
         check_saved_history(file)?
     } else {

@@ -1,30 +1,30 @@
-//! The options of `bitacora verify`.
+//! The options of `bitacora-verify`.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::options::{parse_duration_within, parse_timeout};
-use crate::output::OutputFormat;
+use bitacora_cli::options::{parse_duration_within, parse_timeout};
+use bitacora_cli::output::OutputFormat;
 
 const AFTER_HELP: &str = "\
 Examples:
-  bitacora verify                        30 seconds of traffic on dedicated keys
-  bitacora verify --for 5m --history run.jsonl
-  bitacora verify --faults               also partition and pause nodes
-  bitacora verify --faults=crash         also kill a node, which must be restarted
-  bitacora verify --check run.jsonl      check a saved history
+  bitacora-verify                        30 seconds of traffic on dedicated keys
+  bitacora-verify --for 5m --history run.jsonl
+  bitacora-verify --faults               also partition and pause nodes
+  bitacora-verify --faults=crash         also kill a node, which must be restarted
+  bitacora-verify --check run.jsonl      check a saved history
 
-Exit codes of this command:
+Exit codes:
   0   all checks passed
   1   error, or inconclusive: too little traffic, or a
       fault did not happen
   2   a guarantee was violated; see the history";
 
-/// `bitacora verify`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = AFTER_HELP)]
-pub struct VerifyArgs {
+/// Send test traffic to a cluster, and check that the responses are linearizable
+#[derive(Debug, clap::Parser)]
+#[command(version, after_help = AFTER_HELP)]
+pub(super) struct VerifyArgs {
     /// Check a history saved by an earlier run
     #[arg(long, value_name = "FILE", conflicts_with_all = ["faults", "history", "keep"])]
     pub(super) check: Option<PathBuf>,
@@ -72,7 +72,7 @@ pub struct VerifyArgs {
     pub(super) timeout: Duration,
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
-    pub output: OutputFormat,
+    pub(super) output: OutputFormat,
 }
 
 fn parse_run_duration(text: &str) -> Result<Duration, String> {
