@@ -10,8 +10,7 @@
 //!
 //! # Invariants
 //! - A command of a newer format is proposed only after an `Upgrade` to this format was
-//!   applied. Retention is the exception: a member that is down must not let the history grow
-//!   without limit, so it waits long only for members that have reported an older format.
+//!   applied.
 //! - An `Upgrade` is proposed only after each member, learners too, has reported that it
 //!   supports the format.
 

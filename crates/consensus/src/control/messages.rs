@@ -122,8 +122,6 @@ pub(crate) struct Poll {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct PollReport {
     pub(crate) disk: DiskSpace,
-    /// Absent in responses of release 0.2.0, which reports only its disk.
-    #[serde(default)]
     pub(crate) health: NodeHealth,
     /// How much history the member wants to keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]

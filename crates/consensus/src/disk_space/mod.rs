@@ -486,8 +486,7 @@ impl DiskSpaceMonitor {
         if !response.responder.is_member(member.node) {
             return Err(PeerError::unreachable("another node has its address"));
         }
-        let mut report = response.body;
-        report.health.extend(report.disk.level.problem());
+        let report = response.body;
         let now_ms = whole_ms(context.os.clock.monotonic());
         Ok(PollResult {
             sent_at,

@@ -524,11 +524,6 @@ impl ProgressTracker {
         follower.last_poll = Some(result);
     }
 
-    /// The format that `node` has last reported to this leader, also if it no longer responds.
-    pub(crate) fn last_format(&self, node: RaftId) -> Option<Format> {
-        Some(self.table().last_poll(node)?.format)
-    }
-
     /// The limits that `node` has last reported to this leader.
     pub(crate) fn history_limits(&self, node: RaftId) -> Option<HistoryLimits> {
         self.table().last_poll(node)?.history_limits

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk;
 use bitacora_state::command::{
-    Annotation, Command, Cutoff, Cutoffs, Format, HistoryLimit, Proposal, Retention,
+    Annotation, Command, Cutoff, Cutoffs, HistoryLimit, Proposal, Retention,
 };
 use bitacora_state::{CLOCK_SKEW_MAX_MS, StateView};
 use bitacora_tables::Storage;
@@ -31,8 +31,6 @@ use crate::status::{Role, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A member that has not reported its format to a new leader for this long is down.
-const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The file in the data directory that has the time of the retention clock.
 const CLOCK_FILE: &str = "clock";
 const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
@@ -86,8 +84,6 @@ struct RetentionTask {
 /// What retention has done in a term in which this node leads.
 struct Leading {
     term: Term,
-    /// The monotonic time at which retention first saw this node lead.
-    since: Duration,
     /// The highest cutoffs that may be in the log.
     proposed: Cutoffs,
     /// The limit of the last completed search by age: earlier records had expired.
@@ -148,12 +144,10 @@ impl RetentionTask {
             self.leading = None;
             return Ok(());
         }
-        let now = raft.now();
         let mut leading = match self.leading.take() {
             Some(leading) if leading.term == status.term => leading,
             _ => Leading {
                 term: status.term,
-                since: now,
                 proposed: Cutoffs::default(),
                 expired_unix_ms: 0,
             },
@@ -164,28 +158,10 @@ impl RetentionTask {
         if matches!(raft.blocked_apply(), Some(BlockedApply::Flush(_))) {
             raft.storage().raise_cutoffs(raft.unapplied_cutoffs().await);
         }
-        if !self.may_have_member_without_retention(&status, &leading) {
-            let limits = self.majority_limits(&status, own_limits);
-            self.enforce_limits(&mut leading, limits).await;
-        }
+        let limits = self.majority_limits(&status, own_limits);
+        self.enforce_limits(&mut leading, limits).await;
         self.leading = Some(leading);
         Ok(())
-    }
-
-    /// Whether a member may run 0.2.0, which stops at the first retention because it cannot decode
-    /// the entry.
-    fn may_have_member_without_retention(&self, status: &Status, leading: &Leading) -> bool {
-        let raft = &self.consensus.raft;
-        let is_new_leader = raft.now() < leading.since + FIRST_REPORT_TIMEOUT;
-        if raft.with_state(StateView::format) >= Format::RETENTION {
-            return false;
-        }
-        let me = raft.context().me.node;
-        let mut others = status.members.iter().filter(|member| member.node != me);
-        others.any(|member| match raft.followers().last_format(member.node) {
-            Some(format) => format < Format::RETENTION,
-            None => is_new_leader,
-        })
     }
 
     /// Tells the operator once why records do not expire.
