@@ -18,6 +18,8 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key, Message, TokenId};
+use imbl::ordset::RangedIter;
+use imbl::shared_ptr::DefaultSharedPtr;
 use imbl::{OrdSet, Vector};
 
 use crate::key_range::KeyRange;
@@ -226,30 +228,12 @@ impl ChangeHistory {
         keys: &KeyRange,
         from: Sequence,
     ) -> impl Iterator<Item = (&Key, Option<Sequence>)> {
-        let iter_from = |start: Bound<(Key, Sequence)>| self.by_key.range((start, Unbounded));
-        // Moves the cursor forward to `target`: in steps if that is near, or else by a search.
-        let seek = move |cursor: &mut Peekable<_>, target: (Key, Sequence)| {
-            let is_before = |change: &&(Key, Sequence)| **change < target;
-            let is_far = (0..STEPS_PER_SEEK).all(|_| cursor.next_if(is_before).is_some());
-            if is_far {
-                *cursor = iter_from(Included(target)).peekable();
-            }
-        };
-
         // The start of a range need not be a valid key: it may be empty, or too long.
         let start = Key::new(keys.start.get(..KEY_MAX_BYTES).unwrap_or(&keys.start));
-        let mut cursor = iter_from(start.map_or(Unbounded, |key| Included((key, 0)))).peekable();
-        let all = std::iter::from_fn(move || {
-            let (key, _) = *cursor.peek()?;
-            seek(&mut cursor, (key.clone(), from));
-            let first = cursor
-                .next_if(|(other, _)| other == key)
-                .map(|(_, sequence)| *sequence);
-            // Skip the remaining changes of this key.
-            seek(&mut cursor, (key.clone(), Sequence::MAX));
-            Some((key, first))
-        });
-        all.skip_while(|(key, _)| key.as_bytes() < keys.start.as_slice())
+        let start = start.map_or(Unbounded, |key| Included((key, 0)));
+        let mut cursor = ByKeyCursor::new(&self.by_key, start);
+        std::iter::from_fn(move || cursor.take_key(from))
+            .skip_while(|(key, _)| key.as_bytes() < keys.start.as_slice())
             .take_while(|(key, _)| keys.contains(key))
     }
 
@@ -370,5 +354,38 @@ impl ChangeSource {
             owner: Owner::default(),
             token: None,
         }
+    }
+}
+
+/// A position in the changes, in the order of their keys. It only moves forward.
+struct ByKeyCursor<'a> {
+    changes: &'a OrdSet<(Key, Sequence)>,
+    rest: Peekable<RangedIter<'a, (Key, Sequence), DefaultSharedPtr>>,
+}
+
+impl<'a> ByKeyCursor<'a> {
+    fn new(changes: &'a OrdSet<(Key, Sequence)>, start: Bound<(Key, Sequence)>) -> Self {
+        let rest = changes.range((start, Unbounded)).peekable();
+        Self { changes, rest }
+    }
+
+    /// Moves past all changes of the next key. Returns that key, with its first change from `from`
+    /// on.
+    fn take_key(&mut self, from: Sequence) -> Option<(&'a Key, Option<Sequence>)> {
+        let (key, _) = *self.rest.peek()?;
+        self.seek((key.clone(), from));
+        let first = self.rest.next_if(|(other, _)| other == key);
+        self.seek((key.clone(), Sequence::MAX));
+        Some((key, first.map(|(_, sequence)| *sequence)))
+    }
+
+    /// Moves to `target`: in steps if that is near, or else by a search.
+    fn seek(&mut self, target: (Key, Sequence)) {
+        for _ in 0..STEPS_PER_SEEK {
+            if self.rest.next_if(|change| **change < target).is_none() {
+                return;
+            }
+        }
+        *self = Self::new(self.changes, Included(target));
     }
 }

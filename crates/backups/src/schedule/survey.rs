@@ -1,4 +1,6 @@
 //! What a leader learns from its folder: what the lineage lacks, and what a restore would get.
+//!
+//! `docs/adr/0048-backup-lineage.md` defines timelines, runs and notes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -153,19 +153,8 @@ impl Cluster {
             let plan = planner(&statuses)?;
 
             let now = Instant::now();
-            let is_allowed = plan.is_allowed(Force::No);
-            let is_past_contact_deadline = now >= contact_deadline;
-            let is_uncertain = statuses
-                .iter()
-                .any(|member| member.liveness == Liveness::Suspect);
-            let is_final = if is_uncertain {
-                is_allowed && is_past_contact_deadline
-            } else {
-                // An objection may still go away: a new leader hears from a member before it knows
-                // that the member is up to date.
-                is_allowed || is_past_contact_deadline
-            };
-            if is_final || now + POLL_INTERVAL >= deadline {
+            let is_last_round = now + POLL_INTERVAL >= deadline;
+            if is_last_round || is_final(&plan, &statuses, now >= contact_deadline) {
                 return Ok(plan);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -401,4 +390,19 @@ fn openraft_steps(plan: &ChangePlan) -> Vec<ChangeMembers> {
 
 fn ids(nodes: &BTreeSet<RaftId>) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.get()).collect()
+}
+
+/// Whether waiting for more responses would not improve `plan`. `could_all_respond` says that each
+/// live member has had the time for a response.
+fn is_final(plan: &ChangePlan, members: &[MemberStatus], could_all_respond: bool) -> bool {
+    let is_allowed = plan.is_allowed(Force::No);
+    let is_uncertain = members
+        .iter()
+        .any(|member| member.liveness == Liveness::Suspect);
+    if is_uncertain {
+        return is_allowed && could_all_respond;
+    }
+    // An objection may still go away: a new leader hears from a member before it knows that the
+    // member is up to date.
+    is_allowed || could_all_respond
 }

@@ -237,8 +237,8 @@ pub struct HistoryDecoder<'a> {
     end: Frontier,
     /// For each id in the backup, the value as the sink has it.
     values: BTreeMap<u64, ValueRef>,
-    /// Where the next item is. `None` before the start.
-    next: Option<HistoryStart>,
+    /// The number of the next item, and the index after that of the last one. `None` before the start.
+    expected: Option<HistoryStart>,
     /// The next item is not before this. Until the start, it follows the spared items.
     after_spared: HistoryStart,
     /// The memory of the items of the last record.
@@ -255,7 +255,7 @@ impl<'a> HistoryDecoder<'a> {
             sink,
             end,
             values: BTreeMap::new(),
-            next: None,
+            expected: None,
             after_spared: HistoryStart::default(),
             record_bytes: 0,
             summary,
@@ -269,17 +269,17 @@ impl<'a> HistoryDecoder<'a> {
     /// [`SnapshotError::Store`] if the sink fails.
     pub fn add(&mut self, part: &[u8]) -> Result<(), SnapshotError> {
         match part.split_first() {
-            Some((&START, bytes)) if self.next.is_none() => {
-                self.next = Some(decode_start(bytes).ok_or(INVALID)?);
+            Some((&START, bytes)) if self.expected.is_none() => {
+                self.expected = Some(decode_start(bytes).ok_or(INVALID)?);
                 Ok(())
             }
             Some((&VALUE, bytes)) => self.add_value(bytes),
             Some((&ITEM, bytes)) => self.add_item(bytes),
-            Some((&SPARED, bytes)) if self.next.is_none() => self.add_spared_item(bytes),
+            Some((&SPARED, bytes)) if self.expected.is_none() => self.add_spared_item(bytes),
             Some((&DAMAGE, [])) => {
                 self.after_spared = HistoryStart::default();
                 self.sink.clear_history();
-                self.next = None;
+                self.expected = None;
                 self.summary = HistorySummary {
                     is_damaged: true,
                     ..HistorySummary::default()
@@ -302,10 +302,11 @@ impl<'a> HistoryDecoder<'a> {
     /// # Errors
     /// [`SnapshotError::Corrupt`] if the history does not end where the keys do.
     pub fn finish(self) -> Result<HistorySummary, SnapshotError> {
-        let is_at_end =
-            |next: HistoryStart| next.sequence == self.end.sequence && next.index == self.end.index;
-        let is_complete = match self.next {
-            Some(next) => is_at_end(next) && self.summary.records > 0,
+        let is_at_end = |expected: HistoryStart| {
+            expected.sequence == self.end.sequence && expected.index == self.end.index
+        };
+        let is_complete = match self.expected {
+            Some(expected) => is_at_end(expected) && self.summary.records > 0,
             None => self.summary.spared_changes == 0,
         };
         if is_complete {
@@ -349,11 +350,11 @@ impl<'a> HistoryDecoder<'a> {
 
     fn add_item(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         let item = HistoryItem::decode(bytes).ok_or(INVALID)?;
-        let mut next = self.next.ok_or(INVALID)?;
+        let mut expected = self.expected.ok_or(INVALID)?;
         let index = item.index();
-        let sequence = next.sequence;
+        let sequence = expected.sequence;
         let is_beyond_end = index >= self.end.index || sequence >= self.end.sequence;
-        let is_before_last_item = index.next() < next.index;
+        let is_before_last_item = index.next() < expected.index;
         let is_among_spared =
             index < self.after_spared.index || sequence < self.after_spared.sequence;
         if is_beyond_end || is_before_last_item || is_among_spared || item.header().record.is_some()
@@ -362,18 +363,18 @@ impl<'a> HistoryDecoder<'a> {
         }
         if self.summary.first_index.is_none() {
             self.summary.first_index = Some(index);
-            next.index = index;
+            expected.index = index;
             self.sink
-                .start_history(next)
+                .start_history(expected)
                 .map_err(SnapshotError::Store)?;
         }
-        let begins_record = index >= next.index;
+        let begins_record = index >= expected.index;
         if begins_record {
             self.summary.records += 1;
             self.record_bytes = 0;
         }
-        next.skip(&item);
-        self.next = Some(next);
+        expected.skip(&item);
+        self.expected = Some(expected);
         self.store(sequence, item)
     }
 

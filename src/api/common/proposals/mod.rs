@@ -31,7 +31,9 @@ const BATCHED_MAX_BYTES: usize = 32 << 10;
 /// Timeouts are rounded down to this many significant bits, so that writes can share one.
 const TIMEOUT_BITS: u32 = 6;
 
-/// Has `leader` propose a command, and returns its receipt.
+/// Has `leader` propose a command, and returns its receipt. The results of scans do not travel back:
+/// a tag lets this node capture them when it applies the entry
+/// (`docs/adr/0032-followers-read-and-propose.md`).
 pub(super) async fn send(
     app: &App,
     leader: Arc<Member>,
