@@ -29,9 +29,11 @@ jobs:
     outputs:
       jobs: ${{ steps.list.outputs.jobs }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
       - uses: ./.github/actions/prepare
-      - uses: actions/cache@v5
+      - uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: ${{ env.CACHED_PATHS }}
           key: jobs-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}-${{ github.sha }}
@@ -63,8 +65,9 @@ jobs:
     # .ci/night ends a job that hangs earlier, and prints its log.
     timeout-minutes: 200
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
+          persist-credentials: false
           # The upgrade test builds an earlier commit.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
@@ -72,7 +75,7 @@ jobs:
         with:
           init-shell: none
       - id: build
-        uses: actions/cache/restore@v5
+        uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: ${{ env.CACHED_PATHS }}
           key: jobs-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}-${{ github.sha }}
@@ -83,7 +86,7 @@ jobs:
         env:
           JOB: ${{ matrix.job }}
       # Also after a success: the logs have the seeds.
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6
         if: ${{ !cancelled() }}
         with:
           name: log-${{ matrix.job }}

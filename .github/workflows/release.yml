@@ -31,8 +31,13 @@ jobs:
     timeout-minutes: 180
     permissions:
       contents: write
+      # For the provenance.
+      attestations: write
+      id-token: write
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
       - name: The tag is the version in Cargo.toml
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Build the files
@@ -40,6 +45,10 @@ jobs:
       - name: Install and use the files
         # The test of the push needs Debian's packages. The job `dist` has run it.
         run: sudo scripts/pytest tests/e2e/test_release.py -k 'not pushed_image'
+      - name: Attest where the files were built
+        uses: actions/attest-build-provenance@977bb373ede98d70efdf65b84cb5f73e068dcc2a # v3
+        with:
+          subject-checksums: target/assets/SHA256SUMS
       - name: Attach the files to the release
         run: gh release create "$GITHUB_REF_NAME" --verify-tag --draft target/assets/*
         env:
@@ -55,7 +64,9 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
       - name: Download the images that were tested
         run: |
           gh release download "$GITHUB_REF_NAME" --dir assets --pattern '*-image-*.tar' --pattern SHA256SUMS

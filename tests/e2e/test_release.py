@@ -16,6 +16,7 @@ import contextlib
 import filecmp
 import hashlib
 import logging
+import json
 import os
 import re
 import shutil
@@ -114,6 +115,17 @@ def wheel_install_s(debian):
 
 def test_checksums_match():
     run("sha256sum", "--check", "SHA256SUMS", cwd=ASSETS)
+
+
+def test_the_sboms_name_what_the_binary_contains():
+    def names(part):
+        sbom = json.loads(find_asset(f"bitacora-*-{part}.cdx.json").read_text())
+        return {component["name"] for component in sbom["components"]}
+
+    crates = names(X86_64)
+    assert {"openraft", "tokio"} <= crates
+    assert not {"proptest", "bitacora-checker"} & crates
+    assert "preact" in names("web-ui")
 
 
 def test_files_carry_the_licences_of_the_dependencies(archives):

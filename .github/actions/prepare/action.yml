@@ -4,7 +4,7 @@ description: Prepares a Debian container for the scripts in .ci, which install t
 runs:
   using: composite
   steps:
-    - uses: actions/setup-node@v6
+    - uses: actions/setup-node@48b55a011bda9f5d6aeb4c2d9c7362e8dae4041e # v6.4.0
       with:
         node-version: 22
     - shell: bash
