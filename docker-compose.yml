@@ -51,7 +51,7 @@ x-node-environment: &node-environment
   BITACORA_BACKUP_DIR: /var/backups/bitacora
   # If all nodes have lost their volumes, the cluster returns from its backups.
   BITACORA_RESTORE_FROM: /var/backups/bitacora
-  # Three histories and all backups share one disk. docs/reference/docker.md has their sum.
+  # Three histories and all backups share one disk. docs/reference/containers.md has their sum.
   BITACORA_HISTORY_MAX_BYTES: "${BITACORA_HISTORY_MAX_BYTES:-256MiB}"
   BITACORA_BACKUPS_KEPT: "${BITACORA_BACKUPS_KEPT:-2}"
   # Prints each write and its acks; under load, one summary per second.

@@ -404,6 +404,7 @@ fn developer_docs_reference_only_existing_files() {
 fn docs_have_no_broken_relative_links() {
     let mut pages = Vec::new();
     collect_files(Path::new("docs"), "md", &mut pages);
+    collect_files(Path::new("tools"), "md", &mut pages);
     let top = [
         "README",
         "ARCHITECTURE",
@@ -428,6 +429,18 @@ fn docs_have_no_broken_relative_links() {
             .extend(missing.map(|file| format!("{page} links to {file}, which does not exist")));
     }
     assert_no_problems(&problems);
+}
+
+#[test]
+fn the_index_has_every_decision() {
+    let index = fs::read_to_string("docs/adr/README.md").unwrap();
+    let mut pages = Vec::new();
+    collect_files(Path::new("docs/adr"), "md", &mut pages);
+    let names = pages
+        .iter()
+        .map(|page| page.trim_start_matches("docs/adr/"));
+    let missing = names.filter(|name| *name != "README.md" && !index.contains(name));
+    assert_eq!(missing.collect::<Vec<_>>(), [] as [&str; 0]);
 }
 
 /// Cargo builds one binary for all tests. If the package's dev-dependencies enable a feature of

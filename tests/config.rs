@@ -64,7 +64,7 @@ fn assert_generated_file(path: &str, content: &str) {
     assert!(found == content, "{path} is out of date; run: {command}");
 }
 
-const REFERENCE_PATH: &str = "docs/reference/configuration.md";
+const REFERENCE_PATH: &str = "docs/reference/options.md";
 
 #[test]
 fn the_example_and_the_reference_table_are_generated_from_the_options() {

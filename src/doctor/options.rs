@@ -1,4 +1,4 @@
-//! Findings about options that should be the same on every node. `docs/reference/configuration.md`
+//! Findings about options that should be the same on every node. `docs/reference/options.md`
 //! says which options may differ.
 
 use bitacora_api_types::Options;

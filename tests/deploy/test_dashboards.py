@@ -232,10 +232,10 @@ def test_provisioning_matches_the_prometheus_config():
     [
         *sorted(observability.RUNBOOKS.glob("*.md")),
         ROOT / "docs/guides/observability.md",
-        ROOT / "docs/reference/observability.md",
+        ROOT / "docs/reference/telemetry.md",
         ROOT / "README.md",
         ROOT / "docs/reference/api.md",
-        ROOT / "docs/reference/configuration.md",
+        ROOT / "docs/reference/options.md",
         *sorted((ROOT / "grafana/provisioning").glob("*/*.yml")),
     ],
     ids=lambda path: str(path.relative_to(ROOT)),

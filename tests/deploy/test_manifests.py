@@ -87,7 +87,7 @@ class Schemas:
 
 def options():
     """The environment variables for the binary's options."""
-    text = (ROOT / "docs/reference/configuration.md").read_text()
+    text = (ROOT / "docs/reference/options.md").read_text()
     return {f"BITACORA_{name.upper()}" for name in re.findall(r"^\| `([a-z_]+)` \|", text, re.M)}
 
 
@@ -101,7 +101,7 @@ def check_variables(documents):
     env = kustomized.environment(documents, "bitacora-0")
     for name, value in env.items():
         if name.startswith("BITACORA_"):
-            assert name in known, "not an option in docs/reference/configuration.md"
+            assert name in known, "not an option in docs/reference/options.md"
         elif name.startswith("OTEL_"):
             assert reads(name, traces), f"{name} is not read by bitacora"
         elif name != "TMPDIR":
@@ -235,7 +235,7 @@ def check_pod(documents):
     assert not set(command) & {"add", "remove", "replace", "promote"}, (
         "preStop changes the members: a hook cannot distinguish a restart from a scale-down"
     )
-    text = (ROOT / "docs/reference/configuration.md").read_text()
+    text = (ROOT / "docs/reference/options.md").read_text()
     drain = int(re.search(r'^\| `drain_timeout` \| `"(\d+)s"`', text, re.M)[1])
     hook = sum(
         kustomized.seconds(command[command.index(one) + 1]) for one in ("--timeout", "--linger")

@@ -18,7 +18,7 @@ import kube
 import s3
 from cluster import ROOT
 
-PAGES = [ROOT / "docs/guides/kubernetes.md", ROOT / "docs/reference/kubernetes.md"]
+PAGES = [ROOT / "docs/guides/kubernetes.md", ROOT / "docs/reference/chart-and-manifests.md"]
 GUIDE = re.findall(r"```sh\n(.*?)```", "".join(page.read_text() for page in PAGES), re.S)
 OBJECTS, OBJECTS_PER_STEP = 2000, 250
 IMAGE = {"repository": "bitacora", "tag": "dev", "digest": ""}

@@ -25,7 +25,7 @@ const LONG_TIMEOUTS: [&str; 4] = [
     "--election-timeout-max",
     "8s",
 ];
-/// The timers for quiet machines in docs/reference/configuration.md.
+/// The timers for quiet machines in docs/reference/options.md.
 const TUNED_TIMEOUTS: [&str; 6] = [
     "--heartbeat-interval",
     "20ms",

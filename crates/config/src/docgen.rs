@@ -1,4 +1,4 @@
-//! Generates `bitacora.example.toml` and the option table in `docs/reference/configuration.md`.
+//! Generates `bitacora.example.toml` and the option table in `docs/reference/options.md`.
 
 use std::fmt::Write as _;
 
@@ -26,7 +26,7 @@ pub fn example_toml() -> String {
     out
 }
 
-/// The rows of the table of options in `docs/reference/configuration.md`.
+/// The rows of the table of options in `docs/reference/options.md`.
 pub fn markdown_table() -> String {
     let mut out = String::new();
     for row in OPTIONS {

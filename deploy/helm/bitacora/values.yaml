@@ -32,7 +32,7 @@ tokens: {}
 #   patroni: {read: [/service/], write: [/service/]}
 certificates: {}
 
-# Environment variables of all nodes (docs/reference/configuration.md). A change replaces the pods one by one.
+# Environment variables of all nodes (docs/reference/options.md). A change replaces the pods one by one.
 options:
   BITACORA_LOG_FORMAT: json
   BITACORA_LOG_LEVEL: info
@@ -63,7 +63,7 @@ restore:
   # empty cluster if that has no files. Clear it after the restore, or the next restore uses it again.
   url: ""
   # INDEX:CHECK, in quotes. Restores the head that CHECK identifies, up to the entry INDEX. The log of
-  # a waiting node and `bitacora backup list` name the values (docs/reference/kubernetes.md).
+  # a waiting node and `bitacora backup list` name the values (docs/reference/chart-and-manifests.md).
   to: ""
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory

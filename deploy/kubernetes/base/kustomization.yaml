@@ -14,7 +14,7 @@ resources:
   - poddisruptionbudget.yaml
   - networkpolicy.yaml
 
-# Node options (docs/reference/configuration.md) that are the same for all nodes. A change renames the
+# Node options (docs/reference/options.md) that are the same for all nodes. A change renames the
 # ConfigMap, so Kubernetes replaces the pods one by one.
 configMapGenerator:
   - name: bitacora
