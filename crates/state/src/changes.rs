@@ -17,7 +17,7 @@ use std::ops::Bound::{Included, Unbounded};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key, Message, TokenId};
+use bitacora_types::{Index, IndexEntry, KEY_MAX_BYTES, Key, Message, TokenId, subtract};
 use imbl::ordset::RangedIter;
 use imbl::shared_ptr::DefaultSharedPtr;
 use imbl::{OrdSet, Vector};
@@ -300,7 +300,7 @@ impl ChangeHistory {
         }
         let bytes = estimated_bytes(&item);
         let earlier_changes_end = self.changes_end;
-        self.bytes = self.bytes.saturating_add(bytes);
+        self.bytes += bytes;
         self.unflushed_bytes += bytes;
         if let Some(change) = item.as_change() {
             self.by_key.insert((change.key.clone(), self.end()));
@@ -321,8 +321,8 @@ impl ChangeHistory {
         {
             let bytes = estimated_bytes(&item);
             debug_assert!(self.bytes >= bytes, "an evicted item was not counted");
-            self.bytes = self.bytes.saturating_sub(bytes);
-            self.evicted_bytes = self.evicted_bytes.saturating_add(bytes);
+            subtract(&mut self.bytes, bytes);
+            self.evicted_bytes += bytes;
             self.complete_from = item.index().next();
             if let HistoryItem::Change(change) = item {
                 let removed = self.by_key.remove(&(change.key, self.first));

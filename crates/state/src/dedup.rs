@@ -10,7 +10,7 @@
 //!   size of their results.
 //! - WR3 For an hour, a record is evicted only if no other owner has more records than its own.
 
-use bitacora_types::{Index, Position, WriteId};
+use bitacora_types::{Index, Position, WriteId, subtract};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -139,9 +139,7 @@ impl DedupTable {
 
     /// Estimated memory usage.
     pub(super) fn estimated_bytes(&self) -> u64 {
-        (self.len as u64)
-            .saturating_mul(RECORD_OVERHEAD_BYTES)
-            .saturating_add(self.content_bytes)
+        (self.len as u64) * RECORD_OVERHEAD_BYTES + self.content_bytes
     }
 
     pub(super) fn digest_sum(&self) -> u128 {
@@ -250,18 +248,16 @@ impl DedupTable {
             let id = writes.ids.remove(&index)?;
             let record = writes.by_id.remove(&id)?;
             writes.long_outcomes.remove(&index);
-            writes.long_bytes = writes.long_bytes.saturating_sub(long_bytes(&record));
+            subtract(&mut writes.long_bytes, long_bytes(&record));
             Some((id, record))
         })?;
         debug_assert!(
             self.len > 0 && self.long_bytes >= long_bytes(&record),
             "the totals lack a write"
         );
-        self.len = self.len.saturating_sub(1);
-        self.long_bytes = self.long_bytes.saturating_sub(long_bytes(&record));
-        self.content_bytes = self
-            .content_bytes
-            .saturating_sub(record_bytes(&id, &record));
+        subtract(&mut self.len, 1);
+        subtract(&mut self.long_bytes, long_bytes(&record));
+        subtract(&mut self.content_bytes, record_bytes(&id, &record));
         self.digest_sum = self
             .digest_sum
             .wrapping_sub(record_digest(owner, &id, &record));
@@ -272,11 +268,9 @@ impl DedupTable {
     pub(super) fn insert(&mut self, owner: Owner, id: WriteId, record: WriteRecord) {
         let index = record.position.index;
         let long_bytes = long_bytes(&record);
-        self.len = self.len.saturating_add(1);
-        self.long_bytes = self.long_bytes.saturating_add(long_bytes);
-        self.content_bytes = self
-            .content_bytes
-            .saturating_add(record_bytes(&id, &record));
+        self.len += 1;
+        self.long_bytes += long_bytes;
+        self.content_bytes += record_bytes(&id, &record);
         self.digest_sum = self
             .digest_sum
             .wrapping_add(record_digest(owner, &id, &record));
@@ -289,7 +283,7 @@ impl DedupTable {
             );
             if long_bytes > 0 {
                 writes.long_outcomes.insert(index);
-                writes.long_bytes = writes.long_bytes.saturating_add(long_bytes);
+                writes.long_bytes += long_bytes;
             }
         });
     }
@@ -321,7 +315,7 @@ fn long_bytes(record: &WriteRecord) -> u64 {
 }
 
 fn record_bytes(id: &WriteId, record: &WriteRecord) -> u64 {
-    (id.as_str().len() as u64).saturating_add(record.outcome.len() as u64)
+    (id.as_str().len() as u64) + record.outcome.len() as u64
 }
 
 pub(super) fn record_digest(owner: Owner, id: &WriteId, record: &WriteRecord) -> u128 {

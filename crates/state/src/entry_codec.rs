@@ -1,7 +1,7 @@
 //! The bytes of an index entry, in snapshots and in changes (`docs/internals/formats.md`).
 
 use bitacora_types::{
-    Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, VALUE_MAX_BYTES, Value, ValueRef,
+    Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, VALUE_MAX_BYTES, Value, ValueRef, narrow,
 };
 use bytes::{Buf, BufMut};
 
@@ -98,7 +98,7 @@ impl EntryHeader {
 // The limits of keys, values and content types are below the maximum of their length fields.
 
 pub(crate) fn put_key_len(out: &mut impl BufMut, key: &Key) {
-    out.put_u16_le(u16::try_from(key.as_bytes().len()).unwrap_or(u16::MAX));
+    out.put_u16_le(narrow(key.as_bytes().len()));
 }
 
 pub(crate) fn put_header(out: &mut impl BufMut, entry: &IndexEntry) {
@@ -122,7 +122,7 @@ pub(crate) fn put_header(out: &mut impl BufMut, entry: &IndexEntry) {
         }
     });
     out.put_slice(numbers.map(u64::to_le_bytes).as_flattened());
-    out.put_u8(u8::try_from(entry.stored_len() - entry.value_len()).unwrap_or(u8::MAX));
+    out.put_u8(narrow(entry.stored_len() - entry.value_len()));
 }
 
 pub(crate) fn put_content(out: &mut impl BufMut, entry: &IndexEntry) {

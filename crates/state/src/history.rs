@@ -76,7 +76,7 @@ impl ChangePage {
             if !is_wanted {
                 continue;
             }
-            page_bytes = page_bytes.saturating_add(item.content_bytes());
+            page_bytes += item.content_bytes();
             record_bytes += item.memory_len();
             if record_bytes > LARGE_RECORD_BYTES {
                 return Ok(Self::ending_at_large_record(changes, record_index));

@@ -67,7 +67,7 @@ impl KeyRange {
     pub fn validated(self) -> Result<Self, ValidationError> {
         // The end of the range of one key is a byte longer than the key.
         let length = self.start.len().max(self.end.as_ref().map_or(0, Vec::len));
-        if length > KEY_MAX_BYTES.saturating_add(1) {
+        if length > KEY_MAX_BYTES + 1 {
             return Err(ValidationError::KeyTooLong(length));
         }
         Ok(self)

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bitacora_types::{
     Content, Index, IndexEntry, Key, KeyMetadata, LeaseId, Position, Timeline, TimelineId, Value,
+    subtract,
 };
 use bytes::BufMut;
 use imbl::OrdMap;
@@ -69,7 +70,7 @@ fn hash_parts(parts: [&[u8]; 3]) -> u128 {
     let mut short = [0; SHORT_BYTES];
     let mut length = 0_usize;
     for part in parts {
-        let end = length.saturating_add(part.len());
+        let end = length + part.len();
         let Some(slot) = short.get_mut(length..end) else {
             let mut hasher = Xxh3Default::new();
             for part in parts {
@@ -238,13 +239,9 @@ impl StateView {
     pub fn estimated_bytes(&self) -> u64 {
         let erasures = &self.values.erasures;
         let count = self.map.len() + self.leases.by_id.len() + erasures.len();
-        let fixed = (count as u64)
-            .saturating_mul(KEY_OVERHEAD_BYTES)
-            .saturating_add(self.tokens.total_bytes())
-            .saturating_add(erasures.key_bytes());
-        fixed
-            .saturating_add(self.key_bytes)
-            .saturating_add(self.inline_bytes)
+        let fixed =
+            (count as u64) * KEY_OVERHEAD_BYTES + self.tokens.total_bytes() + erasures.key_bytes();
+        fixed + self.key_bytes + self.inline_bytes
     }
 
     /// The position of the last applied entry; `None` before the first one.
@@ -429,14 +426,14 @@ impl StateView {
     }
 
     fn add_totals(&mut self, entry: &IndexEntry) {
-        self.value_bytes = self.value_bytes.saturating_add(entry.stored_len() as u64);
-        self.inline_bytes = self.inline_bytes.saturating_add(inline_len(entry));
+        self.value_bytes += entry.stored_len() as u64;
+        self.inline_bytes += inline_len(entry);
         self.digest_sum = self.digest_sum.wrapping_add(entry.digest());
     }
 
     fn subtract_totals(&mut self, entry: &IndexEntry) {
-        self.value_bytes = self.value_bytes.saturating_sub(entry.stored_len() as u64);
-        self.inline_bytes = self.inline_bytes.saturating_sub(inline_len(entry));
+        subtract(&mut self.value_bytes, entry.stored_len() as u64);
+        subtract(&mut self.inline_bytes, inline_len(entry));
         self.digest_sum = self.digest_sum.wrapping_sub(entry.digest());
     }
 
@@ -491,7 +488,7 @@ impl StateView {
 
     /// Adds a key that does not exist yet. `entry` has its digest. Also used to load a snapshot.
     pub(super) fn insert_new(&mut self, key: Key, entry: IndexEntry) {
-        self.key_bytes = self.key_bytes.saturating_add(key.as_bytes().len() as u64);
+        self.key_bytes += key.as_bytes().len() as u64;
         self.add_totals(&entry);
         self.leases.move_key(&key, None, entry.metadata().lease);
         let replaced = self.map.insert(key, entry);
@@ -505,7 +502,7 @@ impl StateView {
             self.key_bytes >= key.as_bytes().len() as u64,
             "the total of the key bytes lacks a key"
         );
-        self.key_bytes = self.key_bytes.saturating_sub(key.as_bytes().len() as u64);
+        subtract(&mut self.key_bytes, key.as_bytes().len() as u64);
         self.subtract_totals(&entry);
         let old = entry.metadata();
         self.record_change(source, key, Some(entry), None);

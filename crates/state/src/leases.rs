@@ -9,7 +9,7 @@
 //!   attaches the key, and its id has the index of that entry, unless clients have taken all such
 //!   ids.
 
-use bitacora_types::{Index, Key, LeaseId, Rights};
+use bitacora_types::{Index, Key, LeaseId, Rights, narrow, subtract};
 use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -101,7 +101,7 @@ impl Leases {
         if self.by_id.contains_key(&id) {
             return false;
         }
-        let key_count = u32::try_from(self.lease_keys(id).count()).unwrap_or(u32::MAX);
+        let key_count = narrow(self.lease_keys(id).count());
         self.by_id.insert(id, Lease { key_count, ..lease });
         self.granted.insert((lease.granted, id));
         self.digest_sum = self.digest_sum.wrapping_add(lease_digest(id, lease));
@@ -196,8 +196,7 @@ impl Leases {
         let Some(lease) = self.by_id.get_mut(&id) else {
             return;
         };
-        debug_assert!(lease.key_count > 0, "lease {id} has not counted its key");
-        lease.key_count = lease.key_count.saturating_sub(1);
+        subtract(&mut lease.key_count, 1);
         if lease.is_implicit {
             self.remove(id);
         }

@@ -5,7 +5,9 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use bitacora_types::{Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, WriteId};
+use bitacora_types::{
+    Index, IndexEntry, Key, NodeName, Position, PrincipalName, Term, WriteId, narrow,
+};
 use bytes::{Buf, BufMut};
 
 use crate::command::{Format, HistoryLimit, SparedCutoffs, get_rights, put_rights};
@@ -331,7 +333,7 @@ fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
         "a text must have 1 to 255 bytes"
     );
     let text = text.unwrap_or_default();
-    out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
+    out.put_u8(narrow(text.len()));
     out.put_slice(text.as_bytes());
 }
 

@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use bitacora_types::{Index, PrincipalName, Rights, TokenId, TokenName};
+use bitacora_types::{Index, PrincipalName, Rights, TokenId, TokenName, subtract};
 use imbl::{OrdMap, OrdSet};
 use itertools::Itertools;
 use xxhash_rust::xxh3::xxh3_128;
@@ -371,7 +371,7 @@ impl Tokens {
         );
         debug_assert!(self.by_id.len() < TOKENS_MAX, "there are too many tokens");
         let encoded = token.encoded(id);
-        self.total_bytes = self.total_bytes.saturating_add(encoded.len() as u64);
+        self.total_bytes += encoded.len() as u64;
         self.digest_sum = self
             .digest_sum
             .wrapping_add(token_digest(token.created, &encoded));
@@ -416,7 +416,7 @@ impl Tokens {
             self.total_bytes >= encoded.len() as u64,
             "the total of the bytes lacks a token"
         );
-        self.total_bytes = self.total_bytes.saturating_sub(encoded.len() as u64);
+        subtract(&mut self.total_bytes, encoded.len() as u64);
         self.digest_sum = self
             .digest_sum
             .wrapping_sub(token_digest(token.created, &encoded));

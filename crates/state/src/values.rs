@@ -4,7 +4,9 @@
 use std::io;
 use std::sync::Arc;
 
-use bitacora_types::{Content, Index, IndexEntry, Key, KeyEntry, KeyMetadata, Value, ValueRef};
+use bitacora_types::{
+    Content, Index, IndexEntry, Key, KeyEntry, KeyMetadata, Value, ValueRef, narrow,
+};
 use imbl::Vector;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -45,8 +47,8 @@ pub(crate) fn reference(id: u64, value: &Value) -> Option<ValueRef> {
     (length > INLINE_VALUE_MAX_BYTES).then(|| ValueRef {
         id,
         hash: xxh3_64(stored),
-        value_len: u32::try_from(length).unwrap_or(u32::MAX),
-        content_type_len: u8::try_from(stored.len() - length).unwrap_or(u8::MAX),
+        value_len: narrow(length),
+        content_type_len: narrow(stored.len() - length),
     })
 }
 

@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 
 use bitacora_state::Frontier;
-use bitacora_types::Index;
+use bitacora_types::{Index, narrow};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
@@ -192,7 +192,7 @@ pub(crate) struct Manifest {
 impl Manifest {
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::new();
-        bytes.put_u32_le(u32::try_from(self.encoded_len() + 8).unwrap_or(u32::MAX));
+        bytes.put_u32_le(narrow(self.encoded_len() + 8));
         bytes.extend(self.encode_to_vec());
         bytes.put_u32_le(crc32c::crc32c(&bytes));
         bytes.into()

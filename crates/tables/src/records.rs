@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bitacora_state::{
     HistoryItem, HistoryStart, KeyIndex, NumberedItem, ReadError, RecordHeader, Sequence,
 };
-use bitacora_types::{Content, Index, IndexEntry, Key, Value, ValueRef};
+use bitacora_types::{Content, Index, IndexEntry, Key, Value, ValueRef, narrow};
 use bytes::Bytes;
 use itertools::Either;
 use roaring::RoaringTreemap;
@@ -36,9 +36,7 @@ const fn index_prefix(index: KeyIndex) -> u8 {
 }
 
 fn content_type_len(value: &Value) -> [u8; 1] {
-    let length = u8::try_from(value.content_type().len());
-    debug_assert!(length.is_ok(), "a content type has at most 255 bytes");
-    [length.unwrap_or(u8::MAX)]
+    [narrow(value.content_type().len())]
 }
 
 pub(crate) fn add_value(table: &mut TableWriter, id: u64, value: &Value) -> io::Result<()> {

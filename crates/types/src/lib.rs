@@ -6,6 +6,7 @@
 mod json;
 mod key;
 mod message;
+mod number;
 mod timeline;
 mod token;
 mod value;
@@ -20,6 +21,7 @@ use std::time::Duration;
 pub use self::json::{JsonError, check_json, is_json_type};
 pub use self::key::Key;
 pub use self::message::Message;
+pub use self::number::{narrow, subtract};
 pub use self::timeline::{RestoreRecord, Timeline, TimelineEnd, TimelineId, TimelineOrigin};
 pub use self::token::{PREFIXES_MAX, Prefix, PrincipalName, Right, Rights, TokenId, TokenName};
 pub use self::value::{Content, IndexEntry, KeyEntry, KeyMetadata, Value, ValueRef};

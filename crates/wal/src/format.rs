@@ -35,7 +35,7 @@
 //! - Decoding accepts any input: it never panics, and never allocates memory for a length that it
 //!   read.
 
-use bitacora_types::{ClusterId, Index, RaftId};
+use bitacora_types::{ClusterId, Index, RaftId, narrow};
 use bytes::BufMut;
 
 /// Format version that this release writes.
@@ -263,10 +263,8 @@ impl BatchBuilder {
     /// Adds a record and returns its offset inside the batch.
     pub(crate) fn push(&mut self, kind: RecordKind, index: Index, payload: &[u8]) -> usize {
         let start = self.bytes.len();
-        let fields = start.saturating_add(4);
-        let length = u32::try_from(payload.len());
-        debug_assert!(length.is_ok(), "callers limit the size of a payload");
-        let length = length.unwrap_or(u32::MAX);
+        let fields = start + 4;
+        let length: u32 = narrow(payload.len());
         self.bytes.extend_from_slice(&[0; 4]);
         self.bytes.extend_from_slice(&length.to_le_bytes());
         self.bytes.extend_from_slice(&index.get().to_le_bytes());
@@ -276,7 +274,7 @@ impl BatchBuilder {
         if let Some(field) = self.bytes.get_mut(start..fields) {
             field.copy_from_slice(&crc.to_le_bytes());
         }
-        self.records = self.records.saturating_add(1);
+        self.records += 1;
         start
     }
 
@@ -288,14 +286,14 @@ impl BatchBuilder {
         link: BatchLink,
     ) -> (&mut Vec<u8>, u32) {
         debug_assert!(offset.is_multiple_of(ALIGNMENT), "a batch is aligned");
-        let body_bytes = self.bytes.len().saturating_sub(BATCH_HEADER_BYTES);
+        let body_bytes = self.bytes.len() - BATCH_HEADER_BYTES;
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
         let body_crc = crc32c::crc32c(self.bytes.get(BATCH_HEADER_BYTES..).unwrap_or_default());
 
         // The fields of the header that its checksum covers.
         let mut tail = [0; BATCH_HEADER_BYTES - 8];
         let mut out = tail.as_mut_slice();
-        out.put_u32_le(u32::try_from(body_bytes).unwrap_or(u32::MAX));
+        out.put_u32_le(narrow(body_bytes));
         out.put_u32_le(self.records);
         out.put_u32_le(link.previous);
         out.put_u32_le(body_crc);
@@ -362,9 +360,7 @@ impl BatchHeader {
 
     /// Size of the whole batch with its padding.
     pub(crate) fn total_bytes(&self) -> usize {
-        self.body_bytes
-            .saturating_add(BATCH_HEADER_BYTES)
-            .next_multiple_of(8)
+        (self.body_bytes + BATCH_HEADER_BYTES).next_multiple_of(8)
     }
 
     /// The bytes of the records; `None` if they are incomplete or their checksum is wrong.
@@ -390,7 +386,7 @@ pub(crate) fn records(body: &[u8]) -> impl Iterator<Item = Option<(usize, Record
             next = body.len();
             return Some(None);
         };
-        next = start.saturating_add(record_bytes(record.payload.len()));
+        next = start + record_bytes(record.payload.len());
         Some(Some((start, record)))
     })
 }

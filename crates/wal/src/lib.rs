@@ -38,11 +38,6 @@
 //!
 //! Corruption is tolerated only in what the caller no longer needs ([`Options::covered`]).
 
-#![cfg_attr(
-    not(test),
-    deny(clippy::arithmetic_side_effects, clippy::indexing_slicing)
-)]
-
 mod error;
 mod format;
 #[cfg(any(test, feature = "test-util"))]

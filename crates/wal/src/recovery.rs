@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bitacora_os::clock::Clock;
 use bitacora_os::disk::{self, Disk, DiskFile, OpenMode};
-use bitacora_types::Index;
+use bitacora_types::{Index, narrow};
 
 use super::error::WalError;
 use super::format::{
@@ -286,7 +286,7 @@ fn recover(
 fn build_seal(loaded: &LoadedSegment, scan: &SegmentScan) -> Vec<u8> {
     let mut builder = BatchBuilder::default();
     builder.push(RecordKind::Seal, Index::default(), b"");
-    let synced_offset = u32::try_from(scan.end).unwrap_or(u32::MAX);
+    let synced_offset = narrow(scan.end);
     let link = BatchLink {
         previous: scan.chain,
         synced_offset,
@@ -306,7 +306,7 @@ fn tail(loaded: &LoadedSegment, scan: &SegmentScan, torn_offsets: &[u64]) -> Vec
 
     let start = to_usize(scan.durable_offset);
     let end = match cleared_headers.clone().max() {
-        Some(last_header) => last_header.saturating_add(BATCH_HEADER_BYTES),
+        Some(last_header) => last_header + BATCH_HEADER_BYTES,
         None => to_usize(scan.end_with_seal),
     };
     let end = end.min(loaded.bytes.len());

@@ -55,13 +55,11 @@ impl Request {
     /// Number of payload bytes, for the limits of queues and batches.
     pub fn payload_bytes(&self) -> u64 {
         let bytes = match &self.operation {
-            Operation::Append { payloads, .. } => payloads
-                .iter()
-                .fold(0, |sum: usize, payload| sum.saturating_add(payload.len())),
+            Operation::Append { payloads, .. } => payloads.iter().map(Bytes::len).sum(),
             Operation::TruncateFrom(_) => 0,
             Operation::Save(_, bytes) | Operation::Purge { note: bytes, .. } => bytes.len(),
         };
-        u64::try_from(bytes).unwrap_or(u64::MAX)
+        bytes as u64
     }
 
     /// Whether it may complete before a sync.

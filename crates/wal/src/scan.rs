@@ -136,7 +136,7 @@ impl LoadedSegment {
         memchr::memmem::find_iter(rest.unwrap_or_default(), BATCH_MAGIC)
             .map(|at| at as u64)
             .filter(|at| at.is_multiple_of(ALIGNMENT))
-            .map(move |at| from.saturating_add(at))
+            .map(move |at| from + at)
             .filter_map(move |at| Some((at, BatchHeader::decode(&self.bytes, at, segment_ref)?)))
     }
 
@@ -269,7 +269,7 @@ impl LogScanner {
 
         let scan = self.scan(loaded)?;
         // The writer always leaves this room, and writes the seal without a check (W5).
-        if scan.end.saturating_add(CONTROL_BATCH_BYTES) > header.size {
+        if scan.end + CONTROL_BATCH_BYTES > header.size {
             return Err(self.corrupt(header.segment, scan.end, Corruption::NoRoomForSeal));
         }
         // Without its predecessor, only the first batch of a segment has the vote and the purge
@@ -402,12 +402,12 @@ impl LogScanner {
                 .durable_offset
                 .max(u64::from(header.link.synced_offset))
                 .min(scan.end);
-            scan.end_with_seal = scan.end.saturating_add(header.total_bytes() as u64);
+            scan.end_with_seal = scan.end + header.total_bytes() as u64;
             // `replay` has set this if the batch is the seal, which counts for nothing else.
             if !scan.sealed {
                 scan.end = scan.end_with_seal;
                 scan.chain = header.checksum;
-                scan.batches = scan.batches.saturating_add(1);
+                scan.batches += 1;
             }
         }
         debug_assert!(
@@ -465,14 +465,15 @@ impl LogScanner {
         count: u32,
         scan: &mut SegmentScan,
     ) -> Result<(), &'static str> {
-        let body_at = scan.end.saturating_add(BATCH_HEADER_BYTES as u64);
+        let body_at = scan.end + BATCH_HEADER_BYTES as u64;
         let mut seen = 0_u32;
         for found in records(body) {
             let (begin, record) = found.ok_or("a record cannot be decoded")?;
-            seen = seen.saturating_add(1);
+            seen += 1;
             scan.ends_with_marker = record.kind == RecordKind::Marker;
-            let offset = u32::try_from(body_at.saturating_add(begin as u64));
-            self.apply_record(record, offset.unwrap_or(u32::MAX), scan)?;
+            let offset =
+                u32::try_from(body_at + begin as u64).map_err(|_| "a record is beyond 4 GiB")?;
+            self.apply_record(record, offset, scan)?;
         }
         if seen == count {
             Ok(())
@@ -502,7 +503,7 @@ impl LogScanner {
                 self.content.append(record.index);
                 self.positions
                     .apply(OffsetChange::Entry(record.index, offset));
-                self.entries = self.entries.saturating_add(1);
+                self.entries += 1;
                 scan.first = scan.first.or(Some(record.index));
                 scan.last = Some(record.index);
             }
@@ -603,9 +604,7 @@ pub(crate) fn find_torn_tail(loaded: &LoadedSegment, scan: &SegmentScan) -> Tail
         header_offsets.push(end);
     }
     for (at, header) in loaded.headers_from(end) {
-        let batch_end = at
-            .saturating_add(header.total_bytes() as u64)
-            .min(loaded.header.size);
+        let batch_end = (at + header.total_bytes() as u64).min(loaded.header.size);
         bytes = bytes.max(batch_end.saturating_sub(end));
         if at != end {
             header_offsets.push(at);

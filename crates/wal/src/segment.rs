@@ -113,7 +113,7 @@ fn create_in_steps(
             let wanted = usize::try_from(size.saturating_sub(at)).unwrap_or(usize::MAX);
             let part = chunk.get(..wanted.min(chunk.len())).unwrap_or(&chunk);
             file.write_all_at(part, at)?;
-            at = at.saturating_add(part.len() as u64);
+            at += part.len() as u64;
         }
         file.sync_data()
     };
@@ -171,9 +171,7 @@ impl SparePool {
     /// Bytes that the log can write without allocating more disk space.
     pub(crate) fn preallocated_bytes(&self) -> u64 {
         let spares = lock(&self.ready).len() as u64;
-        spares
-            .saturating_mul(self.size)
-            .saturating_add(self.active_free_bytes.load(Ordering::Relaxed))
+        spares * self.size + self.active_free_bytes.load(Ordering::Relaxed)
     }
 
     /// From now on, a full disk is waited for: the rest of the node may free space.

@@ -282,8 +282,8 @@ fn collect_batch(
     let mut bytes = 0_u64;
     let mut slots = 0_usize;
     for Queued { hint, request } in std::iter::once(first).chain(more.try_iter()) {
-        bytes = bytes.saturating_add(request.payload_bytes());
-        slots = slots.saturating_add(1);
+        bytes += request.payload_bytes();
+        slots += 1;
         batch.extend(hint);
         batch.push(request);
         if bytes >= limits.batch_bytes {

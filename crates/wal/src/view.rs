@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use bitacora_os::disk::{DiskFile, read_exact_at};
 use bitacora_os::lock;
-use bitacora_types::Index;
+use bitacora_types::{Index, subtract};
 use bytes::Bytes;
 
 use super::error::{Corruption, WalError};
@@ -90,13 +90,13 @@ impl Inner {
 
     fn drop_oldest_cached(&mut self) {
         if let Some(payload) = self.cache.pop_front() {
-            self.cached_bytes = self.cached_bytes.saturating_sub(payload.len() as u64);
+            subtract(&mut self.cached_bytes, payload.len() as u64);
         }
     }
 
     fn drop_newest_cached(&mut self) {
         if let Some(payload) = self.cache.pop_back() {
-            self.cached_bytes = self.cached_bytes.saturating_sub(payload.len() as u64);
+            subtract(&mut self.cached_bytes, payload.len() as u64);
         }
     }
 
@@ -114,7 +114,7 @@ impl Inner {
         match operation {
             Operation::Append { payloads, .. } => {
                 for payload in payloads {
-                    self.cached_bytes = self.cached_bytes.saturating_add(payload.len() as u64);
+                    self.cached_bytes += payload.len() as u64;
                     self.cache.push_back(payload.clone());
                 }
             }
@@ -179,7 +179,7 @@ impl Inner {
         let mut found = Vec::new();
         let mut total_bytes = 0_u64;
         for payload in wanted {
-            total_bytes = total_bytes.saturating_add(payload.len() as u64).max(1);
+            total_bytes = (total_bytes + payload.len() as u64).max(1);
             if !found.is_empty() && total_bytes > max_bytes {
                 break;
             }
@@ -225,9 +225,7 @@ impl Inner {
             Operation::Append { .. } | Operation::Save(..) => false,
         };
         ViewStamp {
-            generation: self
-                .generation
-                .saturating_add(u64::from(advances_generation)),
+            generation: self.generation + u64::from(advances_generation),
             last: after.last_or_purged(),
         }
     }
@@ -235,7 +233,7 @@ impl Inner {
     /// Called after entries were removed: what older requests report about durability no longer
     /// counts.
     fn advance_generation(&mut self) {
-        self.generation = self.generation.saturating_add(1);
+        self.generation += 1;
         self.synced = self.synced.min(self.content.last_or_purged());
     }
 }
@@ -388,7 +386,7 @@ impl StoredEntries {
             return Err(self.checksum_error(last, self.first));
         }
 
-        let end = u64::from(last).saturating_add(last_bytes);
+        let end = u64::from(last) + last_bytes;
         let length = usize::try_from(end.saturating_sub(start.into())).unwrap_or(usize::MAX);
         let bytes = read_exact_at(file, start.into(), length).map_err(read_error)?;
         Ok(bytes.into())
@@ -597,7 +595,7 @@ impl Handle {
                 break;
             }
             for payload in payloads {
-                total_bytes = total_bytes.saturating_add(payload.len() as u64);
+                total_bytes += payload.len() as u64;
                 if !found.is_empty() && total_bytes > max_bytes {
                     return Ok(found);
                 }

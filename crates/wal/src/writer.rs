@@ -5,11 +5,12 @@
 //!
 //! Keeps invariants W3, W4 and W9, listed in `lib.rs`. [`super::view`] has checked the requests.
 
+use std::io;
 use std::sync::Arc;
 
 use bitacora_os::clock::Clock;
 use bitacora_os::disk::DiskFile;
-use bitacora_types::Index;
+use bitacora_types::{Index, narrow};
 
 use super::error::WalError;
 use super::format::{
@@ -33,13 +34,8 @@ const STATE_BYTES: usize = record_bytes(SLOT_MAX_BYTES) * 3;
 
 /// Size of a file that can hold this entry and everything else that its first batch may contain.
 fn file_bytes(payload: usize) -> u64 {
-    let batch = BATCH_HEADER_BYTES
-        .saturating_add(STATE_BYTES)
-        .saturating_add(record_bytes(payload));
-    HEADER_BYTES
-        .saturating_add(batch.next_multiple_of(8) as u64)
-        .saturating_add(TAIL_BYTES)
-        .next_multiple_of(4096)
+    let batch = BATCH_HEADER_BYTES + STATE_BYTES + record_bytes(payload);
+    (HEADER_BYTES + batch.next_multiple_of(8) as u64 + TAIL_BYTES).next_multiple_of(4096)
 }
 
 /// The segment that is being written.
@@ -95,7 +91,7 @@ impl ActiveSegment {
     /// Whether a batch of `bytes` fits, and leaves room for a marker and the seal.
     fn has_space(&self, bytes: usize) -> bool {
         let bytes = bytes.next_multiple_of(8) as u64;
-        self.end.saturating_add(bytes).saturating_add(TAIL_BYTES) <= self.size
+        self.end + bytes + TAIL_BYTES <= self.size
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
@@ -233,7 +229,7 @@ impl Writer {
                     self.pending
                         .changes
                         .push(OffsetChange::Entry(index, offset));
-                    self.pending.entries = self.pending.entries.saturating_add(1);
+                    self.pending.entries += 1;
                     index = index.next();
                 }
             }
@@ -293,7 +289,8 @@ impl Writer {
         // A hint becomes durable with the next sync. Every other record requires a sync.
         self.pending.needs_sync |= kind != RecordKind::Committed;
         let begin = self.pending.builder.push(kind, index, payload) as u64;
-        Ok(u32::try_from(self.active.end.saturating_add(begin)).unwrap_or(u32::MAX))
+        u32::try_from(self.active.end + begin)
+            .map_err(|_| self.io_error("write", io::Error::other("the offset exceeds 32 bits")))
     }
 
     /// Whether the current batch still fits in the segment with a record for this payload.
@@ -303,9 +300,8 @@ impl Writer {
         } else {
             0
         };
-        let bytes = self.pending.builder.len().saturating_add(state_bytes);
-        self.active
-            .has_space(bytes.saturating_add(record_bytes(payload)))
+        let bytes = self.pending.builder.len() + state_bytes;
+        self.active.has_space(bytes + record_bytes(payload))
     }
 
     /// Whether the next record is the first one of its segment.
@@ -328,7 +324,7 @@ impl Writer {
         }
     }
 
-    fn io_error(&self, operation: &'static str, error: std::io::Error) -> WalError {
+    fn io_error(&self, operation: &'static str, error: io::Error) -> WalError {
         WalError::io(
             operation,
             &self.spares.segment_path(self.active.segment_ref.segment),
@@ -341,7 +337,7 @@ impl Writer {
         debug_assert!(self.failed.is_none(), "W3: no write after a failure");
         debug_assert!(!self.pending.builder.is_empty(), "a batch has a record");
         let active = &mut self.active;
-        let synced_offset = u32::try_from(active.synced_to).unwrap_or(u32::MAX);
+        let synced_offset = narrow(active.synced_to);
         let link = BatchLink {
             previous: active.chain,
             synced_offset,
@@ -354,13 +350,13 @@ impl Writer {
         let length = bytes.len() as u64;
         // Zeros after the batch mark the end of the log, even if the file is reused and has old
         // bytes there.
-        if active.end.saturating_add(length).saturating_add(8) <= active.size {
+        if active.end + length + 8 <= active.size {
             bytes.extend_from_slice(&[0; 8]);
         }
         let written = active.file.write_all_at(bytes, active.end);
         self.pending.builder.clear();
         written.map_err(|error| self.io_error("write", error))?;
-        self.active.end = self.active.end.saturating_add(length);
+        self.active.end += length;
         self.active.chain = checksum;
         self.active.ends_with_marker = false;
         self.spares.set_active_free_bytes(self.active.free_bytes());
@@ -394,7 +390,7 @@ impl Writer {
         let started = self.clock.monotonic();
         if !self.pending.builder.is_empty() {
             let bytes = self.write_batch()?;
-            self.pending.bytes = self.pending.bytes.saturating_add(bytes);
+            self.pending.bytes += bytes;
         }
         let written = self.clock.monotonic();
         let needs_sync = std::mem::take(&mut self.pending.needs_sync);

@@ -52,11 +52,11 @@ impl Txn {
     /// The number of its conditions and operations, nested ones included.
     pub fn element_count(&self) -> usize {
         let count = |op: &TxnOp| match op {
-            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.element_count().saturating_add(1),
+            TxnOp::Txn(txn) | TxnOp::Branch(txn) => txn.element_count() + 1,
             _ => 1,
         };
         let ops = self.then.iter().chain(&self.otherwise).map(count);
-        ops.fold(self.conditions.len(), usize::saturating_add)
+        self.conditions.len() + ops.sum::<usize>()
     }
 
     /// Whether an operation of either branch matches, nested ones included.

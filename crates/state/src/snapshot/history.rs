@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use bitacora_types::{Index, IndexEntry, Key, Value, ValueRef};
+use bitacora_types::{Index, IndexEntry, Key, Value, ValueRef, narrow};
 use bytes::{Buf, BufMut};
 
 use super::SnapshotError;
@@ -210,7 +210,7 @@ fn start_part(sequence: Sequence, earlier_changes_end: Index) -> Vec<u8> {
 fn value_part(id: u64, value: &Value) -> Vec<u8> {
     let mut part = vec![VALUE];
     part.put_u64_le(id);
-    part.put_u8(u8::try_from(value.content_type().len()).unwrap_or(u8::MAX));
+    part.put_u8(narrow(value.content_type().len()));
     part.put_slice(value.stored_bytes());
     part
 }

@@ -16,7 +16,7 @@ mod history;
 use std::io;
 use std::iter::once;
 
-use bitacora_types::{IndexEntry, Key, LeaseId, TokenId, ValidationError, WriteId};
+use bitacora_types::{IndexEntry, Key, LeaseId, TokenId, ValidationError, WriteId, narrow};
 use bytes::{BufMut, Bytes, BytesMut};
 
 #[cfg(any(test, feature = "test-util"))]
@@ -249,10 +249,8 @@ pub fn encoded_len(view: &StateView, extra: &[u8], form: Form) -> u64 {
         ancestry_field(view).map_or(0, |bytes| bytes.len() as u64),
         retention_field(view).map_or(0, |bytes| bytes.len() as u64),
     ];
-    let fixed = fixed
-        .into_iter()
-        .map(|(count, bytes)| count.saturating_mul(bytes));
-    fixed.chain(content).fold(FRAME_BYTES, u64::saturating_add)
+    let fixed = fixed.into_iter().map(|(count, bytes)| count * bytes);
+    FRAME_BYTES + fixed.chain(content).sum::<u64>()
 }
 
 /// A lower bound of [`StateView::estimated_bytes`] for so many keys.
@@ -350,7 +348,7 @@ fn put_lease(out: &mut BytesMut, id: LeaseId, lease: Lease) {
 fn put_token(out: &mut BytesMut, id: TokenId, token: &Token) {
     let encoded = token.encoded(id);
     out.put_u64_le(token.created.get());
-    out.put_u32_le(u32::try_from(encoded.len()).unwrap_or(u32::MAX));
+    out.put_u32_le(narrow(encoded.len()));
     out.put_slice(&encoded);
 }
 
@@ -361,8 +359,8 @@ fn put_write(out: &mut BytesMut, owner: Owner, id: &WriteId, write: &WriteRecord
     out.put_u64_le(write.wall_unix_ms);
     out.put_u128_le(write.command_hash);
     let id = id.as_str().as_bytes();
-    out.put_u8(u8::try_from(id.len()).unwrap_or(u8::MAX));
+    out.put_u8(narrow(id.len()));
     out.put_slice(id);
-    out.put_u32_le(u32::try_from(write.outcome.len()).unwrap_or(u32::MAX));
+    out.put_u32_le(narrow(write.outcome.len()));
     out.put_slice(&write.outcome);
 }

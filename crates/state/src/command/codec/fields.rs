@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use bitacora_types::{Index, Key, LeaseId, ValidationError, Value};
+use bitacora_types::{Index, Key, LeaseId, ValidationError, Value, narrow};
 use bytes::{BufMut, BytesMut};
 
 use crate::command::Typing;
@@ -54,11 +54,10 @@ pub enum DecodeError {
     TrailingBytes(usize),
 }
 
-// The limits of names, keys and values are smaller than the maximum of their length fields, so the
-// conversions below never saturate.
+// The limits of names, keys and values are smaller than the maximum of their length fields.
 
 pub(super) fn put_count(out: &mut BytesMut, count: usize) {
-    out.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
+    out.put_u32_le(narrow(count));
 }
 
 pub(super) fn put_text(out: &mut BytesMut, text: &str) {
@@ -66,12 +65,12 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
         u8::try_from(text.len()).is_ok(),
         "a text has at most 255 bytes"
     );
-    out.put_u8(u8::try_from(text.len()).unwrap_or(u8::MAX));
+    out.put_u8(narrow(text.len()));
     out.put_slice(text.as_bytes());
 }
 
 pub(super) fn put_key(out: &mut BytesMut, key: &Key) {
-    out.put_u16_le(u16::try_from(key.as_bytes().len()).unwrap_or(u16::MAX));
+    out.put_u16_le(narrow(key.as_bytes().len()));
     out.put_slice(key.as_bytes());
 }
 
@@ -85,8 +84,8 @@ pub(super) fn put_value_and_typing(out: &mut BytesMut, value: &Value, typing: Ty
         Typing::KeepJson => KEEP_JSON,
         Typing::RefuseIfJson => REFUSE_IF_JSON,
     };
-    let length = flag | u32::try_from(value.as_bytes().len()).unwrap_or(u32::MAX);
-    match u8::try_from(value.content_type().len()).unwrap_or(u8::MAX) {
+    let length = flag | narrow::<u32>(value.as_bytes().len());
+    match narrow::<u8>(value.content_type().len()) {
         0 => out.put_u32_le(length),
         content_type_len => {
             out.put_u32_le(length | HAS_CONTENT_TYPE);
@@ -246,7 +245,7 @@ impl<'a> Decoder<'a> {
             }
         }
         let length = usize::try_from(length & !HAS_CONTENT_TYPE).unwrap_or(usize::MAX);
-        let stored_len = length.saturating_add(usize::from(content_type_len));
+        let stored_len = length + usize::from(content_type_len);
         let stored = self.take("value", stored_len)?;
         Value::from_stored_bytes(stored, content_type_len.into()).map_err(invalid)
     }

@@ -298,7 +298,7 @@ impl Decoder<'_> {
                 let next = self.optional("more", Self::key)?;
                 TxnOpResult::Listed { items, next }
             }
-            RESULT_TXN => TxnOpResult::Txn(self.txn_result(depth.saturating_add(1))?),
+            RESULT_TXN => TxnOpResult::Txn(self.txn_result(depth + 1)?),
             RESULT_GRANTED => TxnOpResult::Granted {
                 lease: self.lease()?,
             },

@@ -1,6 +1,6 @@
 //! The encoding of tokens. `docs/internals/formats.md` specifies the bytes.
 
-use bitacora_types::{Prefix, PrincipalName, Rights, TokenId};
+use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, narrow};
 use bytes::{BufMut, BytesMut};
 
 use super::fields::{DecodeError, Decoder, put_text};
@@ -116,9 +116,9 @@ pub(crate) fn put_rights(out: &mut impl BufMut, rights: &Rights) {
     out.put_u8(u8::from(*metrics));
     out.put_u8(u8::from(*admin));
     for prefixes in [read, write] {
-        out.put_u8(u8::try_from(prefixes.len()).unwrap_or(u8::MAX));
+        out.put_u8(narrow(prefixes.len()));
         for prefix in prefixes {
-            out.put_u16_le(u16::try_from(prefix.len()).unwrap_or(u16::MAX));
+            out.put_u16_le(narrow(prefix.len()));
             out.put_slice(prefix);
         }
     }

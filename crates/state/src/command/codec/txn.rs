@@ -13,7 +13,7 @@
 //! range:     u16 length, start | u8 = 0 no end, 1 end: u16 length, end; 2 only the key `start`
 //! ```
 
-use bitacora_types::Index;
+use bitacora_types::{Index, narrow};
 use bytes::{BufMut, BytesMut};
 
 use super::fields::{
@@ -198,7 +198,7 @@ fn put_op(out: &mut BytesMut, op: &TxnOp) {
 /// The bounds are keys, or at most one byte longer.
 fn put_range(out: &mut BytesMut, keys: &KeyRange) {
     let put_bound = |out: &mut BytesMut, bound: &[u8]| {
-        out.put_u16_le(u16::try_from(bound.len()).unwrap_or(u16::MAX));
+        out.put_u16_le(narrow(bound.len()));
         out.put_slice(bound);
     };
     put_bound(out, &keys.start);
@@ -329,8 +329,8 @@ impl Decoder<'_> {
                     limit: self.u32("limit")?,
                 }
             }
-            TXN => TxnOp::Txn(self.txn(depth.saturating_add(1))?),
-            BRANCH => TxnOp::Branch(self.txn(depth.saturating_add(1))?),
+            TXN => TxnOp::Txn(self.txn(depth + 1)?),
+            BRANCH => TxnOp::Branch(self.txn(depth + 1)?),
             found => {
                 return Err(DecodeError::Unknown {
                     what: "operation",
