@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - Free disk space has no influence on the cutoff.
-//! - Records of retention cause no further retention.
+//! - No cut removes only records of retention, so an idle cluster comes to rest.
 
 mod clock;
 
