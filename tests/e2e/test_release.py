@@ -15,8 +15,8 @@ DEBIAN_MIRROR names a mirror of Debian; without it, debootstrap chooses one.
 import contextlib
 import filecmp
 import hashlib
-import logging
 import json
+import logging
 import os
 import re
 import shutil
