@@ -265,9 +265,12 @@ impl World {
         let seed: u64 = self.random.random();
         let mut plan = Plan {
             seed,
-            history_max_age: self.plan.history_max_age.filter(|_| seed.is_multiple_of(7)),
             ..self.plan.clone()
         };
+        // One cluster in seven keeps the limit by age.
+        if !seed.is_multiple_of(7) {
+            plan.history_max_age = None;
+        }
         if let Start::Restore(point) = start {
             plan.restore_from = Some(Location::Local(FOLDER.into()));
             plan.restore_to = point;
