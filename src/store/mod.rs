@@ -382,16 +382,16 @@ impl Store {
         self.inner.consensus.health()
     }
 
-    /// Whether this node can serve clients: its health allows that, and it is in sync.
+    /// Whether this node can serve clients: its health allows that, it is in sync, and it has data.
     ///
     /// # Errors
     /// Returns the reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), String> {
-        let health = self.health();
-        match health.serving_problem() {
-            Some(problem) => Err(self.describe_problem(problem)),
-            None => self.check_in_sync(),
+        if let Some(problem) = self.health().serving_problem() {
+            return Err(self.describe_problem(problem));
         }
+        self.check_in_sync()?;
+        self.check_has_data().map_err(|error| error.to_string())
     }
 
     /// A problem of this node as a sentence, with its details if it has any.

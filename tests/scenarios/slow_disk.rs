@@ -147,9 +147,8 @@ struct InProcessNode {
 }
 
 impl InProcessNode {
-    fn new(config: Config) -> Self {
+    fn new(config: Config, delays: DiskDelays) -> Self {
         let port = config.node.listen.port();
-        let delays = DiskDelays::default();
         let mut node = Self {
             config,
             port,
@@ -237,15 +236,28 @@ fn start_three_with(
     [min, max]: [u64; 2],
     change: impl Fn(&mut Config),
 ) -> Vec<InProcessNode> {
+    let start = |mut config: Config| {
+        config.timing.election_timeout_min = Duration::from_millis(min);
+        config.timing.election_timeout_max = Duration::from_millis(max);
+        config.limits.backlog_max_bytes = IN_FLIGHT_MAX_BYTES;
+        change(&mut config);
+        InProcessNode::new(config, DiskDelays::default())
+    };
+    let configs = member_configs(dir, ports, 3);
+    configs.into_iter().map(start).collect()
+}
+
+/// The configurations of the members of a new cluster.
+fn member_configs(dir: &Path, ports: &Ports, count: usize) -> Vec<Config> {
     let url = |n: usize| format!("http://127.0.0.1:{}", ports.at(n)).parse().unwrap();
     let name = |n: usize| format!("node{}", n + 1);
-    let peers = (0..3).map(|n| Peer {
+    let peers = (0..count).map(|n| Peer {
         name: name(n).parse().unwrap(),
         url: url(n),
     });
     let peers: Vec<Peer> = peers.collect();
     let config = |n: usize| {
-        let node = NodeConfig {
+        Config::new(NodeConfig {
             name: peers[n].name.clone(),
             listen: format!("127.0.0.1:{}", ports.at(n)).parse().unwrap(),
             advertise: peers[n].url.clone(),
@@ -257,15 +269,9 @@ fn start_three_with(
                 join_urls: Vec::new(),
             },
             join_as: JoinAs::Voter,
-        };
-        let mut config = Config::new(node);
-        config.timing.election_timeout_min = Duration::from_millis(min);
-        config.timing.election_timeout_max = Duration::from_millis(max);
-        config.limits.backlog_max_bytes = IN_FLIGHT_MAX_BYTES;
-        change(&mut config);
-        config
+        })
     };
-    (0..3).map(|n| InProcessNode::new(config(n))).collect()
+    (0..count).map(config).collect()
 }
 
 fn stop(mut nodes: Vec<InProcessNode>) {
@@ -287,6 +293,25 @@ fn wait_for_heartbeats(followers: &[&InProcessNode]) {
             (received() >= goal).then_some(())
         });
     }
+}
+
+#[test]
+fn a_new_leader_is_not_ready_before_it_has_applied_its_first_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let config = member_configs(dir.path(), &ports, 1).remove(0);
+    // The node leads while it syncs that entry.
+    let delays = DiskDelays::default();
+    delays.sync.store(200, Ordering::SeqCst);
+    let node = InProcessNode::new(config, delays);
+
+    eventually("the node is ready", WAIT_TIMEOUT, || {
+        let response = http::send_request(node.port, &get("/readyz")).ok()?;
+        (response.status == 200).then_some(())
+    });
+    let read = http::send_request(node.port, &get("/v1/kv/k?consistency=stale"));
+    read.unwrap().expect_status(404);
+    stop(vec![node]);
 }
 
 #[test]
