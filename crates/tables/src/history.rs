@@ -129,7 +129,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Reads the next table of the sweep, and rewrites it if it has garbage.
+    /// Reads a sparse table, and rewrites it if it has garbage.
     pub(crate) fn sweep_history(
         &self,
         writer: &mut Collector,
@@ -137,7 +137,6 @@ impl Storage {
         rule: HistoryRule<'_>,
         table: &Arc<Table>,
     ) -> io::Result<()> {
-        writer.sweep.pass(table);
         // A failed read marks the table as damaged.
         let mut items = table.items(table.meta.start).map_while(Result::ok);
         if items.all(|found| rule.shows(&found.item)) {

@@ -287,7 +287,10 @@ impl Storage {
                 self.thin(writer, durable, rule, table)
             }
             HistoryRewrite::Purge => self.purge_history(writer, durable, rule, view),
-            HistoryRewrite::Sweep(table) => self.sweep_history(writer, durable, rule, table),
+            HistoryRewrite::Sweep(table) => {
+                writer.sweep.pass(table);
+                self.sweep_history(writer, durable, rule, table)
+            }
             HistoryRewrite::Merge(tables) => self.rewrite_history(writer, durable, rule, tables),
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bitacora_os::disk::Disk;
 use bitacora_state::command::{
-    Annotation, Command, Cutoff, Cutoffs, HistoryLimit, Proposal, Retention,
+    Annotation, Command, Cutoff, Cutoffs, HistoryLimit, Proposal, Retention, SparedCutoffs,
 };
 use bitacora_state::{CLOCK_SKEW_MAX_MS, StateView};
 use bitacora_tables::Storage;
@@ -159,7 +159,8 @@ impl RetentionTask {
             raft.storage().raise_cutoffs(raft.unapplied_cutoffs().await);
         }
         let limits = self.majority_limits(&status, own_limits);
-        self.enforce_limits(&mut leading, limits).await;
+        let spared = self.spared_cutoffs(limits).await?;
+        self.enforce_limits(&mut leading, limits, spared).await;
         self.leading = Some(leading);
         Ok(())
     }
@@ -235,11 +236,32 @@ impl RetentionTask {
         HistoryLimits::of_majority(&voters, voters.len() / 2 + 1)
     }
 
-    /// Proposes retentions if the history is beyond these limits.
-    async fn enforce_limits(&self, leading: &mut Leading, limits: HistoryLimits) {
+    /// The cutoffs that the spared changes need next, to stay within these limits.
+    async fn spared_cutoffs(&self, limits: HistoryLimits) -> io::Result<SparedCutoffs> {
+        let raft = &self.consensus.raft;
+        let view = raft.view().without_files();
+        let current = view.cutoffs().spared;
+        let stop = raft.context().tasks.stop_token();
+        let node = raft.clone();
+        let should_stop = move || stop.is_requested() || node.divergence().is_suspect();
+        let find = move |storage: &Storage| {
+            storage.spared_cutoffs_for_size(limits.max_bytes, &view, should_stop)
+        };
+        let found = raft.write_storage("retention", find).await?;
+        Ok(found.unwrap_or(current))
+    }
+
+    /// Proposes retentions if the history is beyond these limits, or `spared` has risen.
+    async fn enforce_limits(
+        &self,
+        leading: &mut Leading,
+        limits: HistoryLimits,
+        spared: SparedCutoffs,
+    ) {
         let search = self.plan_search(leading, limits);
         let raft = self.consensus.raft.clone();
-        let find = move || find_retentions(&raft.view().blocking(), raft.storage(), &search);
+        let find =
+            move || find_retentions(&raft.view().blocking(), raft.storage(), &search, spared);
         let tasks = &self.consensus.raft.context().tasks;
         // The task fails only after a panic, or when the runtime shuts down.
         let Ok(found) = tasks.spawn_blocking("retention", find).await else {
@@ -338,15 +360,25 @@ fn read_clocks(consensus: &Consensus) -> Reading {
 }
 
 /// The retentions for the limits that are reached. Blocks.
-fn find_retentions(view: &StateView, storage: &Storage, search: &Search) -> Vec<Retention> {
+fn find_retentions(
+    view: &StateView,
+    storage: &Storage,
+    search: &Search,
+    spared: SparedCutoffs,
+) -> Vec<Retention> {
     let by_age =
         cutoff_for_age(view, search).map(|cutoff| view.retention(cutoff, HistoryLimit::Age, None));
-    let by_size = retention_for_size(view, storage, search);
+    let by_size = retention_for_size(view, storage, search, spared);
     by_age.into_iter().chain(by_size).collect()
 }
 
 /// The retention that brings the history down to its maximum size, if it is larger.
-fn retention_for_size(view: &StateView, storage: &Storage, search: &Search) -> Option<Retention> {
+fn retention_for_size(
+    view: &StateView,
+    storage: &Storage,
+    search: &Search,
+    spared: SparedCutoffs,
+) -> Option<Retention> {
     let current = view.cutoff();
     let cutoff = cutoff_for_size(view, storage, search)
         .filter(|cutoff| cutoff.index > current.index)
@@ -355,7 +387,7 @@ fn retention_for_size(view: &StateView, storage: &Storage, search: &Search) -> O
         .unwrap_or(current);
     let wanted = Cutoffs {
         records: cutoff.index,
-        spared: storage.spared_cutoffs_for_size(search.limits.max_bytes),
+        spared,
     };
     let raised = view.cutoffs().max(wanted);
     (raised != view.cutoffs())

@@ -392,35 +392,43 @@ fn run_leader(max_bytes: u64, writes: impl Iterator<Item = Write>) -> (Node, u64
         },
     });
     let mut node = Node::open(&MemDisk::new()).unwrap();
-    let apply = |node: &mut Node, command| {
-        let proposal = Model::new([command]).0.remove(0).proposal;
-        node.state
-            .apply_blocking(at(node.next()), Some(proposal))
-            .unwrap();
-    };
     let mut peak_bytes = 0;
     for command in commands {
-        apply(&mut node, command);
+        apply_command(&mut node, command);
         if !node.storage.is_flush_due(node.state.current()) {
             continue;
         }
         node.checkpoint().unwrap();
-        let cutoff = node
-            .storage
-            .cutoff_for_size(max_bytes, &(u64::MAX..u64::MAX));
-        let spared = node.storage.spared_cutoffs_for_size(max_bytes);
-        let view = node.state.view().blocking();
-        let retention = view.retention(
-            cutoff.unwrap_or(view.cutoff()),
-            HistoryLimit::Size,
-            Some(spared),
-        );
-        drop(view);
-        apply(&mut node, Command::Retention(retention));
-        node.follow().unwrap();
+        enforce_limit(&mut node, max_bytes);
         peak_bytes = peak_bytes.max(node.storage.usage().history_bytes);
     }
     (node, peak_bytes)
+}
+
+fn apply_command(node: &mut Node, command: Command) {
+    let proposal = Model::new([command]).0.remove(0).proposal;
+    node.state
+        .apply_blocking(at(node.next()), Some(proposal))
+        .unwrap();
+}
+
+/// Applies the next retention of a leader with this limit, and lets the files follow it.
+fn enforce_limit(node: &mut Node, max_bytes: u64) {
+    let view = node.state.view().blocking();
+    let cutoff = node
+        .storage
+        .cutoff_for_size(max_bytes, &(u64::MAX..u64::MAX));
+    let spared = node
+        .storage
+        .spared_cutoffs_for_size(max_bytes, &view, || false);
+    let retention = view.retention(
+        cutoff.unwrap_or(view.cutoff()),
+        HistoryLimit::Size,
+        Some(spared.unwrap()),
+    );
+    drop(view);
+    apply_command(node, Command::Retention(retention));
+    node.follow().unwrap();
 }
 
 fn versions(node: &Node, number: u64) -> usize {
@@ -474,6 +482,35 @@ fn garbage_in_sparse_tables_does_not_push_out_a_quiet_key() {
     let (node, _) = run_leader(200_000, commands);
     assert!(node.records_start() > 2500);
     assert_eq!(versions(&node, 0), 3);
+}
+
+#[test]
+fn the_changes_of_deleted_keys_do_not_push_out_a_last_change_when_the_limit_falls() {
+    let large_keys = || 1000..1080;
+    let writes = [Write::Put(0)]
+        .into_iter()
+        .chain(large_keys().flat_map(|number| [Write::Put(number); 2]))
+        .chain((2000..2012).flat_map(|number| [Write::Put(number); 10]))
+        .chain([Write::Put(1); 400]);
+    let (mut node, _) = run_leader(300_000, writes);
+    let cutoffs = node.state.current().cutoffs().spared;
+    assert!(cutoffs.earlier_changes > index(160), "{cutoffs:?}");
+    assert_eq!([0, 1000].map(|number| versions(&node, number)), [1, 1]);
+
+    for number in large_keys() {
+        let delete = Command::Delete {
+            key: key(number),
+            precondition: Precondition::None,
+        };
+        apply_command(&mut node, delete);
+    }
+    for _ in 0..5 {
+        enforce_limit(&mut node, 100_000);
+    }
+    assert_eq!(versions(&node, 0), 1);
+    let tables = node.storage.snapshot().unwrap().tables.clone();
+    let spared_bytes = tables.history_bytes() - tables.complete_history_bytes();
+    assert!(spared_bytes <= 50_000, "{spared_bytes}");
 }
 
 #[test]
