@@ -455,15 +455,16 @@ impl Store {
         principal: Option<&Principal>,
         id: LeaseId,
     ) -> Result<LeaseReport, StoreError> {
-        self.keep_alive_at_most(principal, id, Duration::MAX)
+        self.keep_alive_at_most(principal, id, |_| Duration::MAX)
     }
 
-    /// Like [`Store::keep_alive`], with an upper limit on the time.
+    /// Like [`Store::keep_alive`], with an upper limit on the time. No other keep-alive comes
+    /// between the state that `ttl_max` gets and this one.
     pub(super) fn keep_alive_at_most(
         &self,
         principal: Option<&Principal>,
         id: LeaseId,
-        ttl_max: Duration,
+        ttl_max: impl FnOnce(&StateView) -> Duration,
     ) -> Result<LeaseReport, StoreError> {
         let (mut deadlines, view) = self.advance_deadlines().ok_or(StoreError::NotLeader)?;
         Self::check_lease_rights(&view, principal, id)?;
@@ -471,7 +472,7 @@ impl Store {
             .lease(id)
             .filter(|lease| !deadlines.is_expiring(id, *lease));
         let lease = lease.ok_or(StoreError::NoSuchLease(id))?;
-        let remaining = ttl_max.min(Duration::from_millis(lease.ttl_ms));
+        let remaining = ttl_max(&view).min(Duration::from_millis(lease.ttl_ms));
         deadlines.set(id, lease.granted, remaining, DeadlineSource::KeepAlive);
         Ok(LeaseReport::new(id, lease, remaining))
     }

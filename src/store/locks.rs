@@ -10,18 +10,15 @@
 
 use std::time::Duration;
 
-use bitacora_state::command::txn::{
-    Condition, Field, KeyRange, Operand, Relation, Txn, TxnError, TxnOp,
-};
-use bitacora_state::command::{Command, Principal, Typing};
-use bitacora_state::{ChangePage, KeyChange};
-use bitacora_types::{Index, IndexEntry, Key, LeaseId, Value};
-use tokio::time::{Instant, sleep, timeout};
+use bitacora_state::command::Principal;
+use bitacora_state::command::txn::{KeyRange, TxnError};
+use bitacora_state::{ChangePage, KeyChange, StateView};
+use bitacora_types::{Index, IndexEntry, Key, LeaseId};
+use itertools::Itertools as _;
+use tokio::time::{sleep, timeout};
 
-use super::{Consistency, Store, StoreError, WriteOptions};
+use super::{LeaseReport, Store, StoreError};
 
-/// Time that is left at the end for the response.
-const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 /// Pause before the queue is read again, if the changes of its keys are no longer in memory.
 const COMPACTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The queue is read again after this time. The owner may have taken its key out of its lease, and
@@ -29,45 +26,8 @@ const COMPACTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a client without a lease of its own stays in the queue after its node has died.
 const WAITER_TTL: Duration = Duration::from_secs(10);
-/// Maximum keys below the name of a lock. Other requests wait while the leader reads these keys.
+/// Maximum keys below the name of a lock. Other requests wait while a node reads these keys.
 const KEYS_MAX: usize = 10_000;
-
-/// A request for a lock.
-#[derive(Debug, Clone)]
-pub struct LockRequest {
-    /// The name of the lock.
-    pub name: Key,
-    /// What others see of the client.
-    pub value: Value,
-    /// The client's lease.
-    pub lease: LeaseId,
-    /// If the client has no lease of its own: the duration of the new lease.
-    pub ttl_ms: Option<u64>,
-    /// How many clients may have the lock at the same time.
-    pub slots: usize,
-    /// The client's token.
-    pub principal: Option<Principal>,
-}
-
-impl LockRequest {
-    /// Whether the client has brought a lease. Otherwise joining the queue grants one.
-    const fn has_own_lease(&self) -> bool {
-        self.ttl_ms.is_none()
-    }
-
-    /// The key of the client in the queue: `NAME/LEASE`.
-    fn key(&self) -> Result<Key, StoreError> {
-        let key = [
-            self.name.as_bytes(),
-            b"/",
-            self.lease.to_string().as_bytes(),
-        ]
-        .concat();
-        Key::new(key).map_err(|why| StoreError::Internal {
-            reason: why.to_string(),
-        })
-    }
-}
 
 impl Store {
     /// An id for a new lease.
@@ -93,9 +53,7 @@ impl Store {
             if scanned >= KEYS_MAX {
                 return Err(StoreError::TxnFailed(TxnError::TooManyKeys(KEYS_MAX)));
             }
-            // A key that was taken out of its lease by mistake counts until the lease ends.
-            let lease = parse_lease_id(&keys, key).and_then(|lease| view.lease(lease));
-            if lease.is_some_and(|lease| lease.granted <= entry.metadata().create_index) {
+            if is_client(&view, &keys, key, entry) {
                 lock_queue.push((key.clone(), entry.clone()));
             }
         }
@@ -103,188 +61,55 @@ impl Store {
         Ok(lock_queue)
     }
 
-    /// Puts a client at the end of the queue, unless it is there already. Call this on the leader,
-    /// in a task of its own: if the request is cancelled, the lease must still get its short TTL.
-    ///
-    /// # Errors
-    /// Those of [`Store::confirm_leadership`] and [`Store::write`].
-    pub async fn join_lock_queue(
-        &self,
-        request: &LockRequest,
-        options: WriteOptions,
-    ) -> Result<(), StoreError> {
-        let key = request.key()?;
-        let lease = Some(request.lease);
-        // A client that repeats its request is in the queue already, and needs no write.
-        if request.has_own_lease() {
-            self.confirm_leadership(options.deadline).await?;
-            if self.get(&key, Consistency::Linearizable).value.is_some() {
-                return Ok(());
-            }
-        }
-
-        let is_new = Condition {
-            keys: KeyRange::from(&key),
-            relation: Relation::Equal,
-            operand: Operand::Number(Field::Version, 0),
-        };
-        let grant = request.ttl_ms.map(|ttl_ms| TxnOp::Grant { lease, ttl_ms });
-        let put = TxnOp::Put {
-            key: key.clone(),
-            value: request.value.clone(),
-            typing: Typing::Exact,
-            expiry: lease.into(),
-        };
-        let then = grant.into_iter().chain([put]).collect();
-        let txn = Txn {
-            conditions: vec![is_new],
-            then,
-            ..Txn::default()
-        };
-        self.write(&Command::Txn(txn), &options).await?;
-
-        // A client that must wait gets the short TTL at once: if its node has died meanwhile,
-        // nobody calls `wait_for_lock`. Errors are ignored here, because they must not hide that
-        // the write has succeeded. `wait_for_lock` repeats these steps and reports them.
-        if !request.has_own_lease()
-            && let Ok(lock_queue) = self.lock_queue(request.name.as_bytes())
-            && let Some(position) = queue_position(&lock_queue, &key)
-            && position >= request.slots
-        {
-            let _ = self.keep_alive_at_most(request.principal.as_ref(), request.lease, WAITER_TTL);
-        }
-        Ok(())
-    }
-
-    /// Waits until a client in the queue holds the lock, and returns its key. Call this on the
-    /// leader.
-    ///
-    /// Keeps the lease alive meanwhile. A lease that was granted for this request gets at most
-    /// `WAITER_TTL` at a time, so that the client soon leaves the queue if its node dies. It gets
-    /// its full TTL with the lock.
-    ///
-    /// # Errors
-    /// [`StoreError::LockHeld`] if others had the lock when the queue was last read, and
-    /// [`StoreError::NoSuchLease`] if the client is no longer in the queue. Also those of
-    /// [`Store::confirm_leadership`], [`Store::lock_queue`] and [`Store::keep_alive`].
-    pub async fn wait_for_lock(
-        &self,
-        request: &LockRequest,
-        deadline: Instant,
-    ) -> Result<(Key, IndexEntry), StoreError> {
-        let own_key = request.key()?;
-        let name = request.name.as_bytes();
-        let lease = request.lease;
-        let principal = request.principal.as_ref();
-        loop {
-            let leadership = self.leadership();
-            if let Err(error) = self.confirm_leadership(deadline).await {
-                return Err(self.explain_failed_barrier(request, &own_key, error));
-            }
-
-            let changes_from = self.next_index();
-            let mut queue = self.lock_queue(name)?;
-            let position =
-                queue_position(&queue, &own_key).ok_or(StoreError::NoSuchLease(lease))?;
-            if position < request.slots {
-                self.keep_alive(principal, lease)?;
-                return Ok(queue.swap_remove(position));
-            }
-
-            let ttl_max = if request.has_own_lease() {
-                Duration::MAX
-            } else {
-                WAITER_TTL
-            };
-            let remaining = self
-                .keep_alive_at_most(principal, lease, ttl_max)?
-                .remaining;
-            let to_leave = position.saturating_sub(request.slots).saturating_add(1);
-            let own_index = create_index(&queue.swap_remove(position));
-            let (holder, _) = queue.swap_remove(0);
-
-            let now = Instant::now();
-            if now + RESPONSE_MARGIN >= deadline {
-                return Err(StoreError::LockHeld { holder });
-            }
-            let next_poll = (deadline - RESPONSE_MARGIN).min(now + POLL_INTERVAL);
-            // All branches are cancel-safe. A new leader must learn that this client still waits.
-            tokio::select! {
-                () = self.wait_for_predecessors(name, own_index, to_leave, changes_from) => {}
-                () = self.keep_waiter_alive(request, ttl_max, remaining) => {}
-                _ = self.wait_for_leader_change(&leadership, next_poll) => {}
-            }
-        }
-    }
-
-    /// The error for a waiting client whose read barrier has failed with `error`. A leader that is
-    /// only busy still knows who has the lock, and reports that instead of a timeout.
-    fn explain_failed_barrier(
-        &self,
-        request: &LockRequest,
-        own_key: &Key,
-        error: StoreError,
-    ) -> StoreError {
-        let is_busy = matches!(error, StoreError::ReadTimeout { .. })
-            && self.is_fresh(Some(self.leader_lease()));
-        if !is_busy {
-            return error;
-        }
-        let mut queue = match self.lock_queue(request.name.as_bytes()) {
-            Ok(queue) => queue,
-            Err(queue_error) => return queue_error,
-        };
-        if queue_position(&queue, own_key).is_some_and(|position| position >= request.slots) {
-            let (holder, _) = queue.swap_remove(0);
-            return StoreError::LockHeld { holder };
-        }
-        error
-    }
-
-    /// Waits until the key that was created at `own` is the first in the queue. False if the key is
-    /// gone. Any node may wait that has applied `own`: keys before it never come back.
+    /// Waits until the client whose `key` was created at `created` is among the first `slots` of
+    /// the queue. False if it has left the queue. Any node may wait that has applied `created`:
+    /// keys before it never come back.
     ///
     /// # Errors
     /// As [`Store::lock_queue`].
-    pub async fn wait_until_first_in_queue(
+    pub async fn wait_for_turn(
         &self,
         name: &[u8],
-        own: Index,
+        key: &Key,
+        created: Index,
+        slots: usize,
     ) -> Result<bool, StoreError> {
+        let is_own =
+            |client: &(Key, IndexEntry)| client.0 == *key && create_index(client) == created;
         loop {
             let next = self.next_index();
-            let position = self
-                .lock_queue(name)?
-                .iter()
-                .position(|client| create_index(client) == own);
-            match position {
-                None => return Ok(false),
-                Some(0) => return Ok(true),
-                Some(predecessors) => {
-                    let left = self.wait_for_predecessors(name, own, predecessors, next);
-                    // After a timeout, the queue is read again too.
-                    let _ = timeout(POLL_INTERVAL, left).await;
-                }
+            let Some(position) = self.lock_queue(name)?.iter().position(is_own) else {
+                return Ok(false);
+            };
+            if position < slots {
+                return Ok(true);
             }
+            let left = self.wait_for_predecessors(name, created, position - slots + 1, next);
+            // After a timeout, the queue is read again too.
+            let _ = timeout(POLL_INTERVAL, left).await;
         }
     }
 
-    /// Keeps the lease of a waiting client alive until that fails.
-    async fn keep_waiter_alive(
+    /// Like [`Store::keep_alive`], for a lease that a node has granted for a client in the queue of
+    /// a lock with so many `slots`. While the client waits, the lease gets at most `WAITER_TTL`.
+    ///
+    /// The leader decides whether it waits, so a late request cannot shorten the lease of a holder.
+    ///
+    /// # Errors
+    /// As [`Store::keep_alive`].
+    pub fn keep_waiter_alive(
         &self,
-        request: &LockRequest,
-        ttl_max: Duration,
-        mut remaining: Duration,
-    ) {
-        let principal = request.principal.as_ref();
-        let lease = request.lease;
-        loop {
-            sleep(remaining / 3).await;
-            let Ok(kept) = self.keep_alive_at_most(principal, lease, ttl_max) else {
-                return;
-            };
-            remaining = kept.remaining;
-        }
+        principal: Option<&Principal>,
+        lease: LeaseId,
+        slots: usize,
+    ) -> Result<LeaseReport, StoreError> {
+        self.keep_alive_at_most(principal, lease, |view| {
+            if is_waiting(view, lease, slots) {
+                WAITER_TTL
+            } else {
+                Duration::MAX
+            }
+        })
     }
 
     /// Waits until `to_leave` clients whose keys were created before the index `own` have left the
@@ -328,6 +153,34 @@ impl Store {
     }
 }
 
+/// Whether this key below the name of a lock belongs to a client in its queue. A key that was taken
+/// out of its lease by mistake counts until the lease ends.
+fn is_client(view: &StateView, lock_keys: &KeyRange, key: &Key, entry: &IndexEntry) -> bool {
+    let lease = parse_lease_id(lock_keys, key).and_then(|lease| view.lease(lease));
+    lease.is_some_and(|lease| lease.granted <= entry.metadata().create_index)
+}
+
+/// Whether the only key of this lease is in the queue of a lock, behind `slots` clients or more.
+fn is_waiting(view: &StateView, lease: LeaseId, slots: usize) -> bool {
+    let Ok(key) = view.lease_keys(lease).exactly_one() else {
+        return false;
+    };
+    let suffix = format!("/{lease}");
+    let Some(name) = key.as_bytes().strip_suffix(suffix.as_bytes()) else {
+        return false;
+    };
+    let Some(own) = view.get(key) else {
+        return false;
+    };
+    let lock_keys = lock_key_range(name);
+    let predecessors = view
+        .range(&lock_keys)
+        .take(KEYS_MAX)
+        .filter(|(_, entry)| entry.metadata().create_index < own.metadata().create_index)
+        .filter(|(key, entry)| is_client(view, &lock_keys, key, entry));
+    predecessors.take(slots).count() == slots
+}
+
 /// The index at which a client has joined the queue.
 fn create_index((_, entry): &(Key, IndexEntry)) -> Index {
     entry.metadata().create_index
@@ -341,11 +194,6 @@ fn departed_client(change: &KeyChange) -> Option<Index> {
         Some(after) if after.metadata().create_index == created => None,
         _ => Some(created),
     }
-}
-
-/// How many clients are in the queue before this key.
-fn queue_position(lock_queue: &[(Key, IndexEntry)], own: &Key) -> Option<usize> {
-    lock_queue.iter().position(|(key, _)| key == own)
 }
 
 /// The keys of the clients in the queue of a lock: `NAME/…`.

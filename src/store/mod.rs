@@ -48,7 +48,7 @@ pub use self::error::{
     DiskShortage, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome, is_definitive_status,
 };
 pub use self::leases::LeaseReport;
-pub use self::locks::{LockRequest, lock_key_range};
+pub use self::locks::lock_key_range;
 pub use self::members::{
     ChangeError, ChangePlan, ClusterHealth, Force, Liveness, MemberStatus, MembershipChange,
     TransferError,

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bitacora_os::process::{Termination, kill};
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
-use crate::fixtures::leases::{exists, lock_until_timed_out};
+use crate::fixtures::leases::exists;
 use crate::support;
 use support::cluster::{Cluster, Node};
-use support::http::{delete, get, post, put, send_request};
+use support::http::{Request, delete, get, post, put, send_request};
 use support::process::{Process, command};
 use support::{BITACORA, WAIT_TIMEOUT, consistently, eventually};
 
@@ -358,35 +358,55 @@ fn a_lock_waiter_does_not_delay_shutdown() {
 }
 
 #[test]
-fn a_late_duplicate_request_does_not_dequeue_the_waiter() {
+fn a_waiter_has_a_short_lease_and_no_late_keep_alive_shortens_that_of_a_holder() {
     let cluster = Cluster::start_three();
     let leader = &cluster.nodes[cluster.leader()];
-    let lock = |more: &str| post(format!("/v1/locks/deploy?{more}"), "x").timeout(WAIT_TIMEOUT);
-    let first = leader
-        .send(&lock("ttl=60s"))
-        .expect_status(200)
-        .field("lease");
-    // A follower sends the lease that it has chosen for its client.
-    let forwarded = |timeout: &str| {
-        let request = lock(&format!("lease=77&ttl=60s&timeout={timeout}"));
-        request.header("Bitacora-Forwarded", "node9")
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    let lock = post("/v1/locks/deploy?ttl=1h&timeout=60s", "x").timeout(WAIT_TIMEOUT);
+    let lease_path = |client: Json| format!("/v1/leases/{}", client["lease"].as_str().unwrap());
+    let remaining_ms = |request: &Request| {
+        let lease = leader.send(request).expect_status(200);
+        lease.field("remaining_ms").as_u64().unwrap()
     };
+    let first = lease_path(leader.send(&lock).expect_status(200).json());
+
     std::thread::scope(|scope| {
-        let second = scope.spawn(|| leader.send(&forwarded("60s")));
+        let waiter = scope.spawn(|| follower.send(&lock));
         wait_for_queue_length(leader, 2);
-        assert_eq!(
-            lock_until_timed_out(leader, &forwarded("300ms")).code(),
-            "lock_held"
-        );
-        let first = first.as_str().unwrap();
-        leader
-            .send(&delete(format!("/v1/leases/{first}")))
-            .expect_status(200);
-        assert_eq!(
-            second.join().unwrap().expect_status(200).field("lease"),
-            "0000000000000077"
-        );
+        let queue = leader.send(&get("/v1/locks/deploy")).field("queue");
+        let second = lease_path(queue[1].clone());
+        eventually("the waiter has a short lease", WAIT_TIMEOUT, || {
+            (remaining_ms(&get(&second)) <= 10_000).then_some(())
+        });
+
+        leader.send(&delete(first)).expect_status(200);
+        waiter.join().unwrap().expect_status(200);
+        assert!(remaining_ms(&get(&second)) > 3_000_000);
+        let late = post(format!("{second}/keepalive"), "").header("Bitacora-Lock-Slots", "1");
+        assert_eq!(remaining_ms(&late), 3_600_000);
     });
+}
+
+#[test]
+fn a_waiter_keeps_its_position_when_the_leader_dies() {
+    let mut cluster = Cluster::start_three();
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
+    let lock = post("/v1/locks/deploy?ttl=1h&timeout=60s", "x").timeout(WAIT_TIMEOUT);
+    let first = cluster.nodes[leader].send(&lock).expect_status(200);
+    let port = cluster.nodes[follower].port;
+    let waiter = std::thread::spawn(move || send_request(port, &lock).unwrap());
+    wait_for_queue_length(&cluster.nodes[follower], 2);
+    let queue = cluster.nodes[follower]
+        .send(&get("/v1/locks/deploy"))
+        .field("queue");
+
+    cluster.nodes[leader].kill();
+    let leader = &cluster.nodes[cluster.leader()];
+    let release = format!("/v1/leases/{}", first.field("lease").as_str().unwrap());
+    leader.send(&delete(release)).expect_status(200);
+    let second = waiter.join().unwrap().expect_status(200);
+    assert_eq!(second.field("token"), queue[1]["token"]);
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Sends HTTP requests to other nodes, for what only the leader knows: the deadlines of leases, the
 //! clocks and the progress of the members. Writes go as `proposals`, and reads of keys stay here.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,18 +13,17 @@ use bitacora_telemetry::{Span, TraceContext};
 use bitacora_types::{NodeName, RaftId};
 use bytes::Bytes;
 use futures_util::TryFutureExt;
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 
 use super::error::{ApiError, SendError};
 use super::headers::{
     ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
-    MESSAGE, TRACEPARENT,
+    LOCK_SLOTS, MESSAGE, TRACEPARENT,
 };
-use super::paths::LOCKS_PREFIX;
 use super::route::{self, Retry, Routing};
 use crate::api::App;
-use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome, is_definitive_status};
+use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome};
 
 /// The leader gets a tenth less time than is left, so that its response can arrive in time. These
 /// are the limits of that margin.
@@ -38,10 +36,11 @@ const LOST_CHANGE_ADVICE: &str =
     "Look at GET /v1/cluster or GET /v1/tokens to see whether the change was made";
 
 /// Headers of a client's request that the leader needs.
-const FORWARDED_REQUEST_HEADERS: [HeaderName; 4] = [
+const FORWARDED_REQUEST_HEADERS: [HeaderName; 5] = [
     header::ACCEPT,
     header::AUTHORIZATION,
     header::CONTENT_TYPE,
+    LOCK_SLOTS,
     MESSAGE,
 ];
 
@@ -67,8 +66,6 @@ pub(crate) struct Request<'a> {
     pub may_forward: bool,
     /// Whether the leader may get this request twice without harm, although it is no read.
     pub is_idempotent: bool,
-    /// Whether it waits for a lock at the leader. Then it does not count as work in flight.
-    pub is_lock_wait: bool,
     pub budget: Budget,
 }
 
@@ -87,7 +84,7 @@ impl Request<'_> {
             redirect: (!self.may_forward).then_some(&self.uri),
             is_forwarded: self.headers.contains_key(FORWARDED_BY),
             retry,
-            bytes: (!self.is_lock_wait).then_some(self.body.len()),
+            bytes: self.body.len(),
         }
     }
 }
@@ -335,16 +332,6 @@ async fn send(
     let sent = send_as_tenant(app, &leader, forwarded, &request.budget, request.deadline).await;
     let response = sent.inspect_err(SendError::annotate_span)?;
     Span::current().set_attribute("http.response.status_code", u64::from(response.status));
-
-    // An earlier attempt to wait for the lock may have joined the queue, which the outcome in the
-    // leader's error does not cover. So the response is turned into an error instead of being
-    // relayed, and `route` can correct its outcome.
-    if request.is_lock_wait
-        && !is_definitive_status(response.status)
-        && let Some(error) = ApiError::from_problem_json(&response.body)
-    {
-        return Err(error.into());
-    }
     Ok(relay_response(response))
 }
 
@@ -358,17 +345,7 @@ fn with_timeout(uri: &Uri, remaining: Duration) -> String {
     let others = pairs.filter(|pair| !pair.is_empty() && !is_timeout(pair));
     let timeout = format!("timeout={}ms", remaining.as_millis().max(1));
     let query: Vec<&str> = others.chain([timeout.as_str()]).collect();
-    format!("{}?{}", encode_key_in_path(uri.path()), query.join("&"))
-}
-
-/// The path with the name of its lock percent-encoded. HTTP clients resolve `.` and `..` between
-/// slashes, which would change the name.
-fn encode_key_in_path(path: &str) -> Cow<'_, str> {
-    let Some(key) = path.strip_prefix(LOCKS_PREFIX) else {
-        return path.into();
-    };
-    let key: Vec<u8> = percent_decode_str(key).collect();
-    format!("{LOCKS_PREFIX}{}", percent_encode(&key, NON_ALPHANUMERIC)).into()
+    format!("{}?{}", uri.path(), query.join("&"))
 }
 
 /// The response of another node, for the client.
@@ -389,21 +366,6 @@ pub(crate) fn relay_response(upstream: HttpResponse) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn forwarded_key_is_not_path_normalized() {
-        for (key, sent) in [
-            ("a/../b", "a%2F%2E%2E%2Fb"),
-            ("x%5Cz", "x%5Cz"),
-            ("%2e%2E", "%2E%2E"),
-        ] {
-            assert_eq!(
-                encode_key_in_path(&format!("/v1/locks/{key}")),
-                format!("/v1/locks/{sent}")
-            );
-        }
-        assert_eq!(encode_key_in_path("/v1/kv"), "/v1/kv");
-    }
 
     #[test]
     fn forwarded_request_carries_remaining_timeout() {

@@ -1,111 +1,235 @@
-//! What both APIs need for a client that waits for a lock: limits, and its removal from the queue.
+//! How a client of either API waits for a lock (`docs/adr/0023-locks.md`): the node that has its
+//! request enqueues its key, and watches its own state until it is the client's turn.
 
 use std::time::Duration;
 
-use bitacora_admission::{Budget, Class, Exhausted, Permit};
+use bitacora_admission::{Class, Permit};
 use bitacora_state::command::{Annotation, Command, Principal};
-use bitacora_types::TokenId;
+use bitacora_telemetry::metrics::WriteOp;
+use bitacora_types::{Index, IndexEntry, Key, TokenId, WriteId};
 use tokio::time::Instant;
 
 use super::annotation::author_only;
 use super::auth::access::Access;
 use super::error::ApiError;
 use super::route::{Retry, Routing};
-use super::write;
+use super::{read, write};
 use crate::api::App;
-use crate::store::{Receipt, WriteOptions};
+use crate::store::{Consistency, Receipt, StoreError, WriteOptions};
 
 /// Memory of the task of a waiter.
 const WAITER_BYTES: usize = 8 << 10;
-/// How long a client stays queued after its node was asked to stop, and how long it may then take
-/// to leave.
-pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// How long a client may take to leave the queue when its node stops.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// How long a node tries to remove a waiter, while it cannot write.
 const CLEANUP_TIMEOUT: Duration = Duration::from_hours(1);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Charges a waiter, which may outlive its request, and the copies of its name and value.
-///
-/// # Errors
-/// The tenant has no memory left.
-pub(crate) fn acquire_waiter_permit(budget: &Budget, bytes: usize) -> Result<Permit, Exhausted> {
-    budget.acquire(WAITER_BYTES + 4 * bytes)
+/// What a client asks for.
+pub(crate) struct LockRequest {
+    pub name: Vec<u8>,
+    /// The client's key in the queue: `NAME/LEASE`.
+    pub key: Key,
+    /// How many clients may have the lock at the same time.
+    pub slots: usize,
+    /// The length of the key's value.
+    pub value_bytes: usize,
 }
 
-/// The deadline of one attempt to remove a waiter.
-pub(crate) fn cleanup_deadline(app: &App) -> Instant {
-    let is_stopping = app.tasks.stop_token().is_requested();
-    let timeout = if is_stopping {
-        SHUTDOWN_GRACE
-    } else {
-        app.config.limits.request_timeout
-    };
-    Instant::now() + timeout
+/// One request that waits for a lock. It may outlive that request, to leave the queue.
+pub(crate) struct Waiter {
+    pub app: App,
+    pub request: LockRequest,
+    access: Access,
+    /// For the write that enqueues the key.
+    options: WriteOptions,
+    /// The id of that write. If its response is lost, the id tells it from the writes of other
+    /// requests.
+    write_id: WriteId,
+    /// The client is the author of the writes that remove it.
+    cleanup_annotation: Annotation,
+    _permit: Permit,
 }
 
-/// The client for which a node removes a waiter. It is the author of these commands, which need
-/// none of its rights: its token may have expired.
-#[derive(Clone)]
-pub(crate) struct CleanupAuthor {
-    principal: Option<Principal>,
-    annotation: Annotation,
-}
+impl Waiter {
+    /// Charges a waiter, and the copies of its name and value, to the budget of `options`.
+    ///
+    /// # Errors
+    /// The tenant has no memory left.
+    pub(crate) fn new(
+        app: &App,
+        access: &Access,
+        optional_token: Option<&Principal>,
+        options: WriteOptions,
+        request: LockRequest,
+    ) -> Result<Self, ApiError> {
+        let bytes = request.name.len() + request.value_bytes;
+        let permit = options.budget.acquire(WAITER_BYTES + 4 * bytes)?;
+        Ok(Self {
+            app: app.clone(),
+            request,
+            access: access.clone(),
+            options,
+            write_id: format!("lock-{}", app.store.new_lease_id()).parse()?,
+            cleanup_annotation: author_only(optional_token),
+            _permit: permit,
+        })
+    }
 
-impl CleanupAuthor {
-    pub(crate) fn new(access: &Access, optional_token: Option<&Principal>) -> Self {
-        let principal = access.principal().map(|principal| Principal {
+    /// Proposes the command that sets the key.
+    ///
+    /// # Errors
+    /// Those of [`write::propose`].
+    pub(crate) async fn enqueue(&self, command: Command) -> Result<Receipt, ApiError> {
+        let command = command.with_write_id(Some(self.write_id.clone()));
+        let options = &self.options;
+        let routing = Routing {
+            retry: Retry::IdempotentWrite,
+            ..Routing::new(options.deadline, &options.budget, 0)
+        };
+        let mut meter = write::WriteMeter::start(&self.app, WriteOp::Write, options.trace);
+        meter.set_submitted();
+        let written = Box::pin(write::propose(&self.app, &command, options, &routing)).await;
+        meter.set_result(&written);
+        written
+    }
+
+    /// Waits until the key that was in the queue at `queued_at` holds the lock, and returns its
+    /// entry. `None` if the key has left the queue. `while_waiting` runs only while other clients
+    /// have the lock, and ends the wait if it returns. Cancel-safe.
+    ///
+    /// # Errors
+    /// That of `while_waiting`, the token is no longer valid, this node stops, or it cannot confirm
+    /// that its state is current.
+    pub(crate) async fn wait(
+        &self,
+        queued_at: Index,
+        while_waiting: impl Future<Output = ApiError>,
+    ) -> Result<Option<IndexEntry>, ApiError> {
+        let stop = self.app.tasks.stop_token();
+        // All branches are cancel-safe.
+        tokio::select! {
+            biased;
+            held = self.wait_until_held(queued_at, while_waiting) => held,
+            error = self.access.wait_until_invalid(&self.app) => Err(error.into()),
+            () = stop.wait_until_requested() => Err(StoreError::ShuttingDown.into()),
+        }
+    }
+
+    async fn wait_until_held(
+        &self,
+        queued_at: Index,
+        while_waiting: impl Future<Output = ApiError>,
+    ) -> Result<Option<IndexEntry>, ApiError> {
+        let app = &self.app;
+        let LockRequest {
+            name, key, slots, ..
+        } = &self.request;
+        let is_applied = |applied: &Option<Index>| *applied >= Some(queued_at);
+        app.store
+            .watch_applied()
+            .wait_for(is_applied)
+            .await
+            .map(drop)
+            .map_err(|_| StoreError::ShuttingDown)?;
+
+        // A key that was created later belongs to another request.
+        let own_entry = || {
+            self.entry()
+                .filter(|entry| entry.metadata().create_index <= queued_at)
+        };
+        let Some(entry) = own_entry() else {
+            return Ok(None);
+        };
+        let created = entry.metadata().create_index;
+        // Both branches are cancel-safe.
+        let has_turn = tokio::select! {
+            biased;
+            has_turn = app.store.wait_for_turn(name, key, created, *slots) => has_turn?,
+            error = while_waiting => return Err(error),
+        };
+        if !has_turn {
+            return Ok(None);
+        }
+
+        // This node may be behind, and the key may have expired since.
+        let deadline = Instant::now() + app.config.limits.request_timeout;
+        read::barrier(app, &self.access, Consistency::Linearizable, deadline).await?;
+        Ok(own_entry())
+    }
+
+    /// The key in this node's state.
+    pub(crate) fn entry(&self) -> Option<IndexEntry> {
+        let key = &self.request.key;
+        self.app.store.with_state(|state| state.get(key).cloned())
+    }
+
+    /// The deadline of one attempt to leave the queue.
+    pub(crate) fn cleanup_deadline(&self) -> Instant {
+        let is_stopping = self.app.tasks.stop_token().is_requested();
+        let timeout = if is_stopping {
+            SHUTDOWN_GRACE
+        } else {
+            self.app.config.limits.request_timeout
+        };
+        Instant::now() + timeout
+    }
+
+    /// Prevents the write of [`Self::enqueue`], or returns its receipt if it has been applied.
+    ///
+    /// # Errors
+    /// Those of [`write::propose`].
+    pub(crate) async fn cancel_enqueue(&self, deadline: Instant) -> Result<Receipt, ApiError> {
+        let id = self.write_id.clone();
+        self.propose_cleanup(&Command::Cancel { id }, deadline)
+            .await
+    }
+
+    /// Proposes an idempotent command that removes the client. It needs none of the client's rights,
+    /// because its token may have expired.
+    ///
+    /// # Errors
+    /// Those of [`write::propose`].
+    pub(crate) async fn propose_cleanup(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Receipt, ApiError> {
+        let principal = self.access.principal().map(|principal| Principal {
             token: TokenId::ADMIN,
             ..principal
         });
-        Self {
+        let options = WriteOptions {
+            budget: self.options.budget.with_class(Class::Critical),
             principal,
-            annotation: author_only(optional_token),
-        }
+            annotation: self.cleanup_annotation.clone(),
+            acks: None,
+            durable_on: None,
+            trace: None,
+            deadline,
+        };
+        let routing = Routing {
+            retry: Retry::Idempotent,
+            ..Routing::new(deadline, &options.budget, 0)
+        };
+        write::propose(&self.app, command, &options, &routing).await
     }
-}
 
-/// Proposes an idempotent command that removes a waiter.
-///
-/// # Errors
-/// Those of [`write::propose`].
-pub(crate) async fn propose_cleanup(
-    app: &App,
-    budget: &Budget,
-    command: &Command,
-    author: CleanupAuthor,
-    deadline: Instant,
-) -> Result<Receipt, ApiError> {
-    let budget = budget.with_class(Class::Critical);
-    let options = WriteOptions {
-        budget,
-        principal: author.principal,
-        annotation: author.annotation,
-        acks: None,
-        durable_on: None,
-        trace: None,
-        deadline,
-    };
-    let routing = Routing {
-        retry: Retry::Idempotent,
-        ..Routing::new(deadline, &options.budget, 0)
-    };
-    write::propose(app, command, &options, &routing).await
-}
-
-/// Repeats a failed attempt to remove a waiter, until it succeeds, the node stops or
-/// [`CLEANUP_TIMEOUT`] has passed. The waiter may not expire by itself, because its client may
-/// still renew its lease.
-pub(crate) async fn retry_cleanup<T, F>(app: &App, attempt: impl Fn() -> F)
-where
-    F: Future<Output = Result<T, ApiError>>,
-{
-    let stop = app.tasks.stop_token();
-    let deadline = Instant::now() + CLEANUP_TIMEOUT;
-    while Instant::now() < deadline && stop.sleep(CLEANUP_RETRY_DELAY).await {
-        // Both branches are cancel-safe: the attempt is idempotent.
-        tokio::select! {
-            result = attempt() => if result.is_ok() { return },
-            () = stop.wait_until_requested() => return,
+    /// Repeats a failed attempt to leave the queue, until it succeeds, the node stops or
+    /// [`CLEANUP_TIMEOUT`] has passed. The key may not expire by itself, because its client may
+    /// still renew its lease.
+    pub(crate) async fn retry_cleanup<T, F>(&self, attempt: impl Fn() -> F)
+    where
+        F: Future<Output = Result<T, ApiError>>,
+    {
+        let stop = self.app.tasks.stop_token();
+        let deadline = Instant::now() + CLEANUP_TIMEOUT;
+        while Instant::now() < deadline && stop.sleep(CLEANUP_RETRY_DELAY).await {
+            // Both branches are cancel-safe: the attempt is idempotent.
+            tokio::select! {
+                result = attempt() => if result.is_ok() { return },
+                () = stop.wait_until_requested() => return,
+            }
         }
     }
 }

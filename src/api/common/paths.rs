@@ -8,5 +8,4 @@ pub(crate) const ETCD_BETA_PREFIX: &str = "/v3beta/";
 pub(crate) const ETCD_ROUTE: &str = "/v3/{call}";
 pub(crate) const ETCD_AUTHENTICATE_ROUTE: &str = "/v3/auth/authenticate";
 pub(crate) const LEASES_PREFIX: &str = "/v1/leases/";
-pub(crate) const LOCKS_PREFIX: &str = "/v1/locks/";
 pub(crate) const WRITES_PREFIX: &str = "/v1/writes/";

@@ -30,7 +30,7 @@ const REROUTE_DELAY: Duration = Duration::from_millis(2);
 /// The work of sending a request, besides its body.
 const FORWARD_COST: u64 = 4;
 
-/// Errors of a node that does not lead. It has then changed nothing, or only enqueued a waiter.
+/// Errors of a node that does not lead.
 const NOT_LEADER_CODES: &[ErrorCode] = &[
     ErrorCode::NoLeader,
     ErrorCode::NotLeader,
@@ -59,9 +59,8 @@ pub(crate) struct Routing<'a> {
     /// Another node has sent it, so it is not sent on.
     pub is_forwarded: bool,
     pub retry: Retry,
-    /// The length of its body. `None` if it may wait at the leader for long, and so does not count
-    /// as work in flight.
-    pub bytes: Option<usize>,
+    /// The length of its body.
+    pub bytes: usize,
 }
 
 impl<'a> Routing<'a> {
@@ -74,7 +73,7 @@ impl<'a> Routing<'a> {
             redirect: None,
             is_forwarded: false,
             retry,
-            bytes: Some(bytes),
+            bytes,
         }
     }
 
@@ -263,9 +262,7 @@ impl Attempts<'_> {
         // Waits for the permit for at most half of the remaining time: a write that is sent at the
         // last moment would only end with an unknown outcome.
         let permit_deadline = now + routing.deadline.saturating_duration_since(now) / 2;
-        let cost = routing
-            .bytes
-            .map_or(0, |bytes| FORWARD_COST + bytes as u64 / BYTES_PER_COST_UNIT);
+        let cost = FORWARD_COST + routing.bytes as u64 / BYTES_PER_COST_UNIT;
         // Both branches are cancel-safe: a dropped `acquire_work` takes no permit.
         let permit = tokio::select! {
             biased;

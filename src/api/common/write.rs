@@ -66,7 +66,7 @@ pub(crate) async fn propose(
         .store
         .expected_result_bytes(options.principal.as_ref(), command);
     let routing = Routing {
-        bytes: routing.bytes.map(|bytes| bytes + result_bytes),
+        bytes: routing.bytes + result_bytes,
         ..*routing
     };
     let send = |leader| proposals::send(app, leader, command, options);

@@ -218,7 +218,6 @@ impl Call {
             deadline: self.deadline,
             may_forward: true,
             is_idempotent: false,
-            is_lock_wait: false,
             budget: self.budget.clone(),
         }
     }

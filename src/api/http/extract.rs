@@ -72,7 +72,6 @@ impl Context {
             deadline: self.deadline,
             may_forward: self.may_forward,
             is_idempotent: false,
-            is_lock_wait: false,
             budget: self.budget.clone(),
         }
     }

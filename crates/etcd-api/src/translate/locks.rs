@@ -8,8 +8,7 @@ use super::range::to_lease_id;
 use crate::proto::compare::CompareTarget;
 use crate::proto::request_op::Request::{RequestDeleteRange, RequestPut};
 use crate::proto::{
-    CampaignRequest, Compare, DeleteRangeRequest, KeyValue, LeaderKey, PutRequest, RequestOp,
-    TxnRequest,
+    CampaignRequest, Compare, DeleteRangeRequest, LeaderKey, PutRequest, RequestOp, TxnRequest,
 };
 
 impl CampaignRequest {
@@ -50,16 +49,6 @@ pub fn dequeue_command(key: &Key, set_at: Index, ahead: Option<&(Key, IndexEntry
         conditions,
         ..Txn::from(vec![TxnOp::Delete { keys: key.into() }])
     })
-}
-
-impl KeyValue {
-    /// Succeeds if this key is still queued.
-    pub fn still_queued_txn(&self) -> TxnRequest {
-        TxnRequest {
-            compare: vec![is_queued(&self.key, self.create_revision)],
-            ..TxnRequest::default()
-        }
-    }
 }
 
 impl LeaderKey {

@@ -1,23 +1,31 @@
 //! Leases: `POST /v1/leases`, `GET /v1/leases`, and `GET`, `DELETE` and
 //! `POST …/keepalive` of a single one.
 
+use std::time::Duration;
+
 use axum::Json;
-use axum::http::StatusCode;
-use axum::response::IntoResponse;
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, Method};
+use axum::response::Response;
+use bitacora_admission::Class;
 use bitacora_api_types::{Lease, Leases, NewLease};
 use bitacora_state::command::txn::{TxnOp, TxnOpResult};
 use bitacora_state::command::{Command, Outcome};
 use bitacora_types::{LeaseId, parse_duration, whole_ms};
+use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::api::common::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::key_item;
-use crate::api::common::forward::Served;
+use crate::api::common::forward::{self, Served};
+use crate::api::common::headers::LOCK_SLOTS;
 use crate::api::common::paths::LEASES_PREFIX;
+use crate::api::common::read;
 use crate::api::http::extract::{Context, PathParam, WriteRequest, parse_json_object};
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::http::response::Written;
-use crate::store::{LeaseReport, Store, StoreError};
+use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 
 /// How many keys of each lease are shown.
 const LISTED_KEYS_MAX: usize = 1000;
@@ -44,7 +52,7 @@ pub(crate) async fn grant(mut write: WriteRequest) -> Result<Written, ApiError> 
         return Ok(written);
     };
     // The first response was lost, and the lease may have expired since then.
-    if written.receipt.is_duplicate && has_ended(write.context, lease).await {
+    if written.receipt.is_duplicate && has_ended(&write.context, lease).await {
         return Err(StoreError::NoSuchLease(lease).into());
     }
     Ok(Written {
@@ -84,14 +92,9 @@ fn only_result(written: &Written) -> Option<&TxnOpResult> {
 
 /// Sends a keep-alive for the client of `context`. True if the leader says that the lease has
 /// ended.
-async fn has_ended(mut context: Context, lease: LeaseId) -> bool {
-    let path = format!("{LEASES_PREFIX}{lease}/keepalive");
-    // The id of a lease is hexadecimal, so the path is valid.
-    context.head.uri = path.parse().unwrap_or_default();
-    context.deadline = Instant::now() + context.app.config.limits.request_timeout;
-    context.may_forward = true;
-    let response = keep_alive(PathParam(lease), context).await.into_response();
-    response.status() == StatusCode::NOT_FOUND
+async fn has_ended(context: &Context, lease: LeaseId) -> bool {
+    let renewed = renew(context, lease, None).await;
+    renewed.is_err_and(|error| error.code() == ErrorCode::LeaseNotFound)
 }
 
 /// `POST /v1/leases/{id}/keepalive`.
@@ -99,10 +102,80 @@ pub(crate) async fn keep_alive(
     PathParam(id): PathParam<LeaseId>,
     context: Context,
 ) -> Result<Served<Json<Lease>>, ApiError> {
-    let principal = context.access.principal();
+    let slots = context.head.headers.get(LOCK_SLOTS);
+    let slots = slots.and_then(|slots| slots.to_str().ok()?.parse().ok());
     context
-        .read_on_leader(|store| Ok(to_lease_json(&store.keep_alive(principal.as_ref(), id)?)))
+        .read_on_leader(|store| renew_on_leader(store, &context.access, id, slots))
         .await
+}
+
+/// `lock_slots` is the value of [`LOCK_SLOTS`].
+fn renew_on_leader(
+    store: &Store,
+    access: &Access,
+    id: LeaseId,
+    lock_slots: Option<usize>,
+) -> Result<Lease, StoreError> {
+    let principal = access.principal();
+    let lease = match lock_slots {
+        Some(slots) => store.keep_waiter_alive(principal.as_ref(), id, slots)?,
+        None => store.keep_alive(principal.as_ref(), id)?,
+    };
+    Ok(to_lease_json(&lease))
+}
+
+/// Sends a keep-alive for the client of another request, and returns the time that its lease has
+/// left. `lock_slots` is the value of [`LOCK_SLOTS`].
+pub(super) async fn renew(
+    context: &Context,
+    id: LeaseId,
+    lock_slots: Option<usize>,
+) -> Result<Duration, ApiError> {
+    let app = &context.app;
+    let mut headers = HeaderMap::new();
+    if let Some(credentials) = context.head.headers.get(AUTHORIZATION) {
+        headers.insert(AUTHORIZATION, credentials.clone());
+    }
+    if let Some(slots) = lock_slots {
+        headers.insert(LOCK_SLOTS, slots.into());
+    }
+    let path = format!("{LEASES_PREFIX}{id}/keepalive");
+    let request = forward::Request {
+        method: &Method::POST,
+        // The id of a lease is hexadecimal, so the path is valid.
+        uri: path.parse().unwrap_or_default(),
+        headers: &headers,
+        body: Bytes::new(),
+        trace: None,
+        deadline: Instant::now() + app.config.limits.request_timeout,
+        may_forward: true,
+        is_idempotent: true,
+        budget: context.budget.with_class(Class::Critical),
+    };
+    let renew = || renew_on_leader(&app.store, &context.access, id, lock_slots);
+    let lease = match read::read_or_forward(app, &request, &context.access, renew).await? {
+        Served::Local(lease) => lease,
+        Served::Forwarded(response) => parse_forwarded_lease(response).await?,
+    };
+    Ok(Duration::from_millis(lease.remaining_ms))
+}
+
+/// The lease or the error in the leader's response.
+async fn parse_forwarded_lease(response: Response) -> Result<Lease, ApiError> {
+    let status = response.status();
+    // The whole body is in memory.
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+    let body = body.unwrap_or_default();
+    let parsed = if status.is_success() {
+        serde_json::from_slice(&body).ok().map(Ok)
+    } else {
+        ApiError::from_problem_json(&body).map(Err)
+    };
+    parsed.unwrap_or_else(|| {
+        let detail =
+            format!("the leader's response to a keep-alive is not valid (status {status})");
+        Err(ApiError::new(ErrorCode::Internal, detail))
+    })
 }
 
 /// `GET /v1/leases/{id}`.

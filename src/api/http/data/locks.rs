@@ -1,38 +1,29 @@
 //! Locks: `POST /v1/locks/{name}` waits in the queue, and `GET` lists the queue.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use axum::Json;
-use axum::http::{HeaderMap, Uri};
-use bitacora_admission::{Budget, Permit};
+use axum::http::HeaderMap;
 use bitacora_api_types::{LockClient, LockQueue};
-use bitacora_state::command::txn::{KeyRange, TxnOp};
-use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES};
-use bitacora_tasks::{OnError, StopToken};
-use bitacora_types::{IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use tokio::sync::oneshot;
-use tracing::Instrument as _;
+use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
+use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES, Outcome, Typing};
+use bitacora_tasks::OnError;
+use bitacora_types::{Index, IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
+use tokio::time::{Instant, timeout_at};
 
+use super::leases;
 use super::put::content_type;
-use crate::api::App;
 use crate::api::common::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::item;
-use crate::api::common::forward::{self, Served};
-use crate::api::common::headers::FORWARDED_BY;
-use crate::api::common::lock::{
-    CleanupAuthor, SHUTDOWN_GRACE, acquire_waiter_permit, cleanup_deadline, propose_cleanup,
-    retry_cleanup,
-};
+use crate::api::common::lock::{LockRequest, Waiter};
 use crate::api::common::on_drop::OnDrop;
-use crate::api::common::paths::LOCKS_PREFIX;
 use crate::api::common::{read, route};
 use crate::api::http::extract::{Context, WithBody};
 use crate::api::http::params::{self, Param, ParamKind, Params};
-use crate::store::{
-    Consistency, ErrorCode, LockRequest, StoreError, WriteOptions, WriteOutcome, lock_key_range,
-};
+use crate::store::{Consistency, ErrorCode, StoreError, WriteOutcome, lock_key_range};
 
 const SLOTS_MAX: u64 = 1000;
 const TTL_DEFAULT_MS: u64 = 10_000;
@@ -40,6 +31,7 @@ const TTL_DEFAULT_MS: u64 = 10_000;
 const LISTED_MAX_BYTES: usize = 1 << 20;
 /// `/` and the id of a lease, which follow the name.
 const SUFFIX_BYTES: usize = 17;
+const KEEP_ALIVE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Parameters of `POST /v1/locks/{name}`.
 pub(crate) const ACQUIRE_PARAMS: &[Param] = &[
@@ -66,17 +58,29 @@ pub(crate) const ACQUIRE_PARAMS: &[Param] = &[
     params::FORWARD,
 ];
 
+/// The lease of a client's key.
+#[derive(Clone, Copy)]
+enum LeaseSource {
+    /// The client has brought it, and stays in the queue after an error.
+    Client,
+    /// This node grants it, and revokes it unless the client gets the lock.
+    Node { ttl_ms: u64 },
+}
+
 /// The parameters of a request for a lock.
 struct AcquireParams {
-    /// The client's own lease. Without it, this node chooses one.
-    lease: Option<LeaseId>,
-    /// The TTL of the lease, if it must be granted.
-    ttl_ms: Option<u64>,
+    lease: LeaseId,
+    source: LeaseSource,
     slots: usize,
 }
 
 impl AcquireParams {
-    fn take(params: &mut Params, headers: &HeaderMap) -> Result<Self, ApiError> {
+    /// `new_lease` is for a client that names none.
+    fn take(
+        params: &mut Params,
+        headers: &HeaderMap,
+        new_lease: LeaseId,
+    ) -> Result<Self, ApiError> {
         params::refuse_precondition(headers)?;
         let lease = params
             .text("lease")?
@@ -87,18 +91,20 @@ impl AcquireParams {
                        the same request keeps its position in the queue";
             params::refuse_idempotency_key(headers, why)?;
         }
-        let mut ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
+        let ttl_ms = params.duration("ttl")?.map(params::check_ttl).transpose()?;
         let slots = params.number("slots", 1, SLOTS_MAX)?.unwrap_or(1);
-        // A forwarded request has both if the follower has chosen the lease.
-        if lease.is_some() && ttl_ms.is_some() && !headers.contains_key(FORWARDED_BY) {
-            return Err(params::bad_parameter("ttl", "use lease or ttl, not both"));
-        }
-        if lease.is_none() && ttl_ms.is_none() {
-            ttl_ms = Some(TTL_DEFAULT_MS);
-        }
+        let source = match (lease, ttl_ms) {
+            (Some(_), Some(_)) => {
+                return Err(params::bad_parameter("ttl", "use lease or ttl, not both"));
+            }
+            (Some(_), None) => LeaseSource::Client,
+            (None, _) => LeaseSource::Node {
+                ttl_ms: ttl_ms.unwrap_or(TTL_DEFAULT_MS),
+            },
+        };
         Ok(Self {
-            lease,
-            ttl_ms,
+            lease: lease.unwrap_or(new_lease),
+            source,
             slots: usize::try_from(slots).unwrap_or(usize::MAX),
         })
     }
@@ -108,7 +114,7 @@ impl AcquireParams {
 pub(crate) async fn acquire(
     name: RequestedKeys<Key>,
     WithBody { mut context, body }: WithBody,
-) -> Result<Served<Json<LockClient>>, ApiError> {
+) -> Result<Json<LockClient>, ApiError> {
     let (name, queue) = parse_name(name)?;
     let options = context.write_options()?;
 
@@ -116,109 +122,234 @@ pub(crate) async fn acquire(
     for right in [Right::Write, Right::Read] {
         context.access.check_keys(right, &queue)?;
     }
+    let new_lease = context.app.store.new_lease_id();
     let AcquireParams {
         lease,
-        ttl_ms,
+        source,
         slots,
-    } = AcquireParams::take(&mut context.params, &context.head.headers)?;
-    let Context {
-        app,
-        head,
-        access,
-        may_forward,
-        ..
-    } = &context;
+    } = AcquireParams::take(&mut context.params, &context.head.headers, new_lease)?;
     check_value_len(&body)?;
-    let lock_request = LockRequest {
-        name,
-        value: Value::with_content_type(&body, content_type(&head.headers)?)?,
-        lease: lease.unwrap_or_else(|| app.store.new_lease_id()),
-        ttl_ms,
-        slots,
-        principal: access.principal(),
-    };
-    let permit = acquire_waiter_permit(&options.budget, body.len())?;
-
-    // A forwarded request names the lease that this node has chosen. If it is sent again to the
-    // next leader, that leader then finds the client in the queue, and does not add it twice.
-    let uri = if lease.is_none() && *may_forward {
-        uri_with_lease(&lock_request)
-    } else {
-        head.uri.clone()
-    };
-    let routed = forward::Request {
-        uri,
-        is_idempotent: true,
-        is_lock_wait: true,
-        ..context.to_forward(body)
-    };
-    // A client that disconnects or does not get the lock leaves the queue, unless it has a lease of
-    // its own. The leader leaves this to the node that has chosen the lease: a late copy of the
-    // request must not release a lock that the client has acquired since.
-    let cleanup = OnDrop::new(|| {
-        if lease.is_none() {
-            let author = CleanupAuthor::new(access, context.optional_token.as_ref());
-            let cleanup = dequeue(
-                app.clone(),
-                lock_request.lease,
-                options.budget.clone(),
-                author,
-                permit,
-            );
-            app.tasks.spawn("lock-dequeue", OnError::Log, cleanup);
-        }
-    });
-    let response = wait(app, &routed, &lock_request, &options).await?;
-    let is_acquired = match &response {
-        Served::Local(_) => true,
-        Served::Forwarded(forwarded) => forwarded.status().is_success(),
-    };
-    if is_acquired {
-        cleanup.disarm();
+    let value = Value::with_content_type(&body, content_type(&context.head.headers)?)?;
+    if !context.may_forward {
+        route::require_leader(&context.app, &context.head.uri, context.deadline).await?;
     }
-    Ok(response)
+
+    let request = LockRequest {
+        name: name.as_bytes().to_vec(),
+        key: Key::new([name.as_bytes(), format!("/{lease}").as_bytes()].concat())?,
+        slots,
+        value_bytes: body.len(),
+    };
+    let optional_token = context.optional_token.as_ref();
+    let waiter = Waiter::new(
+        &context.app,
+        &context.access,
+        optional_token,
+        options,
+        request,
+    )?;
+    let acquisition = Acquisition {
+        context: &context,
+        waiter: Arc::new(waiter),
+        lease,
+        source,
+    };
+    Box::pin(acquisition.run(value)).await.map(Json)
 }
 
-/// Enqueues the client at the leader, and waits for its turn. The outcome of an error is about its
-/// key in the queue, which may become the holder.
-async fn wait(
-    app: &App,
-    routed: &forward::Request<'_>,
-    lock_request: &LockRequest,
-    options: &WriteOptions,
-) -> Result<Served<Json<LockClient>>, ApiError> {
-    let is_enqueued = AtomicBool::new(false);
-    let enqueue_and_wait = async || {
-        enqueue(app, lock_request.clone(), options.clone()).await?;
+/// What the HTTP API adds to a [`Waiter`]: a deadline, and the keep-alives of the client's lease.
+struct Acquisition<'a> {
+    context: &'a Context,
+    waiter: Arc<Waiter>,
+    lease: LeaseId,
+    source: LeaseSource,
+}
+
+impl Acquisition<'_> {
+    /// The outcome of an error is about the client's key in the queue, which may become the holder.
+    async fn run(&self, value: Value) -> Result<LockClient, ApiError> {
+        let is_enqueued = AtomicBool::new(false);
+        // It also runs if the client disconnects.
+        let cleanup = OnDrop::new(|| self.spawn_revocation(is_enqueued.load(Ordering::Relaxed)));
+        let queued_at = match self.enqueue(value).await {
+            Ok(queued_at) => queued_at,
+            Err(error) => {
+                if error.write_outcome() == Some(WriteOutcome::NotApplied) {
+                    cleanup.disarm();
+                }
+                return Err(error);
+            }
+        };
         is_enqueued.store(true, Ordering::Relaxed);
-        let client = app
-            .store
-            .wait_for_lock(lock_request, options.deadline)
-            .await?;
-        app.store
-            .load(&options.budget, options.deadline, client)
-            .await
-    };
-    // Cancel-safe: the client leaves the queue.
-    let served = tokio::select! {
-        biased;
-        () = shutdown_grace_elapsed(app.tasks.stop_token()) => {
-            Err(ApiError::from(StoreError::ShuttingDown).with_outcome(WriteOutcome::Unknown))
-        }
-        served = forward::serve_or_forward(app, routed, enqueue_and_wait) => served,
-    };
-    // A TTL is given only for a lease that a node has chosen for the client.
-    let has_own_lease = lock_request.ttl_ms.is_none();
-    match served {
-        Ok(served) => served.try_map(|client| Ok(Json(lock_client(&client)))),
-        Err(error) => Err(match error.code() {
-            // A client with its own lease stays in the queue.
-            ErrorCode::LockHeld if has_own_lease => error.with_outcome(WriteOutcome::Applied),
-            ErrorCode::LockHeld | ErrorCode::LeaseNotFound => error,
-            _ if is_enqueued.load(Ordering::Relaxed) => error.with_outcome(WriteOutcome::Unknown),
-            _ => error,
-        }),
+
+        let held = timeout_at(self.context.deadline, self.wait(queued_at)).await;
+        let client = held
+            .unwrap_or_else(|_| Err(self.timeout_error()))
+            .map_err(|error| self.with_outcome(error))?;
+        cleanup.disarm();
+        Ok(client)
     }
+
+    /// Puts the key at the end of the queue, unless it is there already. Returns an index at which
+    /// it is in the queue.
+    async fn enqueue(&self, value: Value) -> Result<Index, ApiError> {
+        let Context {
+            app,
+            access,
+            deadline,
+            ..
+        } = self.context;
+        // A client that repeats its request needs no write, unless it has left the queue since.
+        if self.waiter.entry().is_some() {
+            read::barrier(app, access, Consistency::Linearizable, *deadline)
+                .await
+                .map_err(|error| self.with_outcome(error.into()))?;
+            if let Some(entry) = self.waiter.entry() {
+                return Ok(entry.metadata().create_index);
+            }
+        }
+        let receipt = self.waiter.enqueue(self.enqueue_command(value)).await?;
+        Ok(receipt.position.index)
+    }
+
+    fn enqueue_command(&self, value: Value) -> Command {
+        let key = &self.waiter.request.key;
+        let lease = Some(self.lease);
+        let is_new = Condition {
+            keys: KeyRange::from(key),
+            relation: Relation::Equal,
+            operand: Operand::Number(Field::Version, 0),
+        };
+        let mut then = Vec::new();
+        if let LeaseSource::Node { ttl_ms } = self.source {
+            then.push(TxnOp::Grant { lease, ttl_ms });
+        }
+        then.push(TxnOp::Put {
+            key: key.clone(),
+            value,
+            typing: Typing::Exact,
+            expiry: lease.into(),
+        });
+        Command::Txn(Txn {
+            conditions: vec![is_new],
+            then,
+            ..Txn::default()
+        })
+    }
+
+    /// Waits for the lock, and then gives the lease its full TTL. Cancel-safe.
+    async fn wait(&self, queued_at: Index) -> Result<LockClient, ApiError> {
+        let held = self.waiter.wait(queued_at, self.keep_alive()).await?;
+        let entry = held.ok_or(StoreError::NoSuchLease(self.lease))?;
+        leases::renew(self.context, self.lease, None).await?;
+
+        let Context {
+            app,
+            budget,
+            deadline,
+            ..
+        } = self.context;
+        let client = (self.waiter.request.key.clone(), entry);
+        let client = app.store.load(budget, *deadline, client).await?;
+        Ok(lock_client(&client))
+    }
+
+    /// Keeps the lease alive while the client waits. Returns when the leader refuses that.
+    async fn keep_alive(&self) -> ApiError {
+        let store = &self.context.app.store;
+        let lock_slots = match self.source {
+            LeaseSource::Client => None,
+            LeaseSource::Node { .. } => Some(self.waiter.request.slots),
+        };
+        loop {
+            let leadership = store.leadership();
+            let pause = match leases::renew(self.context, self.lease, lock_slots).await {
+                Ok(remaining) => remaining / 3,
+                Err(error) if is_refusal(error.code()) => return error,
+                Err(_) => KEEP_ALIVE_RETRY_DELAY,
+            };
+            // A new leader gives each lease its full TTL, until it learns that the client waits.
+            store
+                .wait_for_leader_change(&leadership, Instant::now() + pause)
+                .await;
+        }
+    }
+
+    /// Why the client does not have the lock at its deadline.
+    fn timeout_error(&self) -> ApiError {
+        let store = &self.context.app.store;
+        if let Err(reason) = store.check_in_sync() {
+            return ApiError::new(ErrorCode::NotReady, reason);
+        }
+        let LockRequest {
+            name, key, slots, ..
+        } = &self.waiter.request;
+        let queue = match store.lock_queue(name) {
+            Ok(queue) => queue,
+            Err(error) => return error.into(),
+        };
+        let is_waiting = queue.iter().skip(*slots).any(|(queued, _)| queued == key);
+        match queue.into_iter().next() {
+            Some((holder, _)) if is_waiting => StoreError::LockHeld { holder }.into(),
+            _ => {
+                let detail = "the client has joined the queue, but its turn was not confirmed in \
+                              time; use a longer timeout=";
+                ApiError::new(ErrorCode::Timeout, detail)
+            }
+        }
+    }
+
+    /// Adds the outcome to the error of a client that has been in the queue.
+    fn with_outcome(&self, error: ApiError) -> ApiError {
+        let outcome = match (error.code(), self.source) {
+            (ErrorCode::LockHeld, LeaseSource::Client) => WriteOutcome::Applied,
+            (ErrorCode::LockHeld | ErrorCode::LeaseNotFound, _) => WriteOutcome::NotApplied,
+            _ => WriteOutcome::Unknown,
+        };
+        error.with_outcome(outcome)
+    }
+
+    /// Takes the client out of the queue, unless it has a lease of its own. The task keeps the
+    /// waiter's permit, which bounds the number of these tasks.
+    fn spawn_revocation(&self, is_enqueued: bool) {
+        if matches!(self.source, LeaseSource::Client) {
+            return;
+        }
+        let waiter = self.waiter.clone();
+        let lease = self.lease;
+        let task = async move {
+            let attempt = || revoke(&waiter, lease, is_enqueued);
+            if attempt().await.is_err() {
+                waiter.retry_cleanup(attempt).await;
+            }
+        };
+        let tasks = &self.context.app.tasks;
+        tasks.spawn("lock-dequeue", OnError::Log, task);
+    }
+}
+
+/// Whether a keep-alive with this error would fail again.
+const fn is_refusal(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::LeaseNotFound | ErrorCode::PermissionDenied)
+}
+
+/// Revokes the lease that this node has granted for a waiter.
+async fn revoke(waiter: &Waiter, lease: LeaseId, is_enqueued: bool) -> Result<(), ApiError> {
+    let deadline = waiter.cleanup_deadline();
+    // Otherwise the grant could be applied after the revocation.
+    if !is_enqueued {
+        let receipt = waiter.cancel_enqueue(deadline).await?;
+        if !matches!(receipt.outcome, Outcome::Txn(_)) {
+            return Ok(());
+        }
+    }
+    let revoke = TxnOp::Revoke {
+        lease,
+        granted: None,
+    };
+    let revoke = Command::Txn(vec![revoke].into());
+    waiter.propose_cleanup(&revoke, deadline).await?;
+    Ok(())
 }
 
 fn check_value_len(body: &[u8]) -> Result<(), ApiError> {
@@ -227,75 +358,6 @@ fn check_value_len(body: &[u8]) -> Result<(), ApiError> {
         return Err(ApiError::new(ErrorCode::ValueTooLarge, detail));
     }
     Ok(())
-}
-
-/// Waits until a request for a lock must end because this node stops. If the node led, it has
-/// transferred leadership by then, and the new leader has the request.
-async fn shutdown_grace_elapsed(stop: StopToken) {
-    stop.wait_until_requested().await;
-    tokio::time::sleep(SHUTDOWN_GRACE).await;
-}
-
-/// Enqueues the client, even if its request is cancelled meanwhile.
-async fn enqueue(
-    app: &App,
-    lock_request: LockRequest,
-    options: WriteOptions,
-) -> Result<(), StoreError> {
-    let store = app.store.clone();
-    let stop = app.tasks.stop_token();
-    let (sender, receiver) = oneshot::channel();
-    let task = async move {
-        // Cancel-safe: the caller ends at the same time.
-        tokio::select! {
-            result = store.join_lock_queue(&lock_request, options) => drop(sender.send(result)),
-            () = shutdown_grace_elapsed(stop) => {}
-        }
-    };
-    app.tasks
-        .spawn("lock-enqueue", OnError::Log, task.in_current_span());
-    let stopping = || StoreError::OutcomeUnknown {
-        reason: "this node is stopping".to_owned(),
-    };
-    receiver.await.unwrap_or_else(|_| Err(stopping()))
-}
-
-/// Revokes a lease that this node has chosen. Holds the client's permit meanwhile, which bounds the
-/// number of these tasks.
-async fn dequeue(app: App, lease: LeaseId, budget: Budget, author: CleanupAuthor, _permit: Permit) {
-    let revoke = TxnOp::Revoke {
-        lease,
-        granted: None,
-    };
-    let revoke = Command::Txn(vec![revoke].into());
-    let attempt = || {
-        propose_cleanup(
-            &app,
-            &budget,
-            &revoke,
-            author.clone(),
-            cleanup_deadline(&app),
-        )
-    };
-    if attempt().await.is_err() {
-        retry_cleanup(&app, attempt).await;
-    }
-}
-
-/// The request with the lease that this node has chosen.
-fn uri_with_lease(lock_request: &LockRequest) -> Uri {
-    let LockRequest {
-        name,
-        lease,
-        ttl_ms,
-        slots,
-        ..
-    } = lock_request;
-    let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
-    let ttl_ms = ttl_ms.unwrap_or(TTL_DEFAULT_MS);
-    let uri = format!("{LOCKS_PREFIX}{name}?lease={lease}&ttl={ttl_ms}ms&slots={slots}");
-    // The name is percent-encoded, so the URI is valid.
-    uri.parse().unwrap_or_default()
 }
 
 /// `GET /v1/locks/{name}`.
