@@ -9,6 +9,11 @@ use std::path::Path;
 /// The modules in `src/`, in order. Each may import only those before it.
 const NODE_LAYERS: &[&str] = &["store", "doctor", "api", "node", "cmd"];
 
+/// The modules in `src/api/`, in order. Each may import only those before it.
+const API_LAYERS: &[&str] = &[
+    "common", "app", "auth", "forward", "service", "etcd", "http", "server",
+];
+
 /// The submodules of `consensus`, in order. Each may import only those before it.
 const CONSENSUS_LAYERS: &[&str] = &[
     "identity",
@@ -138,12 +143,7 @@ const BANNED: &[(&str, &[&str])] = &[
         ],
     ),
     ("src/api/", &["bitacora_consensus", "bitacora_wal"]),
-    (
-        "src/api/common/",
-        &["api::server", "api::http", "api::etcd"],
-    ),
-    ("src/api/http/", &["api::server", "api::etcd"]),
-    ("src/api/etcd/", &["api::server", "api::http"]),
+    ("src/api/http/", &["api::etcd"]),
     ("", &["std::process::exit", "task::spawn_local"]),
 ];
 
@@ -348,16 +348,17 @@ fn modules_import_only_lower_layers() {
         .iter()
         .filter(|source| !source.path.ends_with("fuzzing.rs"))
     {
-        for (root, layers) in [
-            ("src/", NODE_LAYERS),
-            ("crates/consensus/src/", CONSENSUS_LAYERS),
-            ("crates/state/src/", STATE_LAYERS),
+        for (root, prefix, layers) in [
+            ("src/", "crate::", NODE_LAYERS),
+            ("src/api/", "crate::api::", API_LAYERS),
+            ("crates/consensus/src/", "crate::", CONSENSUS_LAYERS),
+            ("crates/state/src/", "crate::", STATE_LAYERS),
         ] {
             let level = |name: &str| layers.iter().position(|layer| *layer == name);
             let file = source.path.strip_prefix(root).unwrap_or_default();
             let module = leading_word(file);
             let Some(own) = level(&module) else { continue };
-            let mut imported = imports(&source.code, "crate::");
+            let mut imported = imports(&source.code, prefix);
             // In a file next to `lib.rs`, `super` is the crate too.
             if !file.contains('/') {
                 imported.extend(imports(&source.code, "super::"));

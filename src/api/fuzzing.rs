@@ -19,11 +19,11 @@ use bytes::{Buf, Bytes};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use super::common::paths::KV_PREFIX;
-use super::common::proposals::messages::{self, Write, WriteResult};
 use super::http::admin::faults::parse_fault;
 use super::http::data::{put, txn};
 use super::http::params::{self, Params};
 use super::server::h2_authority;
+use crate::api::common::proposal_messages::{self, Write, WriteResult};
 
 /// Target `http_inputs`. The first byte selects how the rest is parsed.
 ///
@@ -60,10 +60,13 @@ pub(crate) fn fuzz_http_inputs(bytes: &[u8]) {
 }
 
 fn forwarded_writes(body: &Bytes) {
-    if let Some(writes) = messages::decode::<Write>(body.clone()) {
-        assert_eq!(messages::decode(messages::encode(&writes)), Some(writes));
+    if let Some(writes) = proposal_messages::decode::<Write>(body.clone()) {
+        assert_eq!(
+            proposal_messages::decode(proposal_messages::encode(&writes)),
+            Some(writes)
+        );
     }
-    for result in messages::decode::<WriteResult>(body.clone()).unwrap_or_default() {
+    for result in proposal_messages::decode::<WriteResult>(body.clone()).unwrap_or_default() {
         drop(result.into_receipt(None));
     }
 }
@@ -165,7 +168,7 @@ fn path(bytes: &[u8]) {
     let is_dot_segment = matches!(bytes, b"." | b"..");
     let read = params::path_key(&uri)
         .ok()
-        .map(super::common::auth::access::RequestedKeys::unchecked_for_command);
+        .map(super::auth::access::RequestedKeys::unchecked_for_command);
     let expected = if is_dot_segment { None } else { Some(key) };
     assert_eq!(read, expected, "a key in a path");
 }

@@ -341,7 +341,7 @@ pub(crate) enum SendError {
 
 impl SendError {
     /// Marks the current span as failed if the leader has not responded.
-    pub(super) fn annotate_span(&self) {
+    pub(crate) fn annotate_span(&self) {
         if let Self::Peer(error) = self {
             Span::current().set_error(error.to_string());
         }

@@ -22,15 +22,15 @@ use super::proto::ResponseHeader;
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::to_i64;
-use crate::api::App;
-use crate::api::common::annotation::annotation;
-use crate::api::common::auth::access::Access;
-use crate::api::common::caller::Caller;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::auth::annotation::annotation;
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
 use crate::api::common::headers::{FORWARDED_BY, INDEX, TERM};
 use crate::api::common::params::{self, Param, Params};
-use crate::api::common::{body, read, write};
+use crate::api::forward::{self, Served};
+use crate::api::service::{body, read, write};
 use crate::store::{Consistency, Receipt, StoreError, WriteOptions};
 
 /// The query parameters of all methods.

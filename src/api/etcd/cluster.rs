@@ -10,9 +10,9 @@ use super::proto::{
 };
 use super::reply::Reply;
 use super::status::Status;
-use crate::api::common::forward::Served;
-use crate::api::common::membership;
 use crate::api::common::plan::ChangeMode;
+use crate::api::forward::Served;
+use crate::api::service::membership;
 use crate::store::{MembershipChange, Role};
 
 pub(super) async fn list(

@@ -25,10 +25,10 @@ use super::proto::{
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::to_key_value;
-use crate::api::App;
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::app::App;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
+use crate::api::service::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT};
 use crate::store::{KeyChange, Load, StoreError, Subscriber, SubscriptionId, lock_key_range};
 
 pub(super) async fn campaign(

@@ -21,10 +21,10 @@ use super::encoding::{Encoding, PREFIX_BYTES};
 use super::errors::{STOPPED, TOO_LARGE};
 use super::proto::rpc::Code;
 use super::status::{Status, to_etcd_error};
-use crate::api::common::body::charged_bytes;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::GRPC_STATUS;
 use crate::api::common::params::TIMEOUT_MAX;
+use crate::api::service::body::charged_bytes;
 use crate::store::ErrorCode;
 
 /// Maximum length of a message in a stream of requests.

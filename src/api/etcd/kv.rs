@@ -23,7 +23,7 @@ use super::scan::{INLINE_KEYS_MAX, can_read_inline, check_rights, is_cache_miss}
 use super::status::Status;
 use super::translate::txn::{RangeReader, Revisions};
 use super::write_response::{self, WriteReader};
-use crate::api::common::{read, write};
+use crate::api::service::{read, write};
 use crate::store::{Consistency, ErrorCode, ReadOutput, StateView, Store, StoreError};
 
 /// Memory of a range of a transaction and of its empty response, in all their copies.

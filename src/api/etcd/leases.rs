@@ -28,8 +28,8 @@ use super::proto::{
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{lease_number, to_i64, to_lease_id};
-use crate::api::common::forward::Served;
-use crate::api::common::{body, feed};
+use crate::api::forward::Served;
+use crate::api::service::{body, feed};
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 
 /// The shortest TTL, in seconds. Like etcd, a node raises a shorter one to this.

@@ -26,10 +26,10 @@ use super::status::Status;
 use super::translate::locks::dequeue_command;
 use super::translate::range;
 use super::{kv, leases};
-use crate::api::common::annotation::annotation;
+use crate::api::auth::annotation::annotation;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{MAX_STALENESS_DEFAULT, wait_until_stale};
-use crate::api::common::lock::{LockRequest, Waiter};
+use crate::api::service::feed::{MAX_STALENESS_DEFAULT, wait_until_stale};
+use crate::api::service::lock::{LockRequest, Waiter};
 use crate::store::{Receipt, WriteOptions, WriteOutcome, lock_key_range};
 
 /// The TTL of the lease for a client that names none. Nobody keeps this lease alive.

@@ -26,11 +26,11 @@ use super::proto::{
 use super::reply::Reply;
 use super::status::Status;
 use super::translate::range::{self, to_i64};
-use crate::api::App;
-use crate::api::common::auth::access::{Access, Permission, unauthenticated_error};
-use crate::api::common::auth::bearer;
+use crate::api::app::App;
+use crate::api::auth::access::{Access, Permission, unauthenticated_error};
+use crate::api::auth::bearer;
 use crate::api::common::error::ApiError;
-use crate::api::common::{body, readiness};
+use crate::api::service::{body, readiness};
 use crate::store::{Consistency, ErrorCode, SpaceLevel, Store};
 
 /// The etcd release whose API this is. Clients choose features by it: Kubernetes trusts the

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use axum::http::Uri;
 use bitacora_admission::Class;
 
-use crate::api::common::auth::access::Permission;
+use crate::api::auth::access::Permission;
 use crate::api::common::error::ApiError;
 use crate::api::common::params::path_suffix;
 use crate::api::common::paths::{ETCD_BETA_PREFIX, ETCD_PREFIX};

@@ -44,8 +44,8 @@ use self::reply::Reply;
 pub(super) use self::schemas::schemas;
 use self::status::Status;
 pub(super) use self::status::to_etcd_error;
-use super::common::body;
-use super::common::caller::Caller;
+use crate::api::auth::caller::Caller;
+use crate::api::service::body;
 use crate::store::StoreError;
 
 /// Serves a call in either encoding. Each method has a future of its own size.

@@ -9,7 +9,7 @@ use super::budget::ResponseBudget;
 use super::encoding::{Encoding, Message};
 use super::method::{Method, ResultKind};
 use super::status::Status;
-use crate::api::App;
+use crate::api::app::App;
 use crate::store::StoreError;
 
 /// A larger response is encoded on a blocking thread.

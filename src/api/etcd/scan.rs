@@ -5,7 +5,7 @@ use bitacora_types::{IndexEntry, Key};
 use super::call::Call;
 use super::proto::RangeRequest;
 use super::status::Status;
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::auth::access::RequestedKeys;
 use crate::store::StateView;
 
 /// Ranges with more keys, or with more bytes of values, are read outside of the runtime's thread.

@@ -17,7 +17,7 @@ use super::grpc::ok_trailers;
 use super::proto::{Empty, ResponseHeader, SnapshotResponse};
 use super::reply::Reply;
 use super::status::Status;
-use crate::api::common::transfer::{Aborted, ChunkSender, Transfer};
+use crate::api::service::transfer::{Aborted, ChunkSender, Transfer};
 use crate::store::{
     CORRUPT_BACKUP_ADVICE, Consistency, Content, STREAM_READ_TIMEOUT, Store, StoreError,
 };

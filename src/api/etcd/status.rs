@@ -24,7 +24,7 @@ use super::errors::{
 use super::method::{Method, ResultKind};
 use super::proto::rpc::{self, Code, ErrorInfo};
 use super::translate::txn::InvalidRequest;
-use crate::api::common::auth::audit::EncodedError;
+use crate::api::auth::audit::EncodedError;
 use crate::api::common::error::{self, ApiError};
 use crate::api::common::headers::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
 use crate::store::{ErrorCode, ReadError, StoreError, WriteOutcome};

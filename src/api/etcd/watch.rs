@@ -30,10 +30,10 @@ use super::proto::{
 use super::status::Status;
 use super::translate::range::{self, to_i64};
 use super::watch_events::{EventFormat, Events, with_watch_id};
-use crate::api::App;
-use crate::api::common::auth::access::{Access, RequestedKeys};
+use crate::api::app::App;
+use crate::api::auth::access::{Access, RequestedKeys};
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT, Replay};
+use crate::api::service::feed::{self, Chunks, Feed, MAX_STALENESS_DEFAULT, Replay};
 use crate::store::{ErrorCode, StateHead, StateView, StoreError, Subscriber, SubscriptionId};
 
 /// Memory of a watch and its subscription, besides the bounds of its range.

@@ -20,8 +20,8 @@ use super::proto::event::EventType;
 use super::proto::watch_create_request::Filter;
 use super::proto::{Event, ResponseHeader, WatchCreateRequest, WatchResponse};
 use super::translate::range::{field_len, key_value_len, to_i64, to_key_value, without_value};
-use crate::api::App;
-use crate::api::common::feed::{self, Chunks, Output};
+use crate::api::app::App;
+use crate::api::service::feed::{self, Chunks, Output};
 use crate::store::{KeyChange, StoreError, into_batches};
 
 /// Maximum size of a fragment with several events. gRPC's clients accept 4 MiB by default. A

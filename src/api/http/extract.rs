@@ -19,15 +19,15 @@ use tokio::time::Instant;
 
 use super::params::{self, Params};
 use super::response::Written;
-use crate::api::App;
-use crate::api::common::annotation::annotation;
-use crate::api::common::auth::access::{Access, RequestedKeys};
-use crate::api::common::caller::Caller;
+use crate::api::app::App;
+use crate::api::auth::access::{Access, RequestedKeys};
+use crate::api::auth::annotation::annotation;
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
 use crate::api::common::paths::KV_PREFIX;
-use crate::api::common::write::{self, WriteMeter};
-use crate::api::common::{body, read};
+use crate::api::forward::{self, Served};
+use crate::api::service::write::{self, WriteMeter};
+use crate::api::service::{body, read};
 use crate::store::{Consistency, ErrorCode, Role, Store, StoreError, WriteOptions};
 
 /// The client of a request, its deadline, and the parameters that the handler has not taken yet.

@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::data::put;
-use crate::api::common::caller::Caller;
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Follower, WriteRequest};
 use crate::store::{Acks, ErrorCode, Event, Role};

@@ -10,7 +10,7 @@ use bitacora_state::command::{Expiry, Precondition};
 use bitacora_types::{Index, Key, parse_duration, whole_ms};
 use percent_encoding::percent_decode_str;
 
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 pub(crate) use crate::api::common::params::*;
 use crate::store::{Acks, Consistency, ErrorCode};

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::api::App;
-use crate::api::common::auth::policy::ConnectionTrust;
-use crate::api::common::body;
+use crate::api::app::App;
+use crate::api::app::auth_policy::ConnectionTrust;
 use crate::api::common::error::ApiError;
+use crate::api::service::body;
 use crate::store::ErrorCode;
 
 /// Maximum time without a further byte of an HTTP request. A stream has a limit of its own.

@@ -24,12 +24,13 @@ use tracing::Instrument;
 
 use super::admin::faults;
 use super::peers;
-use crate::api::App;
+use crate::api::app::App;
 use crate::api::common::error::ApiError;
 use crate::api::common::params::TIMEOUT_MAX;
-use crate::api::common::proposals::messages::{self, BatchHead, Write, WriteResult};
-use crate::api::common::route::Routing;
-use crate::api::common::{body, forward, write};
+use crate::api::common::proposal_messages::{self, BatchHead, Write, WriteResult};
+use crate::api::forward;
+use crate::api::forward::route::Routing;
+use crate::api::service::{body, write};
 use crate::store::{ErrorCode, Receipt, UNKNOWN_OUTCOME_ADVICE, WriteOptions, WriteOutcome};
 
 /// The memory of a batch while it waits, without its writes.
@@ -138,7 +139,7 @@ async fn propose_all(
     let is_complete = |writes: &Vec<Write>| {
         !writes.is_empty() && writes.iter().all(|write| !write.proposal.is_empty())
     };
-    let writes = messages::decode(body.clone())
+    let writes = proposal_messages::decode(body.clone())
         .filter(is_complete)
         .ok_or_else(malformed)?;
     let mut permit = budget.acquire(writes.len() * WRITE_BYTES)?;
@@ -150,7 +151,7 @@ async fn propose_all(
     });
     let receipts = join_all(proposals).await;
     let results: Vec<WriteResult> = receipts.into_iter().map(Into::into).collect();
-    let encoded = messages::encode(&results);
+    let encoded = proposal_messages::encode(&results);
     permit.resize(encoded.len()).map_err(dropped)?;
     Ok(permit.attach(encoded))
 }

@@ -7,8 +7,8 @@ use bitacora_state::command::Outcome;
 use bitacora_types::LeaseId;
 
 use crate::api::common::fields::to_json;
-use crate::api::common::forward::Served;
 use crate::api::common::headers::{INDEX, TERM};
+use crate::api::forward::Served;
 use crate::store::Receipt;
 
 /// Maximum headers of a response about a key, if the connection stays open. With room for one more,

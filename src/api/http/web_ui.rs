@@ -4,7 +4,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_types::NodeUrl;
 
-use crate::api::App;
+use crate::api::app::App;
 use crate::api::http::params;
 
 /// The whole page, with its script and its style.

@@ -14,10 +14,10 @@ use http_body::{Frame, SizeHint};
 
 use super::route::Route;
 use super::tenant::tenant;
-use crate::api::App;
-use crate::api::common::auth::access::Access;
-use crate::api::common::auth::audit;
-use crate::api::common::caller::Caller;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::auth::audit;
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::store::{ErrorCode, WriteOutcome};
 

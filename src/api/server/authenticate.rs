@@ -16,14 +16,14 @@ use bitacora_types::PrincipalName;
 
 use super::route::Route;
 use super::tenant::forwarded_tenant;
-use crate::api::App;
-use crate::api::common::auth::access::{Access, Permission};
-use crate::api::common::auth::audit;
-use crate::api::common::auth::bearer::{
+use crate::api::app::App;
+use crate::api::app::auth_policy::{AuthPolicy, ConnectionTrust};
+use crate::api::auth::access::{Access, Permission};
+use crate::api::auth::audit;
+use crate::api::auth::bearer::{
     find_admin_key, find_optional_token, parse_authorization, resolve_access, resolve_certificate,
 };
-use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
-use crate::api::common::caller::ConnectionInfo;
+use crate::api::auth::caller::ConnectionInfo;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::{ADDRESSEE, FORWARDED_BY};
 use crate::store::{ErrorCode, StoreError, WriteOutcome};

@@ -19,14 +19,14 @@ use super::authenticate::authenticate_during_bootstrap;
 use super::error_format::ErrorFormat;
 use super::origin;
 use super::routes::connection_of;
-use crate::api::NodeInfo;
-use crate::api::common::auth::access::Permission;
-use crate::api::common::auth::policy::AuthPolicy;
+use crate::api::app::NodeInfo;
+use crate::api::app::auth_policy::AuthPolicy;
+use crate::api::auth::access::Permission;
 use crate::api::common::error::ApiError;
-use crate::api::common::readiness;
 use crate::api::http::admin::health;
 use crate::api::http::peers::{self, PeerContext};
 use crate::api::http::web_ui;
+use crate::api::service::readiness;
 use crate::store::{ErrorCode, Role, StartupProgress, WriteOutcome};
 
 /// Shared state of these handlers.

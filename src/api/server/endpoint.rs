@@ -7,8 +7,8 @@ use bitacora_admission::Class;
 use bitacora_telemetry::endpoints::EndpointInfo;
 use futures_util::future::BoxFuture;
 
-use crate::api::common::auth::access::Permission;
-use crate::api::common::caller::Caller;
+use crate::api::auth::access::Permission;
+use crate::api::auth::caller::Caller;
 use crate::api::http::params::{IDEMPOTENCY_KEY, MESSAGE, PREFER, Param, WRITE};
 use crate::store::ErrorCode;
 

@@ -18,18 +18,19 @@ use super::endpoint::{
     get, handler, post, put, response,
 };
 use super::openapi::{self, Authentication};
-use crate::api::common::auth::access::Access;
-use crate::api::common::auth::access::Permission::{
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::auth::access::Permission::{
     Admin, AnyKey, Authenticated, Metrics, Public, ReadAllKeys, WriteAnyKey,
 };
 use crate::api::common::paths::{ETCD_AUTHENTICATE_ROUTE, ETCD_ROUTE};
+use crate::api::etcd;
 use crate::api::http::admin::{activity, backup, cluster, doctor, faults, health, members, tokens};
 use crate::api::http::data::{
     discard, erase, framing, get, history, leases, locks, log, put, txn, undo, watch, write_status,
 };
 use crate::api::http::params::{self, IDEMPOTENCY_KEY, KEY_WRITE_HEADERS, MESSAGE, WRITE};
 use crate::api::http::{legacy, web_ui};
-use crate::api::{App, etcd};
 use crate::store::ErrorCode::{
     self, BadAcks, BadFault, BadJson, BadKey, BadParameter, BadRequest, BodyTimeout, BodyTooLarge,
     ChangeInProgress, ChangeRefused, Compacted, DataDamaged, DiskFull, FaultsDisabled,

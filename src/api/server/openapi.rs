@@ -10,7 +10,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::endpoint::{Content, EVENT_STREAM, Endpoint, NDJSON};
 use super::schemas;
-use crate::api::common::auth::access::Permission;
+use crate::api::auth::access::Permission;
 use crate::api::common::json_schema::ref_to;
 use crate::api::http::legacy;
 use crate::api::http::params::{Param, ParamKind, TRACEPARENT};

@@ -13,8 +13,8 @@ use axum::response::{IntoResponse, Response};
 use bitacora_types::NodeUrl;
 use tower_http::cors::{AllowHeaders, Any, CorsLayer};
 
-use crate::api::App;
-use crate::api::common::auth::policy::AuthPolicy;
+use crate::api::app::App;
+use crate::api::app::auth_policy::AuthPolicy;
 use crate::api::common::error::ApiError;
 use crate::api::http::web_ui;
 use crate::store::{ErrorCode, WriteOutcome};

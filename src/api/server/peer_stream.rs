@@ -22,8 +22,8 @@ use tokio::sync::Semaphore;
 
 use super::request_meter::ResponseCounter;
 use super::tenant::tenant;
-use crate::api::App;
-use crate::api::common::caller::{Caller, ConnectionInfo};
+use crate::api::app::App;
+use crate::api::auth::caller::{Caller, ConnectionInfo};
 use crate::api::common::error::{ApiError, panic_error};
 use crate::api::http::admin::faults;
 use crate::api::http::{peers, proposals};

@@ -12,7 +12,7 @@ use bitacora_telemetry::traces::TraceId;
 use bitacora_telemetry::{GaugeGuard, TraceContext};
 use tokio::time::Instant;
 
-use crate::api::App;
+use crate::api::app::App;
 use crate::api::common::headers::FORWARDED_BY;
 use crate::api::common::request_trace::RequestTrace;
 

@@ -9,8 +9,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 
 use super::endpoint::{Endpoint, Handler, HttpHandler};
 use super::peer_stream::{self, StreamKind};
-use crate::api::common::auth::access::Permission;
-use crate::api::common::caller::Caller;
+use crate::api::auth::access::Permission;
+use crate::api::auth::caller::Caller;
 use crate::api::common::params::Param;
 use crate::api::common::paths::{ETCD_AUTHENTICATE_ROUTE, ETCD_ROUTE};
 use crate::api::etcd;
@@ -104,7 +104,7 @@ impl Route {
     }
 
     /// Whether it is admitted even if the process is near its memory limit. An operator needs a
-    /// backup before deleting keys. A transaction may only delete, which `common/write.rs` checks
+    /// backup before deleting keys. A transaction may only delete, which `service/write.rs` checks
     /// once its body is decoded.
     pub(super) fn is_memory_exempt(&self) -> bool {
         use etcd::Method::{Snapshot, Txn};

@@ -4,8 +4,8 @@ use axum::http::HeaderMap;
 use bitacora_admission::Tenant;
 use bitacora_types::TokenName;
 
-use crate::api::common::auth::access::Access;
-use crate::api::common::caller::Caller;
+use crate::api::auth::access::Access;
+use crate::api::auth::caller::Caller;
 use crate::api::common::headers::{FORWARDED_BY, FORWARDED_FOR};
 
 /// The tenant for which another node forwards a request.

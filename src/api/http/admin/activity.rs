@@ -17,11 +17,11 @@ use tokio::time::Instant;
 
 use super::cluster::{self, member_role};
 use super::doctor::{self, MEMBER_TIMEOUT};
-use crate::api::App;
-use crate::api::common::app::CachedActivity;
+use crate::api::app::App;
+use crate::api::app::CachedActivity;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward;
 use crate::api::common::receipt::rounded_ms;
+use crate::api::forward;
 use crate::api::http::response;
 use crate::api::http::web_ui;
 use crate::store::{LogSync, Member, StoreError, TimelineAck, VoteRecord, VoterAck, WriteTimeline};

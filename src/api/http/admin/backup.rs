@@ -9,13 +9,13 @@ use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bitacora_types::Index;
 
-use crate::api::common::auth::access::Permission;
+use crate::api::auth::access::Permission;
 use crate::api::common::error::ApiError;
 use crate::api::common::headers::INDEX;
-use crate::api::common::read;
-use crate::api::common::transfer::{SlowReader, Transfer, send_verified};
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param};
+use crate::api::service::read;
+use crate::api::service::transfer::{SlowReader, Transfer, send_verified};
 use crate::store::{Consistency, Content};
 
 /// Parameters of `GET /v1/backup`.

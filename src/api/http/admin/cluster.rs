@@ -14,12 +14,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value as Json};
 
-use crate::api::common::caller::Caller;
+use crate::api::app::{App, FaultInjector};
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
+use crate::api::forward::{self, Served};
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
-use crate::api::{App, FaultInjector};
 use crate::store::{
     ChangeError, ClusterHealth, Force, Member, MemberStatus, Role, SpaceLevel, Status,
 };

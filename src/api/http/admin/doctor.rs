@@ -19,12 +19,12 @@ use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::cluster::member_role;
-use crate::api::common::caller::Caller;
+use crate::api::app::{App, FaultInjector};
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
+use crate::api::forward::{self, Served};
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param};
-use crate::api::{App, FaultInjector};
 use crate::doctor::{self, MemberReport, NoReport};
 use crate::store::{Member, MemberStatus, SpaceLevel, StateView, Token, configured_peer_urls};
 

@@ -23,13 +23,13 @@ use bitacora_types::{parse_duration, whole_ms};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use crate::api::app::{App, FaultInjector};
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::to_json;
-use crate::api::common::forward::{self, Served};
 use crate::api::common::headers::FORWARDED_BY;
+use crate::api::forward::{self, Served};
 use crate::api::http::extract::{Context, WithBody, parse_json_object};
 use crate::api::http::params::{self, Param, ParamKind};
-use crate::api::{App, FaultInjector};
 use crate::store::{ErrorCode, Member, WriteOutcome};
 
 const PATH: &str = "/v1/faults";

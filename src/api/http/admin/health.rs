@@ -8,10 +8,10 @@ use bitacora_os::process;
 use bitacora_telemetry::Metrics;
 use tokio::time::Instant;
 
-use crate::api::common::caller::Caller;
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
-use crate::api::common::readiness;
 use crate::api::http::params;
+use crate::api::service::readiness;
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

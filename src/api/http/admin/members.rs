@@ -9,16 +9,16 @@ use bitacora_api_types::{Plan, Replacement, Transfer, TransferRequest};
 use bitacora_types::{NodeName, RaftId};
 use bytes::Bytes;
 
-use crate::api::common::caller::Caller;
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
-use crate::api::common::membership;
 use crate::api::common::plan;
 use crate::api::common::plan::ChangeMode;
+use crate::api::forward::{self, Served};
 use crate::api::http::extract::{
     Context, PathParam, WithBody, parse_json_object, parse_optional_json,
 };
 use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::service::membership;
 use crate::store::{ErrorCode, MembershipChange, Status, StoreError};
 
 /// Default `timeout=` of a change.

@@ -17,13 +17,13 @@ use bitacora_state::command::{
 use bitacora_types::{Prefix, PrincipalName, Rights, TokenId, TokenName, parse_duration, whole_ms};
 use bytes::Bytes;
 
-use crate::api::App;
-use crate::api::common::annotation::annotation;
-use crate::api::common::auth::access::Access;
-use crate::api::common::caller::Caller;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::auth::annotation::annotation;
+use crate::api::auth::caller::Caller;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::token_json;
-use crate::api::common::forward::{self, Served};
+use crate::api::forward::{self, Served};
 use crate::api::http::extract::{
     Context, PathParam, WithBody, parse_json_object, parse_optional_json,
 };

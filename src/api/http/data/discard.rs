@@ -5,9 +5,9 @@ use bitacora_state::command::{Command, Cutoff};
 use bitacora_types::Index;
 
 use crate::api::common::error::ApiError;
-use crate::api::common::read;
 use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::service::read;
 use crate::store::{BlockedApply, Consistency, StoreError};
 
 /// Parameters of `DELETE /v1/log`.

@@ -4,7 +4,7 @@ use axum::response::{IntoResponse, Response};
 use bitacora_state::command::Command;
 use bitacora_types::Key;
 
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::WriteRequest;
 use crate::api::http::params::{self, Param};

@@ -9,9 +9,9 @@ use http_body::Frame;
 use serde::Serialize;
 
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::MAX_STALENESS_DEFAULT;
 use crate::api::common::fields::to_json;
 use crate::api::http::params::{self, Param, ParamKind, Params};
+use crate::api::service::feed::MAX_STALENESS_DEFAULT;
 use crate::store::{ErrorCode, StateView, Store, StoreError, Subscriber};
 
 /// `max_staleness=` of a stream. A node that is cut off gets no new entries.

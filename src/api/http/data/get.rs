@@ -16,18 +16,19 @@ use tokio::time::{Instant, timeout};
 
 use super::moment::Moment;
 use super::parse;
-use crate::api::App;
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::app::App;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, item, to_json};
 use crate::api::common::on_drop::OnDrop;
-use crate::api::common::read::{self, record_read, set_freshness_headers};
-use crate::api::common::{feed, route};
+use crate::api::forward::route;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{
     self, CONSISTENCY, FORWARD, Param, ParamKind, TIMEOUT, TIMEOUT_MAX,
 };
 use crate::api::http::response;
+use crate::api::service::feed;
+use crate::api::service::read::{self, record_read, set_freshness_headers};
 use crate::store::{
     Consistency, ErrorCode, KeySearch, ListPage, ListQuery, Load, ReadError, ReadOutput, Store,
     StoreError,

@@ -8,13 +8,13 @@ use bitacora_types::{Index, Key};
 
 use super::get;
 use super::records::{change_json, salvaged_item, values_len};
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{json_len, to_json};
-use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::http::response;
+use crate::api::service::read;
 use crate::store::{KeyChange, Store};
 
 /// Parameters of `GET /v1/history/{key}`.

@@ -15,16 +15,16 @@ use bitacora_types::{LeaseId, parse_duration, whole_ms};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::api::common::auth::access::Access;
+use crate::api::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::key_item;
-use crate::api::common::forward::{self, Served};
 use crate::api::common::headers::LOCK_SLOTS;
 use crate::api::common::paths::LEASES_PREFIX;
-use crate::api::common::read;
+use crate::api::forward::{self, Served};
 use crate::api::http::extract::{Context, PathParam, WriteRequest, parse_json_object};
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::http::response::Written;
+use crate::api::service::read;
 use crate::store::{ErrorCode, LeaseReport, Store, StoreError};
 
 /// How many keys of each lease are shown.

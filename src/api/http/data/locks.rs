@@ -15,14 +15,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::leases;
 use super::put::content_type;
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::item;
-use crate::api::common::lock::{LockRequest, Waiter};
 use crate::api::common::on_drop::OnDrop;
-use crate::api::common::{read, route};
+use crate::api::forward::route;
 use crate::api::http::extract::{Context, WithBody};
 use crate::api::http::params::{self, Param, ParamKind, Params};
+use crate::api::service::lock::{LockRequest, Waiter};
+use crate::api::service::read;
 use crate::store::{Consistency, ErrorCode, StoreError, WriteOutcome, lock_key_range};
 
 const SLOTS_MAX: u64 = 1000;

@@ -21,14 +21,14 @@ use http_body::Frame;
 use super::framing::{self, Framing};
 use super::moment::{Limit, Moment};
 use super::records::{Encoder, View, record_kind, record_outcome};
-use crate::api::App;
-use crate::api::common::auth::access::Access;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, Replay};
 use crate::api::common::headers::INDEX;
-use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind, Params};
+use crate::api::service::feed::{self, Chunks, Feed, Replay};
+use crate::api::service::read;
 use crate::store::{StateView, StoreError, Subscriber, SubscriptionId, Topic};
 
 /// Records in one page of a stream.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::parse::{self, json_to_text};
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Follower, WriteRequest};
 use crate::api::http::params;

@@ -16,8 +16,8 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::framing::Framing;
-use crate::api::common::feed::{self, Chunks, Output};
 use crate::api::common::fields::{item, json_len, key_item, metadata_item, to_json, token_json};
+use crate::api::service::feed::{self, Chunks, Output};
 use crate::store::{KeyChange, STREAM_READ_TIMEOUT, Store, StoreError, into_batches};
 
 /// Enough to compare most JSON documents by field. A multiple of 4, so that base64 stays valid.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::parse;
-use crate::api::common::auth::access::RequestedKeys;
+use crate::api::auth::access::RequestedKeys;
 use crate::api::common::error::ApiError;
 use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};

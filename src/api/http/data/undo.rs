@@ -9,13 +9,13 @@ use bitacora_api_types::{self as api, UndoPlan};
 use bitacora_state::HistoryItem;
 use bitacora_types::{Index, Key, KeyEntry, Right};
 
-use crate::api::common::auth::access::Access;
+use crate::api::auth::access::Access;
 use crate::api::common::error::ApiError;
 use crate::api::common::fields::{self, key_item, to_json, with_value};
-use crate::api::common::read;
 use crate::api::http::extract::{Context, WriteRequest};
 use crate::api::http::params::{self, Param, ParamKind};
 use crate::api::http::response;
+use crate::api::service::read;
 use crate::store::{Consistency, ErrorCode, Revert, StoreError, Undo, UndoError};
 
 /// Parameters of `POST /v1/log/{index}/undo`.

@@ -19,13 +19,13 @@ use tokio::time::Instant;
 use super::framing::{self, Framing};
 use super::moment::Moment;
 use super::records::{Encoder, View};
-use crate::api::App;
+use crate::api::app::App;
 use crate::api::common::error::ApiError;
-use crate::api::common::feed::{self, Chunks, Feed, Replay};
 use crate::api::common::fields::{item, json_len};
-use crate::api::common::read;
 use crate::api::http::extract::Context;
 use crate::api::http::params::{self, Param, ParamKind};
+use crate::api::service::feed::{self, Chunks, Feed, Replay};
+use crate::api::service::read;
 use crate::store::{
     Consistency, ListQuery, STREAM_READ_TIMEOUT, Store, StoreError, Subscriber, SubscriptionId,
 };

@@ -12,12 +12,12 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::get;
-use crate::api::App;
-use crate::api::common::auth::access::{Access, Permission};
+use crate::api::app::App;
+use crate::api::auth::access::{Access, Permission};
 use crate::api::common::error::ApiError;
-use crate::api::common::forward::{self, Served};
 use crate::api::common::paths::WRITES_PREFIX;
 use crate::api::common::receipt;
+use crate::api::forward::{self, Served};
 use crate::api::http::extract::{Context, PathParam, WriteRequest};
 use crate::api::http::params::{self, Param};
 use crate::store::{Consistency, ErrorCode, Role, rejection_error};

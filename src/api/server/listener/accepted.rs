@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::{Connection, LINGER, Server, log_connection_error};
-use crate::api::common::auth::policy::ConnectionTrust;
+use crate::api::app::auth_policy::ConnectionTrust;
 use crate::api::server::threads::{self, Preface};
 use crate::api::server::timeouts::{Socket, TimeoutStream};
 

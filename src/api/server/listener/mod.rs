@@ -53,12 +53,12 @@ use super::routes::{Routes, is_peer_message, overloaded_response};
 use super::threads::Threads;
 use super::timeouts::{CHECKS_PER_TIMEOUT, ConnectionProgress, Socket};
 use super::unread_body::{self, UnreadBody};
-use crate::api::common::auth::audit::AuditLog;
-use crate::api::common::auth::policy::{AuthPolicy, ConnectionTrust};
-use crate::api::common::caller::ConnectionInfo;
+use crate::api::app::audit_log::AuditLog;
+use crate::api::app::auth_policy::{AuthPolicy, ConnectionTrust};
+use crate::api::auth::caller::ConnectionInfo;
 use crate::api::common::headers::FORWARDED_BY;
 use crate::api::common::on_drop::OnDrop;
-use crate::api::common::transfer::SlowReader;
+use crate::api::service::transfer::SlowReader;
 
 /// Maximum headers of a request.
 const HEADERS_MAX: usize = 64;

@@ -14,8 +14,8 @@ use bitacora_state::BYTES_PER_COST_UNIT;
 use bitacora_telemetry::metrics::OkOrError;
 use tokio::time::Instant;
 
-use super::error::{ApiError, SendError};
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::common::error::{ApiError, SendError};
 use crate::store::{
     ErrorCode, Leadership, Member, Route, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome,
     is_definitive_status,

@@ -9,10 +9,10 @@ use bitacora_state::command::Principal;
 use bitacora_telemetry::TraceContext;
 use bitacora_types::PrincipalName;
 
-use super::auth::access::Access;
-use super::auth::policy::ConnectionTrust;
-use super::params::Param;
-use crate::api::App;
+use super::access::Access;
+use crate::api::app::App;
+use crate::api::app::auth_policy::ConnectionTrust;
+use crate::api::common::params::Param;
 
 /// What is known about the other end of a connection. All its requests share it.
 pub struct ConnectionInfo {

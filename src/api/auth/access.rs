@@ -16,7 +16,7 @@ use bitacora_state::command::{Denied, Principal};
 use bitacora_state::{Action, HistoryItem, Owner};
 use bitacora_types::{Key, PrincipalName, Right, Rights, TokenId, TokenName};
 
-use crate::api::App;
+use crate::api::app::App;
 use crate::api::common::error::ApiError;
 use crate::store::{ErrorCode, LeaseReport, StoreError, Token, TokenLookup};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::auth::access::Access;
-use super::error::ApiError;
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::common::error::ApiError;
 use crate::store::ErrorCode;
 
 /// Why a node is not ready, for a client without a token.

@@ -1,6 +1,10 @@
 //! The state that all handlers share. Most files of `api` import this file, so it imports as few
 //! of them as possible.
 
+pub(crate) mod audit_log;
+pub(crate) mod auth_policy;
+pub(crate) mod outbox;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -19,9 +23,9 @@ use bitacora_types::{Index, NodeName, whole_ms};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::auth::audit::AuditLog;
-use super::auth::policy::AuthPolicy;
-use super::proposals::outbox::{Outbox, PendingWrite};
+use self::audit_log::AuditLog;
+use self::auth_policy::AuthPolicy;
+use self::outbox::{Outbox, PendingWrite};
 use crate::store::{Store, SubscriptionId};
 
 /// Shared state of the handlers. Each request gets a clone.

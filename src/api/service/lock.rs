@@ -9,12 +9,12 @@ use bitacora_telemetry::metrics::WriteOp;
 use bitacora_types::{Index, IndexEntry, Key, TokenId, WriteId};
 use tokio::time::Instant;
 
-use super::annotation::author_only;
-use super::auth::access::Access;
-use super::error::ApiError;
-use super::route::{Retry, Routing};
 use super::{read, write};
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::auth::annotation::author_only;
+use crate::api::common::error::ApiError;
+use crate::api::forward::route::{Retry, Routing};
 use crate::store::{Consistency, Receipt, StoreError, WriteOptions};
 
 /// Memory of the task of a waiter.

@@ -9,7 +9,7 @@ use bitacora_types::{Index, Position, Term};
 use bytes::{Buf, Bytes};
 use prost::{Message, Oneof};
 
-use crate::api::common::error::ApiError;
+use super::error::ApiError;
 use crate::store::{Acks, Receipt, VoterAck};
 
 /// Maximum writes in one request.

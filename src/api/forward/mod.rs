@@ -1,6 +1,9 @@
 //! Sends HTTP requests to other nodes, for what only the leader knows: the deadlines of leases, the
 //! clocks and the progress of the members. Writes go as `proposals`, and reads of keys stay here.
 
+pub(crate) mod proposals;
+pub(crate) mod route;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +19,13 @@ use futures_util::TryFutureExt;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 
-use super::error::{ApiError, SendError};
-use super::headers::{
+use self::route::{Retry, Routing};
+use crate::api::app::App;
+use crate::api::common::error::{ApiError, SendError};
+use crate::api::common::headers::{
     ADDRESSEE, ERROR_CODE, FORWARDED_BY, FORWARDED_FOR, GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS,
     LOCK_SLOTS, MESSAGE, TRACEPARENT,
 };
-use super::route::{self, Retry, Routing};
-use crate::api::App;
 use crate::store::{ErrorCode, Member, Role, StoreError, WriteOutcome};
 
 /// The leader gets a tenth less time than is left, so that its response can arrive in time. These

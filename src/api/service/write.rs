@@ -7,10 +7,10 @@ use bitacora_telemetry::TraceContext;
 use bitacora_telemetry::metrics::{WriteOp, WriteResult};
 use tokio::time::Instant;
 
-use super::error::ApiError;
-use super::proposals;
-use super::route::{self, Retry, Routing};
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::common::error::ApiError;
+use crate::api::forward::proposals;
+use crate::api::forward::route::{self, Retry, Routing};
 use crate::store::{ErrorCode, Event, Receipt, WriteOptions, WriteOutcome};
 
 /// Memory of a condition or an operation, in all its copies and without its key and value.

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::messages::WriteResult;
 use crate::api::common::error::SendError;
+use crate::api::common::proposal_messages::WriteResult;
 
 /// While this many batches of a queue are in flight, writes accumulate for the next.
 const IN_FLIGHT_MAX: usize = 2;
@@ -25,15 +25,15 @@ const BATCH_WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// A write that waits for its batch.
 pub(crate) struct PendingWrite {
-    pub(super) encoded: Bytes,
-    pub(super) budget: Budget,
-    pub(super) deadline: Instant,
-    pub(super) result: oneshot::Sender<Result<WriteResult, SendError>>,
+    pub encoded: Bytes,
+    pub budget: Budget,
+    pub deadline: Instant,
+    pub result: oneshot::Sender<Result<WriteResult, SendError>>,
 }
 
 /// What the writes of a batch have in common.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct QueueKey {
+pub(crate) struct QueueKey {
     pub leader: RaftId,
     pub tenant: Tenant,
     pub class: Class,
@@ -63,7 +63,7 @@ impl<T> Default for Outbox<T> {
 
 impl<T> Outbox<T> {
     /// Adds a write. True if it begins a batch: then the caller must run [`Self::flush`].
-    pub(super) fn push(&self, key: QueueKey, write: T) -> bool {
+    pub(crate) fn push(&self, key: QueueKey, write: T) -> bool {
         let mut queues = lock(&self.0);
         let queue = queues.entry(key).or_insert_with(|| Queue {
             waiting: Vec::new(),
@@ -74,7 +74,7 @@ impl<T> Outbox<T> {
     }
 
     /// Waits for the turn of a batch, and passes its writes to `send`.
-    pub(super) async fn flush<F: Future>(&self, key: &QueueKey, send: impl FnOnce(Vec<T>) -> F) {
+    pub(crate) async fn flush<F: Future>(&self, key: &QueueKey, send: impl FnOnce(Vec<T>) -> F) {
         // First, other requests that have already arrived can join.
         tokio::task::yield_now().await;
         let Some(in_flight) = lock(&self.0).get(key).map(|queue| queue.in_flight.clone()) else {

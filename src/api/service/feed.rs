@@ -23,11 +23,11 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::time::{Instant, Sleep, timeout};
 
-use super::app::{CachedChunk, FeedCache};
-use super::auth::access::Access;
 pub(crate) use super::replay::{Chunks, Replay};
 use super::replay::{SLICE_BYTES, release_while_unread};
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::app::{CachedChunk, FeedCache};
+use crate::api::auth::access::Access;
 use crate::store::{KeyChange, StateView, StoreError, Subscriber, SubscriptionId};
 
 pub(crate) const MAX_STALENESS_DEFAULT: Duration = Duration::from_secs(10);

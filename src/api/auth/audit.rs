@@ -1,47 +1,20 @@
 //! Audit logging of refused requests, reads of many keys, and admin requests. Events contain the
 //! token's name, never the token itself.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Mutex;
-use std::time::Duration;
 
 use axum::http::Method;
 use axum::response::Response;
-use bitacora_os::lock;
 use bitacora_state::command::txn::KeyRange;
 use bitacora_types::PrincipalName;
-use tokio::time::Instant;
 
 use super::access::Access;
+use crate::api::app::audit_log::AuditLog;
 use crate::api::common::error::ApiError;
 use crate::store::ErrorCode;
 
-/// The rate limit of refusals and of downloads. Otherwise a client could fill the disk.
-const LINES_PER_SECOND_MAX: u32 = 10;
-/// Applications read ranges all the time, so one line stands for all reads of this period.
-const RANGE_READ_PERIOD: Duration = Duration::from_mins(1);
 /// A client may invent a method of any length.
 const METHOD_MAX_CHARS: usize = 16;
-
-/// Logs audit events. Each kind has a rate limit for each principal, so that no flood hides another
-/// kind or another client.
-pub(crate) struct AuditLog {
-    refusals: RateLimit,
-    downloads: RateLimit,
-    range_reads: RateLimit,
-}
-
-impl Default for AuditLog {
-    fn default() -> Self {
-        let second = Duration::from_secs(1);
-        Self {
-            refusals: RateLimit::new(LINES_PER_SECOND_MAX, second),
-            downloads: RateLimit::new(LINES_PER_SECOND_MAX, second),
-            range_reads: RateLimit::new(1, RANGE_READ_PERIOD),
-        }
-    }
-}
 
 /// The error of a response that is not a problem document.
 #[derive(Clone)]
@@ -139,48 +112,6 @@ pub(crate) fn response_error(response: &Response) -> Option<&ApiError> {
         .or_else(|| extensions.get().map(|EncodedError(error)| error))
 }
 
-/// Admits some lines of each principal in each period.
-struct RateLimit {
-    lines_max: u32,
-    period: Duration,
-    /// By the name of the principal. Clients without one share the empty name.
-    windows: Mutex<BTreeMap<String, Window>>,
-}
-
-struct Window {
-    started: Instant,
-    /// With those that were not admitted.
-    lines: u32,
-}
-
-impl RateLimit {
-    const fn new(lines_max: u32, period: Duration) -> Self {
-        Self {
-            lines_max,
-            period,
-            windows: Mutex::new(BTreeMap::new()),
-        }
-    }
-
-    fn admit_line(&self, principal: Option<&str>) -> bool {
-        let name = principal.unwrap_or_default();
-        let now = Instant::now();
-        let is_open = |window: &Window| now - window.started < self.period;
-        let mut windows = lock(&self.windows);
-        if let Some(window) = windows.get_mut(name).filter(|window| is_open(window)) {
-            window.lines = window.lines.saturating_add(1);
-            return window.lines <= self.lines_max;
-        }
-        windows.retain(|_, window| is_open(window));
-        let window = Window {
-            started: now,
-            lines: 1,
-        };
-        windows.insert(name.to_owned(), window);
-        true
-    }
-}
-
 /// Logs a change requested by an administrator.
 pub(crate) fn log_admin_request(
     method: &Method,
@@ -191,30 +122,4 @@ pub(crate) fn log_admin_request(
     let makers: Vec<_> = makers.iter().map(PrincipalName::as_str).collect();
     let makers = makers.join(",");
     tracing::info!(event = "administration", %method, route, token, makers, "an administrator's request");
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_flood_uses_up_only_the_lines_of_its_own_principal() {
-        let limit = RateLimit::new(2, Duration::from_secs(1));
-        let admitted = |name| {
-            let mut count = 0;
-            for _ in 0..5 {
-                if limit.admit_line(name) {
-                    count += 1;
-                }
-            }
-            count
-        };
-        assert_eq!(
-            [None, Some("a"), Some("b"), None].map(admitted),
-            [2, 2, 2, 0]
-        );
-        tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(admitted(None), 2);
-        assert_eq!(lock(&limit.windows).len(), 1);
-    }
 }

@@ -10,11 +10,11 @@ use bitacora_types::whole_ms;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::auth::access::Access;
-use super::error::ApiError;
-use super::forward::{self, Served};
-use super::headers::INDEX;
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::headers::INDEX;
+use crate::api::forward::{self, Served};
 use crate::store::{Consistency, ReadOutput, Store, StoreError};
 
 const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("bitacora-consistency");

@@ -2,9 +2,6 @@
 //!
 //! `docs/adr/0032-followers-read-and-propose.md` has the reasons.
 
-pub(crate) mod messages;
-pub(crate) mod outbox;
-
 use std::sync::Arc;
 
 use bitacora_peer::PeerError;
@@ -19,11 +16,11 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use self::messages::{BATCH_LEN_MAX, BatchHead, Write, WriteResult};
-use self::outbox::{PendingWrite, QueueKey};
-use super::error::{ApiError, SendError};
-use super::forward;
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::app::outbox::{PendingWrite, QueueKey};
+use crate::api::common::error::{ApiError, SendError};
+use crate::api::common::proposal_messages::{self, BATCH_LEN_MAX, BatchHead, Write, WriteResult};
+use crate::api::forward;
 use crate::store::{ErrorCode, Member, OutcomeCapture, Receipt, StoreError, WriteOptions};
 
 /// A larger write has a request of its own.
@@ -34,7 +31,7 @@ const TIMEOUT_BITS: u32 = 6;
 /// Has `leader` propose a command, and returns its receipt. The results of scans do not travel back:
 /// a tag lets this node capture them when it applies the entry
 /// (`docs/adr/0032-followers-read-and-propose.md`).
-pub(super) async fn send(
+pub(crate) async fn send(
     app: &App,
     leader: Arc<Member>,
     command: &Command,
@@ -141,7 +138,7 @@ async fn exchange(
     result_size: ResultSize,
     options: &WriteOptions,
 ) -> Result<WriteResult, SendError> {
-    let encoded = messages::encode(&[Write {
+    let encoded = proposal_messages::encode(&[Write {
         traceparent: forward::traceparent(options.trace),
         ..write
     }]);
@@ -303,7 +300,7 @@ fn decode_results(response: stream::Response, count: usize) -> Result<Vec<WriteR
         let error = ApiError::from_problem_json(&response.body).ok_or_else(undecodable_error)?;
         return Err(error.into());
     }
-    match messages::decode(response.body) {
+    match proposal_messages::decode(response.body) {
         Some(results) if results.len() == count => Ok(results),
         _ => Err(undecodable_error()),
     }

@@ -4,9 +4,9 @@ use axum::http::HeaderMap;
 use bitacora_state::command::{Annotation, Principal};
 use bitacora_types::{Message, ValidationError};
 
-use super::error::ApiError;
-use super::headers::MESSAGE;
-use super::params::bad_parameter;
+use crate::api::common::error::ApiError;
+use crate::api::common::headers::MESSAGE;
+use crate::api::common::params::bad_parameter;
 
 /// The annotation of a request. `optional_token` is that of its [`super::caller::Caller`].
 ///

@@ -5,12 +5,12 @@ use std::time::Duration;
 use bitacora_types::{Index, NodeName, RaftId};
 use tokio::time::Instant;
 
-use super::auth::access::Access;
-use super::error::ApiError;
-use super::forward::{self, Served};
-use super::plan::{self, ChangeMode};
-use super::route::RETRY_DELAY;
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::common::error::ApiError;
+use crate::api::common::plan::{self, ChangeMode};
+use crate::api::forward::route::RETRY_DELAY;
+use crate::api::forward::{self, Served};
 use crate::store::{
     ChangeError, ChangePlan, ErrorCode, Force, MembershipChange, StoreError, TransferError,
     WriteOutcome,

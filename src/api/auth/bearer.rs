@@ -13,8 +13,8 @@ use bitacora_types::{PrincipalName, TokenId, TokenName};
 use tokio::time::{Instant, sleep};
 
 use super::access::{Access, DATA_MAX_AGE, Permission, unauthenticated_error};
-use super::policy::AuthPolicy;
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::app::auth_policy::AuthPolicy;
 use crate::api::common::error::ApiError;
 use crate::store::{Consistency, ErrorCode, Token, TokenLookup};
 

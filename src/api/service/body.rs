@@ -11,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use tokio::time::Instant;
 
-use super::error::ApiError;
-use super::headers::FORWARDED_BY;
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::common::error::ApiError;
+use crate::api::common::headers::FORWARDED_BY;
 use crate::store::{ErrorCode, WriteOutcome};
 
 /// Maximum time for a client to send its body, even if `timeout=` is longer.

@@ -17,9 +17,9 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::auth::access::Access;
-use super::error::ApiError;
-use crate::api::App;
+use crate::api::app::App;
+use crate::api::auth::access::Access;
+use crate::api::common::error::ApiError;
 use crate::store::{CORRUPT_BACKUP_ADVICE, ErrorCode, RetainedValues, verify_chunks};
 
 /// How often the memory of a transfer is charged while its client reads nothing.
