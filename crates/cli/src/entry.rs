@@ -21,9 +21,10 @@ pub fn run<A: FromArgMatches>(
     command: clap::Command,
     start: impl FnOnce(A) -> Running,
 ) -> ExitCode {
+    let program = command.get_name().to_owned();
     let exit = match parse_arguments(command) {
         Ok((format, arguments)) => block_on(start(arguments)).unwrap_or_else(|failure| {
-            print_error(&failure, format);
+            print_error(&program, &failure, format);
             failure.exit_code()
         }),
         Err(error) => {
@@ -42,7 +43,7 @@ pub fn run<A: FromArgMatches>(
     };
     let caveat = "this does not undo what the command has changed";
     output::print_stderr(&format!(
-        "bitacora: cannot write to stdout: {error}; {caveat}"
+        "{program}: cannot write to stdout: {error}; {caveat}"
     ));
     // An error keeps its own exit code.
     if exit == Exit::Ok {
@@ -85,7 +86,7 @@ fn block_on(running: Running) -> Result<Exit, CliError> {
     result
 }
 
-fn print_error(failure: &CliError, format: OutputFormat) {
+fn print_error(program: &str, failure: &CliError, format: OutputFormat) {
     // Programs read stdout only.
     if format == OutputFormat::Json {
         output::print_line(&failure.to_json());
@@ -93,6 +94,6 @@ fn print_error(failure: &CliError, format: OutputFormat) {
     // With JSON, an error of the server is complete on stdout. All other errors also go to stderr.
     let is_refusal = matches!(failure, CliError::Request(Error::Refused { .. }));
     if format == OutputFormat::Table || !is_refusal {
-        output::print_stderr(&format!("bitacora: {failure}"));
+        output::print_stderr(&format!("{program}: {failure}"));
     }
 }
