@@ -414,7 +414,7 @@ def backups(dashboard):
     )
     dashboard.stat(
         "History",
-        "Age of the oldest record: log, undo and rollback reach this far back.",
+        "Age of the complete history. The last changes of a key can be older.",
         [Query(f"time() - max(bitacora_history_start_timestamp_seconds{{{CLUSTER}}} > 0)")],
         "s",
         w=12,
