@@ -147,7 +147,7 @@ pub enum StoreError {
         "this node is {entries} entries behind the leader; try another node, or use \
          consistency=stale if old data is good enough"
     )]
-    Lagging { entries: u64 },
+    Lagging { entries: u64, read_index: Index },
     /// This node is fenced.
     #[error(
         "this node's state is corrupt, so it serves no data; send the request to another node, \

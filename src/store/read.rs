@@ -287,6 +287,7 @@ impl Store {
             .await
             .map_err(|_| StoreError::Lagging {
                 entries: index.next().get().saturating_sub(self.next_index().get()),
+                read_index: index,
             })?;
         self.inner
             .metrics

@@ -388,6 +388,31 @@ fn a_waiter_has_a_short_lease_and_no_late_keep_alive_shortens_that_of_a_holder()
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_follower_that_lags_keeps_the_lease_of_its_waiter_alive() {
+    // A read gives up after the longest election timeout, which is less than the delay.
+    let timers = [
+        "--election-timeout-min",
+        "2s",
+        "--election-timeout-max",
+        "4s",
+    ];
+    let cluster = Cluster::start(3, &[&timers[..], &["--enable-faults"]].concat());
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    let fault = r#"{"kind":"slow-disk","delay":"5s","for":"5m"}"#;
+    follower.send(&post("/v1/faults", fault)).expect_status(200);
+    let lock = post("/v1/locks/deploy?ttl=3s&timeout=60s", "x").timeout(WAIT_TIMEOUT);
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| follower.send(&lock));
+        wait_for_queue_length(leader, 1);
+        // The follower is still behind this write when it confirms the client's turn.
+        leader.send(&put("/v1/kv/later", "")).expect_status(200);
+        waiter.join().unwrap().expect_status(200);
+    });
+}
+
+#[test]
 fn a_waiter_keeps_its_position_when_the_leader_dies() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();

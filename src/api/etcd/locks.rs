@@ -185,7 +185,7 @@ async fn wait(
     let held = tokio::select! {
         biased;
         () = disconnected => return Err(STOPPED.into()),
-        held = waiter.wait(set_at, std::future::pending()) => held?,
+        held = waiter.wait(set_at) => held?,
         () = wait_until_stale(&waiter.app, MAX_STALENESS_DEFAULT) => return Err(NO_LEADER.into()),
     };
     let entry = held.ok_or(SESSION_EXPIRED)?;

@@ -9,7 +9,7 @@ use bitacora_telemetry::metrics::WriteOp;
 use bitacora_types::{Index, IndexEntry, Key, TokenId, WriteId};
 use tokio::time::Instant;
 
-use super::{read, write};
+use super::write;
 use crate::api::app::App;
 use crate::api::auth::access::Access;
 use crate::api::auth::annotation::author_only;
@@ -95,43 +95,26 @@ impl Waiter {
     }
 
     /// Waits until the key that was in the queue at `queued_at` holds the lock, and returns its
-    /// entry. `None` if the key has left the queue. `while_waiting` runs only while other clients
-    /// have the lock, and ends the wait if it returns. Cancel-safe.
+    /// entry. `None` if the key has left the queue. The caller limits the time. Cancel-safe.
     ///
     /// # Errors
-    /// That of `while_waiting`, the token is no longer valid, this node stops, or it cannot confirm
-    /// that its state is current.
-    pub(crate) async fn wait(
-        &self,
-        queued_at: Index,
-        while_waiting: impl Future<Output = ApiError>,
-    ) -> Result<Option<IndexEntry>, ApiError> {
+    /// The token is no longer valid, this node stops, or no leader confirms the client's turn.
+    pub(crate) async fn wait(&self, queued_at: Index) -> Result<Option<IndexEntry>, StoreError> {
         let stop = self.app.tasks.stop_token();
         // All branches are cancel-safe.
         tokio::select! {
             biased;
-            held = self.wait_until_held(queued_at, while_waiting) => held,
-            error = self.access.wait_until_invalid(&self.app) => Err(error.into()),
-            () = stop.wait_until_requested() => Err(StoreError::ShuttingDown.into()),
+            held = self.wait_until_held(queued_at) => held,
+            error = self.access.wait_until_invalid(&self.app) => Err(error),
+            () = stop.wait_until_requested() => Err(StoreError::ShuttingDown),
         }
     }
 
-    async fn wait_until_held(
-        &self,
-        queued_at: Index,
-        while_waiting: impl Future<Output = ApiError>,
-    ) -> Result<Option<IndexEntry>, ApiError> {
-        let app = &self.app;
+    async fn wait_until_held(&self, queued_at: Index) -> Result<Option<IndexEntry>, StoreError> {
         let LockRequest {
             name, key, slots, ..
         } = &self.request;
-        let is_applied = |applied: &Option<Index>| *applied >= Some(queued_at);
-        app.store
-            .watch_applied()
-            .wait_for(is_applied)
-            .await
-            .map(drop)
-            .map_err(|_| StoreError::ShuttingDown)?;
+        self.wait_until_applied(queued_at).await?;
 
         // A key that was created later belongs to another request.
         let own_entry = || {
@@ -142,20 +125,39 @@ impl Waiter {
             return Ok(None);
         };
         let created = entry.metadata().create_index;
-        // Both branches are cancel-safe.
-        let has_turn = tokio::select! {
-            biased;
-            has_turn = app.store.wait_for_turn(name, key, created, *slots) => has_turn?,
-            error = while_waiting => return Err(error),
-        };
+        let store = &self.app.store;
+        let has_turn = store.wait_for_turn(name, key, created, *slots).await?;
         if !has_turn {
             return Ok(None);
         }
 
         // This node may be behind, and the key may have expired since.
-        let deadline = Instant::now() + app.config.limits.request_timeout;
-        read::barrier(app, &self.access, Consistency::Linearizable, deadline).await?;
+        self.catch_up().await?;
         Ok(own_entry())
+    }
+
+    /// A read barrier that also waits for a node that lags: at another node, the client could lose
+    /// its position.
+    async fn catch_up(&self) -> Result<(), StoreError> {
+        let app = &self.app;
+        let deadline = Instant::now() + app.config.limits.request_timeout;
+        match app
+            .store
+            .read_barrier(Consistency::Linearizable, deadline)
+            .await
+        {
+            Err(StoreError::Lagging { read_index, .. }) => {
+                self.wait_until_applied(read_index).await?;
+            }
+            other => other?,
+        }
+        self.access.revalidate(app)
+    }
+
+    async fn wait_until_applied(&self, index: Index) -> Result<(), StoreError> {
+        let mut applied = self.app.store.watch_applied();
+        let waited = applied.wait_for(|applied| *applied >= Some(index)).await;
+        waited.map(drop).map_err(|_| StoreError::ShuttingDown)
     }
 
     /// The key in this node's state.

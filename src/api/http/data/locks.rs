@@ -11,7 +11,7 @@ use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation
 use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES, Outcome, Typing};
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::leases;
 use super::put::content_type;
@@ -32,6 +32,8 @@ const TTL_DEFAULT_MS: u64 = 10_000;
 const LISTED_MAX_BYTES: usize = 1 << 20;
 /// `/` and the id of a lease, which follow the name.
 const SUFFIX_BYTES: usize = 17;
+/// A free lock is usually acquired before this time, and needs no further keep-alive.
+const FIRST_KEEP_ALIVE_DELAY: Duration = Duration::from_millis(50);
 const KEEP_ALIVE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Parameters of `POST /v1/locks/{name}`.
@@ -240,7 +242,12 @@ impl Acquisition<'_> {
 
     /// Waits for the lock, and then gives the lease its full TTL. Cancel-safe.
     async fn wait(&self, queued_at: Index) -> Result<LockClient, ApiError> {
-        let held = self.waiter.wait(queued_at, self.keep_alive()).await?;
+        // Both branches are cancel-safe.
+        let held = tokio::select! {
+            biased;
+            held = self.waiter.wait(queued_at) => held?,
+            error = self.keep_alive() => return Err(error),
+        };
         let entry = held.ok_or(StoreError::NoSuchLease(self.lease))?;
         leases::renew(self.context, self.lease, None).await?;
 
@@ -262,6 +269,7 @@ impl Acquisition<'_> {
             LeaseSource::Client => None,
             LeaseSource::Node { .. } => Some(self.waiter.request.slots),
         };
+        sleep(FIRST_KEEP_ALIVE_DELAY).await;
         loop {
             let leadership = store.leadership();
             let pause = match leases::renew(self.context, self.lease, lock_slots).await {
