@@ -264,7 +264,33 @@ fn an_erasure_takes_the_former_values_of_one_key_from_every_api_and_file() {
     assert_eq!(node.send(&get("/v1/kv/password")).text(), "current");
     write(node, &undo(price));
     // This is an erasure too, with a `values_erased` of its own. So it comes last.
-    node.shell("bitacora erase pass --yes", 3);
+    let (printed, _) = node.shell("bitacora erase pass --yes", 3);
+    assert!(!printed.contains("are erased"), "{printed}");
+}
+
+#[test]
+fn a_prefix_is_rolled_back_past_an_erasure_if_the_erased_key_is_excluded() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    // The erased key is on the first of two pages.
+    let write_all = |value: &str| {
+        let key = |number| (format!("shop/{number:04}"), value);
+        let keys: Json = (0..1010).map(key).collect();
+        write(node, &post("/write", keys.to_string()))
+    };
+    let good = write_all("good");
+    write_all("bad");
+    node.shell("bitacora erase shop/0500 --yes", 0);
+
+    let rollback = format!("bitacora rollback --prefix shop/ --to {good} --prune --yes");
+    let (_, refusal) = node.shell(&rollback, 1);
+    assert!(refusal.contains("\"shop/0500\""), "{refusal}");
+    assert_eq!(node.send(&get("/v1/kv/shop/0000")).text(), "bad");
+
+    node.shell(&format!("{rollback} --exclude shop/0500"), 0);
+    let (exported, _) = node.shell("bitacora export shop/", 0);
+    assert_eq!(exported.matches(r#""value":"good""#).count(), 1009);
+    assert_eq!(node.send(&get("/v1/kv/shop/0500")).text(), "bad");
 }
 
 /// The first response after the watch of the key `password` was created.

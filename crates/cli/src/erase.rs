@@ -44,7 +44,12 @@ pub async fn erase(EraseArgs { key, yes, write }: EraseArgs) -> Result<Exit, Cli
         }
     }
     let request = Request::new(Method::DELETE, history_path(&key)?);
-    let effect = |_: &Receipt| Some(format!("the former values of {name:?} are erased"));
+    let effect = |_: &Receipt| match exit {
+        Exit::NotFound => Some(format!(
+            "an erasure of the unknown key {name:?} is recorded"
+        )),
+        _ => Some(format!("the former values of {name:?} are erased")),
+    };
     write.send(request, None, effect).await?;
     Ok(exit)
 }

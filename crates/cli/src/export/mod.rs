@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bitacora_api_types::{Item, PAGE_MAX, Page};
+use bitacora_api_types::{ErrorCode, Item, PAGE_MAX, Page};
 use bitacora_client::{Client, Error, Method, Request};
 use bitacora_types::{Key, LeaseId, Value, format_duration};
 use serde::{Deserialize, Serialize};
@@ -303,6 +303,47 @@ impl<'a> KeyReader<'a> {
 
     /// Appends the selected keys of one page to `lines`, and queues the request for the next page.
     async fn read_page(&mut self, mut request: Request) -> Result<(), Error> {
+        let next_cursor = match self.read_lines(&request).await {
+            Err(refusal) if is_compacted(&refusal) => {
+                self.read_key_by_key(&request, refusal).await?
+            }
+            result => result?,
+        };
+        if next_cursor.is_some() {
+            request.query.retain(|(name, _)| *name != "cursor");
+            self.requests
+                .push_front(request.query("cursor", next_cursor));
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::read_lines`], but reads only the values of the selected keys. A node refuses a
+    /// whole page that has an erased value, although its key may not be selected.
+    async fn read_key_by_key(
+        &mut self,
+        list: &Request,
+        refusal: Error,
+    ) -> Result<Option<String>, Error> {
+        debug_assert!(self.lines.is_empty());
+        let names = list.clone().query("keys_only", Some(true));
+        let next_cursor = self.read_lines(&names).await?;
+        let mut single = list.clone();
+        single
+            .query
+            .retain(|(name, _)| !matches!(*name, "key" | "prefix" | "cursor"));
+        for line in std::mem::take(&mut self.lines) {
+            // A request can name only a key that is text.
+            let Some(key) = line.key else {
+                return Err(refusal);
+            };
+            self.read_lines(&single.clone().query("key", Some(key)))
+                .await?;
+        }
+        Ok(next_cursor)
+    }
+
+    /// Appends the selected keys of one page to `lines`, and returns the cursor of the next page.
+    async fn read_lines(&mut self, request: &Request) -> Result<Option<String>, Error> {
         let response = self
             .client
             .send(&request.clone().query("at", self.at.as_ref()))
@@ -324,18 +365,17 @@ impl<'a> KeyReader<'a> {
                 self.lines.push_back(line);
             }
         }
-        if page.next_cursor.is_some() {
-            request.query.retain(|(name, _)| *name != "cursor");
-            self.requests
-                .push_front(request.query("cursor", page.next_cursor));
-        }
         // All further pages are read at the index of this one, so that they form one snapshot.
         self.index = page.index.unwrap_or_default();
         self.at = Some(self.index.to_string());
         self.cluster_id = page.cluster_id;
         self.history_id = page.history_id;
-        Ok(())
+        Ok(page.next_cursor)
     }
+}
+
+fn is_compacted(error: &Error) -> bool {
+    matches!(error, Error::Refused { problem, .. } if problem.code == ErrorCode::Compacted)
 }
 
 /// Prints an export to stdout, or writes files.
