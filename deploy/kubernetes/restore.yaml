@@ -41,7 +41,7 @@ spec:
           mountPath: /backup
   containers:
     - name: bitacora
-      image: images.example.com/bitacora:0.3.0
+      image: images.example.com/bitacora:0.4.0
       args:
         - restore
         - /backup/file

@@ -59,6 +59,16 @@ fn check_keys(node: &Node, release: &Path) {
         exported.lines().skip(1).eq(expected.lines().skip(1)),
         "{exported}"
     );
+    if expected.contains(r#""key":"quiet""#) {
+        check_spared_and_erased(node);
+    }
+}
+
+/// For the files of 0.4.0 and later.
+fn check_spared_and_erased(node: &Node) {
+    node.shell("bitacora log --from 0", 1);
+    node.shell("bitacora log quiet | grep -F 'quiet = 2 (was 1)'", 0);
+    node.shell("bitacora log password | grep -F '(was <erased>)'", 0);
 }
 
 #[test]

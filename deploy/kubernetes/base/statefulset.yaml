@@ -84,7 +84,7 @@ spec:
               app.kubernetes.io/component: node
       containers:
         - name: bitacora
-          image: images.example.com/bitacora:0.3.0
+          image: images.example.com/bitacora:0.4.0
           imagePullPolicy: IfNotPresent
           args: [serve]
           envFrom:
