@@ -68,9 +68,12 @@ class Kind(Kubernetes):
         config["nodes"] = [{"role": "control-plane"}, *workers]
         self.sh("kind create cluster --name bitacora-test --config -", json.dumps(config))
         subprocess.check_call(["docker", "build", "-t", "bitacora:dev", ROOT], env=self.env)
-        self.sh("kind load docker-image --name bitacora-test bitacora:dev")
+        self.load_image("bitacora:dev")
         storage_class = self.get("storageclass standard") | {"metadata": {"name": "fast-ssd"}}
         self.sh("kubectl create -f -", json.dumps(storage_class))
+
+    def load_image(self, name):
+        self.sh(f"kind load docker-image --name bitacora-test {name}")
 
     def power_on(self, machine):
         self.sh(f"docker start {machine}")
@@ -92,6 +95,13 @@ class Local(Kubernetes):
         self.start_etcd()
         self.start_api_server()
         self.power_on()
+
+    def load_image(self, name):
+        """Copies an image from Docker to all machines."""
+        ctr = f"{ROOT}/target/kube/debian/usr/bin/ctr -n k8s.io"
+        self.sh(f"docker save --output image.tar {name}")
+        for number in (1, 2, 3):
+            self.sh(f"on node{number} {ctr} images import image.tar")
 
     def power_on(self, _machine=None):
         self.sh(f"{MACHINES} . nodes")

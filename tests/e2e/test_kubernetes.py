@@ -226,6 +226,13 @@ class Installation:
     def wait(self, commands):
         self.cluster.wait(self.script(commands))
 
+    def install(self):
+        """Starts three nodes with a new secret, and the writer."""
+        commands = guide("bitacora secret new") + guide("apply\nk rollout status")
+        self.sh(f"rm -f cluster.secret\n{commands}")
+        self.wait_for_voters(3)
+        self.start_writer()
+
     def wait_for_voters(self, count):
         self.sh("k rollout status statefulset/bitacora --timeout 5m")
         self.wait(f"test $(k get pods -l $NODES --no-headers | grep -c '1/1 *Running') = {count}")
@@ -278,11 +285,7 @@ class Installation:
 def installed(cluster):
     use_bitacora(cluster)
     installation = Installation(cluster, "bitacora")
-    installation.sh(
-        "rm -f cluster.secret\n" + guide("bitacora secret new") + guide("apply\nk rollout status")
-    )
-    installation.wait_for_voters(3)
-    installation.start_writer()
+    installation.install()
     return installation
 
 
@@ -351,16 +354,6 @@ def test_rolling_restart(installed):
         installed.values["options"] = {"BITACORA_DRAIN_TIMEOUT": "9s"}
         installed.sh(guide("apply && k rollout"))
         installed.wait_for_voters(3)
-
-
-def test_a_stop_of_all_nodes_keeps_the_data(installed):
-    upgrade = (ROOT / "docs/guides/upgrade.md").read_text()
-    (commands,) = re.findall(r"```sh\n(k delete statefulset.*?)```", upgrade, re.S)
-    with installed.under_writes(fault_tolerance=True):
-        installed.sh(commands)
-        installed.wait_for_voters(3)
-        # DNS may give a leader the old address of a pod for 30 s, also of one that was ready.
-        installed.wait("b cluster ok-to-stop")
 
 
 def test_drain(installed):

@@ -60,7 +60,7 @@ fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
     );
 }
 
-/// `scripts/test-upgrade` names the binary of the previous release. Without one, this is a restart.
+/// `tests/e2e/test_upgrade.py` names the binary of an earlier release. Without one, this is a restart.
 #[test]
 #[ignore = "slow"]
 fn an_upgrade_needs_all_nodes_and_continues_the_backups() {
