@@ -120,7 +120,10 @@ impl Storage {
 
         let writer = &mut lock(&self.writer);
         // The tables may be newer than the view.
-        let Some(durable) = self.snapshot().filter(|_| end <= view.next_index()) else {
+        if end > view.next_index() {
+            return Ok(None);
+        }
+        let Some(durable) = self.snapshot() else {
             return Ok(None);
         };
         let Some(table) = find(&durable) else {
