@@ -229,6 +229,14 @@ fn decode_field(
 
 type KeyFilter = Box<dyn Fn(&[u8]) -> bool>;
 
+/// What the filter of a [`KeyReader`] leaves of one page.
+struct SelectedPage {
+    lines: Vec<KeyLine>,
+    /// The number of the other keys.
+    unselected: usize,
+    next_cursor: Option<String>,
+}
+
 /// Reads the keys of some lists, all at the index of the first page.
 pub(super) struct KeyReader<'a> {
     client: &'a Client,
@@ -303,47 +311,54 @@ impl<'a> KeyReader<'a> {
 
     /// Appends the selected keys of one page to `lines`, and queues the request for the next page.
     async fn read_page(&mut self, mut request: Request) -> Result<(), Error> {
-        let next_cursor = match self.read_lines(&request).await {
+        let page = match self.fetch(&request).await {
             Err(refusal) if is_compacted(&refusal) => {
-                self.read_key_by_key(&request, refusal).await?
+                self.fetch_key_by_key(&request, refusal).await?
             }
             result => result?,
         };
-        if next_cursor.is_some() {
+        self.lines.extend(page.lines);
+        if page.next_cursor.is_some() {
             request.query.retain(|(name, _)| *name != "cursor");
             self.requests
-                .push_front(request.query("cursor", next_cursor));
+                .push_front(request.query("cursor", page.next_cursor));
         }
         Ok(())
     }
 
-    /// Like [`Self::read_lines`], but reads only the values of the selected keys. A node refuses a
-    /// whole page that has an erased value, although its key may not be selected.
-    async fn read_key_by_key(
+    /// Like [`Self::fetch`], but reads only the values of the selected keys. A node refuses a whole
+    /// page that has an erased value, although its key may not be selected.
+    async fn fetch_key_by_key(
         &mut self,
         list: &Request,
         refusal: Error,
-    ) -> Result<Option<String>, Error> {
-        debug_assert!(self.lines.is_empty());
+    ) -> Result<SelectedPage, Error> {
         let names = list.clone().query("keys_only", Some(true));
-        let next_cursor = self.read_lines(&names).await?;
+        let mut page = self.fetch(&names).await?;
+        if page.unselected == 0 {
+            return Err(refusal);
+        }
+
         let mut single = list.clone();
         single
             .query
             .retain(|(name, _)| !matches!(*name, "key" | "prefix" | "cursor"));
-        for line in std::mem::take(&mut self.lines) {
+        for line in &mut page.lines {
             // A request can name only a key that is text.
-            let Some(key) = line.key else {
+            let Some(key) = &line.key else {
                 return Err(refusal);
             };
-            self.read_lines(&single.clone().query("key", Some(key)))
-                .await?;
+            let found = self.fetch(&single.clone().query("key", Some(key))).await?;
+            // A rollback with `--prune` would delete a key that is left out.
+            let Some(whole) = found.lines.into_iter().find(|found| found.key == line.key) else {
+                return Err(refusal);
+            };
+            *line = whole;
         }
-        Ok(next_cursor)
+        Ok(page)
     }
 
-    /// Appends the selected keys of one page to `lines`, and returns the cursor of the next page.
-    async fn read_lines(&mut self, request: &Request) -> Result<Option<String>, Error> {
+    async fn fetch(&mut self, request: &Request) -> Result<SelectedPage, Error> {
         let response = self
             .client
             .send(&request.clone().query("at", self.at.as_ref()))
@@ -355,6 +370,11 @@ impl<'a> KeyReader<'a> {
                 reason: "it belongs to another cluster than the node before".to_owned(),
             });
         }
+        let mut selected = SelectedPage {
+            lines: Vec::new(),
+            unselected: 0,
+            next_cursor: page.next_cursor.take(),
+        };
         for item in std::mem::take(&mut page.items) {
             let line = KeyLine::new(item, &page);
             let invalid = |reason| Error::InvalidResponse {
@@ -362,7 +382,9 @@ impl<'a> KeyReader<'a> {
                 reason,
             };
             if (self.is_selected)(&line.key_bytes().map_err(invalid)?) {
-                self.lines.push_back(line);
+                selected.lines.push(line);
+            } else {
+                selected.unselected += 1;
             }
         }
         // All further pages are read at the index of this one, so that they form one snapshot.
@@ -370,7 +392,7 @@ impl<'a> KeyReader<'a> {
         self.at = Some(self.index.to_string());
         self.cluster_id = page.cluster_id;
         self.history_id = page.history_id;
-        Ok(page.next_cursor)
+        Ok(selected)
     }
 }
 
