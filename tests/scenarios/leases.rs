@@ -329,6 +329,22 @@ fn wait_for_queue_length(node: &Node, count: usize) {
     });
 }
 
+fn lease_path(client: &Json) -> String {
+    format!("/v1/leases/{}", client["lease"].as_str().unwrap())
+}
+
+/// Waits until the leader has shortened the lease of the only waiter, and returns its path.
+fn wait_for_short_lease(leader: &Node) -> String {
+    wait_for_queue_length(leader, 2);
+    let queue = leader.send(&get("/v1/locks/deploy")).field("queue");
+    let path = lease_path(&queue[1]);
+    eventually("the waiter has a short lease", WAIT_TIMEOUT, || {
+        let lease = leader.send(&get(&path)).expect_status(200);
+        (lease.field("remaining_ms").as_u64()? <= 10_000).then_some(())
+    });
+    path
+}
+
 #[test]
 fn a_lock_waiter_does_not_delay_shutdown() {
     let mut cluster = Cluster::start_three();
@@ -363,21 +379,15 @@ fn a_waiter_has_a_short_lease_and_no_late_keep_alive_shortens_that_of_a_holder()
     let leader = &cluster.nodes[cluster.leader()];
     let follower = &cluster.nodes[cluster.followers()[0]];
     let lock = post("/v1/locks/deploy?ttl=1h&timeout=60s", "x").timeout(WAIT_TIMEOUT);
-    let lease_path = |client: Json| format!("/v1/leases/{}", client["lease"].as_str().unwrap());
     let remaining_ms = |request: &Request| {
         let lease = leader.send(request).expect_status(200);
         lease.field("remaining_ms").as_u64().unwrap()
     };
-    let first = lease_path(leader.send(&lock).expect_status(200).json());
+    let first = lease_path(&leader.send(&lock).expect_status(200).json());
 
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| follower.send(&lock));
-        wait_for_queue_length(leader, 2);
-        let queue = leader.send(&get("/v1/locks/deploy")).field("queue");
-        let second = lease_path(queue[1].clone());
-        eventually("the waiter has a short lease", WAIT_TIMEOUT, || {
-            (remaining_ms(&get(&second)) <= 10_000).then_some(())
-        });
+        let second = wait_for_short_lease(leader);
 
         leader.send(&delete(first)).expect_status(200);
         waiter.join().unwrap().expect_status(200);
@@ -465,7 +475,7 @@ fn a_waiter_leaves_the_queue_when_its_node_dies_or_its_key_is_deleted() {
 
     let port = cluster.nodes[dying].port;
     let third = std::thread::spawn(move || send_request(port, &lock_request));
-    wait_for_queue_length(&cluster.nodes[leader], 2);
+    wait_for_short_lease(&cluster.nodes[leader]);
     cluster.nodes[dying].kill();
     assert!(third.join().unwrap().is_err());
     wait_for_queue_length(&cluster.nodes[leader], 1);

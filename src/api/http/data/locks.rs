@@ -11,7 +11,7 @@ use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation
 use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES, Outcome, Typing};
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::leases;
 use super::put::content_type;
@@ -32,8 +32,6 @@ const TTL_DEFAULT_MS: u64 = 10_000;
 const LISTED_MAX_BYTES: usize = 1 << 20;
 /// `/` and the id of a lease, which follow the name.
 const SUFFIX_BYTES: usize = 17;
-/// A free lock is usually acquired before this time, and needs no further keep-alive.
-const FIRST_KEEP_ALIVE_DELAY: Duration = Duration::from_millis(50);
 const KEEP_ALIVE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Parameters of `POST /v1/locks/{name}`.
@@ -263,13 +261,14 @@ impl Acquisition<'_> {
     }
 
     /// Keeps the lease alive while the client waits. Returns when the leader refuses that.
+    ///
+    /// The first keep-alive is sent at once, because only it shortens the lease of a waiter.
     async fn keep_alive(&self) -> ApiError {
         let store = &self.context.app.store;
         let lock_slots = match self.source {
             LeaseSource::Client => None,
             LeaseSource::Node { .. } => Some(self.waiter.request.slots),
         };
-        sleep(FIRST_KEEP_ALIVE_DELAY).await;
         loop {
             let leadership = store.leadership();
             let pause = match leases::renew(self.context, self.lease, lock_slots).await {
