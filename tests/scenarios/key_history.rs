@@ -278,7 +278,10 @@ fn a_prefix_is_rolled_back_past_an_erasure_if_the_erased_key_is_excluded() {
         let keys: Json = (0..1010).map(key).collect();
         write(node, &post("/write", keys.to_string()))
     };
+    let not_utf8 = "/v1/kv/shop/0001%FF";
+    write(node, &put(not_utf8, "good"));
     let good = write_all("good");
+    write(node, &put(not_utf8, "bad"));
     write_all("bad");
     node.shell("bitacora erase shop/0500 --yes", 0);
 
@@ -289,7 +292,7 @@ fn a_prefix_is_rolled_back_past_an_erasure_if_the_erased_key_is_excluded() {
 
     node.shell(&format!("{rollback} --exclude shop/0500"), 0);
     let (exported, _) = node.shell("bitacora export shop/", 0);
-    assert_eq!(exported.matches(r#""value":"good""#).count(), 1009);
+    assert_eq!(exported.matches(r#""value":"good""#).count(), 1010);
     assert_eq!(node.send(&get("/v1/kv/shop/0500")).text(), "bad");
 }
 

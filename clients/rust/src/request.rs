@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use reqwest::Method;
 
 use crate::error::RequestKind;
@@ -25,7 +25,7 @@ pub struct Request {
     /// The path: percent-encoded, with its leading slash. [`key_path`] builds one for a key.
     pub path: String,
     /// Query parameters in order, not encoded.
-    pub query: Vec<(&'static str, String)>,
+    pub query: Vec<(&'static str, Vec<u8>)>,
     /// Additional headers.
     pub headers: Vec<(&'static str, String)>,
     /// The body, if there is one. It may be empty.
@@ -66,8 +66,15 @@ impl Request {
     #[must_use]
     pub fn query<T: ToString>(mut self, name: &'static str, value: Option<T>) -> Self {
         if let Some(value) = value {
-            self.query.push((name, value.to_string()));
+            self.query.push((name, value.to_string().into_bytes()));
         }
+        self
+    }
+
+    /// Adds a query parameter that need not be UTF-8, such as a key.
+    #[must_use]
+    pub fn query_bytes(mut self, name: &'static str, value: impl Into<Vec<u8>>) -> Self {
+        self.query.push((name, value.into()));
         self
     }
 
@@ -113,13 +120,13 @@ impl Request {
     pub fn target(&self) -> String {
         let timeout = self
             .timeout
-            .map(|timeout| ("timeout", format_millis(timeout)));
+            .map(|timeout| ("timeout", format_millis(timeout).into_bytes()));
         let mut target = self.path.clone();
         for (position, (name, value)) in self.query.iter().chain(&timeout).enumerate() {
             target.push(if position == 0 { '?' } else { '&' });
             target.push_str(name);
             target.push('=');
-            target.extend(utf8_percent_encode(value, &EVERYTHING_RESERVED));
+            target.extend(percent_encode(value, &EVERYTHING_RESERVED));
         }
         target
     }

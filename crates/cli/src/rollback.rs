@@ -361,7 +361,7 @@ impl RangeArgs {
         }
         let keys: BTreeSet<_> = self.keys.iter().collect();
         keys.into_iter()
-            .map(|key| list.clone().query("key", Some(key.to_string_lossy())))
+            .map(|key| list.clone().query_bytes("key", key.as_bytes()))
             .collect()
     }
 

@@ -344,13 +344,11 @@ impl<'a> KeyReader<'a> {
             .query
             .retain(|(name, _)| !matches!(*name, "key" | "prefix" | "cursor"));
         for line in &mut page.lines {
-            // A request can name only a key that is text.
-            let Some(key) = &line.key else {
-                return Err(refusal);
-            };
-            let found = self.fetch(&single.clone().query("key", Some(key))).await?;
+            // `fetch` has decoded this key before.
+            let key = line.key_bytes().unwrap_or_default();
+            let found = self.fetch(&single.clone().query_bytes("key", key)).await?;
             // A rollback with `--prune` would delete a key that is left out.
-            let Some(whole) = found.lines.into_iter().find(|found| found.key == line.key) else {
+            let Some(whole) = found.lines.into_iter().next() else {
                 return Err(refusal);
             };
             *line = whole;
