@@ -296,6 +296,27 @@ fn a_prefix_is_rolled_back_past_an_erasure_if_the_erased_key_is_excluded() {
     assert_eq!(node.send(&get("/v1/kv/shop/0500")).text(), "bad");
 }
 
+#[test]
+fn a_rollback_does_not_take_an_erased_value_from_a_follower_that_is_cut_off() {
+    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    let leaked = write(leader, &put("/v1/kv/password", "leaked"));
+    write(leader, &put("/v1/kv/password", "rotated"));
+    assert_eq!(follower.send(&get("/v1/kv/password")).text(), "rotated");
+    let fault = r#"{"kind":"disconnect","for":"5m"}"#;
+    follower.send(&post("/v1/faults", fault)).expect_status(200);
+    write(leader, &delete("/v1/history/password"));
+    let old_read = get(format!("/v1/kv/password?at={leaked}"));
+    assert_eq!(follower.send(&old_read).text(), "leaked");
+
+    let urls = format!("{},{}", follower.url(), leader.url());
+    let rollback = format!("bitacora rollback password --to {leaked} --yes --url {urls}");
+    let (_, refusal) = leader.shell(&rollback, 1);
+    assert!(refusal.contains("erased"), "{refusal}");
+    assert_eq!(leader.send(&get("/v1/kv/password")).text(), "rotated");
+}
+
 /// The first response after the watch of the key `password` was created.
 fn watch_with_etcd(node: &Node, from: u64) -> WatchResponse {
     let mut client = Client::connect(node.port);

@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use bitacora_api_types::{Receipt, Record};
+use bitacora_api_types::{Page, Receipt, Record};
 use bitacora_client::{Client, Method, Request};
 use bitacora_types::Key;
 use globset::Glob;
@@ -92,7 +92,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
     output::print_stderr_verbatim(&format!("to repeat this: {repeat}"));
     print_target(&client, index).await;
 
-    let current = args.reader(&client, &filter, None);
+    let current = filtered_reader(&client, args.lists(), &filter, None);
     let policy = args.policy();
     let mut plan = Plan::compare(
         &old.header.cluster_id,
@@ -135,6 +135,16 @@ pub async fn rollback(args: RollbackArgs) -> Result<Exit, CliError> {
         "Return to index {index}: write {written} and delete {deleted} keys?"
     ))?;
     args.apply(&client, &mut plan, &mut old).await
+}
+
+fn filtered_reader<'a>(
+    client: &'a Client,
+    lists: impl Iterator<Item = Request>,
+    filter: &Rc<Filter>,
+    at: Option<String>,
+) -> KeyReader<'a> {
+    let filter = filter.clone();
+    KeyReader::new(client, lists.collect(), at).with_filter(move |key| filter.selects(key))
 }
 
 /// Shows the last record whose effect stays, so that a wrong `--to` is noticed. Errors are ignored:
@@ -202,19 +212,19 @@ impl RollbackArgs {
         }
     }
 
-    fn reader<'a>(
-        &self,
-        client: &'a Client,
-        filter: &Rc<Filter>,
-        at: Option<String>,
-    ) -> KeyReader<'a> {
-        let requests = self
-            .range
-            .requests()
-            .into_iter()
-            .map(|request| request.timeout(self.client.timeout));
-        let filter = filter.clone();
-        KeyReader::new(client, requests.collect(), at).with_filter(move |key| filter.selects(key))
+    fn lists(&self) -> impl Iterator<Item = Request> {
+        let lists = self.range.requests().into_iter();
+        lists.map(|list| list.timeout(self.client.timeout))
+    }
+
+    /// The index of a linearizable read. `None` if there is no key to read.
+    async fn current_index(&self, client: &Client) -> Result<Option<u64>, CliError> {
+        let Some(list) = self.lists().next() else {
+            return Ok(None);
+        };
+        let probe = list.query("keys_only", Some(true)).query("limit", Some(1));
+        let page: Page = client.send(&probe).await?.json()?;
+        Ok(page.index)
     }
 
     async fn read_old_keys(
@@ -222,7 +232,10 @@ impl RollbackArgs {
         client: &Client,
         filter: &Rc<Filter>,
     ) -> Result<OldKeys, CliError> {
-        let mut reader = self.reader(client, filter, Some(self.to.clone()));
+        // A read at an index needs no leader, so a node that is behind would return erased values.
+        let min_index = self.current_index(client).await?;
+        let lists = self.lists().map(|list| list.query("min_index", min_index));
+        let mut reader = filtered_reader(client, lists, filter, Some(self.to.clone()));
         let mut progress = Progress::keys("reading", None);
         let mut lines = Spool::new();
         while let Some(line) = reader.next().await? {
