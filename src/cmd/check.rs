@@ -401,6 +401,7 @@ fn format_segment(segment: &SegmentReport) -> String {
 mod tests {
     use bitacora_config::JoinAs;
     use bitacora_consensus::identity::{InitialMember, JoinInfo};
+    use bitacora_state::command::Format;
     use bitacora_types::{ClusterId, RaftId};
 
     use super::*;
@@ -418,6 +419,7 @@ mod tests {
             has_log: true,
             joined: None,
             members: vec![InitialMember { node, name, url }],
+            format: Format::TIMELINES,
         };
         assert!(
             format_identity(&identity).ends_with(", bootstrapped by node4"),

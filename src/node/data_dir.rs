@@ -6,10 +6,14 @@ use std::sync::Arc;
 use bitacora_consensus::error::StartError;
 use bitacora_consensus::identity::{self, Identity};
 use bitacora_consensus::members::bootstrap::new_cluster::BootstrapError;
+use bitacora_consensus::raft::Raft;
 use bitacora_consensus::raft::snapshot::inspect::newest_snapshot_index;
 use bitacora_consensus::spans::ReplicationSpans;
 use bitacora_faults::disk::SlowSyncDisk;
 use bitacora_os::disk::Disk;
+use bitacora_state::StateView;
+use bitacora_state::command::Format;
+use bitacora_tasks::OnError;
 use bitacora_types::{Index, whole_ms};
 use bitacora_wal::CreatePolicy;
 
@@ -153,5 +157,42 @@ impl Node {
         };
         identity::save(&*self.os.disk, &self.config.node.data_dir, &identity)?;
         Ok(())
+    }
+
+    /// Records the newest format in the identity as soon as the cluster has it. Until then, the
+    /// node can return to its earlier release. Call it when the log is open.
+    pub(super) fn spawn_format_recorder(&self, identity: &Identity, raft: &Raft) {
+        if identity.format == Format::NEWEST {
+            return;
+        }
+        let upgraded = Identity {
+            format: Format::NEWEST,
+            has_log: true,
+            ..identity.clone()
+        };
+        let disk = self.os.disk.clone();
+        let dir = self.config.node.data_dir.clone();
+        let save = move || identity::save(&*disk, &dir, &upgraded);
+
+        let raft = raft.clone();
+        let tasks = self.tasks.clone();
+        let record = async move {
+            let mut applied = raft.watch_applied();
+            while raft.with_state(StateView::format) < Format::NEWEST {
+                if applied.changed().await.is_err() {
+                    return;
+                }
+            }
+            if let Ok(Err(error)) = tasks.spawn_blocking("identity", save).await {
+                tracing::warn!(
+                    event = "format_not_recorded",
+                    %error,
+                    "until the next start, an older release may take this data directory for corrupt"
+                );
+            }
+        };
+        // Cancel-safe: the file is replaced atomically, and the next start looks again.
+        self.tasks
+            .spawn_until_stopped("format-recorder", OnError::Log, record);
     }
 }

@@ -460,6 +460,7 @@ impl Node {
         consensus.leadership.spawn_crash_detector(peer_disconnects);
         self.spawn_replica_checker(&consensus);
         self.spawn_address_recorder(&consensus.raft);
+        self.spawn_format_recorder(&identity, &consensus.raft);
         let store = store_cell.get_or_init(|| self.start_store(&consensus, credentials));
 
         // From here on, serve clients and other members.

@@ -293,6 +293,7 @@ fn move_all(disk: &dyn Disk, names: &[String], from: &Path, to: &Path) -> io::Re
 mod tests {
     use bitacora_os::disk::OpenMode;
     use bitacora_os::fake::{MemDisk, TearPolicy};
+    use bitacora_state::command::Format;
     use bitacora_types::RaftId;
 
     use super::*;
@@ -308,6 +309,7 @@ mod tests {
             has_log: true,
             joined: None,
             members: Vec::new(),
+            format: Format::TIMELINES,
         }
     }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::fixtures::backup::{path, wait_until_saved};
-use crate::fixtures::upgrades::checksums;
+use crate::fixtures::upgrades::{checksums, wait_for_newest_format};
 use crate::support;
 use support::cluster::{Cluster, Node};
 use support::http::put;
@@ -94,6 +94,7 @@ fn the_data_of_each_release_is_served_or_imported() {
         check_keys(node, &release);
         node.shell("bitacora log colour | grep 'was red'", 0);
         cluster.wait_all_caught_up();
+        cluster.nodes.iter().for_each(wait_for_newest_format);
     }
 }
 

@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::fixtures::backup::wait_until_saved;
-use crate::fixtures::upgrades::checksums;
+use crate::fixtures::upgrades::{checksums, wait_for_newest_format};
 use crate::generations::wait_for_log;
 use crate::support;
 use support::cluster::{Cluster, Node, SLOW_ELECTIONS, random_bytes};
@@ -83,6 +83,9 @@ fn an_upgrade_needs_all_nodes_and_continues_the_backups() {
             wait_for_log(&cluster.nodes[node], "stop all nodes");
         }
     }
+    assert_eq!(cluster.nodes[early].stop(), 0);
+    cluster.nodes[early].start_with_wrapper(&run_previous);
+    cluster.wait_until_ready();
     cluster.nodes[leader]
         .send(&put("/v1/kv/before", "v"))
         .expect_status(200);
@@ -102,6 +105,17 @@ fn an_upgrade_needs_all_nodes_and_continues_the_backups() {
         "bitacora restore saved --data-dir restored | grep 'restored 2 keys'",
         0,
     );
+
+    if previous != BITACORA {
+        let node = &mut cluster.nodes[0];
+        wait_for_newest_format(node);
+        assert_eq!(node.stop(), 0);
+        let before = checksums(&node.data_dir);
+        node.start_with_wrapper(&run_previous);
+        assert_eq!(node.wait_for_exit(WAIT_TIMEOUT), 1);
+        wait_for_log(node, "the data directory has format 15");
+        assert_eq!(checksums(&node.data_dir), before);
+    }
 }
 
 /// The nodes replay different parts of the log, with the entries that only the previous release wrote.

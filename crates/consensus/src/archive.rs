@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bitacora_os::Os;
 use bitacora_peer::envelope::NodeIdentity;
+use bitacora_state::command::Format;
 use bitacora_state::{EntryContent, StateHash, StateView};
 use bitacora_tables::Storage;
 use bitacora_types::{ClusterId, Index, NodeName, NodeUrl, Position, RaftId, Term};
@@ -205,6 +206,7 @@ pub fn write_new_cluster(
             name: target.name.clone(),
             url: target.url.clone(),
         }],
+        format: Format::TIMELINES,
     };
     let node = FirstNode {
         log_dir: target.log_dir,

@@ -50,6 +50,9 @@ pub struct Identity {
     /// The initial members, with this node. For a node that joined later: the members at that
     /// time.
     pub members: Vec<InitialMember>,
+    /// A release that cannot read this format refuses the directory. Otherwise it could take newer
+    /// files for corrupt.
+    pub format: Format,
 }
 
 impl Identity {
@@ -276,7 +279,7 @@ fn verify_checksum(bytes: &[u8]) -> Result<String, IdentityError> {
 
 fn encode(identity: &Identity) -> Result<String, IdentityError> {
     let file = IdentityFile {
-        version: Format::OLDEST.get(),
+        version: identity.format.get(),
         cluster_id: identity.cluster.to_string(),
         node: identity.name.to_string(),
         raft_id: identity.node.get(),
@@ -291,7 +294,7 @@ fn encode(identity: &Identity) -> Result<String, IdentityError> {
 
 fn decode(line: &str) -> Result<Identity, IdentityError> {
     let Versioned { version } = serde_json::from_str(line).map_err(IdentityError::corrupt)?;
-    Format::supported(version)?;
+    let format = Format::supported(version)?;
 
     let file: IdentityFile = serde_json::from_str(line).map_err(IdentityError::corrupt)?;
     let joined = match (file.joined_at, file.join_as) {
@@ -317,6 +320,7 @@ fn decode(line: &str) -> Result<Identity, IdentityError> {
         has_log: file.has_log,
         joined,
         members: members.map_err(IdentityError::corrupt)?,
+        format,
     })
 }
 
@@ -341,6 +345,7 @@ mod tests {
             has_log: true,
             joined: None,
             members: vec![member(1, "node1", 5000), member(2, "node2", 5001)],
+            format: Format::TIMELINES,
         }
     }
 

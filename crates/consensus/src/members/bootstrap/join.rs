@@ -10,6 +10,7 @@
 //! - An id belongs to one disk for ever, so an empty disk never votes under an old id.
 
 use bitacora_peer::PeerError;
+use bitacora_state::command::Format;
 use bitacora_types::{ClusterId, Index, NodeUrl};
 use futures_util::future::join_all;
 
@@ -217,6 +218,7 @@ impl Bootstrapper {
                 join_as: self.config.join_as,
             }),
             members: members.collect::<Result<_, _>>().map_err(invalid)?,
+            format: Format::TIMELINES,
         })
     }
 }

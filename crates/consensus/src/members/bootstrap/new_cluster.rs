@@ -24,6 +24,7 @@ use bitacora_api_types::StartupPhase;
 use bitacora_config::{Bootstrap, NodeConfig, Peer};
 use bitacora_os::{Os, lock};
 use bitacora_peer::{BoxFuture, Handler, Message, Refusal, RefusalReason, Transport};
+use bitacora_state::command::Format;
 use bitacora_types::{ClusterId, InstanceId, NodeName, NodeUrl, RaftId};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -395,6 +396,7 @@ impl Bootstrapper {
             has_log: false,
             joined: None,
             members,
+            format: Format::TIMELINES,
         }
     }
 
@@ -676,6 +678,7 @@ impl Bootstrapper {
             has_log: false,
             joined: None,
             members,
+            format: Format::TIMELINES,
         })
     }
 
@@ -1080,6 +1083,7 @@ mod tests {
             has_log: false,
             joined: None,
             members: Vec::new(),
+            format: Format::TIMELINES,
         };
         network.register(5001, UninitializedNode(identity, InstanceId::new(1)));
         node
