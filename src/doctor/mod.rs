@@ -473,7 +473,8 @@ fn version_skew(input: &DiagnosisInput<'_>) -> Option<Finding> {
         Severity::Warning.finding(
             "version_skew",
             format!("the nodes run different versions: {}", versions.join(", ")),
-            "finish the upgrade: one node at a time, the leader last",
+            "finish the upgrade: one node at a time, the leader last. If one is older than 0.4.0, \
+             stop all nodes instead, and start them with the same release",
         )
     })
 }
