@@ -71,7 +71,7 @@ jobs:
           # The upgrade test builds an earlier commit.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
         with:
           init-shell: none
       - id: build
