@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value as Json, json};
 
+use crate::fixtures::leases::lock_until_timed_out;
 use crate::support::cluster::{Cluster, Node};
 use crate::support::http::{Connection, Request, delete, get, post, put};
 use crate::support::secret::create_token;
@@ -120,6 +121,57 @@ fn a_call_whose_responses_are_lost_has_an_unknown_outcome_and_leaves_the_queue_l
     wait_for_queue_len(leader, 2);
     follower.send(&delete("/v1/faults")).expect_status(200);
     wait_for_queue_len(leader, 1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_failed_etcd_call_does_not_release_the_lock_of_a_later_http_request() {
+    // With 16 digits, both APIs use the same key.
+    let lease = 0x1000_0000_0000_0002;
+    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    hold_lock(leader);
+    leader.send(&grant(lease)).expect_status(200);
+    let mut call = begin(follower, &etcd_lock(lease));
+    wait_for_queue_len(follower, 2);
+    let fault = r#"{"kind":"disconnect","for":"5m"}"#;
+    follower.send(&post("/v1/faults", fault)).expect_status(200);
+    assert_ne!(call.read_response("POST").unwrap().status, 200);
+
+    leader.send(&delete("/v1/kv/job/1")).expect_status(200);
+    let lock = post(format!("/v1/locks/job?lease={lease:x}"), "");
+    let holder = leader.send(&lock).expect_status(200);
+    let records = leader.read_log(0).len();
+    follower.send(&delete("/v1/faults")).expect_status(200);
+    eventually("the call has tried to leave", WAIT_TIMEOUT, || {
+        (leader.read_log(0).len() > records).then_some(())
+    });
+    let queue = leader.send(&get("/v1/locks/job")).field("queue");
+    assert_eq!(queue[0]["token"], holder.field("token"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_repeated_request_writes_nothing_before_its_turn_and_waits_for_a_follower_that_lags() {
+    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let follower = &cluster.nodes[cluster.followers()[0]];
+    hold_lock(leader);
+    leader.send(&grant(2)).expect_status(200);
+    let lock = |timeout: &str| post(format!("/v1/locks/job?lease=2&timeout={timeout}"), "");
+    let queue = || follower.send(&get("/v1/locks/job")).field("queue");
+    lock_until_timed_out(follower, &lock("1s"));
+    let before = queue();
+    lock_until_timed_out(follower, &lock("1s"));
+    assert_eq!(queue(), before);
+
+    // A read gives up before this delay has passed.
+    let fault = r#"{"kind":"slow-disk","delay":"3s","for":"5m"}"#;
+    follower.send(&post("/v1/faults", fault)).expect_status(200);
+    leader.send(&delete("/v1/kv/job/1")).expect_status(200);
+    let holder = follower.send(&lock("60s").timeout(WAIT_TIMEOUT));
+    assert_eq!(holder.expect_status(200).field("token"), before[1]["token"]);
 }
 
 #[test]

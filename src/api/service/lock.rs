@@ -137,8 +137,11 @@ impl Waiter {
     }
 
     /// A read barrier that also waits for a node that lags: at another node, the client could lose
-    /// its position.
-    async fn catch_up(&self) -> Result<(), StoreError> {
+    /// its position. The caller limits the time. Cancel-safe.
+    ///
+    /// # Errors
+    /// No leader confirms the read, the token is no longer valid, or this node stops.
+    pub(crate) async fn catch_up(&self) -> Result<(), StoreError> {
         let app = &self.app;
         let deadline = Instant::now() + app.config.limits.request_timeout;
         match app

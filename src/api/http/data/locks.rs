@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::HeaderMap;
 use bitacora_api_types::{LockClient, LockQueue};
-use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
+use bitacora_state::command::txn::{KeyRange, TxnOp};
 use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES, Outcome, Typing};
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
@@ -169,11 +169,19 @@ struct Acquisition<'a> {
 impl Acquisition<'_> {
     /// The outcome of an error is about the client's key in the queue, which may become the holder.
     async fn run(&self, value: Value) -> Result<LockClient, ApiError> {
+        // Clients repeat their requests while they wait, so such a request writes only at its turn.
+        // That write keeps an etcd call with the same lease, which has failed, from removing the key.
+        let was_queued = self.waiter.entry().is_some();
+        if was_queued {
+            self.until_deadline(self.wait_in_earlier_position()).await?;
+        }
+
         let is_enqueued = AtomicBool::new(false);
         // It also runs if the client disconnects.
         let cleanup = OnDrop::new(|| self.spawn_revocation(is_enqueued.load(Ordering::Relaxed)));
-        let queued_at = match self.enqueue(value).await {
-            Ok(queued_at) => queued_at,
+        let queued_at = match self.waiter.enqueue(self.enqueue_command(value)).await {
+            Ok(receipt) => receipt.position.index,
+            Err(error) if was_queued => return Err(self.with_outcome(error)),
             Err(error) => {
                 if error.write_outcome() == Some(WriteOutcome::NotApplied) {
                     cleanup.disarm();
@@ -183,70 +191,40 @@ impl Acquisition<'_> {
         };
         is_enqueued.store(true, Ordering::Relaxed);
 
-        let held = timeout_at(self.context.deadline, self.wait(queued_at)).await;
-        let client = held
-            .unwrap_or_else(|_| Err(self.timeout_error()))
-            .map_err(|error| self.with_outcome(error))?;
+        let client = self.until_deadline(self.take_lock(queued_at)).await?;
         cleanup.disarm();
         Ok(client)
     }
 
-    /// Puts the key at the end of the queue, unless it is there already. Returns an index at which
-    /// it is in the queue.
-    async fn enqueue(&self, value: Value) -> Result<Index, ApiError> {
-        let Context {
-            app,
-            access,
-            deadline,
-            ..
-        } = self.context;
-        // A client that repeats its request needs no write, unless it has left the queue since.
-        if self.waiter.entry().is_some() {
-            read::barrier(app, access, Consistency::Linearizable, *deadline)
-                .await
-                .map_err(|error| self.with_outcome(error.into()))?;
-            if let Some(entry) = self.waiter.entry() {
-                return Ok(entry.metadata().create_index);
-            }
-        }
-        let receipt = self.waiter.enqueue(self.enqueue_command(value)).await?;
-        Ok(receipt.position.index)
-    }
-
+    /// Puts the key at the end of the queue. A key that is there already keeps its position.
     fn enqueue_command(&self, value: Value) -> Command {
-        let key = &self.waiter.request.key;
         let lease = Some(self.lease);
-        let is_new = Condition {
-            keys: KeyRange::from(key),
-            relation: Relation::Equal,
-            operand: Operand::Number(Field::Version, 0),
-        };
-        let mut then = Vec::new();
+        let mut ops = Vec::new();
         if let LeaseSource::Node { ttl_ms } = self.source {
-            then.push(TxnOp::Grant { lease, ttl_ms });
+            ops.push(TxnOp::Grant { lease, ttl_ms });
         }
-        then.push(TxnOp::Put {
-            key: key.clone(),
+        ops.push(TxnOp::Put {
+            key: self.waiter.request.key.clone(),
             value,
             typing: Typing::Exact,
             expiry: lease.into(),
         });
-        Command::Txn(Txn {
-            conditions: vec![is_new],
-            then,
-            ..Txn::default()
-        })
+        Command::Txn(ops.into())
+    }
+
+    /// Waits for the turn of the key that an earlier request has set, unless it has left the queue
+    /// before this request. Cancel-safe.
+    async fn wait_in_earlier_position(&self) -> Result<(), ApiError> {
+        self.with_keep_alives(self.waiter.catch_up()).await?;
+        if let Some(entry) = self.waiter.entry() {
+            self.wait_for_turn(entry.metadata().create_index).await?;
+        }
+        Ok(())
     }
 
     /// Waits for the lock, and then gives the lease its full TTL. Cancel-safe.
-    async fn wait(&self, queued_at: Index) -> Result<LockClient, ApiError> {
-        // Both branches are cancel-safe.
-        let held = tokio::select! {
-            biased;
-            held = self.waiter.wait(queued_at) => held?,
-            error = self.keep_alive() => return Err(error),
-        };
-        let entry = held.ok_or(StoreError::NoSuchLease(self.lease))?;
+    async fn take_lock(&self, queued_at: Index) -> Result<LockClient, ApiError> {
+        let entry = self.wait_for_turn(queued_at).await?;
         leases::renew(self.context, self.lease, None).await?;
 
         let Context {
@@ -258,6 +236,41 @@ impl Acquisition<'_> {
         let client = (self.waiter.request.key.clone(), entry);
         let client = app.store.load(budget, *deadline, client).await?;
         Ok(lock_client(&client))
+    }
+
+    async fn wait_for_turn(&self, queued_at: Index) -> Result<IndexEntry, ApiError> {
+        let held = self.with_keep_alives(self.waiter.wait(queued_at)).await?;
+        held.ok_or_else(|| {
+            let detail = format!(
+                "the client has left the queue: its key was deleted, or its lease {} has expired \
+                 or was revoked",
+                self.lease
+            );
+            ApiError::new(ErrorCode::LeaseNotFound, detail)
+        })
+    }
+
+    /// Runs a step of a client that is in the queue. `step` must be cancel-safe.
+    async fn until_deadline<T>(
+        &self,
+        step: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        timeout_at(self.context.deadline, step)
+            .await
+            .unwrap_or_else(|_| Err(self.timeout_error()))
+            .map_err(|error| self.with_outcome(error))
+    }
+
+    /// `wait` must be cancel-safe.
+    async fn with_keep_alives<T>(
+        &self,
+        wait: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, ApiError> {
+        tokio::select! {
+            biased;
+            result = wait => Ok(result?),
+            error = self.keep_alive() => Err(error),
+        }
     }
 
     /// Keeps the lease alive while the client waits. Returns when the leader refuses that.
