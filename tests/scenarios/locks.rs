@@ -154,7 +154,12 @@ fn a_failed_etcd_call_does_not_release_the_lock_of_a_later_http_request() {
 #[test]
 #[ignore = "slow"]
 fn a_repeated_request_writes_nothing_before_its_turn_and_waits_for_a_follower_that_lags() {
-    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let flags = [
+        "--election-timeout-min=2s",
+        "--election-timeout-max=4s",
+        "--enable-faults",
+    ];
+    let cluster = Cluster::start(3, &flags);
     let leader = &cluster.nodes[cluster.leader()];
     let follower = &cluster.nodes[cluster.followers()[0]];
     hold_lock(leader);
@@ -166,9 +171,11 @@ fn a_repeated_request_writes_nothing_before_its_turn_and_waits_for_a_follower_th
     lock_until_timed_out(follower, &lock("1s"));
     assert_eq!(queue(), before);
 
-    // A read gives up before this delay has passed.
-    let fault = r#"{"kind":"slow-disk","delay":"3s","for":"5m"}"#;
+    // A read gives up after the longest election timeout, which is less than the delay.
+    let fault = r#"{"kind":"slow-disk","delay":"5s","for":"5m"}"#;
     follower.send(&post("/v1/faults", fault)).expect_status(200);
+    // The follower syncs this write before it applies the next.
+    leader.send(&put("/v1/kv/earlier", "")).expect_status(200);
     leader.send(&delete("/v1/kv/job/1")).expect_status(200);
     let holder = follower.send(&lock("60s").timeout(WAIT_TIMEOUT));
     assert_eq!(holder.expect_status(200).field("token"), before[1]["token"]);

@@ -82,9 +82,9 @@ fn an_upgrade_needs_all_nodes_and_continues_the_backups() {
         for node in [early, leader] {
             wait_for_log(&cluster.nodes[node], "stop all nodes");
         }
+        assert_eq!(cluster.nodes[early].stop(), 0);
+        cluster.nodes[early].start_with_wrapper(&run_previous);
     }
-    assert_eq!(cluster.nodes[early].stop(), 0);
-    cluster.nodes[early].start_with_wrapper(&run_previous);
     cluster.wait_until_ready();
     cluster.nodes[leader]
         .send(&put("/v1/kv/before", "v"))
