@@ -153,7 +153,7 @@ fn a_failed_etcd_call_does_not_release_the_lock_of_a_later_http_request() {
 
 #[test]
 #[ignore = "slow"]
-fn a_repeated_request_writes_nothing_before_its_turn_and_waits_for_a_follower_that_lags() {
+fn a_repeated_request_writes_nothing_and_waits_for_a_follower_that_lags() {
     let flags = [
         "--election-timeout-min=2s",
         "--election-timeout-max=4s",
@@ -165,11 +165,8 @@ fn a_repeated_request_writes_nothing_before_its_turn_and_waits_for_a_follower_th
     hold_lock(leader);
     leader.send(&grant(2)).expect_status(200);
     let lock = |timeout: &str| post(format!("/v1/locks/job?lease=2&timeout={timeout}"), "");
-    let queue = || follower.send(&get("/v1/locks/job")).field("queue");
     lock_until_timed_out(follower, &lock("1s"));
-    let before = queue();
-    lock_until_timed_out(follower, &lock("1s"));
-    assert_eq!(queue(), before);
+    let before = follower.send(&get("/v1/locks/job")).field("queue");
 
     // A read gives up after the longest election timeout, which is less than the delay.
     let fault = r#"{"kind":"slow-disk","delay":"5s","for":"5m"}"#;
@@ -178,7 +175,7 @@ fn a_repeated_request_writes_nothing_before_its_turn_and_waits_for_a_follower_th
     leader.send(&put("/v1/kv/earlier", "")).expect_status(200);
     leader.send(&delete("/v1/kv/job/1")).expect_status(200);
     let holder = follower.send(&lock("60s").timeout(WAIT_TIMEOUT));
-    assert_eq!(holder.expect_status(200).field("token"), before[1]["token"]);
+    assert_eq!(holder.expect_status(200).json(), before[1]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::HeaderMap;
 use bitacora_api_types::{LockClient, LockQueue};
-use bitacora_state::command::txn::{KeyRange, TxnOp};
+use bitacora_state::command::txn::{Condition, Field, KeyRange, Operand, Relation, Txn, TxnOp};
 use bitacora_state::command::{Command, LOCK_VALUE_MAX_BYTES, Outcome, Typing};
 use bitacora_tasks::OnError;
 use bitacora_types::{Index, IndexEntry, Key, KeyEntry, LeaseId, Right, Value};
@@ -169,19 +169,19 @@ struct Acquisition<'a> {
 impl Acquisition<'_> {
     /// The outcome of an error is about the client's key in the queue, which may become the holder.
     async fn run(&self, value: Value) -> Result<LockClient, ApiError> {
-        // Clients repeat their requests while they wait, so such a request writes only at its turn.
-        // That write keeps an etcd call with the same lease, which has failed, from removing the key.
-        let was_queued = self.waiter.entry().is_some();
-        if was_queued {
-            self.until_deadline(self.wait_in_earlier_position()).await?;
+        if self.waiter.entry().is_some() {
+            let resumed = self.until_deadline(self.resume(&value)).await?;
+            if let Some(client) = resumed {
+                return Ok(client);
+            }
         }
 
         let is_enqueued = AtomicBool::new(false);
         // It also runs if the client disconnects.
         let cleanup = OnDrop::new(|| self.spawn_revocation(is_enqueued.load(Ordering::Relaxed)));
-        let queued_at = match self.waiter.enqueue(self.enqueue_command(value)).await {
+        let enqueue = Command::Txn(self.enqueue_txn(value));
+        let queued_at = match self.waiter.enqueue(enqueue).await {
             Ok(receipt) => receipt.position.index,
-            Err(error) if was_queued => return Err(self.with_outcome(error)),
             Err(error) => {
                 if error.write_outcome() == Some(WriteOutcome::NotApplied) {
                     cleanup.disarm();
@@ -197,7 +197,7 @@ impl Acquisition<'_> {
     }
 
     /// Puts the key at the end of the queue. A key that is there already keeps its position.
-    fn enqueue_command(&self, value: Value) -> Command {
+    fn enqueue_txn(&self, value: Value) -> Txn {
         let lease = Some(self.lease);
         let mut ops = Vec::new();
         if let LeaseSource::Node { ttl_ms } = self.source {
@@ -209,16 +209,38 @@ impl Acquisition<'_> {
             typing: Typing::Exact,
             expiry: lease.into(),
         });
-        Command::Txn(ops.into())
+        ops.into()
     }
 
-    /// Waits for the turn of the key that an earlier request has set, unless it has left the queue
+    /// Waits with the key that an earlier request has set. `None` if that key has left the queue
     /// before this request. Cancel-safe.
-    async fn wait_in_earlier_position(&self) -> Result<(), ApiError> {
+    async fn resume(&self, value: &Value) -> Result<Option<LockClient>, ApiError> {
         self.with_keep_alives(self.waiter.catch_up()).await?;
-        if let Some(entry) = self.waiter.entry() {
-            self.wait_for_turn(entry.metadata().create_index).await?;
+        let Some(entry) = self.waiter.entry() else {
+            return Ok(None);
+        };
+        let created = entry.metadata().create_index;
+        if shares_keys_with_etcd(self.lease) {
+            // Not earlier, because clients repeat their requests every few seconds.
+            self.wait_for_turn(created).await?;
+            self.rewrite_key(created, value.clone()).await?;
         }
+        self.take_lock(created).await.map(Some)
+    }
+
+    /// Sets the key again, unless it has left the queue. An etcd call that has set it and failed
+    /// then no longer removes it.
+    async fn rewrite_key(&self, created: Index, value: Value) -> Result<(), ApiError> {
+        let is_queued = Condition {
+            keys: KeyRange::from(&self.waiter.request.key),
+            relation: Relation::Equal,
+            operand: Operand::Number(Field::CreateIndex, created.get()),
+        };
+        let rewrite = Txn {
+            conditions: vec![is_queued],
+            ..self.enqueue_txn(value)
+        };
+        self.waiter.enqueue(Command::Txn(rewrite)).await?;
         Ok(())
     }
 
@@ -347,6 +369,11 @@ impl Acquisition<'_> {
         let tasks = &self.context.app.tasks;
         tasks.spawn("lock-dequeue", OnError::Log, task);
     }
+}
+
+/// Whether both APIs have the same keys for this lease. Only the HTTP API pads its id with zeros.
+fn shares_keys_with_etcd(lease: LeaseId) -> bool {
+    lease.to_string() == format!("{:x}", lease.get())
 }
 
 /// Whether a keep-alive with this error would fail again.
