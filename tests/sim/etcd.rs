@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::net::SimResponse;
+use crate::net::{ETCD_WATCH_PATH, SimResponse};
 
 /// Placeholder for a previous value that a compaction may have removed.
 pub const MAYBE_COMPACTED: &str = "perhaps compacted";
@@ -143,7 +143,7 @@ pub fn watch_request(from: u64) -> Request<Bytes> {
     let progress = WatchRequest {
         request: Some(ProgressRequest(Empty {})),
     };
-    stream_request("/v3/watch", [create, progress])
+    stream_request(ETCD_WATCH_PATH, [create, progress])
 }
 
 /// Renews leases in one gRPC stream.
@@ -152,7 +152,10 @@ pub fn keep_alive_request(ids: &[i64]) -> Request<Bytes> {
         id: *id,
         keys: false,
     };
-    stream_request("/v3/lease/keepalive", ids.iter().map(request))
+    stream_request(
+        "/etcdserverpb.Lease/LeaseKeepAlive",
+        ids.iter().map(request),
+    )
 }
 
 /// Whether the responses to [`keep_alive_request`] acknowledge this lease.

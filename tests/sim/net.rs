@@ -35,6 +35,7 @@ pub const EXTERNAL: usize = usize::MAX;
 pub const PACKET_BYTES: usize = 500;
 /// How long a client keeps a streaming response open.
 pub const WATCH_DURATION: Duration = Duration::from_secs(1);
+pub const ETCD_WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Delay, loss and duplication of messages.
 #[derive(Debug, Clone, Copy)]
@@ -590,7 +591,7 @@ async fn serve(
     (node, checks): (usize, InvariantChecker),
 ) -> SimResponse {
     let is_write = request.method() != Method::GET && request.uri().query().is_some();
-    let is_stream = ["/v1/watch", "/v3/watch"].contains(&request.uri().path());
+    let is_stream = ["/v1/watch", ETCD_WATCH_PATH].contains(&request.uri().path());
     let is_vote = request.uri().path() == Rpc::Vote.path();
     let connection = ConnectionInfo::simulated(request.extensions().get().copied());
     let response = routes.serve(Arc::new(connection), request).await;

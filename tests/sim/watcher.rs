@@ -134,7 +134,11 @@ impl Watcher {
         let Some(response) = self.send_once(node, etcd::watch_request(next)).await else {
             return;
         };
-        self.clients.net.count("etcd_watches");
+        // A refusal has no message.
+        let is_served = !response.body.is_empty();
+        self.clients
+            .net
+            .count_many("etcd_watches", is_served.into());
         // The lines lack the times of the changes.
         self.lines.clear();
         self.process_events(&SimResponse {
