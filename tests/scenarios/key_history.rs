@@ -21,10 +21,15 @@ fn undo(index: u64) -> Request {
 /// Writes heartbeats until the complete history begins after `index`. Ten of them are far less than
 /// the share of the spared changes.
 fn turn_history_over(node: &Node, index: u64) {
-    eventually("the history is cut", WAIT_TIMEOUT, || {
-        for _ in 0..10 {
+    let write_heartbeats = |count: usize| {
+        for _ in 0..count {
             write(node, &put("/v1/kv/heartbeat", random_bytes(20_000)));
         }
+    };
+    // Twice the limit. On a slow disk, that takes longer than the wait.
+    write_heartbeats(210);
+    eventually("the history is cut", WAIT_TIMEOUT, || {
+        write_heartbeats(1);
         let history = node.send(&get("/v1/history/none"));
         (history.field("complete_from").as_u64()? > index).then_some(())
     });
