@@ -12,12 +12,12 @@ pub use bitacora_api_types::{ErrorCode, Outcome as WriteOutcome};
 use bitacora_consensus::error::ProposeError;
 use bitacora_consensus::followers::ClockSkew;
 use bitacora_os::clock::rfc3339;
-use bitacora_state::ReadError;
 use bitacora_state::command::Denied;
 use bitacora_state::command::txn::TxnError;
+use bitacora_state::{ReadError, RecordHeader};
 use bitacora_types::{Index, JsonError, Key, LeaseId, NodeName, PrincipalName, TokenName};
 
-use super::{DiskSpace, Receipt, UndoError};
+use super::{DiskSpace, Receipt};
 
 /// Whether a response to a write with an `Idempotency-Key` comes from the log, so that each leader
 /// gives the same one. Any other response says nothing about an earlier attempt, so a
@@ -237,6 +237,53 @@ pub enum StoreError {
     /// A bug or a failing disk.
     #[error("internal error: {reason}. Check this node's log output")]
     Internal { reason: String },
+}
+
+/// Why a record cannot be undone.
+#[derive(Debug, thiserror::Error)]
+pub enum UndoError {
+    #[error("it has changed no key, and only changes of keys can be undone")]
+    NoChanges,
+    #[error("{} has undone it already, at index {}", .0.author.as_str(), .0.position.index)]
+    Undone(Arc<RecordHeader>),
+    #[error(
+        "{} has changed {:?} since, at index {} ({}). Undo the later writes first, or roll back. \
+         {rollback}",
+        .by.author.as_str(), .key.to_string_lossy(), .by.position.index, rfc3339(.by.wall_unix_ms)
+    )]
+    Changed {
+        key: Key,
+        by: Arc<RecordHeader>,
+        rollback: String,
+    },
+    #[error("{:?} {why}. A rollback skips this key, and can put back others. {rollback}", .key.to_string_lossy())]
+    Leased {
+        key: Key,
+        why: LeaseConflict,
+        rollback: String,
+    },
+    #[error(
+        "one transaction has at most {max_keys} keys and {max_bytes} bytes, but a rollback works in \
+         batches. {rollback}"
+    )]
+    TooLarge {
+        max_keys: usize,
+        max_bytes: u64,
+        rollback: String,
+    },
+    #[error("one of its keys has changed meanwhile, or an earlier attempt was refused")]
+    Rejected,
+}
+
+/// Why the lease of a key prevents an undo.
+#[derive(Debug, thiserror::Error)]
+pub enum LeaseConflict {
+    #[error("had lease {0}, which has ended")]
+    Ended(LeaseId),
+    #[error("would move from lease {from} to lease {to}")]
+    Moved { from: LeaseId, to: LeaseId },
+    #[error("is a place in the queue of a lock")]
+    Lock,
 }
 
 /// The nodes that have too little disk space.

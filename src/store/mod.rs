@@ -18,6 +18,7 @@ mod locks;
 mod members;
 pub(crate) mod moment;
 mod read;
+mod receipt;
 mod retained;
 mod subscriptions;
 mod tokens;
@@ -45,7 +46,8 @@ use tokio::time::Instant;
 pub use self::blocking::{STREAM_READ_TIMEOUT, into_batches};
 pub use self::credentials::{Credentials, TokenLookup};
 pub use self::error::{
-    DiskShortage, ErrorCode, StoreError, UNKNOWN_OUTCOME_ADVICE, WriteOutcome, is_definitive_status,
+    DiskShortage, ErrorCode, LeaseConflict, StoreError, UNKNOWN_OUTCOME_ADVICE, UndoError,
+    WriteOutcome, is_definitive_status,
 };
 pub use self::leases::LeaseReport;
 pub use self::locks::lock_key_range;
@@ -54,11 +56,12 @@ pub use self::members::{
     TransferError,
 };
 pub use self::read::{Consistency, KeySearch, ListPage, ListQuery, ReadOutput, StateHead};
+pub use self::receipt::{Receipt, VoterAck};
 pub use self::retained::RetainedValues;
 pub use self::subscriptions::{Subscriber, SubscriptionId, Topic};
 pub use self::tokens::GRACE_DEFAULT;
-pub use self::undo::{LeaseConflict, Revert, Undo, UndoError};
-pub use self::write::{Acks, Receipt, VoterAck, WriteOptions, rejection_error};
+pub use self::undo::{Revert, Undo};
+pub use self::write::{Acks, WriteOptions, rejection_error};
 pub use bitacora_backups::{Backup, BackupStatus, CORRUPT_BACKUP_ADVICE, Content, verify_chunks};
 pub use bitacora_consensus::followers::{
     CatchUp, DiskSpace, LogSync, SnapshotProgress, SpaceLevel, VoteRecord,

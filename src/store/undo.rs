@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use bitacora_admission::{Budget, Permit};
-use bitacora_os::clock::rfc3339;
 use bitacora_state::command::txn::{
     Condition, Field, LeaseUpdate, Operand, Relation, Txn, TxnKind, TxnOp,
 };
@@ -15,7 +14,8 @@ use bitacora_state::{
 use bitacora_types::{Index, IndexEntry, Key, LeaseId, Right, Value};
 use tokio::time::Instant;
 
-use super::{Store, StoreError};
+use super::Store;
+use super::error::{LeaseConflict, StoreError, UndoError};
 
 /// Each key takes a condition and an operation, of which a transaction has 4096.
 const KEYS_MAX: usize = 2048;
@@ -23,49 +23,6 @@ const KEYS_MAX: usize = 2048;
 const KEY_OVERHEAD_BYTES: usize = 48;
 /// A suggested `rollback` command lists at most this many keys. It selects more by their prefix.
 const NAMED_KEYS_MAX: usize = 20;
-
-/// Why a record cannot be undone.
-#[derive(Debug, thiserror::Error)]
-pub enum UndoError {
-    #[error("it has changed no key, and only changes of keys can be undone")]
-    NoChanges,
-    #[error("{} has undone it already, at index {}", .0.author.as_str(), .0.position.index)]
-    Undone(Arc<RecordHeader>),
-    #[error(
-        "{} has changed {:?} since, at index {} ({}). Undo the later writes first, or roll back. \
-         {rollback}",
-        .by.author.as_str(), .key.to_string_lossy(), .by.position.index, rfc3339(.by.wall_unix_ms)
-    )]
-    Changed {
-        key: Key,
-        by: Arc<RecordHeader>,
-        rollback: String,
-    },
-    #[error("{:?} {why}. A rollback skips this key, and can put back others. {rollback}", .key.to_string_lossy())]
-    Leased {
-        key: Key,
-        why: LeaseConflict,
-        rollback: String,
-    },
-    #[error(
-        "one transaction has at most {KEYS_MAX} keys and {max_bytes} bytes, but a rollback works in \
-         batches. {rollback}"
-    )]
-    TooLarge { max_bytes: u64, rollback: String },
-    #[error("one of its keys has changed meanwhile, or an earlier attempt was refused")]
-    Rejected,
-}
-
-/// Why the lease of a key prevents an undo.
-#[derive(Debug, thiserror::Error)]
-pub enum LeaseConflict {
-    #[error("had lease {0}, which has ended")]
-    Ended(LeaseId),
-    #[error("would move from lease {from} to lease {to}")]
-    Moved { from: LeaseId, to: LeaseId },
-    #[error("is a place in the queue of a lock")]
-    Lock,
-}
 
 fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
@@ -261,6 +218,7 @@ impl Summary {
         Err(StoreError::Undo(
             index,
             UndoError::TooLarge {
+                max_keys: KEYS_MAX,
                 max_bytes,
                 rollback,
             },

@@ -10,10 +10,9 @@ use bitacora_types::{NodeUrl, Position, TimelineId};
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use openraft::EntryPayload;
 
-use super::entry::Stamp;
 use super::types::{
-    Entry, LeaderId, LogId, MemberNode, Membership, Payload, SnapshotMeta, StoredMembership, Vote,
-    log_id, position,
+    Entry, LeaderId, LogId, MemberNode, Membership, Payload, SnapshotMeta, Stamp, StoredMembership,
+    Vote, log_id, position,
 };
 
 /// Version of everything in this file.

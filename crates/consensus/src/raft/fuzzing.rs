@@ -9,8 +9,8 @@ use bytes::{Buf, Bytes};
 
 use super::codec;
 use super::network::messages;
+use super::network::receive_snapshot::{ChunkOutcome, SnapshotReceiver};
 use super::snapshot::files::{RestoredState, recover_on};
-use super::snapshot::receive::{ChunkOutcome, SnapshotReceiver};
 
 /// The next piece of the input: its length, then its bytes. If the input is too short: the rest.
 pub(crate) fn take_length_prefixed<'a>(input: &mut &'a [u8]) -> &'a [u8] {

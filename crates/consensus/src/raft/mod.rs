@@ -1,12 +1,19 @@
 //! Raft: openraft over this project's log, state and network. Only this directory uses openraft.
 //! `node` has the entry points for proposals, and `read_index` those for reads.
+//!
+//! The methods of [`Raft`] are in files of this directory. The subdirectories have its parts, and do
+//! not import it.
 
 mod acks;
 mod activity;
+mod campaign;
+mod change_members;
 mod codec;
 mod election;
-mod entry;
 pub mod error;
+mod inbound;
+mod install_snapshot;
+mod log_reader;
 mod membership;
 mod network;
 mod node;
@@ -25,12 +32,12 @@ pub(crate) mod fuzzing;
 
 pub use self::acks::{Ack, VoterAcks};
 pub use self::activity::{Activity, TimelineAck, WriteTimeline};
+pub(crate) use self::campaign::{Campaign, encode_pre_vote_probe};
+pub(crate) use self::change_members::{ChangeMembersError, is_joint};
 pub(crate) use self::codec::{
     checked_position, decode_entry, decode_snapshot_meta, encode_snapshot_meta,
 };
-pub(crate) use self::election::campaign::{Campaign, encode_pre_vote_probe};
 pub(crate) use self::membership::address_book::MemberAddress;
-pub(crate) use self::membership::change::{ChangeMembersError, is_joint};
 pub(crate) use self::node::POLL_INTERVAL;
 pub use self::node::{CommittedProposal, DiskBacklog, Raft};
 pub(crate) use self::storage::initial_files::{FirstNode, write_initial_files};

@@ -7,7 +7,7 @@ use openraft::ReadPolicy;
 use tokio::time::{Instant, timeout};
 
 use super::error::BarrierError;
-use super::network::inbound::malformed_refusal;
+use super::inbound::malformed_refusal;
 use super::network::messages;
 use super::node::Raft;
 use super::read_barrier::BarrierResult;

@@ -1,5 +1,4 @@
-//! openraft's membership: the members, their addresses, and changes.
+//! openraft's membership: the members and their addresses.
 
 pub(crate) mod address_book;
-pub(crate) mod change;
 pub(crate) mod view;

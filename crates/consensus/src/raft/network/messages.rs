@@ -74,7 +74,7 @@ pub(crate) struct AppendMessage {
 
 impl AppendMessage {
     /// The index of the last entry, if the message has entries.
-    pub(super) fn last_index(&self) -> Option<Index> {
+    pub(crate) fn last_index(&self) -> Option<Index> {
         let last = self.request.entries.last()?;
         Some(Index::new(last.log_id.index))
     }

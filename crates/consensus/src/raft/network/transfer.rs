@@ -164,7 +164,7 @@ impl IncomingTransfers {
 
     /// A counter for the next report to the leader. It grows while data arrives, and while a
     /// message waits for the disk.
-    pub(super) fn progress(&self) -> u64 {
+    pub(crate) fn progress(&self) -> u64 {
         if Arc::strong_count(&self.storing) > 1 {
             self.record_progress();
         }

@@ -1,7 +1,4 @@
-//! Snapshot files, and their transfer from a leader to a follower.
+//! Snapshot files.
 
 pub(crate) mod files;
 pub mod inspect;
-mod install;
-pub(crate) mod receive;
-mod send;

@@ -28,9 +28,8 @@ use crate::context::Context;
 use crate::followers::ProgressTracker;
 use crate::raft::codec;
 use crate::raft::election::backoff::ElectionBackoff;
-use crate::raft::entry::Stamp;
 use crate::raft::error::ReadLogError;
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote, is_write, position};
+use crate::raft::types::{Entry, LogId, Stamp, TypeConfig, Vote, is_write, position};
 
 /// Maximum bytes that a reader gets at a time: as much as a message to a follower has.
 pub(super) const READ_MAX_BYTES: u64 = 1 << 20;
@@ -114,7 +113,7 @@ impl LogStorage {
 
 /// The encoded entries of `range`: at least one if there is one, then up to `max_bytes`. Entries
 /// that are not in memory are read on another thread.
-pub(super) async fn read_encoded(
+pub(crate) async fn read_encoded(
     wal: &bitacora_wal::Handle,
     tasks: &Tasks,
     range: Range<Index>,

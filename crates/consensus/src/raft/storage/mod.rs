@@ -3,7 +3,6 @@
 pub(crate) mod commit_hint;
 mod hashes;
 pub(crate) mod initial_files;
-pub(crate) mod log_reader;
 pub(crate) mod log_storage;
 pub(crate) mod outcome_capture;
 pub(crate) mod replay;

@@ -9,10 +9,10 @@ use bitacora_types::{RaftId, Term};
 use bitacora_wal::Slot;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 
-use crate::raft::codec;
-use crate::raft::network::messages;
-use crate::raft::node::Raft;
-use crate::raft::types::{LogId, MemberNode, StoredMembership, TypeConfig, Vote, log_id};
+use super::codec;
+use super::network::messages;
+use super::node::Raft;
+use super::types::{LogId, MemberNode, StoredMembership, TypeConfig, Vote, log_id};
 
 /// openraft has stopped, which [`Raft::wait_for_failure`] reports.
 pub(crate) struct RaftStopped;

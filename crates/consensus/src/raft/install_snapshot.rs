@@ -22,13 +22,13 @@ use openraft::RaftState;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::timeout;
 
-use super::files::SnapshotFiles;
-use super::receive::{ChunkOutcome, Installation};
+use super::inbound::{SenderRole, check_sender, malformed_refusal, stopped_refusal};
+use super::network::messages::{self, ChunkResponse, SnapshotChunk};
+use super::network::receive_snapshot::{ChunkOutcome, Installation};
+use super::node::Raft;
+use super::snapshot::files::SnapshotFiles;
+use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 use crate::followers::SnapshotProgress;
-use crate::raft::network::inbound::{SenderRole, check_sender, malformed_refusal, stopped_refusal};
-use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
-use crate::raft::node::Raft;
-use crate::raft::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 
 /// An installation that takes this long may be queued behind an entry that cannot be applied.
 const QUEUED_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,8 +5,8 @@ use openraft::Precondition;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed};
 use tokio::time::Instant;
 
-use crate::raft::node::Raft;
-use crate::raft::types::{ChangeMembers, StoredMembership};
+use super::node::Raft;
+use super::types::{ChangeMembers, StoredMembership};
 use crate::status::Role;
 
 /// Why a membership change has not completed.

@@ -1,5 +1,5 @@
 //! Handles raft messages from other nodes: entries, heartbeats, votes, and transfers of leadership.
-//! For snapshots see `install`.
+//! For snapshots see `install_snapshot`.
 
 use bitacora_peer::{Refusal, RefusalReason, Rpc};
 use bitacora_telemetry::TraceContext;
@@ -9,11 +9,11 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{AppendError, VoteResponse};
 
-use super::messages::{self, AppendMessage, AppendResponse};
+use super::election::leader_contact::CommitReport;
+use super::network::messages::{self, AppendMessage, AppendResponse};
+use super::node::Raft;
+use super::types::{Entry, Vote};
 use crate::followers::links::LinkReport;
-use crate::raft::election::leader_contact::CommitReport;
-use crate::raft::node::Raft;
-use crate::raft::types::{Entry, Vote};
 use crate::transcript::Event;
 
 pub(crate) fn malformed_refusal(why: impl std::fmt::Display) -> Refusal {

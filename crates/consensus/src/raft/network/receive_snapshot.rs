@@ -20,9 +20,9 @@ use bitacora_tables::{IncomingSnapshot, OwnTables, Storage};
 use bitacora_types::Index;
 use tokio::sync::watch;
 
-use super::files::SnapshotFiles;
+use super::messages::{ChunkResponse, SnapshotChunk};
 use crate::followers::SnapshotProgress;
-use crate::raft::network::messages::{ChunkResponse, SnapshotChunk};
+use crate::raft::snapshot::files::SnapshotFiles;
 use crate::raft::types::{SnapshotMeta, Vote};
 
 /// How long a response waits for the end of an installation. Most installations end sooner, and
@@ -31,9 +31,9 @@ const INSTALL_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Identifies the stream of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SnapshotId {
+pub(crate) struct SnapshotId {
     pub(crate) meta: SnapshotMeta,
-    pub(super) total: u64,
+    pub(crate) total: u64,
     fingerprint: u32,
 }
 
@@ -116,7 +116,7 @@ impl SnapshotReceiver {
     }
 
     /// Removes the received chunks if this node has applied everything that they cover. Blocks.
-    pub(super) fn discard_if_applied(&self, applied: Option<Index>) {
+    pub(crate) fn discard_if_applied(&self, applied: Option<Index>) {
         let mut receiving = lock(&self.receiving);
         let is_covered = |id: &SnapshotId| Some(Index::new(id.last_index())) <= applied;
         if matches!(&receiving.stage, Stage::Partial(id, _) if is_covered(id)) {
@@ -196,7 +196,7 @@ fn abandon(stage: Stage) {
 
 /// A complete snapshot, until it is installed or its installation has failed.
 pub(crate) struct Installation {
-    pub(super) id: SnapshotId,
+    pub(crate) id: SnapshotId,
     /// The vote of the leader that sent the last message. The snapshot is installed with it.
     vote: Mutex<Vote>,
     decoded: AtomicU64,
@@ -234,7 +234,7 @@ impl Installation {
     ///
     /// # Errors
     /// If this snapshot is no longer needed.
-    pub(super) fn report_decoded_bytes(&self, decoded: u64) -> io::Result<()> {
+    pub(crate) fn report_decoded_bytes(&self, decoded: u64) -> io::Result<()> {
         if self.is_superseded.load(Ordering::Relaxed) {
             return Err(io::Error::other("the snapshot is no longer needed"));
         }
@@ -256,7 +256,7 @@ impl Installation {
     }
 
     /// Makes the decoding end soon: the snapshot is no longer needed.
-    pub(super) fn supersede(&self) {
+    pub(crate) fn supersede(&self) {
         self.is_superseded.store(true, Ordering::Relaxed);
     }
 
@@ -289,12 +289,12 @@ mod tests {
     use std::path::Path;
 
     use bitacora_os::fake::MemDisk;
+    use bitacora_peer::RefusalReason;
     use bitacora_state::State;
     use bitacora_tables::Goals;
     use bytes::Bytes;
 
     use super::*;
-    use crate::raft::network::inbound::{malformed_refusal, stopped_refusal};
     use crate::raft::snapshot::files::recover_on;
     use crate::raft::types::log_id;
 
@@ -395,7 +395,7 @@ mod tests {
             installation.report_decoded_bytes(6).is_err(),
             "it is no longer needed"
         );
-        installation.finish(Err(stopped_refusal("given up")));
+        installation.finish(Err(Refusal::new(RefusalReason::NotReady, "given up")));
         assert_eq!(
             (files(&disk, &to), to.progress().unwrap().received),
             (1, 60)
@@ -414,7 +414,8 @@ mod tests {
             0,
             "it is not on the disk"
         );
-        complete(receive(&to, 1, 9, 0..END)).finish(Err(malformed_refusal("a flipped bit")));
+        let refusal = Refusal::new(RefusalReason::Malformed, "a flipped bit");
+        complete(receive(&to, 1, 9, 0..END)).finish(Err(refusal));
         assert!(
             matches!(
                 receive(&to, 1, 9, END..END),

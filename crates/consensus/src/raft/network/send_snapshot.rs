@@ -19,12 +19,10 @@ use bitacora_tasks::{TaskFailure, Tasks};
 use bitacora_telemetry::Span;
 use bytes::Bytes;
 
+use super::messages::{self, ChunkResponse, SnapshotChunk};
+use super::outbound::{PeerClient, STATUS_NOT_READY, Snapshot, broken_rpc_error, decode_response};
+use super::pacing::{self, SnapshotPacing};
 use crate::followers::SnapshotTransferGuard;
-use crate::raft::network::messages::{self, ChunkResponse, SnapshotChunk};
-use crate::raft::network::outbound::{
-    PeerClient, STATUS_NOT_READY, Snapshot, broken_rpc_error, decode_response,
-};
-use crate::raft::network::pacing::{self, SnapshotPacing};
 use crate::raft::types::{Vote, position};
 
 /// Bytes of a snapshot in one message.

@@ -6,10 +6,10 @@ use bitacora_state::{EntryContent, Owner, PendingCutoff};
 use bitacora_types::{Index, Position, WriteId};
 use bytes::Bytes;
 
-use super::log_storage::read_encoded;
-use crate::raft::codec;
-use crate::raft::node::Raft;
-use crate::raft::types::position;
+use super::codec;
+use super::node::Raft;
+use super::storage::log_storage::read_encoded;
+use super::types::position;
 use crate::status::Role;
 
 /// A scan of the log reads this many bytes at a time.
