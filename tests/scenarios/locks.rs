@@ -179,6 +179,27 @@ fn a_repeated_request_writes_nothing_and_waits_for_a_follower_that_lags() {
 }
 
 #[test]
+fn a_repeated_request_gives_the_key_its_lease_and_its_body() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    node.send(&grant(2)).expect_status(200);
+    let lock = |body: &str| {
+        let holder = node.send(&post("/v1/locks/job?lease=2", body));
+        holder.expect_status(200).json()
+    };
+    let first = lock("old");
+
+    // With another lease, the key could expire while the client keeps its own lease alive.
+    let overwrite = put("/v1/kv/job/0000000000000002?ttl=1h", "old");
+    node.send(&overwrite).expect_status(200);
+    assert_eq!(lock("old")["lease"], first["lease"]);
+
+    let last = lock("new");
+    assert_eq!(last["value"], "new");
+    assert_eq!(last["token"], first["token"]);
+}
+
+#[test]
 fn the_outcome_of_lock_taken_says_whether_the_client_stays_in_the_queue() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

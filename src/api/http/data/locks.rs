@@ -220,16 +220,26 @@ impl Acquisition<'_> {
             return Ok(None);
         };
         let created = entry.metadata().create_index;
-        if shares_keys_with_etcd(self.lease) {
-            // Not earlier, because clients repeat their requests every few seconds.
-            self.wait_for_turn(created).await?;
+        // Nothing is written before the turn, because clients repeat their requests every few
+        // seconds.
+        let entry = self.wait_for_turn(created).await?;
+        if self.needs_rewrite(entry, value).await? {
             self.rewrite_key(created, value.clone()).await?;
         }
         self.take_lock(created).await.map(Some)
     }
 
-    /// Sets the key again, unless it has left the queue. An etcd call that has set it and failed
-    /// then no longer removes it.
+    /// Whether the key differs from what this request would set, or an etcd call may have set it.
+    /// Such a call removes the key when it fails, unless the key was set again.
+    async fn needs_rewrite(&self, entry: IndexEntry, value: &Value) -> Result<bool, ApiError> {
+        if shares_keys_with_etcd(self.lease) || entry.metadata().lease != Some(self.lease) {
+            return Ok(true);
+        }
+        let (_, entry) = self.load(entry).await?;
+        Ok(entry.value() != value)
+    }
+
+    /// Sets the key again, unless it has left the queue.
     async fn rewrite_key(&self, created: Index, value: Value) -> Result<(), ApiError> {
         let is_queued = Condition {
             keys: KeyRange::from(&self.waiter.request.key),
@@ -248,7 +258,10 @@ impl Acquisition<'_> {
     async fn take_lock(&self, queued_at: Index) -> Result<LockClient, ApiError> {
         let entry = self.wait_for_turn(queued_at).await?;
         leases::renew(self.context, self.lease, None).await?;
+        Ok(lock_client(&self.load(entry).await?))
+    }
 
+    async fn load(&self, entry: IndexEntry) -> Result<(Key, KeyEntry), StoreError> {
         let Context {
             app,
             budget,
@@ -256,8 +269,7 @@ impl Acquisition<'_> {
             ..
         } = self.context;
         let client = (self.waiter.request.key.clone(), entry);
-        let client = app.store.load(budget, *deadline, client).await?;
-        Ok(lock_client(&client))
+        app.store.load(budget, *deadline, client).await
     }
 
     async fn wait_for_turn(&self, queued_at: Index) -> Result<IndexEntry, ApiError> {
