@@ -16,6 +16,7 @@ import json
 import pathlib
 import re
 import runpy
+import shutil
 import subprocess
 import tomllib
 
@@ -375,6 +376,19 @@ each_overlay = pytest.mark.parametrize("overlay", kustomized.OVERLAYS)
 
 def test_manifests_are_rendered_from_the_chart():
     subprocess.check_call([kustomized.DIRECTORY / "generate.py", "--check"])
+
+
+def test_documented_overlay_builds(tools_env, tmp_path):
+    page = (ROOT / "docs/reference/chart-and-manifests.md").read_text()
+    example = re.search(r"```yaml\n(# deploy/kubernetes/overlays/mine/.*?)```", page, re.S)[1]
+    skipped = shutil.ignore_patterns("node_modules")
+    for directory in ("deploy", "grafana"):
+        shutil.copytree(ROOT / directory, tmp_path / directory, ignore=skipped)
+    mine = tmp_path / "deploy/kubernetes/overlays/mine"
+    mine.mkdir(exist_ok=True)
+    (mine / "kustomization.yaml").write_text(example)
+    built = subprocess.check_output(["kustomize", "build", mine], env=tools_env, text=True)
+    assert "storageClassName: your-ssd" in built
 
 
 def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_path):
