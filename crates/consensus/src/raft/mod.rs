@@ -1,8 +1,8 @@
 //! Raft: openraft over this project's log, state and network. Only this directory uses openraft.
 //! `node` has the entry points for proposals, and `read_index` those for reads.
 //!
-//! The methods of [`Raft`] are in files of this directory. The subdirectories have its parts, and do
-//! not import it.
+//! The subdirectories have the parts of [`Raft`]. They do not import it, so none of its methods is
+//! defined there.
 
 mod acks;
 mod activity;

@@ -1,4 +1,4 @@
-//! openraft's type parameters.
+//! openraft's type parameters, and the entry of the log, which refers to them in turn.
 //!
 //! `LeaderId` is the standard one: at most one leader in a term, and an entry carries its term.
 
