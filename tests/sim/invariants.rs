@@ -48,8 +48,8 @@ struct NodeRecord {
     corrupted: Option<RaftId>,
     /// The id under which it has needed a damaged value that the others may have removed.
     beyond_repair: Option<RaftId>,
-    /// This field and the next two are reset with each process. The term may go back, because a
-    /// term that was not on disk was never sent to another node.
+    /// This field and the next two are reset with each restart, also within a process. The term
+    /// may go back, because a term that was not on disk was never sent to another node.
     term: u64,
     applied: Option<u64>,
     committed: Option<u64>,
@@ -317,6 +317,7 @@ impl State {
         }
         // A replay ends early at a damaged value, or on a full disk.
         if std::mem::take(&mut internals.lock().unwrap().has_restarted) {
+            record.term = 0;
             record.applied = None;
             record.committed = None;
         }
