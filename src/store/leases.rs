@@ -52,6 +52,8 @@ pub(super) struct LeaseDeadlines {
     quorum_contact: Duration,
     /// The clock of the deadlines: how long this node has led a majority.
     leader_time: Duration,
+    /// How far the clock is behind: the age of `quorum_contact` when it last advanced.
+    lag: Duration,
     /// The newest lease that has got a deadline: the index of its grant, and its id.
     newest: Option<(Index, LeaseId)>,
     by_id: BTreeMap<LeaseId, Deadline>,
@@ -94,12 +96,13 @@ fn find_lease(view: &StateView, id: LeaseId, granted: Index) -> Option<Lease> {
 impl LeaseDeadlines {
     /// Advances the clock, and gives each new lease its TTL. In a new term, all leases are new.
     ///
-    /// The last contact with a majority must be later than the requests for the leases in `view`.
-    /// Otherwise these leases would expire early.
+    /// `now` must be later than the requests for the leases in `view`. Otherwise these leases would
+    /// expire early.
     fn advance(
         &mut self,
         view: &StateView,
         term: Term,
+        now: Duration,
         quorum_contact: Duration,
         heartbeat: Duration,
     ) {
@@ -116,6 +119,7 @@ impl LeaseDeadlines {
         self.leader_time = self.leader_time.saturating_add(step);
         // After a change of the voters, the response of a majority may be an older one.
         self.quorum_contact = self.quorum_contact.max(quorum_contact);
+        self.lag = now.saturating_sub(self.quorum_contact);
 
         self.add_new_leases(view);
         self.forget_revoked_leases(view);
@@ -161,9 +165,20 @@ impl LeaseDeadlines {
         self.by_deadline.clear();
     }
 
+    /// The present, on the clock of the deadlines. A TTL counts from here: after a change of the
+    /// voters, the last contact with a majority can be older than a confirmed request.
+    fn now(&self) -> Duration {
+        self.leader_time.saturating_add(self.lag)
+    }
+
     /// Sets the remaining time of a lease.
     fn set(&mut self, id: LeaseId, granted: Index, remaining: Duration, source: DeadlineSource) {
-        let at = self.leader_time.saturating_add(remaining);
+        // A lease that has expired already must not get the lag from each leader.
+        let at = if remaining.is_zero() {
+            self.leader_time
+        } else {
+            self.now().saturating_add(remaining)
+        };
         let deadline = Deadline {
             at,
             granted,
@@ -203,9 +218,7 @@ impl LeaseDeadlines {
     }
 
     /// Shortens the leases that had no keep-alive in this term to what the leader before had left.
-    fn inherit(&mut self, view: &StateView, leases: &[RemainingLease], now: Duration) {
-        // The clock of the deadlines will still count this time, which the report has counted too.
-        let lag = now.saturating_sub(self.quorum_contact);
+    fn inherit(&mut self, view: &StateView, leases: &[RemainingLease]) {
         for reported in leases {
             let id = reported.id;
             let Some(lease) = find_lease(view, id, reported.granted) else {
@@ -215,11 +228,7 @@ impl LeaseDeadlines {
                 .by_id
                 .get(&id)
                 .is_some_and(|deadline| deadline.source == DeadlineSource::KeepAlive);
-            let remaining = match reported.remaining_ms {
-                // A lease that has expired already must not get the lag from each leader.
-                0 => Duration::ZERO,
-                remaining_ms => Duration::from_millis(remaining_ms).saturating_add(lag),
-            };
+            let remaining = Duration::from_millis(reported.remaining_ms);
             if !is_renewed && remaining < self.remaining(id, lease) {
                 self.set(id, reported.granted, remaining, DeadlineSource::Handover);
             }
@@ -273,9 +282,11 @@ impl LeaseDeadlines {
         if self.is_expiring(id, lease) {
             return Duration::ZERO;
         }
+        let ttl = Duration::from_millis(lease.ttl_ms);
         match self.by_id.get(&id) {
-            Some(deadline) => deadline.at.saturating_sub(self.leader_time),
-            None => Duration::from_millis(lease.ttl_ms),
+            // After a pause, the clock does not count all of its lag.
+            Some(deadline) => deadline.at.saturating_sub(self.now()).min(ttl),
+            None => ttl,
         }
     }
 }
@@ -357,7 +368,7 @@ impl Store {
                 if let Some((mut deadlines, view)) = self.advance_deadlines()
                     && deadlines.term == term
                 {
-                    deadlines.inherit(&view, leases, self.monotonic_now());
+                    deadlines.inherit(&view, leases);
                 }
             };
             raft.query_previous_leases(term, inherit).await;
@@ -427,8 +438,7 @@ impl Store {
             return None;
         }
 
-        // The view is taken before the time of the last contact is read. So a majority has
-        // responded since the leases in the view were granted.
+        // The view is taken before the time is read, so all its leases were granted by then.
         let view = raft.view();
         let now = self.monotonic_now();
         let quorum_age = raft
@@ -439,7 +449,7 @@ impl Store {
         }
         let quorum_contact = now.saturating_sub(quorum_age);
         let heartbeat = self.timing().heartbeat_interval;
-        deadlines.advance(&view, status.term, quorum_contact, heartbeat);
+        deadlines.advance(&view, status.term, now, quorum_contact, heartbeat);
         Some((deadlines, view))
     }
 
@@ -544,7 +554,8 @@ mod tests {
         times_ms: impl IntoIterator<Item = u64>,
     ) -> Vec<ExpiredLease> {
         for ms in times_ms {
-            deadlines.advance(view, TERM, Duration::from_millis(ms), HEARTBEAT);
+            let now = Duration::from_millis(ms);
+            deadlines.advance(view, TERM, now, now, HEARTBEAT);
         }
         deadlines.expired(view)
     }
@@ -575,12 +586,37 @@ mod tests {
             (DeadlineSource::KeepAlive, Vec::new()),
         ] {
             let mut new = LeaseDeadlines::default();
-            advance_to(&mut new, &view, [0]);
+            let now = Duration::from_millis(50);
+            new.advance(&view, TERM, now, Duration::ZERO, HEARTBEAT);
             new.set(lease.id, lease.granted, Duration::from_millis(500), source);
-            new.inherit(&view, &rest, Duration::from_millis(50));
+            new.inherit(&view, &rest);
             assert_eq!(advance_to(&mut new, &view, [100]), []);
             assert_eq!(advance_to(&mut new, &view, [200]), expired);
         }
+    }
+
+    #[test]
+    fn a_ttl_counts_from_the_request_although_the_last_contact_is_older() {
+        let (view, lease) = one_lease();
+        let mut deadlines = LeaseDeadlines::default();
+        advance_to(&mut deadlines, &view, [0]);
+        let now = Duration::from_millis(90);
+        deadlines.advance(&view, TERM, now, Duration::ZERO, HEARTBEAT);
+        let ttl = Duration::from_millis(500);
+        deadlines.set(lease.id, lease.granted, ttl, DeadlineSource::KeepAlive);
+        assert_eq!(advance_to(&mut deadlines, &view, [200, 400, 589]), []);
+        assert_eq!(advance_to(&mut deadlines, &view, [590]), [lease]);
+    }
+
+    #[test]
+    fn no_more_than_its_ttl_is_left_of_a_lease() {
+        let (view, lease) = one_lease();
+        let mut deadlines = LeaseDeadlines::default();
+        let now = Duration::from_millis(900);
+        deadlines.advance(&view, TERM, now, Duration::ZERO, HEARTBEAT);
+        advance_to(&mut deadlines, &view, [900]);
+        let remaining = deadlines.remaining(lease.id, view.lease(lease.id).unwrap());
+        assert_eq!(remaining, Duration::from_millis(500));
     }
 
     #[test]
@@ -599,9 +635,9 @@ mod tests {
         let (view, lease) = one_lease();
         let mut deadlines = LeaseDeadlines::default();
         let rare = Duration::from_millis(500);
-        deadlines.advance(&view, TERM, Duration::ZERO, rare);
+        deadlines.advance(&view, TERM, Duration::ZERO, Duration::ZERO, rare);
         assert_eq!(deadlines.expired(&view), []);
-        deadlines.advance(&view, TERM, rare, rare);
+        deadlines.advance(&view, TERM, rare, rare, rare);
         assert_eq!(deadlines.expired(&view), [lease]);
     }
 }
