@@ -200,6 +200,27 @@ fn a_repeated_request_gives_the_key_its_lease_and_its_body() {
 }
 
 #[test]
+fn a_waiter_does_not_get_the_lock_with_a_key_that_has_another_lease() {
+    let cluster = Cluster::start(1, &[]);
+    let node = &cluster.nodes[0];
+    hold_lock(node);
+    node.send(&grant(2)).expect_status(200);
+    let lock = post("/v1/locks/job?lease=2&timeout=60s", "");
+    let mut waiter = begin(node, &lock);
+    wait_for_queue_len(node, 2);
+
+    let overwrite = put("/v1/kv/job/0000000000000002?ttl=1h", "");
+    node.send(&overwrite).expect_status(200);
+    node.send(&delete("/v1/kv/job/1")).expect_status(200);
+    let refused = waiter.read_response("POST").unwrap();
+    assert_eq!(refused.code(), "txn_failed");
+    assert_eq!(refused.outcome(), "unknown");
+
+    let holder = node.send(&lock);
+    assert_eq!(holder.expect_status(200).field("lease"), "0000000000000002");
+}
+
+#[test]
 fn the_outcome_of_lock_taken_says_whether_the_client_stays_in_the_queue() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

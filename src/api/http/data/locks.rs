@@ -191,7 +191,8 @@ impl Acquisition<'_> {
         };
         is_enqueued.store(true, Ordering::Relaxed);
 
-        let client = self.until_deadline(self.take_lock(queued_at)).await?;
+        let acquire = async { self.take_lock(self.wait_for_turn(queued_at).await?).await };
+        let client = self.until_deadline(acquire).await?;
         cleanup.disarm();
         Ok(client)
     }
@@ -222,20 +223,21 @@ impl Acquisition<'_> {
         let created = entry.metadata().create_index;
         // Nothing is written before the turn, because clients repeat their requests every few
         // seconds.
-        let entry = self.wait_for_turn(created).await?;
-        if self.needs_rewrite(entry, value).await? {
+        let mut entry = self.wait_for_turn(created).await?;
+        if self.needs_rewrite(&entry, value).await? {
             self.rewrite_key(created, value.clone()).await?;
+            entry = self.wait_for_turn(created).await?;
         }
-        self.take_lock(created).await.map(Some)
+        self.take_lock(entry).await.map(Some)
     }
 
     /// Whether the key differs from what this request would set, or an etcd call may have set it.
     /// Such a call removes the key when it fails, unless the key was set again.
-    async fn needs_rewrite(&self, entry: IndexEntry, value: &Value) -> Result<bool, ApiError> {
+    async fn needs_rewrite(&self, entry: &IndexEntry, value: &Value) -> Result<bool, ApiError> {
         if shares_keys_with_etcd(self.lease) || entry.metadata().lease != Some(self.lease) {
             return Ok(true);
         }
-        let (_, entry) = self.load(entry).await?;
+        let (_, entry) = self.load(entry.clone()).await?;
         Ok(entry.value() != value)
     }
 
@@ -254,9 +256,16 @@ impl Acquisition<'_> {
         Ok(())
     }
 
-    /// Waits for the lock, and then gives the lease its full TTL. Cancel-safe.
-    async fn take_lock(&self, queued_at: Index) -> Result<LockClient, ApiError> {
-        let entry = self.wait_for_turn(queued_at).await?;
+    /// Gives the lease its full TTL, when it is the turn of the client's `entry`. Cancel-safe.
+    async fn take_lock(&self, entry: IndexEntry) -> Result<LockClient, ApiError> {
+        // The key could expire while the client keeps its own lease alive.
+        if entry.metadata().lease != Some(self.lease) {
+            let detail = format!(
+                "another write has taken the client's key out of its lease {}; repeat the request",
+                self.lease
+            );
+            return Err(ApiError::new(ErrorCode::TxnFailed, detail));
+        }
         leases::renew(self.context, self.lease, None).await?;
         Ok(lock_client(&self.load(entry).await?))
     }
