@@ -1,5 +1,6 @@
 //! Clients that send one request at a time to the nodes, and record every outcome.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub struct ClientContext {
     pub history: Arc<Mutex<History>>,
     /// Responses that break the API's contract.
     pub violations: Arc<Mutex<Vec<String>>>,
+    /// The nodes at which a table was ever damaged.
+    pub damaged_nodes: Arc<Mutex<BTreeSet<usize>>>,
     pub running: watch::Receiver<bool>,
     /// The last key that this client has read. If the client reads it again, it waits for a change.
     pub last_read: Option<(String, VersionedValue)>,

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use crate::net::{ETCD_WATCH_PATH, SimResponse};
 
-/// Placeholder for a previous value that a compaction may have removed.
-pub const MAYBE_COMPACTED: &str = "perhaps compacted";
+/// Placeholder for a previous value that an event may lack, because it is compacted or damaged.
+pub const MAYBE_OMITTED: &str = "perhaps omitted";
 
 /// The request for an action.
 pub fn request(action: &Action, timeout_ms: u128) -> Request<Bytes> {
@@ -187,8 +187,9 @@ fn decode_stream<T: Message + Default>(mut frames: &[u8]) -> impl Iterator<Item 
     })
 }
 
-/// The responses to a watch as lines of `GET /v1/watch`, without times. The watch began at `from`.
-pub fn to_watch_lines(frames: &[u8], from: u64) -> Bytes {
+/// The responses to a watch as lines of `GET /v1/watch`, without times. `may_omit_prev` says
+/// whether the events of a revision may lack their previous values.
+pub fn to_watch_lines(frames: &[u8], may_omit_prev: impl Fn(u64) -> bool) -> Bytes {
     let mut out = String::new();
     for response in decode_stream::<WatchResponse>(frames) {
         let revision = |event: &Event| event.kv.as_ref().map(|key| key.mod_revision);
@@ -196,7 +197,10 @@ pub fn to_watch_lines(frames: &[u8], from: u64) -> Bytes {
             .events
             .chunk_by(|one, other| revision(one) == revision(other))
         {
-            let changes: Vec<_> = events.iter().map(|event| change(event, from)).collect();
+            let changes: Vec<_> = events
+                .iter()
+                .map(|event| change(event, &may_omit_prev))
+                .collect();
             let line = json!({"index": revision(&events[0]), "changes": changes});
             out.push_str(&format!("{line}\n"));
         }
@@ -210,7 +214,7 @@ pub fn to_watch_lines(frames: &[u8], from: u64) -> Bytes {
     out.into()
 }
 
-fn change(event: &Event, from: u64) -> Value {
+fn change(event: &Event, may_omit_prev: impl Fn(u64) -> bool) -> Value {
     let key = event.kv.as_ref().unwrap();
     let mut change = match event.r#type() {
         EventType::Put => item(key),
@@ -223,8 +227,8 @@ fn change(event: &Event, from: u64) -> Value {
     });
     if let Some(before) = &event.prev_kv {
         change["prev"] = item(before);
-    } else if key.mod_revision.unsigned_abs() == from {
-        change["prev"] = json!(MAYBE_COMPACTED);
+    } else if may_omit_prev(key.mod_revision.unsigned_abs()) {
+        change["prev"] = json!(MAYBE_OMITTED);
     }
     change
 }

@@ -97,6 +97,8 @@ pub struct Simulation {
     pub bit_flip: Option<BitFlip>,
     /// The table with a flipped bit, and its host, until the file is removed.
     pub damaged_table: Option<(usize, std::path::PathBuf)>,
+    /// See [`ClientContext::damaged_nodes`].
+    pub damaged_nodes: Arc<Mutex<BTreeSet<usize>>>,
     /// The highest cutoff that a node has applied, or has acted on.
     pub highest_cutoff: Index,
     pub history_model: HistoryModel,
@@ -124,6 +126,7 @@ pub async fn run(plan: Plan) -> Report {
         plan: plan.clone(),
         history: history.clone(),
         violations: Arc::default(),
+        damaged_nodes: run.damaged_nodes.clone(),
         running: running_rx,
         last_read: None,
     };
@@ -275,6 +278,7 @@ impl Simulation {
             lost_disk: None,
             bit_flip: None,
             damaged_table: None,
+            damaged_nodes: Arc::default(),
             highest_cutoff: Index::default(),
             history_model: HistoryModel::default(),
             disk_image: None,

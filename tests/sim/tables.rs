@@ -71,6 +71,7 @@ impl Simulation {
             .unwrap();
         self.net.record_event(&format!("{at} damaged: {path:?}"));
         self.damaged_table = Some((at, path.clone()));
+        self.damaged_nodes.lock().unwrap().insert(at);
         true
     }
 

@@ -139,10 +139,11 @@ impl Watcher {
         self.clients
             .net
             .count_many("etcd_watches", is_served.into());
+        let has_damage = self.clients.damaged_nodes.lock().unwrap().contains(&node);
         // The lines lack the times of the changes.
         self.lines.clear();
         self.process_events(&SimResponse {
-            body: etcd::to_watch_lines(&response.body, next),
+            body: etcd::to_watch_lines(&response.body, |index| index == next || has_damage),
             ..response
         });
         self.lines.clear();
@@ -434,7 +435,7 @@ fn change(keys: &mut Keys, changes: &[Value], index: u64) -> Option<String> {
             Some(prev) if prev["erased"] == true => continue,
             _ => before,
         };
-        if prev != before && prev != Some(etcd::MAYBE_COMPACTED.into()) {
+        if prev != before && prev != Some(etcd::MAYBE_OMITTED.into()) {
             return Some(format!("before it was {before:?}"));
         }
     }
