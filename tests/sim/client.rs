@@ -1,6 +1,6 @@
 //! Clients that send one request at a time to the nodes, and record every outcome.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::etcd;
 use crate::host::derive_seed;
@@ -35,8 +36,8 @@ pub struct ClientContext {
     pub history: Arc<Mutex<History>>,
     /// Responses that break the API's contract.
     pub violations: Arc<Mutex<Vec<String>>>,
-    /// The nodes at which a table was ever damaged.
-    pub damaged_nodes: Arc<Mutex<BTreeSet<usize>>>,
+    /// For each node, the latest time at which it may have had a damaged table.
+    pub damaged_until: Arc<Mutex<BTreeMap<usize, Instant>>>,
     pub running: watch::Receiver<bool>,
     /// The last key that this client has read. If the client reads it again, it waits for a change.
     pub last_read: Option<(String, VersionedValue)>,

@@ -46,7 +46,7 @@ use crate::token_client::TokenClient;
 use crate::watcher::{Keys, Watcher};
 
 /// Time between two checks of all nodes.
-const TICK: Duration = Duration::from_millis(20);
+pub const TICK: Duration = Duration::from_millis(20);
 /// openraft checks its own state once in this many checks.
 const OPENRAFT_EVERY: u64 = 10;
 /// Maximum time to bootstrap a cluster, and to recover after the last fault.
@@ -97,8 +97,8 @@ pub struct Simulation {
     pub bit_flip: Option<BitFlip>,
     /// The table with a flipped bit, and its host, until the file is removed.
     pub damaged_table: Option<(usize, std::path::PathBuf)>,
-    /// See [`ClientContext::damaged_nodes`].
-    pub damaged_nodes: Arc<Mutex<BTreeSet<usize>>>,
+    /// See [`ClientContext::damaged_until`].
+    pub damaged_until: Arc<Mutex<BTreeMap<usize, Instant>>>,
     /// The highest cutoff that a node has applied, or has acted on.
     pub highest_cutoff: Index,
     pub history_model: HistoryModel,
@@ -126,7 +126,7 @@ pub async fn run(plan: Plan) -> Report {
         plan: plan.clone(),
         history: history.clone(),
         violations: Arc::default(),
-        damaged_nodes: run.damaged_nodes.clone(),
+        damaged_until: run.damaged_until.clone(),
         running: running_rx,
         last_read: None,
     };
@@ -278,7 +278,7 @@ impl Simulation {
             lost_disk: None,
             bit_flip: None,
             damaged_table: None,
-            damaged_nodes: Arc::default(),
+            damaged_until: Arc::default(),
             highest_cutoff: Index::default(),
             history_model: HistoryModel::default(),
             disk_image: None,
@@ -394,6 +394,7 @@ impl Simulation {
         self.check_no_false_loss_reports();
         self.check_cutoffs();
         self.check_backups();
+        self.record_damage();
         self.handle_exits().await;
         let now = Instant::now();
         let crashed: Vec<_> = self

@@ -15,7 +15,7 @@ use rand::seq::IndexedRandom;
 use tokio::time::Instant;
 
 use crate::history::read_logbook;
-use crate::run::Simulation;
+use crate::run::{Simulation, TICK};
 
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -71,8 +71,28 @@ impl Simulation {
             .unwrap();
         self.net.record_event(&format!("{at} damaged: {path:?}"));
         self.damaged_table = Some((at, path.clone()));
-        self.damaged_nodes.lock().unwrap().insert(at);
+        self.record_damage();
         true
+    }
+
+    /// Records the nodes that have a damaged table, which may last until the next tick.
+    pub fn record_damage(&self) {
+        let mut damaged_until = self.damaged_until.lock().unwrap();
+        for at in (0..self.hosts.len()).filter(|at| self.has_damaged_table(*at)) {
+            damaged_until.insert(at, Instant::now() + TICK);
+        }
+    }
+
+    /// A node may not have found its flipped bit yet, or may have received one in a snapshot.
+    fn has_damaged_table(&self, at: usize) -> bool {
+        let has_flipped_bit = self
+            .damaged_table
+            .as_ref()
+            .is_some_and(|(host, path)| *host == at && self.hosts[at].disk.metadata(path).is_ok());
+        let reports_damage = self
+            .consensus(at)
+            .is_some_and(|consensus| !consensus.raft.storage().damaged_tables().is_empty());
+        has_flipped_bit || reports_damage
     }
 
     /// Runs before a start, because a repair would hide a missing file afterwards.

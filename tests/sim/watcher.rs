@@ -12,6 +12,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::client::ClientContext;
 use crate::host::derive_seed;
@@ -131,6 +132,7 @@ impl Watcher {
     }
 
     async fn watch_via_etcd(&mut self, node: usize, next: u64) {
+        let started = Instant::now();
         let Some(response) = self.send_once(node, etcd::watch_request(next)).await else {
             return;
         };
@@ -139,7 +141,13 @@ impl Watcher {
         self.clients
             .net
             .count_many("etcd_watches", is_served.into());
-        let has_damage = self.clients.damaged_nodes.lock().unwrap().contains(&node);
+        let has_damage = self
+            .clients
+            .damaged_until
+            .lock()
+            .unwrap()
+            .get(&node)
+            .is_some_and(|until| *until >= started);
         // The lines lack the times of the changes.
         self.lines.clear();
         self.process_events(&SimResponse {
