@@ -251,6 +251,42 @@ mod tests {
     }
 
     #[test]
+    fn a_request_is_the_golden_bytes() {
+        let head = BatchHead {
+            addressee: "addressee".into(),
+            sender: "sender".into(),
+            tenant: "tenant".into(),
+            class: "class".into(),
+            timeout_ms: 5000,
+        };
+        let golden = include_bytes!("../../../tests/data/formats/forwarded-head.bin");
+        assert_eq!(head.encode_to_vec(), golden);
+
+        let writes = [Acks::All, Acks::Exactly(2), Acks::Followers(1)].map(|acks| Write {
+            proposal: "proposal".into(),
+            traceparent: Some("traceparent".into()),
+            acks: Some(acks.into()),
+            durable_on: Some(3),
+        });
+        let golden = include_bytes!("../../../tests/data/formats/forwarded-writes.bin");
+        assert_eq!(encode(&writes).to_vec(), golden);
+    }
+
+    #[test]
+    fn a_response_is_the_golden_bytes() {
+        let success = WriteResult {
+            outcome: "outcome".into(),
+            ..receipt().into()
+        };
+        let failure = WriteResult {
+            error: Some("problem".into()),
+            ..WriteResult::default()
+        };
+        let golden = include_bytes!("../../../tests/data/formats/forwarded-results.bin");
+        assert_eq!(encode(&[success, failure]).to_vec(), golden);
+    }
+
+    #[test]
     fn receipts_and_errors_arrive_unchanged() {
         assert_eq!(
             transmit(receipt()).into_receipt(None).unwrap().unwrap(),

@@ -265,6 +265,35 @@ mod tests {
         serde_json::from_value::<Response<T>>(fields).map(|response| response.body)
     }
 
+    /// Decodes the response to this kind of request, and encodes it again.
+    fn encode_again<R: Request>(_request: &R, response: &Json) -> Json {
+        json!(Response::<R::Response>::deserialize(response).unwrap())
+    }
+
+    #[test]
+    fn requests_and_responses_keep_all_fields_of_the_golden_file() {
+        for line in include_str!("../../../../tests/data/formats/control.ndjson").lines() {
+            let golden: Json = serde_json::from_str(line).unwrap();
+            let request = ControlRequest::deserialize(&golden["request"]).unwrap();
+            let response = &golden["response"];
+            let response = match &request {
+                ControlRequest::Hello(request) => encode_again(request, response),
+                ControlRequest::Join(request) => encode_again(request, response),
+                ControlRequest::Admit(request) => encode_again(request, response),
+                ControlRequest::Promote(request) => encode_again(request, response),
+                ControlRequest::TransferLeadership(request) => encode_again(request, response),
+                ControlRequest::CheckMembership(request) => encode_again(request, response),
+                ControlRequest::Poll(request) => encode_again(request, response),
+                ControlRequest::RemainingLeases(request) => encode_again(request, response),
+                ControlRequest::ExchangeDurability(request) => encode_again(request, response),
+                ControlRequest::StateHash(request) => encode_again(request, response),
+                ControlRequest::ReserveRejoin(request) => encode_again(request, response),
+                ControlRequest::CheckRejoin(request) => encode_again(request, response),
+            };
+            assert_eq!(json!({"request": request, "response": response}), golden);
+        }
+    }
+
     #[test]
     fn leases_and_positions_are_arrays_in_json() {
         let lease: LeaseRecord = serde_json::from_str("[1,2,3]").unwrap();

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
 use super::client::{LASTING_STREAMS_MAX, SHARED_MAX_BYTES, SILENCE_MAX, SURPLUS_IDLE_TIMEOUT};
-use super::frame::{DATA_MAX_BYTES, Frame, Kind, RequestStart, ResponseStart};
+use super::frame::{DATA_MAX_BYTES, Frame, Kind, Outbox, RequestStart, ResponseStart};
 use super::*;
 use crate::{BoxFuture, PeerError};
 
@@ -188,6 +188,34 @@ fn encode(id: u64, kind: Option<Kind>, data: &str) -> Vec<u8> {
 fn request_start(body_bytes: u64) -> Kind {
     let head = Bytes::new();
     Kind::Request(RequestStart { body_bytes, head })
+}
+
+#[tokio::test]
+async fn frames_are_the_golden_bytes() {
+    let request = Kind::Request(RequestStart {
+        body_bytes: 4,
+        head: "head".into(),
+    });
+    let continuation = Frame {
+        id: 1,
+        kind: None,
+        data: "dy".into(),
+    };
+    let response = Kind::Response(ResponseStart {
+        body_bytes: 2,
+        status: 200,
+    });
+    let outbox = Outbox::default();
+    outbox.push(Frame::new(1, request, "bo".into()));
+    outbox.push(continuation);
+    outbox.push(Frame::new(1, response, "ok".into()));
+    outbox.push(Frame::new(2, Kind::Cancel(()), Bytes::new()));
+    outbox.push(Frame::new(3, Kind::GoAway(()), Bytes::new()));
+    outbox.finish();
+    let mut written = Vec::new();
+    outbox.write_to(&mut written).await.unwrap();
+    let golden = include_bytes!("../../../../tests/data/formats/stream-frames.bin");
+    assert_eq!(written, golden);
 }
 
 #[tokio::test(start_paused = true)]

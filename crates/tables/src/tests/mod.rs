@@ -1,5 +1,6 @@
 //! Compares states on tables with a model: the same entries in a state that is never flushed.
 
+mod messages;
 mod spared;
 
 use std::io;

@@ -132,3 +132,29 @@ pub(super) struct ReadIndexResponse {
     #[prost(bool, tag = "2")]
     pub lacks_quorum: bool,
 }
+
+/// The tests of `codec` have the other messages.
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_report_is_the_golden_bytes() {
+        let report = LinkReport {
+            progress: 7,
+            cannot_call_leader: true,
+        };
+        let golden = include_bytes!("../../../../../tests/data/formats/link-report.bin");
+        assert_eq!(report.encode_to_vec(), golden);
+    }
+
+    #[test]
+    fn a_read_index_response_is_the_golden_bytes() {
+        let response = ReadIndexResponse {
+            index: Some(9),
+            lacks_quorum: true,
+        };
+        let golden = include_bytes!("../../../../../tests/data/formats/read-index-response.bin");
+        assert_eq!(response.encode_to_vec(), golden);
+    }
+}
