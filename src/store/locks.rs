@@ -91,7 +91,8 @@ impl Store {
     }
 
     /// Like [`Store::keep_alive`], for a lease that a node has granted for a client in the queue of
-    /// a lock with so many `slots`. While the client waits, the lease gets at most `WAITER_TTL`.
+    /// a lock with so many `slots`. While the client waits, the lease gets at most `WAITER_TTL`
+    /// (`docs/adr/0023-locks.md`).
     ///
     /// The leader decides whether it waits, so a late request cannot shorten the lease of a holder.
     ///
