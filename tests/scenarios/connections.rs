@@ -174,7 +174,8 @@ fn open_busy_connection(port: u16) -> Option<Connection> {
 
 #[test]
 fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
-    const MAX: usize = 24;
+    // An eighth is reserved. That must be enough for all connections that the other nodes may open.
+    const MAX: usize = 66;
     let cluster = Cluster::start_with_sockets(3, MAX);
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
