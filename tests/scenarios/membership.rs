@@ -665,15 +665,18 @@ fn a_restarted_node_does_not_warn_about_its_own_address() {
     assert!(!log.contains("do not find this node"), "{log}");
 }
 
+/// The command that checks whether `node` may stop. With slow elections, the leader waits for a
+/// silent member longer than the default timeout, and its verdict would race with that timeout.
+fn ok_to_stop(node: &Node) -> String {
+    format!("bitacora cluster ok-to-stop {} --timeout 60s", node.name)
+}
+
 #[test]
 fn the_check_before_a_stop_does_not_count_on_a_node_that_has_just_stopped() {
     let mut cluster = Cluster::start_three();
     let leader = cluster.leader();
     let followers = cluster.followers();
-    let check = format!(
-        "bitacora cluster ok-to-stop {}",
-        cluster.nodes[followers[1]].name
-    );
+    let check = ok_to_stop(&cluster.nodes[followers[1]]);
     cluster.nodes[followers[0]].kill();
     let (stdout, _) = cluster.nodes[leader].shell(&check, 1);
     assert!(stdout.starts_with("not ok"), "{stdout}");
@@ -736,10 +739,7 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_is_shutting_down() {
     let mut cluster = slowly_draining_cluster();
     let leader = cluster.leader();
     let followers = cluster.followers();
-    let check = format!(
-        "bitacora cluster ok-to-stop {}",
-        cluster.nodes[followers[1]].name
-    );
+    let check = ok_to_stop(&cluster.nodes[followers[1]]);
     let _unfinished = begin_to_stop(&mut cluster.nodes[followers[0]]);
     let (stdout, _) = cluster.nodes[leader].shell(&check, 1);
     assert!(stdout.starts_with("not ok"), "{stdout}");
@@ -762,8 +762,7 @@ fn the_check_before_a_stop_does_not_count_on_a_leader_that_is_shutting_down() {
     if view["view"] == "leader" && view["leader"] == cluster.nodes[leader].name.as_str() {
         assert!(view.to_string().contains("stopping"), "{view}");
     }
-    let check = format!("bitacora cluster ok-to-stop {}", other.name);
-    let (stdout, _) = other.shell(&check, 1);
+    let (stdout, _) = other.shell(&ok_to_stop(other), 1);
     assert!(stdout.starts_with("not ok"), "{stdout}");
 }
 
