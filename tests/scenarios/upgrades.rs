@@ -2,6 +2,7 @@
 //! The simulator tests that a leader does not upgrade the format before all members read it.
 
 use std::fs;
+use std::time::Duration;
 
 use crate::fixtures::backup::wait_until_saved;
 use crate::fixtures::upgrades::{checksums, wait_for_newest_format};
@@ -11,6 +12,9 @@ use support::cluster::{Cluster, Node, SLOW_ELECTIONS, random_bytes};
 use support::http::{get, post, put};
 use support::process::command;
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
+
+/// How often a leader of an earlier release repeats the warning `peer_lost`.
+const PEER_LOST_REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_directory_in_an_unsupported_format_is_refused_and_left_untouched() {
@@ -79,9 +83,13 @@ fn an_upgrade_needs_all_nodes_and_continues_the_backups() {
     assert_eq!(cluster.nodes[early].stop(), 0);
     cluster.nodes[early].start_with_wrapper(&[]);
     if previous != BITACORA {
-        for node in [early, leader] {
-            wait_for_log(&cluster.nodes[node], "stop all nodes");
-        }
+        wait_for_log(&cluster.nodes[early], "stop all nodes");
+        // Its first warning has another reason if the node is still starting.
+        let timeout = PEER_LOST_REMINDER_INTERVAL + WAIT_TIMEOUT;
+        eventually("the old leader logs the refusal", timeout, || {
+            let log = cluster.nodes[leader].log_text();
+            log.contains("stop all nodes").then_some(())
+        });
         assert_eq!(cluster.nodes[early].stop(), 0);
         cluster.nodes[early].start_with_wrapper(&run_previous);
     }
