@@ -15,7 +15,7 @@ use crate::fixtures::membership::{
 use crate::support;
 use support::cluster::{Cluster, Node};
 use support::history::check_history;
-use support::http::{get, post, put};
+use support::http::{Connection, get, post, put};
 use support::load::WriteLoad;
 use support::process::{Process, command};
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
@@ -743,6 +743,27 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_is_shutting_down() {
     let _unfinished = begin_to_stop(&mut cluster.nodes[followers[0]]);
     let (stdout, _) = cluster.nodes[leader].shell(&check, 1);
     assert!(stdout.starts_with("not ok"), "{stdout}");
+}
+
+#[test]
+fn the_check_before_a_stop_does_not_count_on_a_node_that_exits_during_the_check() {
+    let mut cluster = Cluster::start(5, &["--drain-timeout", "60s"]);
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let unfinished = begin_to_stop(&mut cluster.nodes[followers[0]]);
+    // The check waits for this node.
+    cluster.nodes[followers[1]].pause();
+    let name = &cluster.nodes[followers[2]].name;
+    let request = get(format!("/v1/cluster/ok-to-stop?node={name}&timeout=60s"));
+    let mut check = Connection::open(cluster.nodes[leader].port).unwrap();
+    check.set_timeout(WAIT_TIMEOUT);
+    check.send(&request.encode()).unwrap();
+    // The stopping node responds once more after the check has begun.
+    let write = put("/v1/kv/k?acks=4&timeout=30s", "v");
+    cluster.nodes[leader].send(&write).expect_status(200);
+    drop(unfinished);
+    let verdict = check.read_response("GET").unwrap().expect_status(200);
+    assert_eq!(verdict.field("ok"), false, "{verdict}");
 }
 
 #[test]

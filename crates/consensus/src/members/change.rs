@@ -162,7 +162,8 @@ impl Cluster {
     }
 
     /// The members, of which only those are alive that have acknowledged a message and reported
-    /// their health since `started`. One that responded before may be dead or stopping by now.
+    /// their health since `started`, and have missed no poll after that. One that responded before
+    /// may be dead or stopping by now.
     fn statuses_since(&self, started: Instant, status: &Status) -> Vec<MemberStatus> {
         let leadership = &self.inner.leadership;
         let mut statuses = leadership.member_statuses(status, started.elapsed());
@@ -170,7 +171,8 @@ impl Cluster {
             let has_reported = member
                 .health_age
                 .is_some_and(|age| age <= started.elapsed());
-            if member.is_alive() && !has_reported {
+            let has_missed_poll = self.inner.raft.followers().has_missed_poll(member.node);
+            if member.is_alive() && (!has_reported || has_missed_poll) {
                 member.liveness = Liveness::Suspect;
             }
         }
