@@ -180,12 +180,15 @@ fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
     let leader = cluster.leader();
     let follower = cluster.followers()[0];
     let node = &cluster.nodes[leader];
-    // One at a time: two requests that compete for the last socket may both be refused.
-    let busy: Vec<_> = (0..MAX)
-        .map_while(|_| open_busy_connection(node.port))
-        .collect();
-    let mut early = Connection::open(node.port).unwrap();
-    let refused = node.send(&put("/v1/kv/k", "v")).expect_status(503);
+    let mut busy = Vec::new();
+    // A connection that another node has opened at its start may still free a socket.
+    let (mut early, refused) = eventually("the leader is at its limit", WAIT_TIMEOUT, || {
+        // One at a time: two requests that compete for the last socket may both be refused.
+        busy.extend((0..MAX).map_while(|_| open_busy_connection(node.port)));
+        let early = Connection::open(node.port).unwrap();
+        let response = node.send(&put("/v1/kv/k", "v"));
+        (response.status == 503).then_some((early, response))
+    });
     // The leader has accepted one more connection, and has kept `early` open.
     early.send(&get("/livez").encode()).unwrap();
     assert_eq!(early.read_head().unwrap().status, 200);
