@@ -100,11 +100,20 @@ def stack(tools_env):
     stack.remove()
 
 
+def wait_for_versions(stack, version):
+    """While the rest of the stack starts, a node may respond too late for `status`."""
+
+    def check():
+        assert_versions(stack.output("node1", "status", "-o", "json"), version)
+
+    compose.retry(compose.ELECTION_TIMEOUT_S, check)
+
+
 def test_compose(release, stack, tmp_path):
     old_files = {"COMPOSE_FILE": str(release.checkout / "docker-compose.yml")}
     old = compose.Stack(stack.environment | old_files | {"BITACORA_IMAGE": release.image})
     old.compose("up", "-d", "--wait", "--no-build", timeout_s=compose.START_TIMEOUT_S)
-    assert_versions(old.output("node1", "status", "-o", "json"), release.version)
+    wait_for_versions(old, release.version)
     old.output("node1", "put", "price", "3")
     old.output("node1", "put", "price", "300")
     backup = compose.command_block(GUIDE, "docker compose exec")
@@ -112,7 +121,7 @@ def test_compose(release, stack, tmp_path):
 
     upgrade = compose.command_block(GUIDE, "docker compose stop")
     stack.run("bash", "-ec", upgrade, timeout_s=compose.BUILD_TIMEOUT_S)
-    assert_versions(stack.output("node1", "status", "-o", "json"), current_version())
+    wait_for_versions(stack, current_version())
     compose.retry(compose.ELECTION_TIMEOUT_S, lambda: compose.check_nodes(stack))
     assert "price = 3 (was 300)" in stack.output("node1", "undo", "--key", "price")
     stack.run(BINARY, "backup", "verify", str(tmp_path / "before-upgrade.bitacora"))
