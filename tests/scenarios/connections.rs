@@ -187,8 +187,9 @@ fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
         busy.extend((0..MAX).map_while(|_| open_busy_connection(node.port)));
         let early = Connection::open(node.port).unwrap();
         let response = node.send(&put("/v1/kv/k", "v"));
-        (response.status == 503).then_some((early, response))
+        (response.status != 200).then_some((early, response))
     });
+    let refused = refused.expect_status(503);
     // The leader has accepted one more connection, and has kept `early` open.
     early.send(&get("/livez").encode()).unwrap();
     assert_eq!(early.read_head().unwrap().status, 200);
