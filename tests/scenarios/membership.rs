@@ -745,6 +745,16 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_is_shutting_down() {
     assert!(stdout.starts_with("not ok"), "{stdout}");
 }
 
+/// Asks `leader` whether `node` may stop, and does not wait for the verdict.
+fn begin_check(leader: &Node, node: &Node) -> Connection {
+    let name = &node.name;
+    let request = get(format!("/v1/cluster/ok-to-stop?node={name}&timeout=60s"));
+    let mut check = Connection::open(leader.port).unwrap();
+    check.set_timeout(WAIT_TIMEOUT);
+    check.send(&request.encode()).unwrap();
+    check
+}
+
 #[test]
 fn the_check_before_a_stop_does_not_count_on_a_node_that_exits_during_the_check() {
     let mut cluster = Cluster::start(5, &["--drain-timeout", "60s"]);
@@ -753,17 +763,55 @@ fn the_check_before_a_stop_does_not_count_on_a_node_that_exits_during_the_check(
     let unfinished = begin_to_stop(&mut cluster.nodes[followers[0]]);
     // The check waits for this node.
     cluster.nodes[followers[1]].pause();
-    let name = &cluster.nodes[followers[2]].name;
-    let request = get(format!("/v1/cluster/ok-to-stop?node={name}&timeout=60s"));
-    let mut check = Connection::open(cluster.nodes[leader].port).unwrap();
-    check.set_timeout(WAIT_TIMEOUT);
-    check.send(&request.encode()).unwrap();
+    let mut check = begin_check(&cluster.nodes[leader], &cluster.nodes[followers[2]]);
     // The stopping node responds once more after the check has begun.
     let write = put("/v1/kv/k?acks=4&timeout=30s", "v");
     cluster.nodes[leader].send(&write).expect_status(200);
     drop(unfinished);
     let verdict = check.read_response("GET").unwrap().expect_status(200);
     assert_eq!(verdict.field("ok"), false, "{verdict}");
+}
+
+#[test]
+fn the_check_before_a_stop_does_not_count_on_a_node_that_hangs_after_its_response() {
+    let mut cluster = Cluster::start(5, &[]);
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    // The check needs one of these nodes.
+    cluster.nodes[followers[0]].pause();
+    cluster.nodes[followers[1]].pause();
+    let mut check = begin_check(&cluster.nodes[leader], &cluster.nodes[followers[2]]);
+    // This write needs both other followers.
+    let write = put("/v1/kv/k?timeout=30s", "v");
+    cluster.nodes[leader].send(&write).expect_status(200);
+    cluster.nodes[followers[3]].pause();
+    cluster.nodes[followers[0]].resume();
+    let verdict = check.read_response("GET").unwrap().expect_status(200);
+    assert_eq!(verdict.field("ok"), false, "{verdict}");
+}
+
+#[test]
+fn a_node_that_hangs_does_not_use_up_the_timeout_of_the_check_before_a_stop() {
+    let flags = [
+        "--enable-faults",
+        "--heartbeat-interval=2s",
+        "--election-timeout-min=6s",
+        "--election-timeout-max=8s",
+    ];
+    let mut cluster = Cluster::start(3, &flags);
+    let leader = cluster.leader();
+    let follower = cluster.followers()[0];
+    // The final poll takes time.
+    let fault = r#"{"kind":"slow-peer","for":"5m","delay":"20ms"}"#;
+    cluster.nodes[leader]
+        .send(&post("/v1/faults", fault))
+        .expect_status(200);
+    cluster.nodes[follower].pause();
+    let name = &cluster.nodes[follower].name;
+    // Less than the three heartbeats for which a check otherwise waits for all members.
+    let check = get(format!("/v1/cluster/ok-to-stop?node={name}&timeout=5s"));
+    let verdict = cluster.nodes[leader].send(&check).expect_status(200);
+    assert_eq!(verdict.field("ok"), true, "{verdict}");
 }
 
 #[test]

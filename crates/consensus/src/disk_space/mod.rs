@@ -438,7 +438,8 @@ impl DiskSpaceMonitor {
         join_all(others.map(|member| self.poll_member(status, member))).await;
     }
 
-    /// Asks a member for its health, disk space, format and clock, and records the result.
+    /// Asks a member for its health, disk space, format and clock, records the result, and returns
+    /// the health.
     ///
     /// # Errors
     /// The member has not responded. If another node has responded at its address, the error is
@@ -447,12 +448,13 @@ impl DiskSpaceMonitor {
         &self,
         status: &Status,
         member: &Member,
-    ) -> Result<(), PeerError> {
+    ) -> Result<NodeHealth, PeerError> {
         let followers = self.raft.followers();
         match self.request_report(status, member).await {
             Ok(report) => {
+                let health = report.health.clone();
                 followers.record_poll(member.node, Some(report));
-                Ok(())
+                Ok(health)
             }
             Err(error) => {
                 followers.record_poll(member.node, None);

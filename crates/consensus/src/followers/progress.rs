@@ -479,13 +479,6 @@ impl ProgressTracker {
         Some(self.table().last_poll(node)?.sent_at)
     }
 
-    /// Whether `node` has not responded to the newest poll.
-    pub(crate) fn has_missed_poll(&self, node: RaftId) -> bool {
-        let table = self.table();
-        let follower = table.members.get(&node);
-        follower.is_some_and(|follower| follower.has_missed_poll)
-    }
-
     /// Forgets that `node` has reported that it is stopping.
     pub(crate) fn forget_stopping(&self, node: RaftId) {
         let mut table = self.table();

@@ -10,12 +10,14 @@ mod preferred;
 mod supervisor;
 pub mod transfer;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bitacora_api_types::{HealthProblem, NodeHealth};
-use bitacora_types::Index;
+use bitacora_types::{Index, RaftId};
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpaceMonitor;
@@ -67,6 +69,25 @@ impl Leadership {
     /// Asks all other members for their health, if this node leads. Cancel-safe.
     pub(super) async fn poll_members(&self) {
         self.disks.poll_peers(&self.raft.status()).await;
+    }
+
+    /// Asks the members `nodes` for their health, and returns the reports that arrive before
+    /// `deadline`.
+    pub(super) async fn poll_again(
+        &self,
+        nodes: &BTreeSet<RaftId>,
+        deadline: Instant,
+    ) -> BTreeMap<RaftId, NodeHealth> {
+        let status = self.raft.status();
+        let members = nodes.iter().filter_map(|node| status.member(*node));
+        let polls = members.map(|member| async {
+            let poll = self.disks.poll_member(&status, member);
+            match tokio::time::timeout_at(deadline, poll).await {
+                Ok(Ok(health)) => Some((member.node, health)),
+                Ok(Err(_)) | Err(_) => None,
+            }
+        });
+        join_all(polls).await.into_iter().flatten().collect()
     }
 
     /// Starts no election for `duration`, because this node is about to stop. It still votes.

@@ -292,7 +292,7 @@ impl Leadership {
             return Probe::Absent;
         };
         match timeout(wait_max, self.disks.poll_member(status, member)).await {
-            Ok(Ok(())) => Probe::Responded,
+            Ok(Ok(_)) => Probe::Responded,
             Ok(Err(PeerError::Unreachable(_))) => Probe::Absent,
             // A timeout, a refusal or a broken connection does not prove that the process is gone.
             Ok(Err(_)) | Err(_) => Probe::Late,

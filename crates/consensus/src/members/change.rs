@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
+use bitacora_api_types::{HealthProblem, NodeHealth};
 use bitacora_state::command::Format;
 use bitacora_types::{Index, NodeName, RaftId};
 use futures_util::future::BoxFuture;
@@ -27,7 +28,7 @@ use crate::raft::{
     ChangeMembers, ChangeMembersError, MemberNode, POLL_INTERVAL, StoredMembership, is_joint,
     position,
 };
-use crate::status::{Role, Status};
+use crate::status::Role;
 
 /// Timeout of a change that no operator requested. Such a change is retried.
 pub(super) const AUTOMATIC_CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -118,65 +119,79 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
         let started = Instant::now();
-        let mut plan = pin!(self.plan_with_responses_since(started, planner, deadline));
-        // Cancel-safe: the plan is polled again, and needs no response from a member that hangs.
-        tokio::select! {
+        let mut waiting = pin!(self.wait_for_responses(started, planner, deadline));
+        // Cancel-safe: the wait is polled again, and needs no response from a member that hangs.
+        let statuses = tokio::select! {
             biased;
-            plan = &mut plan => plan,
-            () = self.inner.leadership.poll_members() => plan.await,
+            statuses = &mut waiting => statuses?,
+            () = self.inner.leadership.poll_members() => waiting.await?,
+        };
+
+        let plan = planner(&statuses)?;
+        if !plan.is_allowed(Force::No) {
+            return Ok(plan);
         }
+
+        // A member that responded early may have failed while the others were awaited. All that
+        // respond now were alive at the same moment.
+        let asked = alive_followers(&statuses);
+        let reports = self.inner.leadership.poll_again(&asked, deadline).await;
+        let mut statuses = self.statuses_since(started)?;
+        apply_final_poll(&mut statuses, &reports);
+        Ok(planner(&statuses)?)
     }
 
-    /// Plans a change as soon as enough members have responded to messages sent after `started`.
-    async fn plan_with_responses_since(
+    /// The members, as soon as enough of them have responded to messages sent after `started`.
+    async fn wait_for_responses(
         &self,
         started: Instant,
         planner: &Planner<'_>,
         deadline: Instant,
-    ) -> Result<ChangePlan, ChangeError> {
-        let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
+    ) -> Result<Vec<MemberStatus>, ChangeError> {
         // A live member responds to one of the next heartbeats. A dead one must not delay a change
-        // that is allowed without it.
+        // that is allowed without it, nor use up the time for the final poll.
         let heartbeat_interval = self.inner.raft.context().timing.heartbeat_interval;
-        let contact_deadline = started + heartbeat_interval.saturating_mul(CONTACT_HEARTBEATS);
+        let contact_timeout = heartbeat_interval
+            .saturating_mul(CONTACT_HEARTBEATS)
+            .min(deadline.saturating_duration_since(started) / 2);
+        let contact_deadline = started + contact_timeout;
+        let deadline = deadline.min(started + self.inner.leadership.dead_member_timeout());
 
         loop {
-            let status = self.inner.raft.status();
-            // A leader that was removed continues for a moment, until another node takes over. It
-            // must not decide about the members of a cluster that it has left.
-            let is_member = status.member(self.inner.identity.node).is_some();
-            if status.role != Role::Leader || !is_member {
-                return Err(ChangeError::NotLeader);
-            }
-
-            let statuses = self.statuses_since(started, &status);
+            let statuses = self.statuses_since(started)?;
             let plan = planner(&statuses)?;
 
             let now = Instant::now();
             let is_last_round = now + POLL_INTERVAL >= deadline;
             if is_last_round || is_final(&plan, &statuses, now >= contact_deadline) {
-                return Ok(plan);
+                return Ok(statuses);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The members, of which only those are alive that have acknowledged a message and reported
-    /// their health since `started`, and have missed no poll after that. One that responded before
-    /// may be dead or stopping by now.
-    fn statuses_since(&self, started: Instant, status: &Status) -> Vec<MemberStatus> {
+    /// their health since `started`. One that responded before may be dead or stopping by now.
+    fn statuses_since(&self, started: Instant) -> Result<Vec<MemberStatus>, ChangeError> {
+        let status = self.inner.raft.status();
+        // A leader that was removed continues for a moment, until another node takes over. It
+        // must not decide about the members of a cluster that it has left.
+        let is_member = status.member(self.inner.identity.node).is_some();
+        if status.role != Role::Leader || !is_member {
+            return Err(ChangeError::NotLeader);
+        }
+
         let leadership = &self.inner.leadership;
-        let mut statuses = leadership.member_statuses(status, started.elapsed());
+        let mut statuses = leadership.member_statuses(&status, started.elapsed());
         for member in &mut statuses {
             let has_reported = member
                 .health_age
                 .is_some_and(|age| age <= started.elapsed());
-            let has_missed_poll = self.inner.raft.followers().has_missed_poll(member.node);
-            if member.is_alive() && (!has_reported || has_missed_poll) {
+            if member.is_alive() && !has_reported {
                 member.liveness = Liveness::Suspect;
             }
         }
-        statuses
+        Ok(statuses)
     }
 
     /// Changes the members.
@@ -394,6 +409,28 @@ fn ids(nodes: &BTreeSet<RaftId>) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.get()).collect()
 }
 
+fn alive_followers(members: &[MemberStatus]) -> BTreeSet<RaftId> {
+    members
+        .iter()
+        .filter(|member| member.is_alive() && !member.is_leader)
+        .map(|member| member.node)
+        .collect()
+}
+
+/// Lets only those followers count that have a report, and are not stopping according to it.
+fn apply_final_poll(members: &mut [MemberStatus], reports: &BTreeMap<RaftId, NodeHealth>) {
+    for member in members.iter_mut().filter(|member| !member.is_leader) {
+        match reports.get(&member.node) {
+            // The stored report no longer says so if the member has exited since.
+            Some(health) if health.has(HealthProblem::Stopping) => {
+                member.health.extend([HealthProblem::Stopping]);
+            }
+            None if member.is_alive() => member.liveness = Liveness::Suspect,
+            Some(_) | None => {}
+        }
+    }
+}
+
 /// Whether waiting for more responses would not improve `plan`. `could_all_respond` says that each
 /// live member has had the time for a response.
 fn is_final(plan: &ChangePlan, members: &[MemberStatus], could_all_respond: bool) -> bool {
@@ -407,4 +444,26 @@ fn is_final(plan: &ChangePlan, members: &[MemberStatus], could_all_respond: bool
     // An objection may still go away: a new leader hears from a member before it knows that the
     // member is up to date.
     is_allowed || could_all_respond
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn followers_that_are_silent_or_stopping_in_the_final_poll_do_not_count() {
+        let mut members = MemberStatus::parse_shorthand_list("n1* n2 n3 n4 n5!");
+        let mut stopping = NodeHealth::default();
+        stopping.extend([HealthProblem::Stopping]);
+        let reports = BTreeMap::from([
+            (RaftId::new(2), NodeHealth::default()),
+            (RaftId::new(3), stopping),
+        ]);
+
+        apply_final_poll(&mut members, &reports);
+
+        let plan = plan::plan_stop(None, &members).unwrap();
+        assert_eq!(plan.before.healthy_voters, 2);
+        assert!(members[4].is_dead());
+    }
 }
