@@ -52,6 +52,8 @@ const OPENRAFT_EVERY: u64 = 10;
 /// Maximum time to bootstrap a cluster, and to recover after the last fault.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const FINAL_ROUNDS: u64 = 10;
+/// Timeout of a request that must succeed. That of the plan may be less than three round trips.
+const FINAL_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of clients that read the log all the time.
 const READERS: u64 = 2;
 /// The client number for the reads of every key at the end.
@@ -821,6 +823,8 @@ impl Simulation {
 
     /// Writes and reads through every member.
     async fn check_availability(&mut self, clients: &ClientContext) {
+        let mut clients = clients.clone();
+        Arc::make_mut(&mut clients.plan).request_timeout = FINAL_REQUEST_TIMEOUT;
         let members = self.converged_members().unwrap_or_default();
         for number in 0..FINAL_ROUNDS {
             for at in &members {
