@@ -815,6 +815,25 @@ fn a_node_that_hangs_does_not_use_up_the_timeout_of_the_check_before_a_stop() {
 }
 
 #[test]
+fn the_leader_may_not_stop_while_its_followers_cannot_reach_each_other() {
+    let cluster = Cluster::start(3, &["--enable-faults"]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let followers = cluster.followers();
+    let one = &cluster.nodes[followers[0]];
+    let other = &cluster.nodes[followers[1]];
+    leader.shell(&ok_to_stop(leader), 0);
+
+    let cut = json!({ "kind": "disconnect", "for": "10m", "peer": other.name });
+    one.send(&post("/v1/faults", cut.to_string()))
+        .expect_status(200);
+    for check in [&ok_to_stop(leader), "bitacora cluster ok-to-stop"] {
+        let (stdout, _) = leader.shell(check, 1);
+        assert!(stdout.contains("between the followers"), "{stdout}");
+    }
+    leader.shell(&ok_to_stop(one), 0);
+}
+
+#[test]
 fn the_check_before_a_stop_does_not_count_on_a_leader_that_is_shutting_down() {
     let mut cluster = Cluster::start(5, &[]);
     let leader = cluster.leader();

@@ -65,7 +65,8 @@ enum ClusterCommand {
     ///
     /// Unlike doctor, it ignores all other problems, which the restart may be meant to correct. A
     /// voter counts if it responds to the leader during the check, is up to date, and could lead.
-    /// The check needs the right metrics.
+    /// The leader may stop only if the others also reach each other. The check needs the right
+    /// metrics.
     ///
     /// Example: bitacora cluster ok-to-stop node2
     OkToStop {

@@ -131,6 +131,21 @@ pub(crate) struct PollReport {
     pub(crate) wall_unix_ms: Option<u64>,
 }
 
+/// From a leader that may be stopped: asks a follower to call another one.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ProbeLink {
+    pub(crate) cluster_id: String,
+    /// The raft id of the member to call.
+    pub(crate) to: u64,
+}
+
+/// The response to [`ProbeLink`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct LinkReport {
+    /// Whether that member has responded.
+    pub(crate) is_up: bool,
+}
+
 /// From a new leader: asks the leader of `term` for the remaining TTLs of its leases.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct RemainingLeases {

@@ -22,7 +22,7 @@ pub(crate) use self::messages::*;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a periodic request.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of a request that needs a quorum round trip.
+/// Timeout of a request for which the receiver calls other nodes.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A kind of control request.
@@ -66,6 +66,7 @@ requests! {
     "transfer_leadership": TransferLeadership => Decision<Done>, CHANGE_TIMEOUT;
     "check_membership": CheckMembership => MembershipReport, CALL_TIMEOUT;
     "disk_space": Poll => PollReport, POLL_TIMEOUT;
+    "probe_link": ProbeLink => LinkReport, CHANGE_TIMEOUT;
     "remaining_leases": RemainingLeases => LeasePage, CALL_TIMEOUT;
     "acknowledged": ExchangeDurability => DurabilityResponse, CALL_TIMEOUT;
     "state_hash": StateHash => HashReport, CALL_TIMEOUT;
@@ -83,6 +84,7 @@ impl ControlRequest {
             | Self::TransferLeadership(TransferLeadership { cluster_id, .. })
             | Self::CheckMembership(CheckMembership { cluster_id, .. })
             | Self::Poll(Poll { cluster_id, .. })
+            | Self::ProbeLink(ProbeLink { cluster_id, .. })
             | Self::RemainingLeases(RemainingLeases { cluster_id, .. })
             | Self::ExchangeDurability(ExchangeDurability { cluster_id, .. })
             | Self::StateHash(StateHash { cluster_id, .. })
@@ -284,6 +286,7 @@ mod tests {
                 ControlRequest::TransferLeadership(request) => encode_again(request, response),
                 ControlRequest::CheckMembership(request) => encode_again(request, response),
                 ControlRequest::Poll(request) => encode_again(request, response),
+                ControlRequest::ProbeLink(request) => encode_again(request, response),
                 ControlRequest::RemainingLeases(request) => encode_again(request, response),
                 ControlRequest::ExchangeDurability(request) => encode_again(request, response),
                 ControlRequest::StateHash(request) => encode_again(request, response),

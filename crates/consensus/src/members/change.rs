@@ -97,7 +97,10 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
         let planner = |members: &[MemberStatus]| plan::plan(change, members);
-        self.plan_with_new_responses(&planner, deadline).await
+        let started = Instant::now();
+        let statuses = self.poll_and_wait(started, &planner, deadline).await?;
+        self.confirm_plan(started, &statuses, &planner, deadline)
+            .await
     }
 
     /// Whether the cluster can spare the node `name`, or any one node.
@@ -110,31 +113,57 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
         let planner = |members: &[MemberStatus]| plan::plan_stop(name, members);
-        self.plan_with_new_responses(&planner, deadline).await
+        let started = Instant::now();
+        let statuses = self.poll_and_wait(started, &planner, deadline).await?;
+
+        let leader_stays = name.is_some_and(|name| *name != self.inner.identity.name);
+        if leader_stays || !planner(&statuses)?.is_allowed(Force::No) {
+            return self
+                .confirm_plan(started, &statuses, &planner, deadline)
+                .await;
+        }
+
+        // The other half of the time is for the final poll.
+        let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
+        let timeout = timeout.min(self.inner.leadership.dead_member_timeout());
+        let links = self.probe_links(&statuses, Instant::now() + timeout).await;
+        let planner = |members: &[MemberStatus]| plan::plan_leader_stop(name, members, &links);
+        self.confirm_plan(started, &statuses, &planner, deadline)
+            .await
     }
 
-    async fn plan_with_new_responses(
+    /// Polls all members, and returns the result of [`Self::wait_for_responses`].
+    async fn poll_and_wait(
         &self,
+        started: Instant,
+        planner: &Planner<'_>,
+        deadline: Instant,
+    ) -> Result<Vec<MemberStatus>, ChangeError> {
+        let mut waiting = pin!(self.wait_for_responses(started, planner, deadline));
+        // Cancel-safe: the wait is polled again, and needs no response from a member that hangs.
+        tokio::select! {
+            biased;
+            statuses = &mut waiting => statuses,
+            () = self.inner.leadership.poll_members() => waiting.await,
+        }
+    }
+
+    /// The plan for `statuses`. If it is allowed, it is made again after a final poll.
+    async fn confirm_plan(
+        &self,
+        started: Instant,
+        statuses: &[MemberStatus],
         planner: &Planner<'_>,
         deadline: Instant,
     ) -> Result<ChangePlan, ChangeError> {
-        let started = Instant::now();
-        let mut waiting = pin!(self.wait_for_responses(started, planner, deadline));
-        // Cancel-safe: the wait is polled again, and needs no response from a member that hangs.
-        let statuses = tokio::select! {
-            biased;
-            statuses = &mut waiting => statuses?,
-            () = self.inner.leadership.poll_members() => waiting.await?,
-        };
-
-        let plan = planner(&statuses)?;
+        let plan = planner(statuses)?;
         if !plan.is_allowed(Force::No) {
             return Ok(plan);
         }
 
         // A member that responded early may have failed while the others were awaited. All that
         // respond now were alive at the same moment.
-        let asked = alive_followers(&statuses);
+        let asked = alive_followers(statuses);
         let reports = self.inner.leadership.poll_again(&asked, deadline).await;
         let mut statuses = self.statuses_since(started)?;
         apply_final_poll(&mut statuses, &reports);

@@ -16,9 +16,9 @@ use super::change::AUTOMATIC_CHANGE_TIMEOUT;
 use super::plan::{Force, MembershipChange};
 use crate::control::{
     self, Admission, Admit, CheckMembership, CheckRejoin, ControlRequest, Done, DurabilityResponse,
-    ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage, MembershipStatus, Poll,
-    PollReport, Promote, RemainingLeases, ReserveRejoin, Responder, Retry, StateHash,
-    TransferLeadership,
+    ExchangeDurability, HashReport, Hello, Introduction, Join, LeasePage, LinkReport,
+    MembershipStatus, Poll, PollReport, ProbeLink, Promote, RemainingLeases, ReserveRejoin,
+    Responder, Retry, StateHash, TransferLeadership,
 };
 use crate::identity::{MemberRecord, RANDOM_ID_MIN};
 use crate::leadership::transfer::TransferError;
@@ -97,6 +97,10 @@ impl Cluster {
                 me.respond::<CheckMembership>(self.handle_membership_check(request).await)
             }
             ControlRequest::Poll(request) => me.respond::<Poll>(self.handle_poll(&request).await),
+            ControlRequest::ProbeLink(request) => {
+                let is_up = self.can_call(RaftId::new(request.to)).await;
+                me.respond::<ProbeLink>(LinkReport { is_up })
+            }
             ControlRequest::RemainingLeases(request) => {
                 let leases = remaining_leases(&self.inner.raft, request.term, request.from);
                 me.respond::<RemainingLeases>(LeasePage { leases })

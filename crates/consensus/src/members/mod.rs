@@ -7,6 +7,7 @@ pub mod change;
 mod check_round;
 mod handlers;
 mod leaderless_reason;
+mod links;
 mod membership_check;
 pub mod plan;
 mod reconcile;

@@ -9,6 +9,7 @@
 //! - No change leaves a cluster without a voter.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::time::Duration;
 
 use bitacora_api_types::NodeHealth;
@@ -199,6 +200,54 @@ pub fn plan_stop(
         plan.forbid("no majority would remain");
     }
     Ok(plan)
+}
+
+/// A member can call another one, and gets its response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Link {
+    pub(super) from: RaftId,
+    pub(super) to: RaftId,
+}
+
+/// Like [`plan_stop`], if the node is or may be the leader. Then the others need a successor.
+pub(super) fn plan_leader_stop(
+    name: Option<&NodeName>,
+    members: &[MemberStatus],
+    links: &BTreeSet<Link>,
+) -> Result<ChangePlan, MemberNotFound> {
+    let mut plan = plan_stop(name, members)?;
+    if plan.is_allowed(Force::No) && !has_successor(members, links) {
+        plan.change = format!(
+            "without {}, no voter has reached a majority in time; check the network between the \
+             followers",
+            name.map_or("the leader", NodeName::as_str),
+        );
+        plan.forbid("no successor could be elected");
+    }
+    Ok(plan)
+}
+
+/// Whether a follower has `links` to so many others that they are a majority without the leader.
+pub(super) fn has_successor(members: &[MemberStatus], links: &BTreeSet<Link>) -> bool {
+    let cluster = ClusterHealth::from_members(members);
+    let is_dependable = |member: &MemberStatus| {
+        ClusterHealth::from_members(slice::from_ref(member)).dependable_voters(&cluster) > 0
+    };
+    let followers: Vec<RaftId> = members
+        .iter()
+        .filter(|member| !member.is_leader && is_dependable(member))
+        .map(|member| member.node)
+        .collect();
+    // A leader calls its followers to replicate, and they call it to forward requests.
+    let are_linked = |from, to| {
+        links.contains(&Link { from, to }) && links.contains(&Link { from: to, to: from })
+    };
+    followers.iter().any(|&successor| {
+        let reached = followers
+            .iter()
+            .filter(|&&other| other == successor || are_linked(successor, other));
+        reached.count() >= cluster.quorum
+    })
 }
 
 fn describe(change: &MembershipChange) -> String {
@@ -581,6 +630,32 @@ mod tests {
         members[2].catch_up = Some(bitacora_api_types::CatchUp::default());
         assert_eq!(stoppable(&members), [false, false, true]);
         assert!(plan_stop(Some(&name("n9")), &members).is_err());
+    }
+
+    #[test]
+    fn the_leader_may_stop_only_if_a_follower_reaches_a_majority_of_dependable_voters() {
+        // Each word is a link: `23` leads from n2 to n3.
+        let table = [
+            ("n1* n2 n3", "", false),
+            ("n1* n2 n3", "23", false),
+            ("n1* n2 n3", "23 32", true),
+            ("n1* n2 n3", "12 21 13 31", false),
+            ("n1* n2 n3 +n4", "24 42 34 43", false),
+            ("n1* n2 n3 n4 n5", "23 32 45 54", false),
+            ("n1* n2 n3 n4 n5?", "23 32 24 42", true),
+            ("n1* n2 n3 n4 n5?", "23 32 25 52", false),
+            ("n1* n2 n3 n4 n5?", "25 52 35 53 45 54", false),
+        ];
+        for (cluster, words, is_allowed) in table {
+            let members = MemberStatus::parse_shorthand_list(cluster);
+            let link = |word: &str| Link {
+                from: RaftId::new(word[..1].parse().unwrap()),
+                to: RaftId::new(word[1..].parse().unwrap()),
+            };
+            let links = words.split_whitespace().map(link).collect();
+            let plan = plan_leader_stop(Some(&name("n1")), &members, &links).unwrap();
+            assert_eq!(plan.is_allowed(Force::No), is_allowed, "{cluster}: {words}");
+        }
     }
 
     #[test]

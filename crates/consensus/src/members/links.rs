@@ -1,0 +1,82 @@
+//! Tests the links between followers. They carry no entries, so a leader does not notice that they
+//! are down, but its successor needs them.
+
+use std::collections::BTreeSet;
+
+use bitacora_types::RaftId;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+use super::Cluster;
+use super::plan::{self, Link};
+use crate::control::{Hello, ProbeLink, send_control_request};
+use crate::followers::MemberStatus;
+
+impl Cluster {
+    /// Links between the voting followers that work now. Returns as soon as they suffice for a
+    /// successor, and at the latest at `deadline`.
+    pub(super) async fn probe_links(
+        &self,
+        members: &[MemberStatus],
+        deadline: Instant,
+    ) -> BTreeSet<Link> {
+        let followers = members
+            .iter()
+            .filter(|member| member.is_voter && !member.is_leader)
+            .map(|member| member.node);
+        let mut probes = FuturesUnordered::new();
+        for from in followers.clone() {
+            for to in followers.clone().filter(|to| *to != from) {
+                probes.push(self.wait_for_link(Link { from, to }));
+            }
+        }
+
+        let mut links = BTreeSet::new();
+        while !plan::has_successor(members, &links) {
+            let Ok(Some(link)) = tokio::time::timeout_at(deadline, probes.next()).await else {
+                break;
+            };
+            links.insert(link);
+        }
+        links
+    }
+
+    /// Probes `link` until it works. One failure proves little: a follower may still have a
+    /// connection to a process that has just been restarted. Cancel-safe.
+    async fn wait_for_link(&self, link: Link) -> Link {
+        while !self.probe_link(link).await {
+            tokio::time::sleep(self.inner.raft.timing().heartbeat_interval).await;
+        }
+        link
+    }
+
+    async fn probe_link(&self, link: Link) -> bool {
+        let status = self.inner.raft.status();
+        let Some(from) = status.member(link.from) else {
+            return false;
+        };
+        let request = ProbeLink {
+            cluster_id: self.inner.identity.cluster.to_string(),
+            to: link.to.get(),
+        };
+        let transport = &*self.inner.raft.context().transport;
+        let response = send_control_request(transport, &from.url, &request).await;
+        response
+            .is_ok_and(|response| response.responder.is_member(link.from) && response.body.is_up)
+    }
+
+    /// Whether the member `node` responds to a call of this node.
+    pub(super) async fn can_call(&self, node: RaftId) -> bool {
+        let status = self.inner.raft.status();
+        let Some(member) = status.member(node) else {
+            return false;
+        };
+        let transport = &*self.inner.raft.context().transport;
+        let Ok(response) = send_control_request(transport, &member.url, &Hello {}).await else {
+            return false;
+        };
+        let cluster = self.inner.identity.cluster.to_string();
+        response.responder.is_member(node) && response.responder.cluster_id == Some(cluster)
+    }
+}
