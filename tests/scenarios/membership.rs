@@ -826,9 +826,13 @@ fn the_leader_may_not_stop_while_its_followers_cannot_reach_each_other() {
     let cut = json!({ "kind": "disconnect", "for": "10m", "peer": other.name });
     one.send(&post("/v1/faults", cut.to_string()))
         .expect_status(200);
-    for check in [&ok_to_stop(leader), "bitacora cluster ok-to-stop"] {
+    let pair = format!("between {} and {}", one.name, other.name);
+    for check in [
+        &ok_to_stop(leader),
+        "bitacora cluster ok-to-stop --timeout 60s",
+    ] {
         let (stdout, _) = leader.shell(check, 1);
-        assert!(stdout.contains("between the followers"), "{stdout}");
+        assert!(stdout.contains(&pair), "{stdout}");
     }
     leader.shell(&ok_to_stop(one), 0);
 }

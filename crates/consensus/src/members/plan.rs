@@ -218,36 +218,69 @@ pub(super) fn plan_leader_stop(
     let mut plan = plan_stop(name, members)?;
     if plan.is_allowed(Force::No) && !has_successor(members, links) {
         plan.change = format!(
-            "without {}, no voter has reached a majority in time; check the network between the \
-             followers",
+            "without {}, no majority of the voters reaches each other (no response in time between \
+             {}); check the network, or raise the timeout",
             name.map_or("the leader", NodeName::as_str),
+            unlinked_pairs(&dependable_followers(members), links).join(", "),
         );
         plan.forbid("no successor could be elected");
     }
     Ok(plan)
 }
 
-/// Whether a follower has `links` to so many others that they are a majority without the leader.
+/// Whether there is a majority without the leader, of which all have `links` to each other. One
+/// well-connected follower is not enough: only the one with the newest log can win their votes
+/// (Raft, §5.4.1).
 pub(super) fn has_successor(members: &[MemberStatus], links: &BTreeSet<Link>) -> bool {
+    let quorum = ClusterHealth::from_members(members).quorum;
+    has_clique(&dependable_followers(members), quorum, links)
+}
+
+fn dependable_followers(members: &[MemberStatus]) -> Vec<&MemberStatus> {
     let cluster = ClusterHealth::from_members(members);
     let is_dependable = |member: &MemberStatus| {
         ClusterHealth::from_members(slice::from_ref(member)).dependable_voters(&cluster) > 0
     };
-    let followers: Vec<RaftId> = members
+    members
         .iter()
         .filter(|member| !member.is_leader && is_dependable(member))
-        .map(|member| member.node)
-        .collect();
-    // A leader calls its followers to replicate, and they call it to forward requests.
-    let are_linked = |from, to| {
-        links.contains(&Link { from, to }) && links.contains(&Link { from: to, to: from })
+        .collect()
+}
+
+/// Whether `size` of the `members` are all linked to each other.
+fn has_clique(members: &[&MemberStatus], size: usize, links: &BTreeSet<Link>) -> bool {
+    if size == 0 {
+        return true;
+    }
+    if members.len() < size {
+        return false;
+    }
+    let Some((first, rest)) = members.split_first() else {
+        return false;
     };
-    followers.iter().any(|&successor| {
-        let reached = followers
-            .iter()
-            .filter(|&&other| other == successor || are_linked(successor, other));
-        reached.count() >= cluster.quorum
-    })
+    let mut neighbours = rest.to_vec();
+    neighbours.retain(|other| are_linked(first, other, links));
+    has_clique(&neighbours, size - 1, links) || has_clique(rest, size, links)
+}
+
+/// Both directions are needed: a leader calls its followers to replicate, and they call it to
+/// forward requests.
+fn are_linked(one: &MemberStatus, other: &MemberStatus, links: &BTreeSet<Link>) -> bool {
+    let is_up = |from, to| links.contains(&Link { from, to });
+    is_up(one.node, other.node) && is_up(other.node, one.node)
+}
+
+/// The pairs of `members` that are not linked, each as `node2 and node3`.
+fn unlinked_pairs(members: &[&MemberStatus], links: &BTreeSet<Link>) -> Vec<String> {
+    let mut pairs = Vec::new();
+    for (at, one) in members.iter().enumerate() {
+        for other in members.iter().skip(at + 1) {
+            if !are_linked(one, other, links) {
+                pairs.push(format!("{} and {}", one.name, other.name));
+            }
+        }
+    }
+    pairs
 }
 
 fn describe(change: &MembershipChange) -> String {
@@ -633,7 +666,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_may_stop_only_if_a_follower_reaches_a_majority_of_dependable_voters() {
+    fn the_leader_may_stop_only_if_a_majority_of_dependable_followers_is_linked() {
         // Each word is a link: `23` leads from n2 to n3.
         let table = [
             ("n1* n2 n3", "", false),
@@ -642,9 +675,11 @@ mod tests {
             ("n1* n2 n3", "12 21 13 31", false),
             ("n1* n2 n3 +n4", "24 42 34 43", false),
             ("n1* n2 n3 n4 n5", "23 32 45 54", false),
-            ("n1* n2 n3 n4 n5?", "23 32 24 42", true),
-            ("n1* n2 n3 n4 n5?", "23 32 25 52", false),
-            ("n1* n2 n3 n4 n5?", "25 52 35 53 45 54", false),
+            ("n1* n2 n3 n4 n5", "23 32 24 42 25 52", false),
+            ("n1* n2 n3 n4 n5", "23 32 34 43 45 54 25 52", false),
+            ("n1* n2 n3 n4 n5", "23 32 34 43 45 54 35 53", true),
+            ("n1* n2 n3 n4 n5?", "23 32 24 42 34 43", true),
+            ("n1* n2 n3 n4 n5?", "23 32 25 52 35 53", false),
         ];
         for (cluster, words, is_allowed) in table {
             let members = MemberStatus::parse_shorthand_list(cluster);
