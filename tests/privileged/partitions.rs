@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bitacora_checker::{Action, Change, Condition, Consistency, Operation, Outcome};
 
 use crate::support;
-use support::cluster::{Cluster, Leadership};
+use support::cluster::{Cluster, Leadership, SLOW_ELECTIONS};
 use support::history::{check_history, now_ns, outcome, request};
 use support::http::{Connection, Response, get, send_request};
 use support::load::WriteLoad;
@@ -683,6 +683,23 @@ fn unresponsive_dns_delays_neither_a_subcommand_nor_shutdown() {
     node.signal(Signal::TERM);
     node.wait(WAIT_TIMEOUT);
     assert!(signalled.elapsed() < bound, "{:?}", signalled.elapsed());
+}
+
+#[test]
+fn the_leader_may_not_stop_while_a_firewall_drops_new_connections_between_its_followers() {
+    let network = Network::new(3);
+    let cluster = Cluster::start_on(&network, &SLOW_ELECTIONS);
+    let leader = &cluster.nodes[cluster.leader()];
+    let followers = cluster.followers();
+    let check = get("/v1/cluster/ok-to-stop?timeout=20s");
+    let verdict = leader.send(&check).expect_status(200);
+    assert_eq!(verdict.field("ok"), true, "{verdict}");
+
+    network.drop_new_connections(followers[0], followers[1]);
+    network.drop_new_connections(followers[1], followers[0]);
+    let verdict = leader.send(&check).expect_status(200);
+    assert_eq!(verdict.field("ok"), false, "{verdict}");
+    assert!(verdict.to_string().contains("each other"), "{verdict}");
 }
 
 #[test]

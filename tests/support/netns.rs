@@ -224,6 +224,13 @@ impl Network {
         self.nodes[to].run(&format!("iptables -w -A INPUT -s {from} -j DROP"));
     }
 
+    /// Drops the attempts of node `from` to connect to node `to`. Open connections continue.
+    pub fn drop_new_connections(&self, from: usize, to: usize) {
+        let from = address(from);
+        let rule = format!("iptables -w -A INPUT -s {from} -p tcp --syn -j DROP");
+        self.nodes[to].run(&rule);
+    }
+
     pub fn cut_both(&self, one: usize, other: usize) {
         self.cut(one, other);
         self.cut(other, one);

@@ -66,6 +66,23 @@ impl HttpTransport {
         let streams = self.streams.clone();
         Box::pin(async move { with_timeout(timeout, streams.call_rpc(&to, message)).await })
     }
+
+    fn send_on_pool(
+        &self,
+        pool: Arc<Pool>,
+        to: NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Bytes, PeerError>> {
+        let thread = self.thread.clone();
+        let call = async move {
+            with_timeout(timeout, pool.send(&to, &message.into()))
+                .await?
+                .into_body()
+        };
+        let ended = || PeerError::Broken("this node is stopping".to_owned());
+        Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
+    }
 }
 
 impl Transport for HttpTransport {
@@ -81,14 +98,17 @@ impl Transport for HttpTransport {
             TrafficClass::Control => self.control.clone(),
             TrafficClass::Snapshot => self.snapshot.clone(),
         };
-        let thread = self.thread.clone();
-        let call = async move {
-            with_timeout(timeout, pool.send(&to, &message.into()))
-                .await?
-                .into_body()
-        };
-        let ended = || PeerError::Broken("this node is stopping".to_owned());
-        Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
+        self.send_on_pool(pool, to, message, timeout)
+    }
+
+    fn call_on_new_connection(
+        &self,
+        to: &NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Bytes, PeerError>> {
+        let pool = Arc::new(self.control.empty_copy());
+        self.send_on_pool(pool, to.clone(), message, timeout)
     }
 
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {

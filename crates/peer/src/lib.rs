@@ -162,6 +162,21 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>>;
 
+    /// Like [`Self::call`] for an [`Rpc::Control`], but uses no connection that is already open: a
+    /// stateful firewall may pass those and drop new ones. The default is for transports without
+    /// connections.
+    ///
+    /// # Errors
+    /// Those of [`Self::call`].
+    fn call_on_new_connection(
+        &self,
+        to: &NodeUrl,
+        message: Message,
+        timeout: Duration,
+    ) -> BoxFuture<Result<Bytes, PeerError>> {
+        self.call(to, message, timeout)
+    }
+
     /// Whether the machine at `to` refuses a connection within `timeout`, because no process
     /// listens there, or DNS says that there is no such machine. False in all other cases, also if
     /// the machine does not respond.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::plan::{self, Link};
-use crate::control::{Hello, ProbeLink, send_control_request};
+use crate::control::{Hello, ProbeLink, send_control_request, send_on_new_connection};
 use crate::followers::MemberStatus;
 
 impl Cluster {
@@ -66,14 +66,15 @@ impl Cluster {
             .is_ok_and(|response| response.responder.is_member(link.from) && response.body.is_up)
     }
 
-    /// Whether the member `node` responds to a call of this node.
+    /// Whether the member `node` responds to a call of this node. A new leader must open
+    /// connections to its followers, so one that is already open would prove too little.
     pub(super) async fn can_call(&self, node: RaftId) -> bool {
         let status = self.inner.raft.status();
         let Some(member) = status.member(node) else {
             return false;
         };
         let transport = &*self.inner.raft.context().transport;
-        let Ok(response) = send_control_request(transport, &member.url, &Hello {}).await else {
+        let Ok(response) = send_on_new_connection(transport, &member.url, &Hello {}).await else {
             return false;
         };
         let cluster = self.inner.identity.cluster.to_string();
