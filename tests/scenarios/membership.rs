@@ -838,6 +838,24 @@ fn the_leader_may_not_stop_while_its_followers_cannot_reach_each_other() {
 }
 
 #[test]
+fn the_check_before_a_stop_waits_for_a_slow_follower_that_the_successor_needs() {
+    let cluster = Cluster::start(5, &["--enable-faults"]);
+    let leader = &cluster.nodes[cluster.leader()];
+    let followers = cluster.followers();
+    let follower = |position: usize| &cluster.nodes[followers[position]];
+    let cut = json!({ "kind": "disconnect", "for": "10m", "peer": follower(1).name });
+    follower(0)
+        .send(&post("/v1/faults", cut.to_string()))
+        .expect_status(200);
+    // A round trip takes longer than the three heartbeats for which a check waits for all members.
+    let slow = json!({ "kind": "slow-peer", "for": "10m", "peer": leader.name, "delay": "200ms" });
+    follower(2)
+        .send(&post("/v1/faults", slow.to_string()))
+        .expect_status(200);
+    leader.shell(&ok_to_stop(leader), 0);
+}
+
+#[test]
 fn the_check_before_a_stop_does_not_count_on_a_leader_that_is_shutting_down() {
     let mut cluster = Cluster::start(5, &[]);
     let leader = cluster.leader();

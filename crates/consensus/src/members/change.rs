@@ -126,7 +126,8 @@ impl Cluster {
         // The other half of the time is for the final poll.
         let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
         let timeout = timeout.min(self.inner.leadership.dead_member_timeout());
-        let links = self.probe_links(&statuses, Instant::now() + timeout).await;
+        let links = self.probe_links(started, Instant::now() + timeout).await?;
+        let statuses = self.statuses_since(started)?;
         let planner = |members: &[MemberStatus]| plan::plan_leader_stop(name, members, &links);
         self.confirm_plan(started, &statuses, &planner, deadline)
             .await
@@ -201,7 +202,10 @@ impl Cluster {
 
     /// The members, of which only those are alive that have acknowledged a message and reported
     /// their health since `started`. One that responded before may be dead or stopping by now.
-    fn statuses_since(&self, started: Instant) -> Result<Vec<MemberStatus>, ChangeError> {
+    pub(super) fn statuses_since(
+        &self,
+        started: Instant,
+    ) -> Result<Vec<MemberStatus>, ChangeError> {
         let status = self.inner.raft.status();
         // A leader that was removed continues for a moment, until another node takes over. It
         // must not decide about the members of a cluster that it has left.

@@ -9,18 +9,23 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::Cluster;
+use super::change::ChangeError;
 use super::plan::{self, Link};
 use crate::control::{Hello, ProbeLink, send_control_request, send_on_new_connection};
-use crate::followers::MemberStatus;
 
 impl Cluster {
     /// Links between the voting followers that work now. Returns as soon as they suffice for a
-    /// successor, and at the latest at `deadline`.
+    /// successor among the members that have responded since `started`, and at the latest at
+    /// `deadline`.
+    ///
+    /// # Errors
+    /// [`ChangeError::NotLeader`] if this node no longer leads.
     pub(super) async fn probe_links(
         &self,
-        members: &[MemberStatus],
+        started: Instant,
         deadline: Instant,
-    ) -> BTreeSet<Link> {
+    ) -> Result<BTreeSet<Link>, ChangeError> {
+        let members = self.statuses_since(started)?;
         let followers = members
             .iter()
             .filter(|member| member.is_voter && !member.is_leader)
@@ -33,17 +38,18 @@ impl Cluster {
         }
 
         let mut links = BTreeSet::new();
-        while !plan::has_successor(members, &links) {
+        // A slow member may respond only now, and the successor may need it.
+        while !plan::has_successor(&self.statuses_since(started)?, &links) {
             let Ok(Some(link)) = tokio::time::timeout_at(deadline, probes.next()).await else {
                 break;
             };
             links.insert(link);
         }
-        links
+        Ok(links)
     }
 
-    /// Probes `link` until it works. One failure proves little: a follower may still have a
-    /// connection to a process that has just been restarted. Cancel-safe.
+    /// Probes `link` until it works. One failure proves little: a follower may still have the
+    /// former address of a node that has just been restarted. Cancel-safe.
     async fn wait_for_link(&self, link: Link) -> Link {
         while !self.probe_link(link).await {
             tokio::time::sleep(self.inner.raft.timing().heartbeat_interval).await;

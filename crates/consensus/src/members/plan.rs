@@ -219,7 +219,7 @@ pub(super) fn plan_leader_stop(
     if plan.is_allowed(Force::No) && !has_successor(members, links) {
         plan.change = format!(
             "without {}, no majority of the voters reaches each other (no response in time between \
-             {}); check the network, or raise the timeout",
+             {}); check the network between them",
             name.map_or("the leader", NodeName::as_str),
             unlinked_pairs(&dependable_followers(members), links).join(", "),
         );
