@@ -23,10 +23,10 @@ use tokio::net::TcpStream;
 
 use super::pool::{Limits, Pool};
 use super::resolver::{Resolver, is_unknown_name};
-use super::stream::Streams;
+use super::stream::{Connector as _, Streams};
 use super::{
-    BoxFuture, HttpRequest, HttpResponse, Message, PeerError, RESPONSE_MAX_BYTES, TrafficClass,
-    Transport, with_timeout,
+    BoxFuture, HttpRequest, HttpResponse, Message, PeerError, RESPONSE_MAX_BYTES, Rpc,
+    TrafficClass, Transport, with_timeout,
 };
 
 const LIMITS: Limits = Limits {
@@ -38,6 +38,8 @@ const LIMITS: Limits = Limits {
 /// Sends messages over HTTP.
 pub struct HttpTransport {
     streams: Arc<Streams>,
+    /// Opens the connections of `streams`.
+    connector: Arc<Pool>,
     control: Arc<Pool>,
     snapshot: Arc<Pool>,
     thread: Worker,
@@ -48,8 +50,11 @@ impl HttpTransport {
     /// Messages are sent from `thread`, over TLS if there is a `keyring`.
     pub fn new(thread: Worker, keyring: Option<&Keyring>, resolver: Resolver) -> Self {
         let pool = || Arc::new(Pool::new(keyring, resolver.clone(), LIMITS));
+        let connector = pool();
+        let streams = Streams::new(connector.clone(), thread.clone(), RESPONSE_MAX_BYTES);
         Self {
-            streams: Arc::new(Streams::new(pool(), thread.clone(), RESPONSE_MAX_BYTES)),
+            streams: Arc::new(streams),
+            connector,
             control: pool(),
             snapshot: pool(),
             thread,
@@ -66,23 +71,6 @@ impl HttpTransport {
         let streams = self.streams.clone();
         Box::pin(async move { with_timeout(timeout, streams.call_rpc(&to, message)).await })
     }
-
-    fn send_on_pool(
-        &self,
-        pool: Arc<Pool>,
-        to: NodeUrl,
-        message: Message,
-        timeout: Duration,
-    ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let thread = self.thread.clone();
-        let call = async move {
-            with_timeout(timeout, pool.send(&to, &message.into()))
-                .await?
-                .into_body()
-        };
-        let ended = || PeerError::Broken("this node is stopping".to_owned());
-        Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
-    }
 }
 
 impl Transport for HttpTransport {
@@ -98,17 +86,21 @@ impl Transport for HttpTransport {
             TrafficClass::Control => self.control.clone(),
             TrafficClass::Snapshot => self.snapshot.clone(),
         };
-        self.send_on_pool(pool, to, message, timeout)
+        let thread = self.thread.clone();
+        let call = async move {
+            with_timeout(timeout, pool.send(&to, &message.into()))
+                .await?
+                .into_body()
+        };
+        let ended = || PeerError::Broken("this node is stopping".to_owned());
+        Box::pin(async move { thread.run(call).await.unwrap_or_else(|| Err(ended())) })
     }
 
-    fn call_on_new_connection(
-        &self,
-        to: &NodeUrl,
-        message: Message,
-        timeout: Duration,
-    ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let pool = Arc::new(self.control.empty_copy());
-        self.send_on_pool(pool, to.clone(), message, timeout)
+    fn accepts_streams(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
+        let opening = self.connector.clone().open(to.clone(), Rpc::Append.path());
+        let probe = async move { with_timeout(timeout, opening).await.is_ok() };
+        let thread = self.thread.clone();
+        Box::pin(async move { thread.run(probe).await.unwrap_or(false) })
     }
 
     fn refuses_connections(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
@@ -181,7 +173,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::{QUOTE_MAX_CHARS, Rpc};
+    use crate::QUOTE_MAX_CHARS;
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -326,6 +318,27 @@ mod tests {
             pair.round_trip(Rpc::Vote, &ok("two")).await.0.unwrap(),
             "two"
         );
+    }
+
+    #[tokio::test]
+    async fn a_node_accepts_streams_only_if_it_upgrades_a_new_connection() {
+        let pair = Pair::new().await;
+        let (_, _open) = pair.round_trip(Rpc::Control, &ok("one")).await;
+        for (status, is_accepted) in [("101 Switching Protocols", true), ("400 No", false)] {
+            let node = async {
+                let accepted = timeout(TIMEOUT, pair.listener.accept()).await;
+                let (mut stream, _) = accepted.unwrap().unwrap();
+                let mut request = Vec::new();
+                while !request.ends_with(crate::envelope::MAGIC) {
+                    assert!(stream.read_buf(&mut request).await.unwrap() > 0);
+                }
+                let head = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(head.as_bytes()).await.unwrap();
+                stream
+            };
+            let probe = pair.transport.accepts_streams(&pair.url, TIMEOUT);
+            assert_eq!(tokio::join!(probe, node).0, is_accepted, "{status}");
+        }
     }
 
     #[tokio::test]

@@ -76,23 +76,6 @@ impl FaultyTransport {
             link_faults: LinkFaults::new(Some(faults)),
         }
     }
-
-    fn with_faults(
-        &self,
-        to: NodeUrl,
-        timeout: Duration,
-        call: impl Future<Output = Result<Bytes, PeerError>> + Send + 'static,
-    ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let link_faults = self.link_faults.clone();
-        Box::pin(async move {
-            link_faults.panic_if_injected();
-            with_timeout(
-                timeout,
-                link_faults.exchange_with_faults(MessageDirection::Out, PeerRef::Url(&to), call),
-            )
-            .await
-        })
-    }
 }
 
 impl Transport for FaultyTransport {
@@ -103,21 +86,22 @@ impl Transport for FaultyTransport {
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>> {
         let inner = self.inner.clone();
-        let url = to.clone();
-        let call = async move { inner.call(&url, message, timeout).await };
-        self.with_faults(to.clone(), timeout, call)
+        let link_faults = self.link_faults.clone();
+        let to = to.clone();
+        Box::pin(async move {
+            link_faults.panic_if_injected();
+            let call = async { inner.call(&to, message, timeout).await };
+            with_timeout(
+                timeout,
+                link_faults.exchange_with_faults(MessageDirection::Out, PeerRef::Url(&to), call),
+            )
+            .await
+        })
     }
 
-    fn call_on_new_connection(
-        &self,
-        to: &NodeUrl,
-        message: Message,
-        timeout: Duration,
-    ) -> BoxFuture<Result<Bytes, PeerError>> {
-        let inner = self.inner.clone();
-        let url = to.clone();
-        let call = async move { inner.call_on_new_connection(&url, message, timeout).await };
-        self.with_faults(to.clone(), timeout, call)
+    fn accepts_streams(&self, to: &NodeUrl, timeout: Duration) -> BoxFuture<bool> {
+        // Injected faults affect messages, and this sends none.
+        self.inner.accepts_streams(to, timeout)
     }
 
     fn refresh_addresses(&self, nodes: &[NodeUrl]) {

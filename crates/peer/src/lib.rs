@@ -162,19 +162,11 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<Result<Bytes, PeerError>>;
 
-    /// Like [`Self::call`] for an [`Rpc::Control`], but uses no connection that is already open: a
-    /// stateful firewall may pass those and drop new ones. The default is for transports without
-    /// connections.
-    ///
-    /// # Errors
-    /// Those of [`Self::call`].
-    fn call_on_new_connection(
-        &self,
-        to: &NodeUrl,
-        message: Message,
-        timeout: Duration,
-    ) -> BoxFuture<Result<Bytes, PeerError>> {
-        self.call(to, message, timeout)
+    /// Whether a new [`stream`] to the node at `to` opens within `timeout`. A call does not show
+    /// that: a stateful firewall may drop only new connections, and a proxy only the upgrade. The
+    /// default is for transports without streams.
+    fn accepts_streams(&self, _to: &NodeUrl, _timeout: Duration) -> BoxFuture<bool> {
+        Box::pin(std::future::ready(true))
     }
 
     /// Whether the machine at `to` refuses a connection within `timeout`, because no process

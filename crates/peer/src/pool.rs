@@ -96,12 +96,6 @@ impl Pool {
         }
     }
 
-    /// A pool with the same settings, and no connections yet.
-    pub(super) fn empty_copy(&self) -> Self {
-        let keyring = self.schemes.keyring.as_ref();
-        Self::new(keyring, self.resolver.clone(), self.limits)
-    }
-
     /// Sends a request and reads the whole response. The caller sets the deadline.
     ///
     /// # Errors

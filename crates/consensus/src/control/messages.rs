@@ -142,7 +142,7 @@ pub(crate) struct ProbeLink {
 /// The response to [`ProbeLink`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct LinkReport {
-    /// Whether that member has responded.
+    /// Whether that member has responded, and has accepted a stream.
     pub(crate) is_up: bool,
 }
 

@@ -9,7 +9,7 @@ mod messages;
 
 use std::time::Duration;
 
-use bitacora_peer::{BoxFuture, Message, PeerError, Refusal, RefusalReason, Rpc, Transport};
+use bitacora_peer::{Message, PeerError, Refusal, RefusalReason, Rpc, Transport};
 use bitacora_state::command::Format;
 use bitacora_types::{NodeName, NodeUrl, RaftId};
 use bytes::Bytes;
@@ -231,31 +231,12 @@ pub(crate) async fn send_control_request<R: Request>(
     url: &NodeUrl,
     request: &R,
 ) -> Result<Response<R::Response>, PeerError> {
-    exchange(request, |message| transport.call(url, message, R::TIMEOUT)).await
-}
-
-/// Like [`send_control_request`], with [`Transport::call_on_new_connection`].
-///
-/// # Errors
-/// Those of [`send_control_request`].
-pub(crate) async fn send_on_new_connection<R: Request>(
-    transport: &dyn Transport,
-    url: &NodeUrl,
-    request: &R,
-) -> Result<Response<R::Response>, PeerError> {
-    let call = |message| transport.call_on_new_connection(url, message, R::TIMEOUT);
-    exchange(request, call).await
-}
-
-async fn exchange<R: Request>(
-    request: &R,
-    call: impl FnOnce(Message) -> BoxFuture<Result<Bytes, PeerError>>,
-) -> Result<Response<R::Response>, PeerError> {
     let broken = |error: serde_json::Error| PeerError::Broken(error.to_string());
     let request: ControlRequest = request.clone().into();
     let body = serde_json::to_vec(&request).map_err(broken)?;
+    let message = Message::new(Rpc::Control, body.into());
 
-    let response = call(Message::new(Rpc::Control, body.into())).await?;
+    let response = transport.call(url, message, R::TIMEOUT).await?;
     let response: Response<R::Response> = serde_json::from_slice(&response).map_err(broken)?;
     if response.responder.format() < Format::TIMELINES {
         let reason = "it runs an older release; stop all nodes, and start them with the same one";

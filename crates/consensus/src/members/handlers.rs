@@ -98,7 +98,7 @@ impl Cluster {
             }
             ControlRequest::Poll(request) => me.respond::<Poll>(self.handle_poll(&request).await),
             ControlRequest::ProbeLink(request) => {
-                let is_up = self.can_call(RaftId::new(request.to)).await;
+                let is_up = self.can_reach(RaftId::new(request.to)).await;
                 me.respond::<ProbeLink>(LinkReport { is_up })
             }
             ControlRequest::RemainingLeases(request) => {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::Cluster;
 use super::change::ChangeError;
 use super::plan::{self, Link};
-use crate::control::{Hello, ProbeLink, send_control_request, send_on_new_connection};
+use crate::control::{Hello, ProbeLink, Request as _, Response, send_control_request};
 
 impl Cluster {
     /// Links between the voting followers that work now. Returns as soon as they suffice for a
@@ -72,18 +72,22 @@ impl Cluster {
             .is_ok_and(|response| response.responder.is_member(link.from) && response.body.is_up)
     }
 
-    /// Whether the member `node` responds to a call of this node. A new leader must open
-    /// connections to its followers, so one that is already open would prove too little.
-    pub(super) async fn can_call(&self, node: RaftId) -> bool {
+    /// Whether this node could lead the member `node`: votes need a call, and entries a new stream.
+    pub(super) async fn can_reach(&self, node: RaftId) -> bool {
         let status = self.inner.raft.status();
         let Some(member) = status.member(node) else {
             return false;
         };
         let transport = &*self.inner.raft.context().transport;
-        let Ok(response) = send_on_new_connection(transport, &member.url, &Hello {}).await else {
+        let (response, accepts_streams) = tokio::join!(
+            biased;
+            send_control_request(transport, &member.url, &Hello {}),
+            transport.accepts_streams(&member.url, Hello::TIMEOUT),
+        );
+        let Ok(Response { responder, .. }) = response else {
             return false;
         };
         let cluster = self.inner.identity.cluster.to_string();
-        response.responder.is_member(node) && response.responder.cluster_id == Some(cluster)
+        accepts_streams && responder.is_member(node) && responder.cluster_id == Some(cluster)
     }
 }
