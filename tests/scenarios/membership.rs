@@ -838,6 +838,32 @@ fn the_leader_may_not_stop_while_its_followers_cannot_reach_each_other() {
 }
 
 #[test]
+fn one_check_at_a_time_tests_the_links_between_the_followers() {
+    let flags = [
+        "--enable-faults",
+        "--election-timeout-min=3s",
+        "--election-timeout-max=20s",
+    ];
+    let cluster = Cluster::start(3, &flags);
+    let leader = &cluster.nodes[cluster.leader()];
+    let followers = cluster.followers();
+    let peer = &cluster.nodes[followers[1]].name;
+    let cut = json!({ "kind": "disconnect", "for": "10m", "peer": peer });
+    cluster.nodes[followers[0]]
+        .send(&post("/v1/faults", cut.to_string()))
+        .expect_status(200);
+    // This check tests the broken link for 30 s.
+    let _check = begin_check(leader, leader);
+    eventually("another check must wait", WAIT_TIMEOUT, || {
+        let verdict = leader.send(&get("/v1/cluster/ok-to-stop?timeout=2s"));
+        verdict
+            .to_string()
+            .contains("too many checks")
+            .then_some(())
+    });
+}
+
+#[test]
 fn the_check_before_a_stop_waits_for_a_slow_follower_that_the_successor_needs() {
     let cluster = Cluster::start(5, &["--enable-faults"]);
     let leader = &cluster.nodes[cluster.leader()];

@@ -135,8 +135,10 @@ impl From<ChangeError> for ApiError {
         let text = error.to_string();
         match error {
             ChangeError::NotLeader => StoreError::NoLeader.into(),
-            ChangeError::InProgress => Self::new(ErrorCode::ChangeInProgress, text)
-                .with_retry_after(Duration::from_secs(1)),
+            ChangeError::InProgress | ChangeError::TooManyChecks => {
+                Self::new(ErrorCode::ChangeInProgress, text)
+                    .with_retry_after(Duration::from_secs(1))
+            }
             ChangeError::MemberNotFound(_) => Self::new(ErrorCode::MemberNotFound, text),
             // Leadership may still move, but the members did not change.
             ChangeError::TransferFailed(TransferError::Timeout) => {

@@ -58,6 +58,9 @@ pub enum ChangeError {
     /// There is one change at a time.
     #[error("another membership change is in progress; retry when it has finished")]
     InProgress,
+    /// One check at a time tests the links between the followers.
+    #[error("too many checks wait to test the links between the followers; try again")]
+    TooManyChecks,
     /// There is no member with that name.
     #[error(transparent)]
     MemberNotFound(#[from] MemberNotFound),
@@ -106,7 +109,7 @@ impl Cluster {
     /// Whether the cluster can spare the node `name`, or any one node.
     ///
     /// # Errors
-    /// Those of [`Self::plan_change`].
+    /// Those of [`Self::plan_change`], and [`ChangeError::TooManyChecks`].
     pub async fn plan_stop(
         &self,
         name: Option<&NodeName>,
@@ -123,10 +126,7 @@ impl Cluster {
                 .await;
         }
 
-        // The other half of the time is for the final poll.
-        let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
-        let timeout = timeout.min(self.inner.leadership.dead_member_timeout());
-        let links = self.probe_links(started, Instant::now() + timeout).await?;
+        let links = self.probe_links(started, deadline).await?;
         let statuses = self.statuses_since(started)?;
         let planner = |members: &[MemberStatus]| plan::plan_leader_stop(name, members, &links);
         self.confirm_plan(started, &statuses, &planner, deadline)

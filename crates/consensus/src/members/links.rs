@@ -15,16 +15,24 @@ use crate::control::{Hello, ProbeLink, Request as _, Response, send_control_requ
 
 impl Cluster {
     /// Links between the voting followers that work now. Returns as soon as they suffice for a
-    /// successor among the members that have responded since `started`, and at the latest at
-    /// `deadline`.
+    /// successor among the members that have responded since `started`. Leaves time before
+    /// `deadline` for the final poll.
     ///
     /// # Errors
-    /// [`ChangeError::NotLeader`] if this node no longer leads.
+    /// [`ChangeError::NotLeader`] if this node no longer leads, [`ChangeError::TooManyChecks`] if
+    /// other tests have taken half of the time.
     pub(super) async fn probe_links(
         &self,
         started: Instant,
         deadline: Instant,
     ) -> Result<BTreeSet<Link>, ChangeError> {
+        let half_remaining = || deadline.saturating_duration_since(Instant::now()) / 2;
+        let _guard = tokio::time::timeout(half_remaining(), self.inner.link_test_lock.lock())
+            .await
+            .map_err(|_elapsed| ChangeError::TooManyChecks)?;
+        let timeout = half_remaining().min(self.inner.leadership.dead_member_timeout());
+        let probe_deadline = Instant::now() + timeout;
+
         let members = self.statuses_since(started)?;
         let followers = members
             .iter()
@@ -40,7 +48,8 @@ impl Cluster {
         let mut links = BTreeSet::new();
         // A slow member may respond only now, and the successor may need it.
         while !plan::has_successor(&self.statuses_since(started)?, &links) {
-            let Ok(Some(link)) = tokio::time::timeout_at(deadline, probes.next()).await else {
+            let Ok(Some(link)) = tokio::time::timeout_at(probe_deadline, probes.next()).await
+            else {
                 break;
             };
             links.insert(link);

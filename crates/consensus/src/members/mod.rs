@@ -47,6 +47,9 @@ struct Inner {
     may_be_single_voter: AtomicBool,
     /// Held while the members change: one change at a time.
     change_lock: tokio::sync::Mutex<()>,
+    /// Held while the links between the followers are tested. A test opens a connection for each
+    /// link, and many at once would starve the heartbeats.
+    link_test_lock: tokio::sync::Mutex<()>,
     /// The fenced member that this leader has last allowed to rejoin.
     rejoining: Mutex<Option<RejoiningMember>>,
     /// What this node waits for while it has no leader, as text.
@@ -73,6 +76,7 @@ impl Cluster {
         let inner = Inner {
             may_be_single_voter: AtomicBool::new(identity.has_log),
             change_lock: tokio::sync::Mutex::new(()),
+            link_test_lock: tokio::sync::Mutex::new(()),
             wait_reason: watch::Sender::new("the other members are being asked".to_owned()),
             wait_log: WaitLog::default(),
             rejoining: Mutex::default(),
