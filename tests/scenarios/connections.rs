@@ -205,6 +205,35 @@ fn at_the_connection_limit_clients_get_503_and_peers_still_connect() {
 }
 
 #[test]
+fn a_request_that_calls_all_members_is_charged_for_those_connections() {
+    const MAX: usize = 66;
+    // Their own connections fit, but not with two more for each.
+    const CLIENTS: usize = 30;
+    let requests = [
+        get("/v1/cluster/doctor"),
+        get("/v1/cluster/ok-to-stop?timeout=4s"),
+        support::http::delete("/v1/cluster/members/node1?dry_run=true&timeout=4s"),
+    ];
+    for request in requests {
+        let mut cluster = Cluster::start_with_sockets(3, MAX);
+        let port = cluster.nodes[cluster.leader()].port;
+        // The requests wait for this node. It is not the one to be removed.
+        let follower = cluster.followers()[1];
+        cluster.nodes[follower].pause();
+
+        let mut clients = [(); CLIENTS].map(|()| Connection::open(port).unwrap());
+        for client in &mut clients {
+            client.send(&request.encode()).unwrap();
+        }
+        let responses = clients.map(|mut client| client.read_response("GET").unwrap());
+        let statuses = responses.each_ref().map(|response| response.status);
+        assert!(statuses.contains(&200), "{statuses:?}");
+        let refused = responses.iter().find(|response| response.status == 503);
+        assert_eq!(refused.expect("a refusal").code(), "overloaded");
+    }
+}
+
+#[test]
 fn a_new_client_evicts_an_idle_one_even_while_a_reserved_permit_is_in_use() {
     const MAX: usize = 24;
     let cluster = Cluster::start_with_sockets(1, MAX);

@@ -241,6 +241,19 @@ pub(crate) fn charge_connection(budget: &Budget) -> Result<[Permit; 2], Exhauste
     Ok([budget.acquire_socket()?, budget.acquire(CONNECTION_BYTES)?])
 }
 
+/// Charges a connection to each other member, for a request that calls them all. Otherwise many
+/// such requests would use up the open files, and the log would fail.
+///
+/// # Errors
+/// Those of [`charge_connection`].
+pub(crate) fn charge_member_connections(
+    app: &App,
+    budget: &Budget,
+) -> Result<Vec<[Permit; 2]>, Exhausted> {
+    let others = app.store.status().members.len().saturating_sub(1);
+    (0..others).map(|_| charge_connection(budget)).collect()
+}
+
 /// Sends a request to the leader on behalf of the tenant of `budget`. The leader admits it as one
 /// of that tenant.
 ///

@@ -53,6 +53,12 @@ pub(crate) async fn change(
             Err(error) => return Err(error),
         }
 
+        // Other changes call the members one change at a time.
+        let _permits = if mode.is_dry_run {
+            forward::charge_member_connections(app, &request.budget)?
+        } else {
+            Vec::new()
+        };
         let result = change_locally(app, change, mode, deadline).await;
         let has_time_to_retry = Instant::now() + RETRY_DELAY < deadline;
         match result {

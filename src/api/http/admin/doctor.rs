@@ -246,6 +246,7 @@ pub(crate) async fn doctor(
     if let Some(view) = forward::get_from_leader(&app, request).await {
         return Ok(Served::Forwarded(view));
     }
+    let _permits = forward::charge_member_connections(&app, &context.budget)?;
     let remaining = deadline.saturating_duration_since(Instant::now());
     let diagnosis = diagnose_cluster(&app, remaining).await;
     Ok(Served::Local(axum::Json(diagnosis)))
