@@ -234,6 +234,41 @@ fn a_request_that_calls_all_members_is_charged_for_those_connections() {
 }
 
 #[test]
+fn idle_connections_to_other_nodes_leave_enough_files_for_clients() {
+    // A limit of 1024 files.
+    const MAX: usize = 640;
+    raise_open_files_limit();
+    let mut cluster = Cluster::start_with_sockets(7, MAX);
+    let leader = cluster.leader();
+    let followers = cluster.followers();
+    let port = cluster.nodes[leader].port;
+
+    // While the followers do not respond, each request needs its own connections to them.
+    for follower in &followers {
+        cluster.nodes[*follower].pause();
+    }
+    let connect = |count| (0..count).map(|_| Connection::open(port).unwrap());
+    let mut clients: Vec<_> = connect(70).collect();
+    for client in &mut clients {
+        client.send(&get("/v1/cluster/doctor").encode()).unwrap();
+    }
+    cluster.nodes[leader].send(&get("/livez"));
+    for follower in &followers {
+        cluster.nodes[*follower].resume();
+    }
+    for client in &mut clients {
+        client.read_response("GET").unwrap();
+    }
+
+    let _crowd: Vec<_> = connect(MAX).collect();
+    let node = &cluster.nodes[leader];
+    node.send(&put("/v1/kv/k?timeout=30s", "v"))
+        .expect_status(200);
+    let log = node.log_text();
+    assert!(!log.contains("Too many open files"), "{log}");
+}
+
+#[test]
 fn a_new_client_evicts_an_idle_one_even_while_a_reserved_permit_is_in_use() {
     const MAX: usize = 24;
     let cluster = Cluster::start_with_sockets(1, MAX);

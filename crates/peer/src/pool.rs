@@ -16,6 +16,10 @@ use super::scheme::{Scheme, SchemeSelector, connect_error, request_error};
 use super::stream::{self, Connection, Connector, Generation};
 use super::{BoxFuture, PeerError, Rpc, envelope};
 
+/// The idle connections of one pool to one node get one of so many shares. Requests of clients can
+/// fill two pools, that for control requests and that of the proxy, so this suffices for nine members.
+const IDLE_SHARES: u64 = 16;
+
 /// A request to another node.
 #[derive(Debug, Clone)]
 pub struct HttpRequest {
@@ -186,8 +190,9 @@ impl Pool {
     }
 
     fn build(&self) -> reqwest::Result<Client> {
-        // Idle connections need their own limit: admission control counts only those in use.
-        let idle_max = bitacora_os::process::open_files_limit() / 16;
+        // Idle connections need their own limit: admission control counts only those in use, and
+        // leaves an eighth of the files for the others.
+        let idle_max = bitacora_os::process::open_files_limit() / 8 / IDLE_SHARES;
         let builder = Client::builder()
             .http1_only()
             .no_proxy()
