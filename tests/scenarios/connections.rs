@@ -221,15 +221,18 @@ fn a_request_that_calls_all_members_is_charged_for_those_connections() {
         let follower = cluster.followers()[1];
         cluster.nodes[follower].pause();
 
-        let mut clients = [(); CLIENTS].map(|()| Connection::open(port).unwrap());
-        for client in &mut clients {
-            client.send(&request.encode()).unwrap();
+        let clients = [(); CLIENTS].map(|()| Connection::open(port).unwrap());
+        let sent = clients.map(|mut client| client.send(&request.encode()).map(|()| client));
+        // To make room, the node may close a connection whose request it has not read yet.
+        let responses = sent
+            .into_iter()
+            .filter_map(|client| client.ok()?.read_response("GET").ok());
+        let (served, refused): (Vec<_>, Vec<_>) =
+            responses.partition(|response| response.status == 200);
+        assert!((1..CLIENTS).contains(&served.len()), "{}", served.len());
+        for response in refused {
+            assert_eq!(response.expect_status(503).code(), "overloaded");
         }
-        let responses = clients.map(|mut client| client.read_response("GET").unwrap());
-        let statuses = responses.each_ref().map(|response| response.status);
-        assert!(statuses.contains(&200), "{statuses:?}");
-        let refused = responses.iter().find(|response| response.status == 503);
-        assert_eq!(refused.expect("a refusal").code(), "overloaded");
     }
 }
 
