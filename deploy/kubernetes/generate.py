@@ -45,6 +45,8 @@ def render(helm, examples):
     ):
         lines = [line.rstrip() for line in text.strip().splitlines() if not HELM_ONLY.match(line)]
         files[name] = "\n".join(lines) + "\n"
+    # Only Helm runs hooks.
+    del files["networkpolicy-hooks.yaml"]
     # kustomize creates these ConfigMaps itself.
     files.pop("dashboards.yaml", None)
     options = re.findall(r'^  (\w+): (".*")$', files.pop("configmap.yaml"), re.M)

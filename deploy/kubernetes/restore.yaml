@@ -1,5 +1,5 @@
 # Restores a backup to the volume of pod 0 of a new cluster, in a namespace where no node runs yet:
-# docs/guides/kubernetes.md. Use the same image, storage class and volume size as in your overlay.
+# docs/kubernetes.md. Use the same image, storage class and volume size as in your overlay.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -10,10 +10,25 @@ spec:
     requests:
       storage: 10Gi
 ---
+# The pod has the backup and its key, and needs no network: kubectl delivers the file.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: bitacora-restore
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: bitacora
+      app.kubernetes.io/component: restore
+  policyTypes: [Ingress, Egress]
+---
 apiVersion: v1
 kind: Pod
 metadata:
   name: restore
+  labels:
+    app.kubernetes.io/name: bitacora
+    app.kubernetes.io/component: restore
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false

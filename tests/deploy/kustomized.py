@@ -1,6 +1,7 @@
 """Shared by the checks of deploy/kubernetes: builds overlays and computes a pod's environment."""
 
 import re
+import runpy
 import subprocess
 
 import yaml
@@ -8,8 +9,14 @@ import yaml
 from cluster import ROOT
 
 DIRECTORY = ROOT / "deploy/kubernetes"
+CHART = ROOT / "deploy/helm/bitacora"
 OVERLAYS = ["dev", "monitoring", "prod"]
 REFERENCE = re.compile(r"\$(?:\$|\(([A-Za-z_][A-Za-z0-9_.-]*)\))")
+
+
+def find_helm():
+    """The path of the Helm that renders the overlays."""
+    return runpy.run_path(str(DIRECTORY / "generate.py"))["find_helm"]()
 
 
 def build(overlay, environment):

@@ -8,14 +8,13 @@ Checks that:
   cluster secret, alert rules and dashboards;
 - only `dev` lets clients in without a token.
 
-tests/e2e/test_kubernetes.py tests running pods.
+test_network_policy.py checks what the pods may reach. tests/e2e/test_kubernetes.py tests running pods.
 """
 
 import functools
 import json
 import pathlib
 import re
-import runpy
 import shutil
 import subprocess
 import tomllib
@@ -185,9 +184,10 @@ def check_services(documents):
             check_selector(describe(document), spec["selector"]["matchLabels"])
         elif document["kind"] == "NetworkPolicy":
             check_selector(describe(document), spec["podSelector"]["matchLabels"])
-            for rule in spec["ingress"]:
-                for one in rule["ports"]:
-                    check_port(describe(document), one["port"])
+            for rule in spec.get("ingress", []):
+                assert [one["port"] for one in rule["ports"]] == list(ports.values()), (
+                    f"{describe(document)}: another port than the pods'"
+                )
     peers = kustomized.find(documents, "Service", stateful_set["spec"]["serviceName"])["spec"]
     assert peers.get("clusterIP") == "None" and peers.get("publishNotReadyAddresses"), (
         "the peers' service gives no names to pods that are not ready"
@@ -282,14 +282,12 @@ def check_volumes(documents):
             wanted[ca["name"]].add(ca["key"])
             wanted[token["name"]] = {token["key"]}
             assert endpoint["scheme"] == "https", "the monitor does not use TLS"
-    text = (ROOT / "docs/guides/kubernetes.md").read_text().replace("\\\n", " ")
+    text = (ROOT / "docs/kubernetes.md").read_text().replace("\\\n", " ")
     for name, keys in wanted.items():
         command = re.search(rf"create secret generic {name} (.*)", text)
         assert (
             command and set(re.findall(r"--from-(?:file|literal)=([\w.]+)", command[1])) >= keys
-        ), (
-            f"docs/guides/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
-        )
+        ), f"docs/kubernetes.md does not create the secret {name} with {', '.join(sorted(keys))}"
 
 
 def check_authentication(overlay, documents):
@@ -379,7 +377,7 @@ def test_manifests_are_rendered_from_the_chart():
 
 
 def test_documented_overlay_builds(tools_env, tmp_path):
-    page = (ROOT / "docs/reference/chart-and-manifests.md").read_text()
+    page = (ROOT / "docs/kubernetes.md").read_text()
     example = re.search(r"```yaml\n(# deploy/kubernetes/overlays/mine/.*?)```", page, re.S)[1]
     skipped = shutil.ignore_patterns("node_modules")
     for directory in ("deploy", "grafana"):
@@ -392,8 +390,7 @@ def test_documented_overlay_builds(tools_env, tmp_path):
 
 
 def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_path):
-    generator = runpy.run_path(str(kustomized.DIRECTORY / "generate.py"))
-    helm, chart = generator["find_helm"](), generator["CHART"]
+    helm, chart = kustomized.find_helm(), kustomized.CHART
     values = {
         "options": {"BITACORA_MEMORY_MAX_BYTES": 1 << 30},
         "imagePullSecrets": [{"name": "registry"}],
@@ -418,6 +415,7 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
             "existingKeySecret": "key",
         },
         "restore": {"to": "500:812"},
+        "networkPolicy": {"dnsServers": [{"ipBlock": {"cidr": "10.96.0.10/32"}}]},
     }
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
     arguments = [chart, "--kube-version=1.34.0", "--values", tmp_path / "values.yaml"]
@@ -439,9 +437,8 @@ def test_chart_with_all_values_under_another_name_is_consistent(schemas, tmp_pat
 
 @pytest.fixture(scope="module")
 def render_subchart(tmp_path_factory):
-    generator = runpy.run_path(str(kustomized.DIRECTORY / "generate.py"))
-    helm, parent = generator["find_helm"](), tmp_path_factory.mktemp("parent")
-    subprocess.check_call([helm, "package", generator["CHART"], "-d", parent / "charts"])
+    helm, parent = kustomized.find_helm(), tmp_path_factory.mktemp("parent")
+    subprocess.check_call([helm, "package", kustomized.CHART, "-d", parent / "charts"])
     dependency = {"name": "bitacora", "version": "*", "condition": "bitacora.enabled"}
     chart = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": [dependency]}
     (parent / "Chart.yaml").write_text(yaml.safe_dump(chart))

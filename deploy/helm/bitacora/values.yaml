@@ -1,4 +1,4 @@
-# docs/guides/kubernetes.md has the commands. values-dev.yaml and values-prod.yaml are examples.
+# docs/kubernetes.md has the commands. values-dev.yaml and values-prod.yaml are examples.
 
 image:
   # There is no public image. Build it from the Dockerfile and push it to your registry.
@@ -63,7 +63,7 @@ restore:
   # empty cluster if that has no files. Clear it after the restore, or the next restore uses it again.
   url: ""
   # INDEX:CHECK, in quotes. Restores the head that CHECK identifies, up to the entry INDEX. The log of
-  # a waiting node and `bitacora backup list` name the values (docs/reference/chart-and-manifests.md).
+  # a waiting node and `bitacora backup list` name the values (docs/kubernetes.md).
   to: ""
 
 # Set no CPU limit: a throttled leader looks like a failed one. A node sizes itself by the memory
@@ -141,8 +141,11 @@ extraVolumeMounts: []
 networkPolicy:
   # Admits only pods with the label bitacora-client: "true".
   enabled: true
-  # With backups or a restore, nodes may connect to these ports of any address: the object store,
-  # and the metadata service for a workload identity.
+  # Where pods may send queries on port 53, as in the `to` of a NetworkPolicy. Empty: to any address.
+  #   - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
+  dnsServers: []
+  # With backups or a restore from a bucket, nodes may connect to these ports of any address. Port 80
+  # is for the metadata service, from which they get a workload identity.
   objectStoragePorts: [443, 80]
 
 # A PodMonitor, alert rules and dashboards. Needs the Prometheus operator and Grafana's sidecar.

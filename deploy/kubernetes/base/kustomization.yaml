@@ -1,4 +1,4 @@
-# Three nodes and everything that they need. docs/guides/kubernetes.md explains the choices.
+# Three nodes and everything that they need. docs/kubernetes.md explains the choices.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 

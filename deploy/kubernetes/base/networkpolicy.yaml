@@ -35,8 +35,10 @@ spec:
           podSelector:
             matchLabels:
               bitacora-client: "true"
+      # A number, because network plugins mishandle the names of ports: OVN-Kubernetes allows all
+      # ports for a name, and Cilium may use the number that another pod has under that name.
       ports:
-        - port: http
+        - port: 5000
   egress:
     - to:
         - podSelector:
@@ -45,16 +47,34 @@ spec:
               app.kubernetes.io/instance: "bitacora"
               app.kubernetes.io/component: node
       ports:
-        - port: http
+        - port: 5000
+    # By default, this rule has no destination, because none fits all platforms. A DNS cache on the machine
+    # may have any address of the range for services, and Cilium matches it with no selector or ipBlock.
+    - ports:
+        - port: 53
+          protocol: UDP
+        - port: 53
+          protocol: TCP
+    # Policies see the port of the DNS pods, not that of their service. On OpenShift, it is 5353.
+    - to:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: openshift-dns
+      ports:
+        - port: 5353
+          protocol: UDP
+        - port: 5353
+          protocol: TCP
+    # On Gardener, it is 8053.
     - to:
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: kube-system
-        # For clusters with NodeLocal DNSCache.
-        - ipBlock:
-            cidr: 169.254.20.10/32
+          podSelector:
+            matchLabels:
+              k8s-app: kube-dns
       ports:
-        - port: 53
+        - port: 8053
           protocol: UDP
-        - port: 53
+        - port: 8053
           protocol: TCP

@@ -1,4 +1,5 @@
-{{- if and .Values.monitoring.enabled .Values.networkPolicy.enabled -}}
+{{- $egress := include "bitacora.egressToCollector" . | fromJsonArray -}}
+{{- if and .Values.networkPolicy.enabled (or .Values.monitoring.enabled $egress) -}}
 # Adds to the other policy: traffic is allowed if either policy allows it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -11,6 +12,7 @@ spec:
     matchLabels:
       {{- include "bitacora.selector" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
+  {{- if .Values.monitoring.enabled }}
   ingress:
     # Metrics have no separate port. The token of Prometheus may only read metrics.
     - from:
@@ -21,12 +23,11 @@ spec:
             matchLabels:
               app.kubernetes.io/name: prometheus
       ports:
-        - port: http
+        - port: 5000
+  {{- end }}
+  {{- with $egress }}
+  # To the trace collector.
   egress:
-    - to:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: {{ .Values.monitoring.namespace }}
-      ports:
-        - port: 4318
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 {{- end }}

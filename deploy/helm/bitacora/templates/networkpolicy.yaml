@@ -29,31 +29,25 @@ spec:
           podSelector:
             matchLabels:
               bitacora-client: "true"
+      # A number, because network plugins mishandle the names of ports: OVN-Kubernetes allows all
+      # ports for a name, and Cilium may use the number that another pod has under that name.
       ports:
-        - port: http
+        - port: 5000
   egress:
-    - to:
-        - podSelector:
-            matchLabels:
-              {{- include "bitacora.selector" . | nindent 14 }}
-      ports:
-        - port: http
-    - to:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: kube-system
-        # For clusters with NodeLocal DNSCache.
-        - ipBlock:
-            cidr: 169.254.20.10/32
-      ports:
-        - port: 53
-          protocol: UDP
-        - port: 53
-          protocol: TCP
-    {{- if print .Values.backup.url .Values.restore.url .Values.options.BITACORA_BACKUP_DIR .Values.options.BITACORA_RESTORE_FROM | contains "://" }}
+    {{- include "bitacora.egressToNodes" . | nindent 4 }}
+    {{- $locations := include "bitacora.backupLocations" . }}
+    {{- if contains "://" $locations }}
     {{- range .Values.networkPolicy.objectStoragePorts }}
     - ports:
         - port: {{ . }}
+    {{- if and (eq (int .) 80) (contains "gs://" $locations) }}
+    # Without Dataplane V2, GKE redirects port 80 of its metadata service before it applies policies.
+    - to:
+        - ipBlock:
+            cidr: 169.254.169.252/32
+      ports:
+        - port: 988
+    {{- end }}
     {{- end }}
     {{- end }}
 {{- end }}

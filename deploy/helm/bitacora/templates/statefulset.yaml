@@ -11,7 +11,7 @@ metadata:
     {{- include "bitacora.labels" (list . "node") | nindent 4 }}
 spec:
   serviceName: {{ $name }}-peers
-  # To change the number: docs/guides/kubernetes.md. Remove the members before you reduce it.
+  # To change the number: docs/kubernetes.md. Remove the members before you reduce it.
   replicas: {{ .Values.replicaCount }}
   # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
   # before that.
@@ -236,7 +236,7 @@ spec:
       volumes:
       {{- end }}
         {{- if .Values.existingSecret }}
-        # Created manually (docs/guides/kubernetes.md), so that no repository contains it. If it changes,
+        # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
         # the nodes need no restart.
         - name: secret
           secret:

@@ -25,11 +25,12 @@ spec:
             matchLabels:
               app.kubernetes.io/name: prometheus
       ports:
-        - port: http
+        - port: 5000
+  # To the trace collector.
   egress:
-    - to:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: monitoring
-      ports:
-        - port: 4318
+    - ports:
+      - port: 4318
+      to:
+      - namespaceSelector:
+          matchLabels:
+            kubernetes.io/metadata.name: monitoring

@@ -10,7 +10,7 @@ metadata:
 spec:
   $patch: replace
   serviceName: bitacora-peers
-  # To change the number: docs/guides/kubernetes.md. Remove the members before you reduce it.
+  # To change the number: docs/kubernetes.md. Remove the members before you reduce it.
   replicas: 3
   # Starts all pods at once. The initial members bootstrap the cluster together, and none is ready
   # before that.
@@ -214,7 +214,7 @@ spec:
               mountPath: /etc/bitacora-credentials
               readOnly: true
       volumes:
-        # Created manually (docs/guides/kubernetes.md), so that no repository contains it. If it changes,
+        # Created manually (docs/kubernetes.md), so that no repository contains it. If it changes,
         # the nodes need no restart.
         - name: secret
           secret:
