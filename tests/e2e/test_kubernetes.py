@@ -1,7 +1,7 @@
 """Runs bitacora under a real Kubernetes, as its datastore, and on it. Needs root.
 
-On Kubernetes, the tests run the commands of docs/guides/kubernetes.md and its reference, while a pod
-writes through the service without retries. They share one installation.
+On Kubernetes, the tests run the commands of docs/kubernetes.md, while a pod writes through the
+service without retries. They share one installation.
 """
 
 import contextlib
@@ -18,8 +18,7 @@ import kube
 import s3
 from cluster import ROOT
 
-PAGES = [ROOT / "docs/guides/kubernetes.md", ROOT / "docs/reference/chart-and-manifests.md"]
-GUIDE = re.findall(r"```sh\n(.*?)```", "".join(page.read_text() for page in PAGES), re.S)
+GUIDE = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/kubernetes.md").read_text(), re.S)
 OBJECTS, OBJECTS_PER_STEP = 2000, 250
 IMAGE = {"repository": "bitacora", "tag": "dev", "digest": ""}
 ENCRYPTED = b'{"format":"bitacora-encrypted"'
@@ -42,7 +41,7 @@ done
 
 
 def guide(words):
-    """The only block of commands in the guide and its reference that has these words."""
+    """The only block of commands in the guide that has these words."""
     (block,) = (block for block in GUIDE if words in block)
     return block
 
@@ -483,7 +482,7 @@ def test_backup_and_restore(installed):
 
 
 def restore_to(app, index):
-    """Takes a running cluster back to an entry, as the reference says."""
+    """Takes a running cluster back to an entry, as the guide says."""
     app.values["restore"] = {"to": "0:0"}
     app.sh(guide("k delete pvc -l"))
     app.wait("k logs bitacora-0 | grep -c restore_failed")
