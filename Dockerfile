@@ -1,7 +1,7 @@
-# The image of one node. Build: docker build -t bitacora:dev .   More: docs/guides/docker.md
+# The image of one node. Build: docker build -t bitacora:dev .   More: docs/reference/containers.md
 
 # The manifests, with an empty crate in place of each source directory.
-FROM rust:1.95-slim-bookworm AS manifests
+FROM rust:1.95-slim-trixie AS manifests
 WORKDIR /bitacora
 COPY . .
 RUN for crate in . clients/rust crates/* tools/*; do \
@@ -9,7 +9,7 @@ RUN for crate in . clients/rust crates/* tools/*; do \
     done \
     && echo 'fn main() {}' >src/main.rs
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.95-slim-trixie AS build
 # The build of jemalloc needs make.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends make \
@@ -33,7 +33,9 @@ RUN cargo build --release --locked --bin bitacora \
     && install -d -o 65532 -g 65532 -m 0750 /image/var/lib/bitacora
 
 
-FROM gcr.io/distroless/cc-debian12:nonroot
+# Distroless stops updating old Debian releases, and Dependabot does not propose a newer one, because
+# the release is part of the name. The stages above must not use a newer Debian than this one.
+FROM gcr.io/distroless/cc-debian13:nonroot
 # The user below owns these directories: a new named volume takes its owner from here.
 COPY --from=build --chown=65532:65532 /image/var/lib/bitacora /var/lib/bitacora
 COPY --from=build --chown=65532:65532 /image/var/lib/bitacora /var/backups/bitacora

@@ -1,6 +1,6 @@
 # A real Alertmanager in Debian's version, without the web pages. It reads its templates from
 # /usr/share/prometheus.
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 COPY bin/prometheus-alertmanager /bin/alertmanager
 COPY bin/amtool /bin/
 COPY share /usr/share/prometheus

@@ -1,9 +1,10 @@
-# The same content as gcr.io/distroless/cc-debian12:nonroot, from the same Debian packages: a C
+# The same content as gcr.io/distroless/cc-debian13:nonroot, from the same Debian packages: a C
 # library, certificates, time zones and a user. No shell and no package manager.
-FROM debian:bookworm-slim AS files
+FROM debian:trixie-slim AS files
 WORKDIR /packages
 RUN apt-get update \
-    && apt-get download base-files libc6 libgcc-s1 libgomp1 libssl3 libstdc++6 netbase tzdata \
+    && apt-get download base-files libc6 libgcc-s1 libgomp1 libssl3t64 libstdc++6 libzstd1 \
+        netbase tzdata zlib1g \
     && mkdir -p /root-fs/tmp /root-fs/etc/ssl/certs /root-fs/home/nonroot \
     && for package in *.deb; do dpkg -x "$package" /root-fs; done \
     && rm -rf /root-fs/usr/share/doc /root-fs/usr/share/locale \

@@ -1,5 +1,5 @@
 # A stand-in for Grafana: see grafana.py.
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends python3 python3-yaml wget \
     && rm -rf /var/lib/apt/lists/* \

@@ -1,9 +1,9 @@
 # A stand-in for Jaeger: see jaeger.py.
-FROM debian:bookworm-slim AS messages
+FROM debian:trixie-slim AS messages
 RUN apt-get update && apt-get install -y --no-install-recommends python3-pip
 RUN pip install --break-system-packages --no-cache-dir --target /messages opentelemetry-proto==1.40.0
 
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends python3 wget \
     && rm -rf /var/lib/apt/lists/*

@@ -1,5 +1,5 @@
 # A real Prometheus in Debian's version, without the web pages.
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 COPY bin/prometheus bin/promtool /bin/
 RUN mkdir -p /etc/prometheus /prometheus && chown 65534:65534 /prometheus
 USER 65534

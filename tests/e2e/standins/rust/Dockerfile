@@ -1,6 +1,6 @@
 # The machine's Rust toolchain on Debian, with the same extra packages as the slim image. .ci/images
 # creates `toolchain.tar` and `cargo` (the machine's cargo settings for registries, if any).
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates gcc libc6-dev \
     && rm -rf /var/lib/apt/lists/*
