@@ -1,19 +1,21 @@
 """The node dashboard: log on disk, state, requests and process of one node."""
 
 from style import (
+    DOWN,
     NODE,
     PER_SECOND,
     Dashboard,
     Query,
+    column,
     dashed,
     events,
     failures,
     fixed,
     matching,
-    override,
     quantile,
     rate,
     secondary,
+    state_or_down,
     steps,
     value_mappings,
 )
@@ -40,22 +42,21 @@ def now(dashboard):
     dashboard.row("Now")
     dashboard.timeline(
         "Ready to serve",
-        "Whether each node is a leader or a follower. A node without a leader cannot serve writes. A gap "
-        "means that Prometheus could not scrape the node.",
-        [
-            Query(
-                # A leader that is partitioned from the majority counts as "no leader".
-                f"bitacora_raft_has_leader{{{NODE}}}"
-                f" * on (cluster, job, instance) (1 + bitacora_raft_is_leader{{{NODE}}})",
-                "{{instance}}",
-            )
-        ],
-        "none",
+        "Whether each node is a leader or a follower. A node without a leader cannot serve writes. down: "
+        "Prometheus could not scrape the node.",
+        state_or_down(
+            # A leader that is partitioned from the majority counts as "no leader".
+            f"bitacora_raft_has_leader{{{NODE}}}"
+            f" * on (cluster, job, instance) (1 + bitacora_raft_is_leader{{{NODE}}})"
+        ),
+        {
+            DOWN: ("down", "red"),
+            0: ("no leader", "orange"),
+            1: ("follower", "dark-blue"),
+            2: ("leader", "green"),
+        },
         w=10,
         h=6,
-        mappings=value_mappings(
-            {0: ("no leader", "red"), 1: ("follower", "dark-blue"), 2: ("leader", "green")}
-        ),
     )
     dashboard.table(
         "Versions and uptime",
@@ -69,7 +70,6 @@ def now(dashboard):
             Query(f"max by (instance) (time() - process_start_time_seconds{{{NODE}}})"),
             Query(f"max by (instance) (bitacora_config_insecure{{{NODE}}})"),
         ],
-        "none",
         w=14,
         h=6,
         columns={
@@ -83,12 +83,14 @@ def now(dashboard):
         },
         hide=("Value #A",),
         overrides=[
-            override("Uptime", unit="s", decimals=1),
-            override(
+            column("Uptime", "s", decimals=1),
+            column(
                 "Access",
-                mappings=value_mappings(
+                "none",
+                steps("transparent"),
+                value_mappings(
                     {
-                        0: ("secure", "green"),
+                        0: ("secure", "transparent"),
                         1: ("open to clients", "orange"),
                         2: ("open to all", "red"),
                     }
@@ -144,7 +146,6 @@ def state(dashboard):
         ],
         "s",
         w=6,
-        empty="nothing applied in this range",
     )
     dashboard.graph(
         "Keys",
@@ -179,7 +180,7 @@ def state(dashboard):
         ],
         "s",
         w=6,
-        empty="no changes yet",
+        empty="no data",
     )
     dashboard.graph(
         "Value cache size",
@@ -214,7 +215,6 @@ def state(dashboard):
         ],
         "s",
         w=6,
-        empty="no flush in this range",
     )
     dashboard.graph(
         "Top writers",
@@ -298,7 +298,7 @@ def requests(dashboard):
         "s",
         w=8,
         overrides=secondary("staleness"),
-        empty="no reads in this range",
+        empty="no reads",
     )
 
 
@@ -342,7 +342,6 @@ def admission(dashboard):
         ],
         PER_SECOND,
         w=8,
-        empty="nothing was scarce in this range",
     )
 
 
@@ -413,7 +412,6 @@ def process(dashboard):
         ],
         decimals=0,
         soft_max=1,
-        empty="none in this range",
     )
     dashboard.graph(
         "Telemetry exported and dropped",
@@ -437,5 +435,4 @@ def process(dashboard):
         w=8,
         overrides=failures(dropped="red"),
         soft_max=1,
-        empty="no traces sent, nothing dropped",
     )

@@ -125,24 +125,31 @@ def acks_per_second():
     return f"max by (peer) (rate({counter}) unless resets({counter}) > 0)"
 
 
+def leader():
+    """Always one series, whose label `instance` is the leader, `none` or `unknown`.
+
+    A tile that shows a name is blank without a series.
+    """
+    leads = 'instance:bitacora_leads_quorum:bool{cluster="$cluster"}'
+    none = labelled(f"max by (cluster) ({leads})", "instance", "none")
+    return (
+        f"(({leads} == 1 or on (cluster) {none}) unless on (cluster) {UNSEEN_LEADER})"
+        f" or on () {labelled('vector(0)', 'instance', 'unknown')}"
+    )
+
+
 def totals(dashboard):
     dashboard.stat(
         "Leader",
         "The node that orders all writes, while a majority responds to it. If the leader hangs, the followers "
-        "elect a new one in up to about 2 seconds; if its process exits, in less than 1 second. unknown: "
-        "the followers know a leader that Prometheus has not scraped.",
-        [
-            Query(
-                f"{labelled(UNSEEN_LEADER, 'instance', 'unknown')} or on (cluster) "
-                'instance:bitacora_leads_quorum:bool{cluster="$cluster"} == 1',
-                "{{instance}}",
-            )
-        ],
+        "elect a new one in up to about 2 seconds; if its process exits, in less than 1 second. none: no "
+        "node that Prometheus can scrape leads a majority. unknown: the followers know a leader that "
+        "Prometheus has not scraped, or Prometheus has no data about the cluster.",
+        [Query(leader(), "{{instance}}")],
         "none",
         w=3,
         show="name",
-        overrides=colours(**NODE_COLOURS),
-        empty="none",
+        overrides=colours(**NODE_COLOURS, none="red"),
     )
     dashboard.stat(
         "Quorum",
@@ -220,6 +227,7 @@ def rates(dashboard):
         w=6,
         h=7,
         overrides=RESULTS,
+        empty="no writes",
         soft_max=ONE_EVENT_AXIS_MAX,
     )
     dashboard.graph(
@@ -231,7 +239,7 @@ def rates(dashboard):
         w=6,
         h=7,
         soft_max=ONE_EVENT_AXIS_MAX,
-        empty="no data in this range",
+        empty="no data",
     )
     dashboard.graph(
         "Misses per second",
@@ -242,7 +250,6 @@ def rates(dashboard):
         w=6,
         h=7,
         soft_max=ONE_EVENT_AXIS_MAX,
-        empty="no data in this range",
     )
     dashboard.graph(
         "Write latency over time",
@@ -255,7 +262,7 @@ def rates(dashboard):
         w=6,
         h=7,
         line_at=WRITE_BOUNDS,
-        empty="no writes in this range",
+        empty="no writes",
     )
 
 
@@ -292,21 +299,26 @@ def summary(dashboard):
         empty="idle",
     )
 
+    missing = leader_value("bitacora_replication_lag_entries")
+
+    def for_each_follower(expr):
+        return Query(f"{expr} or {missing} * NaN")
+
     dashboard.table(
         "Followers (leader view)",
         "Values of the last minute, one row per follower. Ack p99: acknowledgement "
         "latency. RTT p99: heartbeat round-trip time. Missing: entries not acknowledged yet. Behind: age of "
         "the oldest missing entry. Success: fraction of successful heartbeats. Coloured cells show a "
-        "problem. Click a name to open the dashboard of that node.",
+        "problem. Click a name to open the dashboard of that node. Without a leader, the table is empty.",
         [
-            Query(quantile(0.99, ACK, PEER, "peer", leader_only=True, window="1m")),
-            Query(leader_value("bitacora_replication_lag_entries")),
-            Query(leader_value("bitacora_replication_lag_seconds")),
-            Query(
+            for_each_follower(quantile(0.99, ACK, PEER, "peer", leader_only=True, window="1m")),
+            Query(missing),
+            for_each_follower(leader_value("bitacora_replication_lag_seconds")),
+            for_each_follower(
                 leader_rate("bitacora_heartbeat_rtt_seconds_count", window="1m")
                 + f" / ({leader_rate('bitacora_heartbeats_sent_total', window='1m')} > 0)"
             ),
-            Query(
+            for_each_follower(
                 quantile(
                     0.99,
                     "bitacora_heartbeat_rtt_seconds",
@@ -317,7 +329,6 @@ def summary(dashboard):
                 )
             ),
         ],
-        "short",
         w=17,
         h=5,
         columns={
@@ -342,7 +353,6 @@ def summary(dashboard):
             ),
             column("RTT p99", "s", cell_thresholds(ACK_BOUNDS)),
         ],
-        empty="no leader",
     )
     dashboard.graph(
         "Write latency by phase",
@@ -363,7 +373,7 @@ def summary(dashboard):
         "s",
         stack=True,
         overrides=colours(**PHASES),
-        empty="no writes in this range",
+        empty="no writes",
     )
 
     dashboard.graph(
@@ -381,7 +391,6 @@ def summary(dashboard):
         h=8,
         overrides=secondary("p50"),
         line_at=ACK_BOUNDS,
-        empty="no writes in this range",
     )
     dashboard.graph(
         "Follower lag",
@@ -393,7 +402,6 @@ def summary(dashboard):
         h=8,
         soft_max=10,
         decimals=0,
-        empty="no leader",
     )
 
 
@@ -439,7 +447,7 @@ def reads(dashboard):
         w=8,
         stack=True,
         overrides=colours(**READS),
-        empty="no reads in this range",
+        empty="no reads",
     )
     dashboard.graph(
         "Read latency",
@@ -454,7 +462,7 @@ def reads(dashboard):
         "s",
         w=8,
         overrides=colours(**READS),
-        empty="no reads in this range",
+        empty="no reads",
     )
     dashboard.graph(
         "Requests by status",
@@ -503,9 +511,8 @@ def machines(dashboard):
     dashboard.timeline(
         "Nodes",
         "Whether Prometheus can scrape each node. A gap means that Prometheus was not running.",
-        [Query(f"up{{{NODE}}}", "{{instance}}")],
-        "none",
+        f"max by (instance) (up{{{NODE}}})",
+        {1: ("up", "green"), 0: ("down", "red")},
         w=8,
         h=8,
-        mappings=value_mappings({1: ("up", "green"), 0: ("down", "red")}),
     )

@@ -2,6 +2,7 @@
 
 from style import (
     CLUSTER,
+    DOWN,
     NODE,
     PEER,
     PER_SECOND,
@@ -16,8 +17,8 @@ from style import (
     on_leader,
     quantile,
     rate,
+    state_or_down,
     steps,
-    value_mappings,
 )
 
 ACK = "bitacora_replication_ack_duration_seconds"
@@ -47,31 +48,24 @@ def elections(dashboard):
     dashboard.timeline(
         "Role of each node",
         "Normally one node is the leader and the others are followers. A candidate has lost contact with the "
-        "leader and requests votes. An election takes up to about 2 seconds. A gap means that Prometheus "
-        "could not scrape the node.",
-        [
-            Query(
-                " + ".join(
-                    f'sum by (instance) (bitacora_raft_state{{{NODE},state="{state}"}} * {number})'
-                    for number, state in enumerate(
-                        ("follower", "leader", "candidate", "learner"), 1
-                    )
-                ),
-                "{{instance}}",
+        "leader and requests votes. An election takes up to about 2 seconds. A leader that has lost its "
+        "majority keeps its role. down: Prometheus could not scrape the node.",
+        state_or_down(
+            " + ".join(
+                f'sum by (instance) (bitacora_raft_state{{{NODE},state="{state}"}} * {number})'
+                for number, state in enumerate(("follower", "leader", "candidate", "learner"), 1)
             )
-        ],
-        "none",
+        ),
+        {
+            DOWN: ("down", "red"),
+            0: ("none", "text"),
+            1: ("follower", "dark-blue"),
+            2: ("leader", "green"),
+            3: ("candidate", "orange"),
+            4: ("learner", "purple"),
+        },
         w=18,
         h=7,
-        mappings=value_mappings(
-            {
-                1: ("follower", "dark-blue"),
-                2: ("leader", "green"),
-                3: ("candidate", "orange"),
-                4: ("learner", "purple"),
-                0: ("none", "text"),
-            }
-        ),
     )
     dashboard.stat(
         "Leader changes, 1 h",
@@ -81,7 +75,8 @@ def elections(dashboard):
         w=6,
         h=7,
         decimals=0,
-        thresholds=steps("green", (4, "orange"), (10, "red")),
+        thresholds=steps("text", (0, "green"), (4, "orange"), (10, "red")),
+        empty="unknown",
     )
     dashboard.graph(
         "Term",
@@ -116,7 +111,6 @@ def elections(dashboard):
         ],
         decimals=0,
         soft_max=1,
-        empty="none in this range",
     )
     dashboard.graph(
         "Time without a leader",
@@ -133,7 +127,6 @@ def elections(dashboard):
         bars=True,
         stack=None,
         overrides=node_colours(" no leader yet", "dark-"),
-        empty="there was always a leader",
     )
 
 
@@ -177,7 +170,6 @@ def leader_side(dashboard):
             conflict="yellow", higher_vote="light-red", timeout="red", error="dark-red"
         ),
         soft_max=1,
-        empty="no writes in this range",
     )
     dashboard.graph(
         "Lag in seconds",
@@ -188,7 +180,6 @@ def leader_side(dashboard):
         w=8,
         soft_max=1,
         line_at=steps("green", (10, "red")),
-        empty="no leader",
     )
     dashboard.graph(
         "Log retention",
@@ -208,7 +199,6 @@ def leader_side(dashboard):
         "short",
         w=8,
         decimals=0,
-        empty="no leader",
     )
 
 
@@ -225,7 +215,6 @@ def follower_side(dashboard):
         ],
         "s",
         w=8,
-        empty="nothing received",
     )
 
 
@@ -273,7 +262,6 @@ def heartbeats(dashboard):
             *node_colours(" sent late", "super-light-"),
         ],
         soft_max=1,
-        empty="no missed or late heartbeats in this range",
     )
     dashboard.graph(
         "Missed heartbeats (follower view)",
@@ -290,7 +278,6 @@ def heartbeats(dashboard):
         w=12,
         bars=True,
         soft_max=1,
-        empty="no running follower has missed one",
     )
     dashboard.graph(
         "Heartbeat RTT",
@@ -306,7 +293,7 @@ def heartbeats(dashboard):
         "s",
         w=12,
         overrides=[dashed("interval")],
-        empty="no leader",
+        empty="no data",
     )
 
 
@@ -340,7 +327,6 @@ def members(dashboard):
         bars=True,
         decimals=0,
         soft_max=1,
-        empty="none in this range",
     )
     dashboard.graph(
         "Snapshots",
@@ -357,7 +343,6 @@ def members(dashboard):
         bars=True,
         decimals=0,
         soft_max=1,
-        empty="none in this range",
     )
     dashboard.graph(
         "Snapshot duration",
@@ -371,5 +356,4 @@ def members(dashboard):
         ],
         "s",
         w=6,
-        empty="no snapshot in the last hour",
     )

@@ -26,6 +26,8 @@ PEER = CLUSTER + ',peer=~"$instance"'
 _ON_LEADER = 'and on (cluster, job, instance) instance:bitacora_leads:bool{cluster="$cluster"} == 1'
 
 RATE = "$__rate_interval"
+# In a timeline, the state of a node that Prometheus cannot scrape.
+DOWN = -1
 
 # Sorts the series of an instant query by their legends. Prometheus returns them in any order.
 SORTED_BY_NAME = [
@@ -91,6 +93,14 @@ def mean(metric, selector, by, window=RATE):
         for part in ("sum", "count")
     )
     return f"{total} / ({count} > 0)"
+
+
+def state_or_down(expr):
+    """The state of each node, or DOWN while Prometheus cannot scrape it.
+
+    A timeline continues a state until the next value, so a missing sample would not be a clear signal.
+    """
+    return f"max by (instance) ({DOWN} + (up{{{NODE}}} == 0)) or max by (instance) ({expr})"
 
 
 # --- queries, thresholds, mappings, links ---------------------------------------------------------
@@ -178,19 +188,18 @@ def failures(**by_name):
     ]
 
 
-def column(name, unit, bounds=None, **kwargs):
+def column(name, unit, bounds=None, mappings=(), **kwargs):
     """One column of a table. `bounds` sets the cell colours. Cells without a value show a dash."""
     properties = {"unit": unit, **kwargs}
     null_mapping = {
         "type": "special",
-        "options": {"match": "null", "result": {"text": "–", "index": 0}},
+        "options": {"match": "null+nan", "result": {"text": "–", "index": 0}},
     }
     if bounds:
         properties["thresholds"] = {"mode": "absolute", "steps": bounds}
         properties["custom__cellOptions"] = {"type": "color-background", "mode": "basic"}
         null_mapping["options"]["result"]["color"] = "transparent"
-    properties.setdefault("mappings", [null_mapping])
-    return override(name, **properties)
+    return override(name, **properties, mappings=[*mappings, null_mapping])
 
 
 def dashed(name):
@@ -281,9 +290,13 @@ class Dashboard:
         h=4,
         show="value",
         colour_mode="value",
+        thresholds=None,
         **kwargs,
     ):
-        """A large number or a few words."""
+        """A large number or a few words.
+
+        Without a result, it shows `empty` in the base colour of `thresholds`, or nothing with show="name".
+        """
         options = {
             "colorMode": colour_mode,
             "graphMode": "none",
@@ -306,7 +319,8 @@ class Dashboard:
             h,
             options,
             instant=True,
-            colour="thresholds",
+            colour={"mode": "thresholds"},
+            thresholds=thresholds or steps("text"),
             **kwargs,
         )
 
@@ -322,12 +336,16 @@ class Dashboard:
         bars=False,
         legend="list",
         line_at=None,
+        empty=None,
         **kwargs,
     ):
         """Series over time. `line_at` draws threshold lines.
 
         Use `bars` for rare events. Bars are stacked, except with stack=None, for values without a useful sum.
+        Grafana shows `empty` in an empty panel, and in the tooltip for each series that lacks a point.
         """
+        # Gauges always have values. Quantiles and queries with "> 0" have values only after events.
+        of_events = any("_bucket{" in query.expr or "> 0" in query.expr for query in queries)
         stacked_bars = bars and stack is not None
         quantiles = not (stack or bars) and any(
             "histogram_quantile" in item.expr for item in queries
@@ -377,13 +395,14 @@ class Dashboard:
             h,
             options,
             custom=custom,
-            colour="palette-classic",
-            thresholds=line_at,
+            colour={"mode": "palette-classic"},
+            thresholds=line_at or steps("green"),
+            empty=empty or ("no events" if of_events else "no data"),
             **kwargs,
         )
 
-    def timeline(self, title, description, queries, unit, w=24, h=6, **kwargs):
-        """States over time, with one band per series."""
+    def timeline(self, title, description, expr, states, w, h):
+        """States over time, with one band per node. `states` is {value: (text, colour)}."""
         options = {
             "mergeValues": True,
             "showValue": "auto",
@@ -396,14 +415,15 @@ class Dashboard:
             "state-timeline",
             title,
             description,
-            queries,
-            unit,
+            [Query(expr, "{{instance}}")],
+            "none",
             w,
             h,
             options,
-            colour="thresholds",
-            custom={"fillOpacity": 75, "lineWidth": 0, "spanNulls": False},
-            **kwargs,
+            # With colours from thresholds, Grafana would show their ranges and ignore the mappings.
+            colour=fixed("text"),
+            mappings=value_mappings(states),
+            custom={"fillOpacity": 75, "lineWidth": 0},
         )
 
     def table(
@@ -411,19 +431,20 @@ class Dashboard:
         title,
         description,
         queries,
-        unit,
         w,
         h,
         columns,
         hide=(),
         overrides=(),
-        **kwargs,
     ):
-        """One row for each value of the labels that all queries share."""
+        """One row for each value of the labels that all queries share.
+
+        All queries must return the same rows. A query without rows can lose its column, or change the
+        names of the others.
+        """
         options = {
             "cellHeight": "sm",
             "showHeader": True,
-            "footer": {"show": False, "reducer": ["sum"], "fields": "", "countRows": False},
             "sortBy": [{"displayName": next(iter(columns.values())), "desc": False}],
         }
         hidden = dict.fromkeys(("Time", "__name__", "job", "cluster", *hide), True)
@@ -440,13 +461,15 @@ class Dashboard:
             title,
             description,
             queries,
-            unit,
+            # With any other unit, a label such as the revision 12e45678 would be shown as a number.
+            "string",
             w,
             h,
             options,
             result_format="table",
             instant=True,
-            colour="thresholds",
+            colour={"mode": "thresholds"},
+            thresholds=steps("text"),
             custom={
                 "align": "auto",
                 "minWidth": 70,
@@ -455,7 +478,6 @@ class Dashboard:
             },
             overrides=overrides,
             transformations=transformations,
-            **kwargs,
         )
 
     def _add(
@@ -469,9 +491,9 @@ class Dashboard:
         h,
         options,
         *,
+        colour,
         instant=False,
         result_format="time_series",
-        colour="thresholds",
         custom=None,
         thresholds=None,
         mappings=None,
@@ -483,19 +505,9 @@ class Dashboard:
         empty=None,
         transformations=None,
     ):
-        defaults = {
-            "unit": unit,
-            "color": {"mode": colour},
-            "mappings": mappings or [],
-            "thresholds": {
-                "mode": "absolute",
-                "steps": thresholds or steps("green" if kind != "stat" else "text"),
-            },
-        }
-        # Gauges always have values. Quantiles and queries with "> 0" have values only after events.
-        always = not any("_bucket{" in query.expr or "> 0" in query.expr for query in queries)
-        empty = empty or ("no data in this range" if always else "no events in this range")
+        defaults = {"unit": unit, "color": colour, "mappings": mappings or []}
         optional = {
+            "thresholds": thresholds and {"mode": "absolute", "steps": thresholds},
             "custom": custom,
             "decimals": decimals,
             "min": low,

@@ -33,6 +33,8 @@ WITH_EXEMPLARS = [
     "bitacora_read_duration_seconds",
 ]
 COUNTED = re.compile(r"\b(?:rate|increase|resets)\(\s*$")
+# True for one series at one time, and for an empty graph.
+TEXTS_FOR_A_MISSING_POINT = {"no data", "no events", "no reads", "no writes"}
 METRICS = observability.Metrics()
 DASHBOARDS = observability.dashboards()
 PANELS = [
@@ -43,6 +45,19 @@ PANELS = [
 ]
 
 each_dashboard = pytest.mark.parametrize("dashboard", DASHBOARDS.values(), ids=list(DASHBOARDS))
+
+
+def each_panel(*kinds):
+    found = [pytest.param(panel, id=name) for name, panel in PANELS if panel["type"] in kinds]
+    return pytest.mark.parametrize("panel", found)
+
+
+def overrides(panel):
+    """The properties of each override, as dicts."""
+    return [
+        {item["id"]: item["value"] for item in override["properties"]}
+        for override in panel["fieldConfig"]["overrides"]
+    ]
 
 
 def test_dashboards_match_the_generator():
@@ -123,7 +138,8 @@ def test_panel_is_complete(panel):
     title_px = LETTER_PX * len(panel["title"]) + TITLE_MARGIN_PX
     assert title_px <= COLUMN_PX * panel["gridPos"]["w"], "the title is cut off"
     assert defaults.get("unit"), "no unit"
-    assert defaults.get("noValue"), "no text for an empty result"
+    if kind == "timeseries" or (kind == "stat" and panel["options"]["textMode"] != "name"):
+        assert defaults.get("noValue"), "no text for an empty result"
     assert all(
         one["datasource"].get("uid") == "${datasource}" for one in [panel, *panel["targets"]]
     ), "a data source that cannot be chosen"
@@ -142,6 +158,90 @@ def test_panel_is_complete(panel):
             or len(defaults["thresholds"]["steps"]) > 1
             or panel["options"]["textMode"] == "name"
         ), "a background colour without a meaning"
+
+
+def test_only_checked_kinds_of_panels_are_used():
+    """Check a new kind against Grafana's documentation and issues, and add its pitfalls below."""
+    kinds = {
+        (
+            panel["type"],
+            panel["fieldConfig"]["defaults"]["color"]["mode"],
+            target["format"],
+            "instant" if target["instant"] else "range",
+            *(step["id"] for step in panel.get("transformations", ())),
+        )
+        for _, panel in PANELS
+        for target in panel["targets"]
+    }
+    sorted_by_name = ("seriesToRows", "sortBy", "groupingToMatrix")
+    assert kinds == {
+        ("stat", "thresholds", "time_series", "instant"),
+        ("stat", "thresholds", "time_series", "instant", *sorted_by_name),
+        ("state-timeline", "fixed", "time_series", "range"),
+        ("table", "thresholds", "table", "instant", "merge", "organize"),
+        ("timeseries", "palette-classic", "time_series", "range"),
+    }
+
+
+@each_panel("state-timeline")
+def test_timeline_takes_its_states_from_value_mappings(panel):
+    defaults = panel["fieldConfig"]["defaults"]
+    assert defaults["color"]["mode"] == "fixed" and not overrides(panel), (
+        "with thresholds, Grafana ignores the mappings (grafana/grafana#71804)"
+    )
+    assert [mapping["type"] for mapping in defaults["mappings"]] == ["value"], (
+        "Grafana merges equal values, not equal texts (grafana/grafana#99402)"
+    )
+
+
+@each_panel("state-timeline")
+def test_timeline_shows_a_stopped_node_as_down(panel):
+    """In some releases, the last state continues through a gap (grafana/grafana#52449)."""
+    (target,) = panel["targets"]
+    states = panel["fieldConfig"]["defaults"]["mappings"][0]["options"].values()
+    assert "up{" in target["expr"] and "down" in {state["text"] for state in states}
+
+
+@each_panel("stat")
+def test_tile_that_shows_a_name_always_has_a_series(panel):
+    if panel["options"]["textMode"] == "name":
+        assert re.search(r" or on \(\) label_replace\(vector\(", panel["targets"][0]["expr"]), (
+            "without a series, the tile is blank, whatever its noValue"
+        )
+
+
+@each_panel("state-timeline", "table")
+def test_panel_does_not_rely_on_a_text_for_empty_results(panel):
+    """These panels may ignore it (grafana/grafana#88004, grafana/grafana#118900)."""
+    assert "noValue" not in panel["fieldConfig"]["defaults"]
+
+
+@each_panel("timeseries")
+def test_text_of_an_empty_graph_also_fits_a_missing_point(panel):
+    """The tooltip shows it for each series that lacks a point. A number would fill the gaps."""
+    assert panel["fieldConfig"]["defaults"]["noValue"] in TEXTS_FOR_A_MISSING_POINT
+
+
+@each_panel("table")
+def test_table_shows_labels_as_text(panel):
+    assert panel["fieldConfig"]["defaults"]["unit"] == "string", "0123 would become 123"
+
+
+@each_panel("table")
+def test_table_shows_the_colours_of_its_columns(panel):
+    for column in overrides(panel):
+        if "thresholds" in column or '"color"' in json.dumps(column.get("mappings")):
+            assert column.get("custom.cellOptions", {}).get("type") == "color-background", (
+                "a plain cell has no colour"
+            )
+
+
+@each_panel("table")
+def test_table_keeps_its_columns_without_events(panel):
+    """An empty query can change the names of the other columns (grafana/grafana#57855)."""
+    for target in panel["targets"]:
+        if re.search(r">=? 0", target["expr"]):
+            assert target["expr"].endswith(" * NaN"), f"{target['refId']} may return no rows"
 
 
 @pytest.mark.parametrize(
@@ -188,6 +288,47 @@ def test_query_follows_the_conventions(panel, target):
         assert target.get("exemplar"), "needs exemplars"
 
 
+FOLLOWER = {"up": 1, "is_leader": 0, "has_leader": 1}
+LEADER = FOLLOWER | {"is_leader": 1}
+# After a restart of Prometheus, the last samples of a stopped node are still visible.
+STOPPED_LEADER = LEADER | {"up": 0}
+
+
+@pytest.mark.parametrize(
+    ("title", "nodes", "shown"),
+    [
+        ("overview: Leader", [LEADER, FOLLOWER], {"node1": 1}),
+        ("overview: Leader", [LEADER | {"has_leader": 0}, {"up": 0}], {"none": 0}),
+        ("overview: Leader", [STOPPED_LEADER, {"up": 0}], {"none": 0}),
+        ("overview: Leader", [{"up": 0}, FOLLOWER], {"unknown": 0}),
+        ("overview: Leader", [], {"unknown": 0}),
+        ("node: Ready to serve", [STOPPED_LEADER, FOLLOWER], {"node1": -1, "node2": 1}),
+    ],
+)
+def test_panel_shows_the_state_of_the_nodes(tools_env, tmp_path, title, nodes, shown):
+    series = [
+        {
+            "series": f"{name if name == 'up' else f'bitacora_raft_{name}'}"
+            f'{{job="bitacora",cluster="c",instance="node{n}"}}',
+            "values": str(value),
+        }
+        for n, node in enumerate(nodes, 1)
+        for name, value in (node | ({"term": 1} if "is_leader" in node else {})).items()
+    ]
+    expr = dict(PANELS)[title]["targets"][0]["expr"]
+    expr = expr.replace("$cluster", "c").replace("$instance", ".+")
+    samples = [
+        {"labels": f'{{instance="{name}"}}', "value": value} for name, value in shown.items()
+    ]
+    check = {"expr": f"sum by (instance) ({expr})", "eval_time": "0s", "exp_samples": samples}
+    test = {
+        "rule_files": [str(observability.RULES / "recording.yml")],
+        "tests": [{"interval": "5s", "input_series": series, "promql_expr_test": [check]}],
+    }
+    (tmp_path / "test.yml").write_text(yaml.safe_dump(test))
+    subprocess.check_call(["promtool", "test", "rules", tmp_path / "test.yml"], env=tools_env)
+
+
 def test_no_panel_repeats_another():
     seen = {}
     for name, panel in PANELS:
@@ -231,8 +372,7 @@ def test_provisioning_matches_the_prometheus_config():
     "path",
     [
         *sorted(observability.RUNBOOKS.glob("*.md")),
-        ROOT / "docs/guides/observability.md",
-        ROOT / "docs/reference/telemetry.md",
+        ROOT / "docs/monitoring.md",
         ROOT / "README.md",
         ROOT / "docs/reference/api.md",
         ROOT / "docs/reference/options.md",
