@@ -1,6 +1,7 @@
 # Three nodes and their monitoring: `docker compose up`.
-# docs/guides/docker.md lists the services and things to try. All ports are published on 127.0.0.1 only,
-# because no service requires a password. To change a port or the sampling rate, set its variable.
+# docs/reference/containers.md lists the services, and docs/start.md things to try. All ports are
+# published on 127.0.0.1 only, because no service requires a password. To change a port or the
+# sampling rate, set its variable in the file .env.
 # If BITACORA_IMAGE names a published image, Compose pulls it and builds nothing.
 # With deploy/compose/secure.yml, the nodes require TLS and tokens from their clients.
 
@@ -46,7 +47,7 @@ x-node-environment: &node-environment
   BITACORA_ALLOWED_HOSTS: node1,node2,node3,host.docker.internal
   # Allows fault injection: run `bitacora fault disconnect leader` and watch the dashboards. This is
   # safe here, because the ports are local and the data is for tests. Do not set it on a node with
-  # important data: docs/guides/fault-injection.md.
+  # important data: docs/start.md#faults.
   BITACORA_ENABLE_FAULTS: "true"
   BITACORA_BACKUP_DIR: /var/backups/bitacora
   # If all nodes have lost their volumes, the cluster returns from its backups.
@@ -219,7 +220,11 @@ services:
   jaeger:
     <<: *monitoring
     image: jaegertracing/jaeger:2.20.0
-    command: [ "--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=5000" ]
+    # Enough for the dashboards' time range while the service `load` runs.
+    command: [ "--set=extensions.jaeger_storage.backends.some_storage.memory.max_traces=15000" ]
+    environment:
+      # Without a limit, Go lets its heap grow to twice the size of the traces.
+      GOMEMLIMIT: 400MiB
     mem_limit: 512m
     tmpfs: [ "/tmp:size=64m" ]
     ports: [ "127.0.0.1:${JAEGER_PORT:-16686}:16686" ]
@@ -277,7 +282,7 @@ services:
     # So that Ctrl-C interrupts a command.
     init: true
 
-  # Steady reads and writes of the keys bench-…: `docker compose --profile load up`.
+  # Steady reads and writes of the keys bench-…: `docker compose up -d --no-deps load`.
   load:
     <<: *node
     profiles: [ load ]
