@@ -32,6 +32,6 @@ In another terminal, write:
 EOF
 touch /tmp/ready
 
-# `docker compose up --wait` takes a service that exits for a failure.
+# With `--wait`, Compose takes a service that exits for a failure.
 tail -f /dev/null &
 wait

@@ -1,8 +1,9 @@
-"""Runs the commands of the tour (README.md, docs/guides/tour.md) and of the Spanish guide on real nodes.
+"""Runs the commands of the tour (README.md, docs/start.md) and of the Spanish guide on real nodes.
 
 Reads the ```sh blocks between `<!-- tour: begin -->` and `<!-- tour: end -->`. Runs all lines in
 one bash, one line at a time, with other ports in place of 5000 to 5003. The tour fails if a line
-fails. The only exception is curl's exit code 28 if the line sets --max-time.
+fails. The only exception is curl's exit code 28 if the line sets --max-time. A line that ends
+with `&&` continues on the next one.
 
 `<!-- expect: TEXT -->` after a block: the output of the block must contain this text.
 `<!-- tour: stop -->` stops the cluster of `bitacora up`, as Ctrl-C does.
@@ -11,8 +12,6 @@ fails. The only exception is curl's exit code 28 if the line sets --max-time.
 `<!-- ctrl-c: N -->` stops the node in the terminal N.
 `<!-- shows: N -->` before a ```text block: waits until the terminal N has printed each of its lines
 since the last command. `…` stands for any text.
-
-The index in a line `bitacora undo N` is replaced by that in the last line of the block before.
 """
 
 import contextlib
@@ -21,12 +20,13 @@ import os
 import pathlib
 import re
 import signal
+import socket
 import subprocess
 
 import pytest
 
 from cluster import BINARY, ROOT, Up, bitacora, eventually, free_ports
-from readme import blocks, with_own_index
+from readme import blocks
 
 LINE_TIMEOUT_S = 60
 
@@ -34,9 +34,8 @@ LINE_TIMEOUT_S = 60
 def steps(documents, base_port):
     """Yields (kind, text, terminal) in order. The kinds are the marks, "block" and "line"."""
     inside, fence, before = False, "", (None, None)
-    for line in re.sub(
-        r"\b500([0-3])\b", lambda port: str(base_port + int(port[1])), documents
-    ).splitlines():
+    documents = re.sub(r"\b500([0-3])\b", lambda port: str(base_port + int(port[1])), documents)
+    for line in documents.replace("&&\n", "&&").splitlines():
         mark = re.fullmatch(r"<!-- ([a-z-]+): (.*) -->", line.strip())
         if mark and mark[1] == "tour":
             inside = mark[2] != "end"
@@ -137,11 +136,10 @@ def follow(documents, base_port, directory, cluster=None):
 def follow_text(markdown, base_port, directory, cluster=None, binary=BINARY):
     markdown = markdown.replace("target/debug/bitacora", binary)
     shell, terminals, printed, lines = Shell(directory), {}, "", 0
-    printed_before = ""
     try:
         for kind, text, name in steps(markdown, base_port):
             if kind == "block":
-                printed_before, printed = printed, ""
+                printed = ""
                 for terminal in terminals.values():
                     terminal.clear()
             elif kind == "stop":
@@ -162,7 +160,6 @@ def follow_text(markdown, base_port, directory, cluster=None, binary=BINARY):
             elif kind == "shows":
                 terminals[name].wait_for(text)
             elif kind == "line":
-                text = with_own_index(text, printed_before)
                 print(f"$ {text}", flush=True)
                 status, output = shell.run(text)
                 print(output, end="", flush=True)
@@ -216,8 +213,36 @@ def default_urls(monkeypatch, base_port):
 
 @pytest.mark.usefixtures("default_urls")
 def test_readme_and_tour(tmp_path, base_port):
-    with Up(tmp_path, base_port) as cluster:
-        follow(["README.md", "docs/guides/tour.md"], base_port, tmp_path, cluster)
+    with Up(tmp_path, base_port, "--", "--enable-faults") as cluster:
+        follow(["README.md", "docs/start.md"], base_port, tmp_path, cluster)
+
+
+def test_readme_when_its_first_port_is_taken(tmp_path):
+    """The remedy must work after the first attempt has failed in the same directory."""
+    ports = free_ports(6)
+    taken, other = ports[0], ports[3]
+
+    def with_test_ports(text):
+        return re.sub(r"\b510([0-2])\b", lambda port: str(other + int(port[1])), text)
+
+    readme = (ROOT / "README.md").read_text()
+    (options,) = re.findall(r"`(--base-port .*?)`", readme)
+    page = (ROOT / "docs/start.md").read_text()
+    assert f"cargo run -- up {options}\n" in page
+    (export,) = (block for block in blocks(page) if "export BITACORA_URL" in block)
+
+    terminal = Terminal(tmp_path, "up")
+    try:
+        with socket.create_server(("127.0.0.1", taken)):
+            terminal.type(f"{BINARY} up --base-port {taken}")
+            terminal.wait_for(f"port {taken} for node1 is in use")
+            terminal.type(f"{BINARY} up {with_test_ports(options)}")
+            terminal.wait_for("Running:")
+            first_step = f"<!-- tour: begin -->\n```sh\n{export}```\n<!-- tour: end -->\n"
+            follow_text(with_test_ports(first_step) + readme, other, tmp_path)
+        terminal.ctrl_c()
+    finally:
+        terminal.kill()
 
 
 def test_every_command_of_the_readme_has_a_test():

@@ -127,8 +127,8 @@ def test_compose(release, stack, tmp_path):
     stack.run(BINARY, "backup", "verify", str(tmp_path / "before-upgrade.bitacora"))
 
     # The backups continue in the folder of the old release, and have its history.
-    compose.run_readme(stack, "docker volume rm", page="docs/guides/docker.md")
-    compose.run_readme(stack, "--kind restore", page="docs/guides/docker.md")
+    compose.run_readme(stack, "docker volume rm", page=compose.CONTAINERS_PAGE)
+    compose.run_readme(stack, "--kind restore", page=compose.CONTAINERS_PAGE)
     log = stack.output("node1", "log", "price")
     assert "price = 300 (was 3)" in log and "price = 3 (was 300)" in log, log
 
