@@ -15,6 +15,7 @@ BITACORA_COMPOSE_PICTURES a directory for pictures of the dashboards
 BITACORA_COMPOSE_KEEP=1   leaves the stack running
 """
 
+import base64
 import contextlib
 import json
 import logging
@@ -24,6 +25,7 @@ import re
 import secrets
 import shlex
 import ssl
+import statistics
 import subprocess
 import threading
 import time
@@ -32,15 +34,21 @@ import urllib.parse
 import urllib.request
 
 import pytest
+import yaml
 
 from cluster import ROOT
 from prometheus import draw_dashboards, overview_panel, with_default_variables
-from readme import blocks, with_own_index
+from readme import blocks
 from registry import registry
+from test_compose_traces import SPANS_PER_TRACE
+from test_tour import follow_text, line_timeout  # noqa: F401
 
 PROJECT = os.environ.get("BITACORA_COMPOSE_PROJECT", "bitacora-ci")
 PORT = int(os.environ.get("BITACORA_COMPOSE_PORT", "5480"))
 IMAGE = os.environ.get("BITACORA_IMAGE", "bitacora:dev")
+
+START_PAGE = "docs/start.md"
+CONTAINERS_PAGE = "docs/reference/containers.md"
 
 NODES = {f"node{n}": f"http://127.0.0.1:{PORT + n - 1}" for n in (1, 2, 3)}
 PROMETHEUS, ALERTMANAGER, GRAFANA, JAEGER = (f"http://127.0.0.1:{PORT + n}" for n in (3, 4, 5, 6))
@@ -60,6 +68,8 @@ ALERT_TIMEOUT_S = 300
 ALERTMANAGER_TIMEOUT_S = 60
 TRACE_TIMEOUT_S = 30
 REQUEST_TIMEOUT_S = 10
+
+JSON_BODY = {"Content-Type": "application/json"}
 
 # The disk is that of the host.
 CRITICAL_ALERTS = 'max_over_time(ALERTS{severity="critical",alertstate="firing",alertname!="BitacoraDiskLow"}[1h])'
@@ -268,6 +278,23 @@ def test_only_a_stack_without_an_image_builds_one(tools_env):
         assert [name for name, service in services.items() if "build" in service] == expected
 
 
+def test_the_documented_lines_of_dot_env_apply_to_later_commands(tools_env, tmp_path):
+    """Needs no engine."""
+    for name in ("docker-compose.yml", "deploy"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    stack = Stack(tools_env)
+    del stack.environment["BITACORA_NODE1_PORT"]
+    script = [
+        f"cd {tmp_path}",
+        command_block(START_PAGE, "BITACORA_NODE1_PORT"),
+        command_block(CONTAINERS_PAGE, "COMPOSE_FILE"),
+        "docker compose config --format=json",
+    ]
+    services = json.loads(stack.run("bash", "-ec", "\n".join(script)))["services"]
+    assert [port["published"] for port in services["node1"]["ports"]] == ["5100"]
+    assert {services[node]["environment"]["BITACORA_INSECURE"] for node in NODES} == {""}
+
+
 def start(stack):
     # Removes what an earlier run left, including volumes.
     stack.remove()
@@ -348,9 +375,9 @@ def command_block(page, words):
     return re.sub(r":500(\d)", lambda port: f":{PORT + int(port[1])}", script)
 
 
-def run_readme(stack, words, page="README.md", printed_before=""):
+def run_readme(stack, words, page="README.md"):
     """Runs a block of a page, in a shell that has the README's function `bitacora`."""
-    script = with_own_index(command_block(page, words), printed_before)
+    script = command_block(page, words)
     function = command_block("README.md", "bitacora() { docker")
     return stack.run("bash", "-ec", function + script, timeout_s=START_TIMEOUT_S)
 
@@ -368,7 +395,7 @@ def check_readme_lines(stack):
 def check_readme_undo(stack):
     log = run_readme(stack, "bitacora log")
     assert re.search(r"admin +price = 300", log), log
-    printed = run_readme(stack, "bitacora undo", printed_before=log)
+    printed = run_readme(stack, "bitacora undo")
     assert "price = 3 (was 300)" in printed, printed
 
 
@@ -444,15 +471,54 @@ def test_first_use_a_stopped_follower_shows_as_rising_misses(stack):
     )
 
 
-def test_first_use_load_profile_makes_steady_traffic(stack):
-    stack.compose("--profile", "load", "up", "-d", timeout_s=START_TIMEOUT_S)
+def check_exemplars_lead_to_traces(since):
+    parameters = urllib.parse.urlencode({"query": '{job="bitacora"}', "start": since})
+
+    def linked_ids():
+        found = get_json(f"{PROMETHEUS}/api/v1/query_exemplars?{parameters}")["data"]
+        return {one["labels"]["trace_id"] for series in found for one in series["exemplars"]}
+
+    ids = wait_for("Prometheus has exemplars", SCRAPE_TIMEOUT_S, linked_ids)
+    traces = wait_for(
+        "Jaeger has their traces", TRACE_TIMEOUT_S, lambda: list(map(find_trace, ids))
+    )
+    # Not the largest one: a message that is sent again adds spans.
+    assert statistics.median(map(len, traces)) <= SPANS_PER_TRACE
+
+
+def test_first_use_load_makes_steady_traffic_and_leaves_the_nodes_alone(stack):
+    def started():
+        return [stack.inspect(name, "{{.Id}} {{.State.StartedAt}}") for name in ("secret", *NODES)]
+
+    before = started()
+    load_started = time.time()
+    run_readme(stack, "up -d --no-deps load", page=START_PAGE)
+    # `secret` is the service that builds the image. It would have run again.
+    assert started() == before
     wait_for("there are writes", CATCH_UP_TIMEOUT_S, lambda: panel("Writes per second")[None] > 10)
     draw(after_s=60)
-    run_readme(stack, "rm -sfv load", page="docs/guides/docker.md")
+    check_exemplars_lead_to_traces(since=load_started)
+    printed = run_readme(stack, "slow-disk", page=START_PAGE)
+    assert printed.count('"state":"durable"') == 3, printed
+    stack.output("node1", "fault", "heal", "node3")
+    run_readme(stack, "rm -sfv load", page=START_PAGE)
 
 
 def test_first_use_undo_brings_the_former_value_back(stack):
     check_readme_lines(stack)
+
+
+def test_the_tour_works_with_compose(stack, monkeypatch):
+    for name, value in stack.environment.items():
+        monkeypatch.setenv(name, value)
+    # The shell reads its commands from stdin, so Compose must not get it.
+    function = command_block("README.md", "bitacora() { docker").replace("; }", " </dev/null; }")
+    # The page's second tour checks the files of `bitacora up`.
+    tour, _, _ = (ROOT / START_PAGE).read_text().partition("<!-- tour: end -->")
+    follow_text(
+        f"<!-- tour: begin -->\n```sh\n{function}```\n<!-- tour: end -->\n{tour}", PORT, ROOT
+    )
+    retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
 
 
 def test_the_readmes_function_works_while_the_leader_is_stopped(stack):
@@ -462,10 +528,9 @@ def test_the_readmes_function_works_while_the_leader_is_stopped(stack):
 
 
 def test_the_stack_returns_from_its_backups(stack):
-    """Follows docs/guides/docker.md."""
     assert put("node1", "colour", "white")[0] == 200
-    run_readme(stack, "docker volume rm", page="docs/guides/docker.md")
-    printed = run_readme(stack, "--kind restore", page="docs/guides/docker.md")
+    run_readme(stack, "docker volume rm", page=CONTAINERS_PAGE)
+    printed = run_readme(stack, "--kind restore", page=CONTAINERS_PAGE)
     assert "\nwhite\n" in printed and "restore of a backup" in printed, printed
     assert "ERROR" not in stack.compose("logs", *NODES)
     assert "price = 300 (was 3)" in stack.compose("run", "--rm", "cli", "log", "price")
@@ -613,31 +678,70 @@ def test_prometheus_scrapes_nodes_and_evaluates_rules(stack):
 
 
 def test_grafana_serves_dashboards_without_login(stack):
-    wait_for("Prometheus has data", SCRAPE_TIMEOUT_S, lambda: query("up"))
     assert get_json(f"{GRAFANA}/api/health")["database"] == "ok", "Grafana is not healthy"
     wanted = {
         json.loads(path.read_text())["uid"] for path in ROOT.glob("grafana/dashboards/**/*.json")
     }
     assert wanted, "no dashboards in grafana/dashboards"
-    found = {item["uid"] for item in get_json(f"{GRAFANA}/api/search?type=dash-db")}
-    assert found == wanted, f"Grafana has the dashboards {found} and not {wanted}"
-    assert get_json(f"{GRAFANA}/api/dashboards/home")["dashboard"], "Grafana has no home dashboard"
-    provisioned = "".join(
-        path.read_text() for path in ROOT.glob("grafana/provisioning/datasources/*.y*ml")
+
+    def found():
+        return {item["uid"] for item in get_json(f"{GRAFANA}/api/search?type=dash-db")}
+
+    wait_for(f"Grafana lists the dashboards {wanted}", SCRAPE_TIMEOUT_S, lambda: found() == wanted)
+
+
+def test_grafana_opens_with_the_overview(stack):
+    # The redirect is /d/NAME/SLUG. NAME is Grafana's own, and not the uid in the file.
+    name = get_json(f"{GRAFANA}/api/dashboards/home")["redirectUri"].split("/")[2]
+    home = get_json(f"{GRAFANA}/apis/dashboard.grafana.app/v1/namespaces/default/dashboards/{name}")
+    overview = json.loads((ROOT / "grafana/dashboards/overview.json").read_text())
+    assert home["spec"]["title"] == overview["title"]
+
+
+def test_grafana_queries_prometheus_for_a_visitor(stack):
+    """Sends what a panel sends. Unlike Grafana's proxy, this needs the data source's plugin."""
+    sources = yaml.safe_load(
+        (ROOT / "grafana/provisioning/datasources/datasources.yml").read_text()
     )
-    sources = re.split(r"^\s*- name:", provisioned, flags=re.MULTILINE)
-    source = next(source for source in sources if re.search(r"type: prometheus\b", source))
-    uid = re.search(r"\buid: *([\w-]+)", source)[1]
-    url = f"{GRAFANA}/api/datasources/proxy/uid/{uid}/api/v1/query?query=up"
-    assert get_json(url)["data"]["result"], "Grafana does not reach Prometheus"
-    status, _, _ = get(f"{GRAFANA}/api/org", headers={"Authorization": "Basic YWRtaW46YWRtaW4="})
-    assert status != 200, "Grafana accepts a password"
+    (uid,) = (source["uid"] for source in sources["datasources"] if source["type"] == "prometheus")
+    target = {
+        "refId": "A",
+        "datasource": {"type": "prometheus", "uid": uid},
+        "expr": 'count(up{job="bitacora"})',
+        "instant": True,
+    }
+    request = json.dumps({"from": "now-5m", "to": "now", "queries": [target]})
+
+    def counts_the_nodes():
+        status, _, body = get(f"{GRAFANA}/api/ds/query", request, "POST", JSON_BODY)
+        if status != 200:
+            raise ValueError(f"{status} from Grafana: {body[:300]}")
+        _times, values = json.loads(body)["results"]["A"]["frames"][0]["data"]["values"]
+        return values == [len(NODES)]
+
+    wait_for("Grafana reaches Prometheus", SCRAPE_TIMEOUT_S, counts_the_nodes)
+
+
+def test_grafana_has_no_administrator(stack):
+    # Grafana ignores the password and takes the request for a viewer's. So only an endpoint that
+    # viewers may not read shows the difference.
+    basic = {"Authorization": f"Basic {base64.b64encode(b'admin:admin').decode()}"}
+    status, _, _ = get(f"{GRAFANA}/api/admin/settings", headers=basic)
+    assert status in (401, 403), "Grafana accepts the default password"
     login = json.dumps({"user": "admin", "password": "admin"})
-    status, _, _ = get(f"{GRAFANA}/login", login, "POST", {"Content-Type": "application/json"})
-    assert status != 200, "Grafana lets an admin in by password"
-    logging.info(
-        f"Grafana: {len(found)} dashboards for visitors, its data source responds, no password is accepted"
-    )
+    status, _, _ = get(f"{GRAFANA}/login", login, "POST", JSON_BODY)
+    assert status in (400, 401), "Grafana's login form accepts the default password"
+
+
+def find_trace(trace_id):
+    """The spans of a trace in Jaeger, as OTLP's JSON. Each has its sender in the field `node`."""
+    spans = []
+    for sender in get_json(f"{JAEGER}/api/v3/traces/{trace_id}")["result"]["resourceSpans"]:
+        attributes = {item["key"]: item["value"] for item in sender["resource"]["attributes"]}
+        node = attributes["service.instance.id"]["stringValue"]
+        for scoped in sender["scopeSpans"]:
+            spans += [span | {"node": node} for span in scoped["spans"]]
+    return spans
 
 
 def check_trace():
@@ -647,43 +751,27 @@ def check_trace():
     status, _, body = put("node2", "traced", "yes", "?acks=all", headers)
     assert status == 200, f"a traced write returned {status}: {body}"
 
-    def find_missing(trace):
+    def find_missing(spans):
         """What the trace still lacks. Spans are sent when they end, so parents arrive last."""
-        nodes = {
-            item["value"]
-            for process in trace["processes"].values()
-            for item in process["tags"]
-            if item["key"] == "service.instance.id"
-        }
-        ids = {span["spanID"] for span in trace["spans"]} | {parent}
-        parents = {
-            span["spanID"]: [
-                item["spanID"] for item in span["references"] if item["refType"] == "CHILD_OF"
-            ]
-            for span in trace["spans"]
-        }
-        lost = {
-            span["operationName"]
-            for span in trace["spans"]
-            if not any(item in ids for item in parents[span["spanID"]])
-        }
+        ids = {span["spanId"] for span in spans} | {parent}
+        parents = {span.get("parentSpanId") for span in spans}
         return {
-            "nodes": set(NODES) - nodes,
-            "parents of": lost,
-            "a child of the client's": set() if [parent] in parents.values() else {"all"},
+            "nodes": set(NODES) - {span["node"] for span in spans},
+            "parents of": {span["name"] for span in spans if span.get("parentSpanId") not in ids},
+            "a child of the client's": set() if parent in parents else {"all"},
         }
 
     def arrived():
-        trace = get_json(f"{JAEGER}/api/traces/{trace_id}")["data"][0]
-        lacks = {what: names for what, names in find_missing(trace).items() if names}
+        spans = find_trace(trace_id)
+        lacks = {what: names for what, names in find_missing(spans).items() if names}
         if lacks:
             raise ValueError(f"the trace lacks {lacks}")
-        return trace["spans"]
+        return spans
 
     spans = wait_for("the trace of one write has spans of three nodes", TRACE_TIMEOUT_S, arrived)
-    names = sorted({span["operationName"] for span in spans})
+    names = sorted({span["name"] for span in spans})
     logging.info(f"{len(spans)} spans, each with its parent: {', '.join(names)}")
-    services = get_json(f"{JAEGER}/api/services")["data"]
+    services = get_json(f"{JAEGER}/api/v3/services")["services"]
     assert "bitacora" in services, f"Jaeger knows the services {services}"
 
 
@@ -908,14 +996,14 @@ def test_an_image_from_a_registry_is_pulled_and_nothing_is_built(stack, tmp_path
 # The last test: it leaves the stack with TLS.
 @pytest.mark.usefixtures("written_key")
 def test_secure_stack_requires_tls_and_tokens(stack, tmp_path):
-    """Follows docs/guides/docker.md: creates two files, and adds deploy/compose/secure.yml."""
+    """Follows docs/reference/containers.md: creates two files, and adds deploy/compose/secure.yml."""
     ca = stack.output("node1", "secret", "ca")
     token = stack.output("node1", "token", "create", "prometheus", "--metrics")
     for variable, text in (("BITACORA_CA_FILE", ca), ("PROMETHEUS_TOKEN_FILE", token)):
         stack.environment[variable] = f"{tmp_path}/{variable}"
         pathlib.Path(stack.environment[variable]).write_text(f"{text}\n")
     stack.environment["COMPOSE_FILE"] = "docker-compose.yml:deploy/compose/secure.yml"
-    stack.compose("up", "-d", "--wait", timeout_s=START_TIMEOUT_S)
+    run_readme(stack, "stop && docker compose up -d", page=CONTAINERS_PAGE)
     logging.info("up --wait with deploy/compose/secure.yml: everything is healthy again")
     retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
 

@@ -6,11 +6,13 @@ Supported:
   $__env{NAME}, $__file{path}, and $$ for a dollar sign);
 - errors for two default data sources, duplicate uids, duplicate titles in a folder, and references
   to data sources that do not exist;
-- queries, which are forwarded to the data source;
-- the home page, and anonymous access as a viewer only.
-Not supported: web pages, panels, alerts, users, and everything that Grafana computes itself.
+- instant queries of Prometheus;
+- the home dashboard, behind a redirect as in Grafana 13.2;
+- anonymous access, and the first administrator with the default password.
+Not supported: web pages, panels, alerts, other users, and everything that Grafana computes itself.
 """
 
+import base64
 import glob
 import http.server
 import json
@@ -18,7 +20,6 @@ import os
 import re
 import signal
 import sys
-import urllib.error
 import urllib.parse
 import urllib.request
 
@@ -26,6 +27,9 @@ import yaml
 
 PROVISIONING = os.environ.get("GF_PATHS_PROVISIONING", "/etc/grafana/provisioning")
 HOME = os.environ.get("GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH", "")
+# Grafana serves the file HOME under this name, whatever its uid.
+HOME_NAME = "default-home-dashboard"
+DASHBOARDS_API = "/apis/dashboard.grafana.app/v1/namespaces/default/dashboards"
 QUERY_SECONDS_MAX = 30
 VARIABLE = re.compile(r"\$\$|\$__(env|file)\{([^}]*)\}|\$\{(\w+)\}|\$(\w+)")
 # Data sources that every Grafana has.
@@ -159,6 +163,15 @@ def references(value):
             yield from references(item)
 
 
+def is_set(variable, default="false"):
+    return os.environ.get(variable, default) == "true"
+
+
+def is_administrator(user, password):
+    exists = not is_set("GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION")
+    return exists and (user, password) == ("admin", "admin")
+
+
 class Grafana(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     sources, dashboards, home = {}, {}, None
@@ -186,17 +199,18 @@ class Grafana(http.server.BaseHTTPRequestHandler):
         if url.path == "/api/health":
             return self.respond(200, {"database": "ok", "version": "stand-in"})
         if url.path == "/login" and body is not None:
-            return self.respond(
-                401, {"message": "no login: the form is off, and there are no users"}
-            )
-        if self.headers.get("Authorization"):
-            return self.respond(401, {"message": "invalid username or password"})
-        if os.environ.get("GF_AUTH_ANONYMOUS_ENABLED") != "true":
+            return self.log_in(json.loads(body))
+        role = self.role()
+        if role is None:
             return self.respond(401, {"message": "unauthorized"})
-        if match := re.fullmatch(r"/api/datasources/proxy/uid/([\w-]+)(/.*)", url.path):
-            return self.proxy(match[1], match[2], url.query, body)
+        if url.path == "/api/admin/settings":
+            if role == "server administrator":
+                return self.respond(200, {})
+            return self.respond(403, {"message": "this needs the permission settings:read"})
+        if url.path == "/api/ds/query" and body is not None:
+            return self.query(json.loads(body)["queries"])
         if body is not None:
-            return self.respond(403, {"message": "a viewer changes nothing"})
+            return self.respond(403, {"message": "this stand-in changes nothing"})
         if url.path == "/":
             text = "A stand-in for Grafana: it reads and checks what is provisioned, and draws nothing.\n\n"
             text += "".join(f"{item['dashboard']['title']}\n" for item in self.dashboards.values())
@@ -216,32 +230,47 @@ class Grafana(http.server.BaseHTTPRequestHandler):
                     for uid, item in self.dashboards.items()
                 ],
             )
-        if url.path == "/api/dashboards/home":
-            return self.respond(
-                200, {"dashboard": self.home, "meta": {"isHome": True, "canSave": False}}
-            )
-        if match := re.fullmatch(r"/api/dashboards/uid/([\w-]+)", url.path):
-            if item := self.dashboards.get(match[1]):
-                meta = {"provisioned": True, "canSave": False, "folderTitle": item["folder"]}
-                return self.respond(200, {"dashboard": item["dashboard"], "meta": meta})
-            return self.respond(404, {"message": "Dashboard not found"})
+        if url.path == "/api/dashboards/home" and self.home:
+            slug = re.sub(r"\W+", "-", self.home["title"].lower())
+            return self.respond(200, {"redirectUri": f"/d/{HOME_NAME}/{slug}"})
+        if url.path == f"{DASHBOARDS_API}/{HOME_NAME}" and self.home:
+            return self.respond(200, {"metadata": {"name": HOME_NAME}, "spec": self.home})
         return self.respond(404, {"message": "not in this stand-in"})
 
-    def proxy(self, uid, path, query, body):
-        if uid not in self.sources:
-            return self.respond(404, {"message": "Unable to find datasource"})
-        address = self.sources[uid]["url"].rstrip("/") + path + (f"?{query}" if query else "")
-        request = urllib.request.Request(address, data=body)
-        if kind := self.headers.get("Content-Type"):
-            request.add_header("Content-Type", kind)
-        try:
-            with urllib.request.urlopen(request, timeout=QUERY_SECONDS_MAX) as response:
-                kind = response.headers.get("Content-Type", "application/json")
-                return self.respond(response.status, response.read(), kind)
-        except urllib.error.HTTPError as error:
-            return self.respond(error.code, error.read())
-        except OSError as error:
-            return self.respond(502, {"message": f"{address}: {error}"})
+    def role(self):
+        """Without basic authentication, Grafana ignores a password: the request is anonymous."""
+        scheme, _, encoded = self.headers.get("Authorization", "").partition(" ")
+        if scheme == "Basic" and is_set("GF_AUTH_BASIC_ENABLED", "true"):
+            user, _, password = base64.b64decode(encoded).decode().partition(":")
+            return "server administrator" if is_administrator(user, password) else None
+        return "anonymous" if is_set("GF_AUTH_ANONYMOUS_ENABLED") else None
+
+    def log_in(self, form):
+        if is_set("GF_AUTH_DISABLE_LOGIN_FORM"):
+            return self.respond(400, {"messageId": "auth.client.notConfigured"})
+        if is_administrator(form["user"], form["password"]):
+            return self.respond(200, {"message": "logged in"})
+        return self.respond(401, {"message": "invalid username or password"})
+
+    def query(self, queries):
+        """Responds with one frame for each series: a column of times, and one of values."""
+        results = {}
+        for query in queries:
+            source = self.sources.get(query["datasource"]["uid"])
+            if not source or source["type"] != "prometheus" or not query.get("instant"):
+                return self.respond(404, {"message": "not an instant query of a Prometheus"})
+            form = urllib.parse.urlencode({"query": query["expr"]}).encode()
+            address = f"{source['url']}/api/v1/query"
+            try:
+                with urllib.request.urlopen(address, form, QUERY_SECONDS_MAX) as response:
+                    samples = [series["value"] for series in json.load(response)["data"]["result"]]
+            except OSError as error:
+                return self.respond(400, {"results": {query["refId"]: {"error": str(error)}}})
+            columns = [[[int(time * 1000)], [float(value)]] for time, value in samples]
+            # An empty result is one frame without columns.
+            frames = [{"data": {"values": values}} for values in columns or [[]]]
+            results[query["refId"]] = {"frames": frames}
+        return self.respond(200, {"results": results})
 
 
 def main():
