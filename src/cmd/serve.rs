@@ -176,17 +176,23 @@ fn start_tracing(
     os: &Os,
     metrics: &Metrics,
 ) -> Tracing {
-    let mut settings = Settings::from_env(|name| environment.get(name).cloned());
-    let mut warnings = std::mem::take(&mut settings.warnings);
-    let (traces, exporter) = Traces::start(&settings, node, os, metrics).unwrap_or_else(|error| {
-        warnings.push(format!("traces are off: {error}"));
-        (Traces::disabled(), None)
-    });
-    Tracing {
-        traces,
-        exporter,
+    let (settings, warnings) = Settings::from_env(environment);
+    let mut tracing = Tracing {
+        traces: Traces::disabled(),
+        exporter: None,
         warnings,
+    };
+    let Some(settings) = settings else {
+        return tracing;
+    };
+    match Traces::start(&settings, node, os, metrics) {
+        Ok((traces, exporter)) => {
+            tracing.traces = traces;
+            tracing.exporter = Some(exporter);
+        }
+        Err(error) => tracing.warnings.push(format!("traces are off: {error}")),
     }
+    tracing
 }
 
 fn report_node_error(error: &NodeError) -> Exit {

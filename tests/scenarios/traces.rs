@@ -408,7 +408,7 @@ fn retries_to_a_dead_follower_add_a_bounded_number_of_spans() {
 #[test]
 #[cfg(target_os = "linux")]
 fn spans_reach_a_collector_over_tls() {
-    let (collector, certificate) = Collector::start_with_tls();
+    let (collector, certificate) = Collector::start_with_tls(None);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, certificate).unwrap();
     let url = collector.url().replace("http:", "https:");
@@ -419,4 +419,64 @@ fn spans_reach_a_collector_over_tls() {
     collector.wait_for_trace(written.field("trace_id").as_str().unwrap(), |spans| {
         !spans.is_empty()
     });
+}
+
+/// Writes a key, and returns a span of its trace.
+fn span_of_a_write(cluster: &Cluster, collector: &Collector) -> Span {
+    let write = put("/v1/kv/colour", "blue").header("traceparent", TRACEPARENT);
+    cluster.nodes[0].send(&write).expect_status(200);
+    let mut spans = collector.wait_for_trace(TRACE_ID, |spans| !spans.is_empty());
+    spans.remove(0)
+}
+
+#[test]
+fn the_standard_variables_name_the_certificates_of_both_sides() {
+    let node = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+    let (collector, authority) = Collector::start_with_tls(Some(node.cert.der()));
+    let dir = tempfile::tempdir().unwrap();
+    let save = |name: &str, pem: &str| {
+        let path = dir.path().join(name);
+        // As some editors save a file.
+        std::fs::write(&path, pem.trim_end().replace('\n', "\r\n")).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    let authority = save("ca.pem", &authority);
+    let certificate = save("node.pem", &node.cert.pem());
+    let key = save("node.key", &node.signing_key.serialize_pem());
+    let cluster = start_traced(
+        &collector.url().replace("http:", "https:"),
+        &[
+            ("OTEL_EXPORTER_OTLP_CERTIFICATE", &authority),
+            ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", &certificate),
+            ("OTEL_EXPORTER_OTLP_TRACES_CLIENT_KEY", &key),
+        ],
+    );
+    assert_eq!(span_of_a_write(&cluster, &collector).service, "bitacora");
+}
+
+#[test]
+fn the_standard_variables_shape_the_export_and_an_unsupported_one_is_named() {
+    let collector = Collector::start();
+    let cluster = start_traced(
+        &collector.url(),
+        &[
+            ("OTEL_EXPORTER_OTLP_COMPRESSION", "GZIP"),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "api-key=two%20words"),
+            ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", ""),
+            ("OTEL_RESOURCE_ATTRIBUTES", "service.name=no,team=a%2Cb"),
+            ("OTEL_SERVICE_NAME", "logbook"),
+            ("OTEL_ATTRIBUTE_COUNT_LIMIT", "0"),
+            ("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT", "100"),
+        ],
+    );
+    let span = span_of_a_write(&cluster, &collector);
+    assert_eq!(span.headers["content-encoding"], "gzip");
+    assert_eq!(span.headers["api-key"], "two words");
+    assert_eq!(span.service, "logbook");
+    assert_eq!(span.resource["team"], "a,b");
+    assert_eq!(span.attributes, HashMap::new());
+
+    let log = cluster.nodes[0].log_text();
+    assert_eq!(log.matches("traces_config").count(), 1, "{log}");
+    assert!(log.contains("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT"), "{log}");
 }

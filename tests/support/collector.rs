@@ -5,12 +5,15 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
+use flate2::read::GzDecoder;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::trace::v1::Span as ProtoSpan;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use prost::Message;
+use rustls::pki_types::CertificateDer;
+use rustls::server::WebPkiClientVerifier;
 
 use super::{WAIT_TIMEOUT, eventually};
 
@@ -19,6 +22,10 @@ use super::{WAIT_TIMEOUT, eventually};
 pub struct Span {
     pub node: String,
     pub service: String,
+    /// The attributes of the sender.
+    pub resource: HashMap<String, String>,
+    /// Those of the request that has brought the span.
+    pub headers: HashMap<String, String>,
     pub name: String,
     pub kind: SpanKind,
     pub trace: String,
@@ -44,7 +51,8 @@ impl Collector {
     }
 
     /// A collector with TLS, and its self-signed certificate for 127.0.0.1 as PEM.
-    pub fn start_with_tls() -> (Self, String) {
+    /// With `client`, it accepts only a sender that has this certificate.
+    pub fn start_with_tls(client: Option<&CertificateDer<'static>>) -> (Self, String) {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let chain = vec![own.cert.der().clone()];
         let key = own.signing_key.into();
@@ -52,10 +60,20 @@ impl Collector {
         let provider = rustls::crypto::CryptoProvider::get_default()
             .unwrap()
             .clone();
+        let verifier = match client {
+            None => WebPkiClientVerifier::no_client_auth(),
+            Some(certificate) => {
+                let mut roots = rustls::RootCertStore::empty();
+                roots.add(certificate.clone()).unwrap();
+                WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
+                    .build()
+                    .unwrap()
+            }
+        };
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_no_client_auth();
+            .with_client_cert_verifier(verifier);
         let config = Arc::new(config.with_single_cert(chain, key).unwrap());
         let accept = move |stream| {
             rustls::StreamOwned::new(
@@ -124,8 +142,18 @@ fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>) {
         assert_eq!(headers["content-type"], "application/x-protobuf");
         let mut body = vec![0; headers["content-length"].parse().unwrap()];
         reader.read_exact(&mut body).unwrap();
+        if let Some(encoding) = headers.get("content-encoding") {
+            assert_eq!(encoding, "gzip");
+            let compressed = std::mem::take(&mut body);
+            GzDecoder::new(&compressed[..])
+                .read_to_end(&mut body)
+                .unwrap();
+        }
         let request = ExportTraceServiceRequest::decode(&body[..]).unwrap();
-        spans.lock().unwrap().extend(decode_spans(request));
+        spans
+            .lock()
+            .unwrap()
+            .extend(decode_spans(request, &headers));
         let response =
             "HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n";
         if reader.get_mut().write_all(response.as_bytes()).is_err() {
@@ -134,7 +162,10 @@ fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>) {
     }
 }
 
-fn decode_spans(request: ExportTraceServiceRequest) -> Vec<Span> {
+fn decode_spans(
+    request: ExportTraceServiceRequest,
+    headers: &HashMap<String, String>,
+) -> Vec<Span> {
     let mut all = Vec::new();
     for resource in request.resource_spans {
         let resource_attributes = attributes(&resource.resource.unwrap().attributes);
@@ -143,19 +174,25 @@ fn decode_spans(request: ExportTraceServiceRequest) -> Vec<Span> {
             .into_iter()
             .flat_map(|scope| scope.spans)
         {
-            all.push(decode_span(&resource_attributes, &span));
+            all.push(decode_span(&resource_attributes, headers, &span));
         }
     }
     all
 }
 
-fn decode_span(resource_attributes: &HashMap<String, String>, span: &ProtoSpan) -> Span {
+fn decode_span(
+    resource_attributes: &HashMap<String, String>,
+    headers: &HashMap<String, String>,
+    span: &ProtoSpan,
+) -> Span {
     let link = |link: &opentelemetry_proto::tonic::trace::v1::span::Link| {
         (hex(&link.trace_id), hex(&link.span_id))
     };
     Span {
         node: resource_attributes["service.instance.id"].clone(),
         service: resource_attributes["service.name"].clone(),
+        resource: resource_attributes.clone(),
+        headers: headers.clone(),
         name: span.name.clone(),
         kind: span.kind(),
         trace: hex(&span.trace_id),

@@ -11,12 +11,15 @@
 //!   dropped and counted.
 //! - A span is recorded when it is dropped, so the span of a cancelled request is recorded too.
 
+mod collector;
 mod otlp;
 pub(super) mod requests;
+mod sampler;
 mod settings;
 mod span;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
+mod variables;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,9 +35,11 @@ pub use opentelemetry::trace::SpanKind as Kind;
 use opentelemetry::trace::{TraceContextExt, Tracer as _};
 use opentelemetry_sdk::trace::SdkTracer;
 
+pub use self::collector::CollectorError;
 pub use self::otlp::Exporter;
 pub use self::requests::{RequestLayer, current_trace, request_span};
-pub use self::settings::{Sampler, Settings};
+pub use self::sampler::Sampler;
+pub use self::settings::Settings;
 pub use self::span::{Span, Value};
 
 use super::context::{Exemplar, SpanOrigin, to_span_context};
@@ -60,8 +65,14 @@ struct Tracer {
 
 /// Why traces cannot be started.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot send traces: {0}")]
-pub struct TracesError(#[from] opentelemetry_otlp::ExporterBuildError);
+pub enum TracesError {
+    #[error(transparent)]
+    Collector(CollectorError),
+    #[error(transparent)]
+    Exporter(#[from] opentelemetry_otlp::ExporterBuildError),
+    #[error("cannot start a thread: {0}")]
+    Thread(#[from] std::io::Error),
+}
 
 impl Traces {
     /// Traces that record nothing.
@@ -69,25 +80,21 @@ impl Traces {
         Self(None)
     }
 
-    /// Starts to send spans with this node's name, as configured by `settings` and the standard
-    /// `OTEL_*` variables.
+    /// Starts to send spans with this node's name.
     ///
     /// # Errors
-    /// The address of the collector is not valid.
+    /// The address of the collector is not valid, or the certificates for it cannot be used.
     pub fn start(
         settings: &Settings,
         node: &NodeName,
         os: &Os,
         metrics: &Metrics,
-    ) -> Result<(Self, Option<Exporter>), TracesError> {
-        if !settings.is_enabled {
-            return Ok((Self::disabled(), None));
-        }
+    ) -> Result<(Self, Exporter), TracesError> {
         let exporter = Exporter::start(settings, node, metrics.output.clone())?;
         let clock = os.clock.clone();
         let random = os.random.clone();
         let traces = Self::with_tracer(exporter.tracer(), settings.sampler, clock, random);
-        Ok((traces, Some(exporter)))
+        Ok((traces, exporter))
     }
 
     fn with_tracer(

@@ -2,29 +2,29 @@
 //!
 //! The OpenTelemetry libraries do the work. This file configures them and counts the spans.
 
+use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bitacora_types::NodeName;
 use opentelemetry::trace::TracerProvider;
-use opentelemetry::{Context, InstrumentationScope, Key, KeyValue};
-use opentelemetry_otlp::WithHttpConfig as _;
+use opentelemetry::{Context, InstrumentationScope, KeyValue};
+use opentelemetry_otlp::{WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::resource::TelemetryResourceDetector;
 use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, Span, SpanData,
     SpanExporter, SpanProcessor,
 };
-use reqwest::blocking::Client;
 
+use super::collector::Collector;
 use super::requests::{self, RequestLayer};
 use super::{Settings, TracesError};
 use crate::metrics::OutputMetrics;
 
 const NAME: &str = "bitacora";
-/// The library's default.
-const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends the spans of one node.
 pub struct Exporter {
@@ -48,15 +48,7 @@ impl Exporter {
         node: &NodeName,
         metrics: OutputMetrics,
     ) -> Result<Self, TracesError> {
-        bitacora_security::install_crypto_provider();
-        let exporter = || opentelemetry_otlp::SpanExporter::builder().with_http();
-        let inner = match exporter().build() {
-            Ok(exporter) => exporter,
-            Err(error) => match client_without_roots() {
-                Some(client) => exporter().with_http_client(client).build()?,
-                None => return Err(error.into()),
-            },
-        };
+        let inner = otlp_exporter(&settings.collector)?;
         let queue = Arc::new(Queue {
             waiting: AtomicUsize::new(0),
             capacity: settings.queue_spans,
@@ -75,7 +67,8 @@ impl Exporter {
         let provider = SdkTracerProvider::builder()
             // Sampling happens earlier: an unsampled request has no span.
             .with_sampler(Sampler::AlwaysOn)
-            .with_resource(resource(node))
+            .with_span_limits(settings.span_limits)
+            .with_resource(resource(node, &settings.attributes))
             .with_span_processor(SpanCounting {
                 inner,
                 queue: queue.clone(),
@@ -107,21 +100,22 @@ impl Exporter {
     }
 }
 
-/// The HTTP client for a machine without CA certificates, such as a container that has only this
-/// binary: the library's own client does not start there. It reaches collectors without TLS.
-fn client_without_roots() -> Option<Client> {
-    let build = || {
-        Client::builder()
-            .tls_certs_only([])
-            .timeout(SEND_TIMEOUT)
-            .build()
-    };
-    // This client must not be created on a thread that runs tasks.
-    let thread = std::thread::Builder::new()
-        .name("traces-client".to_owned())
-        .spawn(build);
-    // If this client fails too, the caller reports the error of the first one.
-    thread.ok()?.join().ok()?.ok()
+fn otlp_exporter(collector: &Collector) -> Result<opentelemetry_otlp::SpanExporter, TracesError> {
+    let client = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("traces-client".to_owned());
+        let handle = thread.spawn_scoped(scope, || collector.client())?;
+        let client = handle.join().unwrap_or_else(|panic| resume_unwind(panic));
+        client.map_err(TracesError::Collector)
+    })?;
+    let mut builder = opentelemetry_otlp::SpanExporter::builder()
+        .with_http()
+        .with_http_client(client)
+        .with_headers(collector.headers.clone())
+        .with_timeout(collector.timeout);
+    if let Some(compression) = collector.compression {
+        builder = builder.with_compression(compression);
+    }
+    Ok(builder.build()?)
 }
 
 /// A processor or an exporter of the library. Counts the spans that pass through it.
@@ -157,21 +151,15 @@ impl SpanProcessor for SpanCounting<BatchSpanProcessor> {
     }
 }
 
-/// Describes the sender: the attributes from the standard variables, and this node's name and
-/// version.
-fn resource(node: &NodeName) -> Resource {
-    let from_env = Resource::builder().build();
-    let service = from_env
-        .get(&Key::from_static_str("service.name"))
-        .map(|name| name.to_string());
-    let is_named = service.is_some_and(|name| !name.starts_with("unknown_service"));
-    let mut all = Resource::builder()
+/// Describes the sender: this node's name and version, unless `attributes` override them.
+fn resource(node: &NodeName, attributes: &[KeyValue]) -> Resource {
+    Resource::builder_empty()
+        .with_detector(Box::new(TelemetryResourceDetector))
+        .with_service_name(NAME)
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
-        .with_attribute(KeyValue::new("service.instance.id", node.to_string()));
-    if !is_named {
-        all = all.with_service_name(NAME);
-    }
-    all.build()
+        .with_attribute(KeyValue::new("service.instance.id", node.to_string()))
+        .with_attributes(attributes.to_vec())
+        .build()
 }
 
 /// Counts and logs successes and failures.
@@ -210,7 +198,8 @@ impl Queue {
                     tracing::warn!(
                         event = "traces_lost",
                         %error,
-                        "the collector does not accept spans; they are dropped until it does"
+                        "the collector does not accept spans; they are dropped until it does. Check \
+                         its address, and with https:// the certificates of both sides"
                     );
                 }
             }

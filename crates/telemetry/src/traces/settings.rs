@@ -1,341 +1,331 @@
-//! The standard `OTEL_*` variables, which configure the traces.
+//! The settings of the traces, from the standard `OTEL_*` variables.
 //!
-//! Their meaning:
-//! <https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>. As
-//! specified there, an invalid value is reported and ignored, so that a node always starts. The
-//! library reads the address of the collector, its headers and its timeouts.
+//! # Invariants
+//! - Unless traces are switched off on purpose, each variable takes effect or is named in a warning.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use opentelemetry::TraceId;
-use opentelemetry::trace::SpanKind;
-use opentelemetry_sdk::trace::{Sampler as SdkSampler, SamplingDecision, ShouldSample};
+use opentelemetry::KeyValue;
+use opentelemetry_sdk::trace::SpanLimits;
 
-use crate::context::TraceContext;
+use super::collector::{Collector, ENDPOINT_NAMES};
+use super::sampler::Sampler;
+use super::variables::Variables;
 
-const ENDPOINTS: [&str; 2] = [
-    "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
-    "OTEL_EXPORTER_OTLP_ENDPOINT",
-];
-const PROTOCOLS: [&str; 2] = [
-    "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL",
-    "OTEL_EXPORTER_OTLP_PROTOCOL",
-];
-const PROTOCOL: &str = "http/protobuf";
-/// Maximum number of spans that wait for the exporter. The library allocates the memory for them at
-/// the start.
-const QUEUE_SPANS: NumericVariable = NumericVariable {
-    name: "OTEL_BSP_MAX_QUEUE_SIZE",
-    min: 1,
-    default: 8192,
-    max: 65_536,
-};
-/// Maximum number of spans in one export.
-const BATCH_SPANS: NumericVariable = NumericVariable {
-    name: "OTEL_BSP_MAX_EXPORT_BATCH_SIZE",
-    min: 1,
-    default: 512,
-    max: 8192,
-};
-/// Milliseconds between two exports. Short enough that a trace is visible when a person looks for
-/// it, and never 0.
-const DELAY_MS: NumericVariable = NumericVariable {
-    name: "OTEL_BSP_SCHEDULE_DELAY",
-    min: 10,
-    default: 1000,
-    max: 3_600_000,
-};
+const QUEUE_SPANS_DEFAULT: usize = 8192;
+/// The library allocates the memory of the queue at the start.
+const QUEUE_SPANS_MAX: usize = 65_536;
+const BATCH_SPANS_DEFAULT: usize = 512;
+const BATCH_SPANS_MAX: usize = 8192;
+/// Short enough that a trace is visible when a person looks for it.
+const DELAY_DEFAULT_MS: u64 = 1000;
+const DELAY_MIN_MS: u64 = 10;
+const DELAY_MAX_MS: u64 = 3_600_000;
 
-/// A variable whose value is a whole number within limits.
-struct NumericVariable {
-    name: &'static str,
-    min: usize,
-    default: usize,
-    max: usize,
-}
-
-impl NumericVariable {
-    /// Reads the variable with `get`. An invalid value adds a warning, and gives the default.
-    fn read(self, get: impl Fn(&str) -> Option<String>, warnings: &mut Vec<String>) -> usize {
-        let Self {
-            name,
-            min,
-            default,
-            max,
-        } = self;
-        let Some(text) = get(name) else {
-            return default;
-        };
-        match text.trim().parse::<usize>() {
-            Ok(number) if (min..=max).contains(&number) => number,
-            _ => {
-                let problem = format!("{name} must be {min} to {max}, found {text:?}");
-                warnings.push(format!("{problem}; using {default}"));
-                default
-            }
-        }
-    }
-}
-
-/// The settings from the environment.
-#[derive(Debug, Clone, PartialEq)]
+/// What is recorded, and where it is sent.
 pub struct Settings {
-    /// Whether spans are recorded: a collector is configured and traces are not disabled.
-    pub is_enabled: bool,
-    /// Decides which requests are recorded.
-    pub sampler: Sampler,
+    pub(super) sampler: Sampler,
+    pub(super) collector: Collector,
+    /// Describes the sender. Of two attributes with one name, the later one counts.
+    pub(super) attributes: Vec<KeyValue>,
+    pub(super) span_limits: SpanLimits,
     /// Maximum number of spans that wait for the exporter.
-    pub queue_spans: usize,
+    pub(super) queue_spans: usize,
     /// Maximum number of spans in one export.
-    pub batch_spans: usize,
+    pub(super) batch_spans: usize,
     /// Time between two exports.
-    pub delay: Duration,
-    /// Messages about invalid values, for the log.
-    pub warnings: Vec<String>,
-}
-
-/// Decides which traces are recorded.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Sampler {
-    /// Whether the decision of the sender is used.
-    is_parent_based: bool,
-    /// The share of the other traces that is recorded, from 0 to 1.
-    ratio: f64,
-}
-
-impl Default for Sampler {
-    fn default() -> Self {
-        Self {
-            is_parent_based: true,
-            ratio: 1.0,
-        }
-    }
+    pub(super) delay: Duration,
 }
 
 impl Settings {
-    /// Reads the variables with the function `lookup`.
-    pub fn from_env(lookup: impl Fn(&str) -> Option<String>) -> Self {
-        let get = |name: &str| lookup(name).filter(|value| !value.trim().is_empty());
-        let mut warnings = Vec::new();
-        let name = get("OTEL_TRACES_SAMPLER");
-        let arg = get("OTEL_TRACES_SAMPLER_ARG");
-        let sampler = sampler(name.as_deref(), arg.as_deref(), &mut warnings);
-        let queue_spans = QUEUE_SPANS.read(get, &mut warnings);
-        let batch_spans = BATCH_SPANS.read(get, &mut warnings).min(queue_spans);
-        let delay = Duration::from_millis(DELAY_MS.read(get, &mut warnings) as u64);
+    /// Returns the settings, or `None` if traces are off, and the warnings for the log.
+    pub fn from_env(environment: &BTreeMap<String, String>) -> (Option<Self>, Vec<String>) {
+        let mut variables = Variables::new(environment);
+        let settings = Self::read(&mut variables);
+        (settings, variables.into_warnings())
+    }
 
-        let is_disabled = get("OTEL_SDK_DISABLED")
-            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
-            || get("OTEL_TRACES_EXPORTER").is_some_and(|value| value == "none");
-        // With `always_off`, traces that other nodes record are not recorded here either.
-        let is_off = name.as_deref() == Some("always_off");
-        let is_enabled = !is_disabled && !is_off && has_usable_collector(get, &mut warnings);
-        Self {
-            is_enabled,
+    fn read(variables: &mut Variables) -> Option<Self> {
+        if variables.choice(&["OTEL_SDK_DISABLED"], &["true", "false"]) == Some("true") {
+            return None;
+        }
+        // A node exports neither of them with OpenTelemetry.
+        variables.choices("OTEL_METRICS_EXPORTER", &["none"]);
+        variables.choices("OTEL_LOGS_EXPORTER", &["none"]);
+        let exporters = variables.choices("OTEL_TRACES_EXPORTER", &["otlp", "none"]);
+        if exporters.contains(&"none") {
+            return None;
+        }
+        // The chart names each node, also one without a collector, so these need no warning.
+        let attributes = read_attributes(variables);
+        // Unlike the specification's default, a node sends nothing unless it is asked to.
+        if exporters.is_empty() && !variables.has_any(ENDPOINT_NAMES) {
+            variables.warn_of_unread("traces are off without OTEL_EXPORTER_OTLP_ENDPOINT");
+            return None;
+        }
+        let sampler = Sampler::read(variables);
+        if sampler.is_off() {
+            return None;
+        }
+        let collector = match Collector::read(variables) {
+            Ok(collector) => collector,
+            Err(error) => {
+                variables.warn(format!("traces are off: {error}"));
+                return None;
+            }
+        };
+        variables.choices("OTEL_PROPAGATORS", &["tracecontext"]);
+        let queue_spans = variables
+            .number(&["OTEL_BSP_MAX_QUEUE_SIZE"], 1..=QUEUE_SPANS_MAX)
+            .unwrap_or(QUEUE_SPANS_DEFAULT);
+        let batch_spans = variables
+            .number(&["OTEL_BSP_MAX_EXPORT_BATCH_SIZE"], 1..=BATCH_SPANS_MAX)
+            .unwrap_or(BATCH_SPANS_DEFAULT);
+        let delay_ms = variables
+            .number(&["OTEL_BSP_SCHEDULE_DELAY"], DELAY_MIN_MS..=DELAY_MAX_MS)
+            .unwrap_or(DELAY_DEFAULT_MS);
+        let span_limits = read_span_limits(variables);
+        variables.warn_of_unread("not supported, or not with this endpoint and sampler");
+        Some(Self {
             sampler,
+            collector,
+            attributes,
+            span_limits,
             queue_spans,
-            batch_spans,
-            delay,
-            warnings,
-        }
+            batch_spans: batch_spans.min(queue_spans),
+            delay: Duration::from_millis(delay_ms),
+        })
     }
 }
 
-/// Whether a collector is configured to which spans can be sent. Adds a warning if one is
-/// configured with a protocol or an address that is not supported.
-fn has_usable_collector(get: impl Fn(&str) -> Option<String>, warnings: &mut Vec<String>) -> bool {
-    let Some(endpoint) = ENDPOINTS.into_iter().find_map(&get) else {
-        return false;
-    };
-    if let Some(protocol) = PROTOCOLS.into_iter().find_map(&get)
-        && protocol != PROTOCOL
-    {
-        warnings.push(format!(
-            "traces are off: OTEL_EXPORTER_OTLP_PROTOCOL is {protocol}, but bitacora only \
-             supports {PROTOCOL}. Set it to that, and the endpoint to the collector's HTTP \
-             port (4318 by default)"
-        ));
-        return false;
+/// The library's reader does not decode the values, and lets the list override the service's name.
+fn read_attributes(variables: &mut Variables) -> Vec<KeyValue> {
+    let mut pairs = variables.pairs(&["OTEL_RESOURCE_ATTRIBUTES"], |_, _| true);
+    if let Some(service) = variables.text(&["OTEL_SERVICE_NAME"]) {
+        pairs.push(("service.name".to_owned(), service.value));
     }
-    let endpoint = endpoint.to_ascii_lowercase();
-    if !endpoint.starts_with("http://") && !endpoint.starts_with("https://") {
-        warnings.push(
-            "traces are off: the address of the collector must begin with http:// or https://"
-                .to_owned(),
-        );
-        return false;
-    }
-    true
+    let to_attribute = |(name, value)| KeyValue::new(name, value);
+    pairs.into_iter().map(to_attribute).collect()
 }
 
-fn sampler(name: Option<&str>, arg: Option<&str>, warnings: &mut Vec<String>) -> Sampler {
-    let name = name.unwrap_or("parentbased_always_on");
-    let without_prefix = name.strip_prefix("parentbased_");
-    let ratio = match without_prefix.unwrap_or(name) {
-        "always_on" => 1.0,
-        "always_off" => 0.0,
-        "traceidratio" => match arg.unwrap_or("1").parse::<f64>() {
-            Ok(ratio) if (0.0..=1.0).contains(&ratio) => ratio,
-            _ => {
-                let arg = arg.unwrap_or_default();
-                warnings.push(format!(
-                    "OTEL_TRACES_SAMPLER_ARG must be a number from 0 to 1, found {arg:?}; every \
-                     trace is recorded"
-                ));
-                1.0
-            }
-        },
-        _ => {
-            warnings.push(format!(
-                "unknown OTEL_TRACES_SAMPLER {name:?}; using parentbased_always_on. Possible \
-                 values: always_on, always_off, traceidratio, and each of them with the prefix \
-                 parentbased_"
-            ));
-            return Sampler::default();
-        }
-    };
-    Sampler {
-        is_parent_based: without_prefix.is_some(),
-        ratio,
-    }
-}
-
-impl Sampler {
-    /// Whether to record the trace of a request that arrived with the context `incoming`.
-    pub(super) fn is_sampled(self, incoming: Option<TraceContext>, trace: TraceId) -> bool {
-        match incoming {
-            Some(incoming) if self.is_parent_based => incoming.is_sampled,
-            _ if self.ratio <= 0.0 => false,
-            // The trace id decides, so that all nodes and programs decide the same for one trace.
-            _ => {
-                let sampler = SdkSampler::TraceIdRatioBased(self.ratio);
-                let result = sampler.should_sample(None, trace, "", &SpanKind::Server, &[], &[]);
-                result.decision == SamplingDecision::RecordAndSample
-            }
-        }
+fn read_span_limits(variables: &mut Variables) -> SpanLimits {
+    let default = SpanLimits::default();
+    let mut count = |name| variables.number(&[name], 0..=u32::MAX);
+    let attributes = count("OTEL_ATTRIBUTE_COUNT_LIMIT");
+    SpanLimits {
+        max_events_per_span: count("OTEL_SPAN_EVENT_COUNT_LIMIT")
+            .unwrap_or(default.max_events_per_span),
+        max_links_per_span: count("OTEL_SPAN_LINK_COUNT_LIMIT")
+            .unwrap_or(default.max_links_per_span),
+        max_attributes_per_span: count("OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT")
+            .or(attributes)
+            .unwrap_or(default.max_attributes_per_span),
+        max_attributes_per_event: count("OTEL_EVENT_ATTRIBUTE_COUNT_LIMIT")
+            .or(attributes)
+            .unwrap_or(default.max_attributes_per_event),
+        max_attributes_per_link: count("OTEL_LINK_ATTRIBUTE_COUNT_LIMIT")
+            .or(attributes)
+            .unwrap_or(default.max_attributes_per_link),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use opentelemetry::TraceId;
+    use opentelemetry_otlp::Compression;
+
     use super::*;
 
-    fn read(variables: &[(&str, &str)]) -> Settings {
-        Settings::from_env(|name| {
-            let found = variables.iter().find(|(known, _)| *known == name);
-            found.map(|(_, value)| (*value).to_owned())
-        })
-    }
-
     const ON: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://localhost:4318");
+    const TLS: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "https://localhost:4318");
 
-    #[test]
-    fn an_endpoint_enables_traces_unless_disabled() {
-        assert!(!read(&[]).is_enabled);
-        assert!(read(&[ON]).is_enabled);
-        assert!(read(&[("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://c/v1/traces")]).is_enabled);
-        assert!(!read(&[("OTEL_EXPORTER_OTLP_ENDPOINT", "  ")]).is_enabled);
-        assert!(!read(&[ON, ("OTEL_SDK_DISABLED", "TRUE")]).is_enabled);
-        assert!(!read(&[ON, ("OTEL_TRACES_EXPORTER", "none")]).is_enabled);
-        assert!(
-            read(&[ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")])
-                .warnings
-                .is_empty()
-        );
+    fn read(variables: &[(&str, &str)]) -> (Option<Settings>, Vec<String>) {
+        let environment = variables
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Settings::from_env(&environment.collect())
+    }
+
+    fn read_without_warning(variables: &[(&str, &str)]) -> Option<Settings> {
+        let (settings, warnings) = read(variables);
+        assert_eq!(warnings, [] as [&str; 0], "{variables:?}");
+        settings
+    }
+
+    /// The only warning must name the last variable.
+    fn read_with_warning(variables: &[(&str, &str)]) -> Option<Settings> {
+        let (settings, warnings) = read(variables);
+        let (name, _) = variables.last().unwrap();
+        assert_eq!(warnings.len(), 1, "{variables:?}: {warnings:?}");
+        assert!(warnings[0].contains(name), "{name}: {warnings:?}");
+        settings
     }
 
     #[test]
-    fn unsupported_settings_only_warn() {
+    fn an_endpoint_or_the_exporter_enables_traces() {
+        for variable in [
+            ON,
+            ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "HTTP://c/v1/traces"),
+            ("OTEL_TRACES_EXPORTER", "OTLP"),
+        ] {
+            assert!(read_without_warning(&[variable]).is_some(), "{variable:?}");
+        }
+        for variable in [
+            ("PATH", "/bin"),
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", "  "),
+            ("OTEL_SERVICE_NAME", "logbook"),
+            ("OTEL_METRICS_EXPORTER", "none"),
+        ] {
+            assert!(read_without_warning(&[variable]).is_none(), "{variable:?}");
+        }
+    }
+
+    #[test]
+    fn choices_ignore_letter_case() {
+        for variable in [
+            ("OTEL_SDK_DISABLED", "TRUE"),
+            ("OTEL_TRACES_EXPORTER", "NONE"),
+            ("OTEL_TRACES_SAMPLER", "ALWAYS_OFF"),
+            ("OTEL_TRACES_SAMPLER", "always_off\r"),
+        ] {
+            let settings = read_without_warning(&[ON, variable]);
+            assert!(settings.is_none(), "{variable:?}");
+        }
+        let settings = read_without_warning(&[
+            ON,
+            ("OTEL_SDK_DISABLED", "False"),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "HTTP/Protobuf"),
+            ("OTEL_EXPORTER_OTLP_COMPRESSION", "GZIP"),
+            ("OTEL_PROPAGATORS", "TraceContext"),
+            ("OTEL_TRACES_SAMPLER", "ParentBased_Always_Off"),
+        ]);
+        let settings = settings.unwrap();
+        assert_eq!(settings.collector.compression, Some(Compression::Gzip));
+        assert!(!settings.sampler.is_sampled(None, TraceId::from(1)));
+    }
+
+    #[test]
+    fn an_impossible_connection_turns_traces_off_and_names_its_variable() {
         for variables in [
-            vec![ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")],
-            vec![("OTEL_EXPORTER_OTLP_ENDPOINT", "collector:4318")],
+            [ON, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")],
+            [ON, ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/json")],
+            [ON, ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "collector:4318")],
+            [TLS, ("OTEL_EXPORTER_OTLP_CLIENT_KEY", "key.pem")],
+            [TLS, ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "node.pem")],
         ] {
-            let settings = read(&variables);
-            assert!(!settings.is_enabled);
-            assert!(
-                settings.warnings[0].starts_with("traces are off"),
-                "{settings:?}"
-            );
+            assert!(read_with_warning(&variables).is_none(), "{variables:?}");
         }
-        for (name, arg) in [
-            ("traceidratio", "2"),
-            ("traceidratio", "x"),
-            ("jaeger_remote", "1"),
-        ] {
-            let variables = [
-                ON,
-                ("OTEL_TRACES_SAMPLER", name),
-                ("OTEL_TRACES_SAMPLER_ARG", arg),
-            ];
-            let settings = read(&variables);
-            assert!(
-                settings.is_enabled && settings.warnings.len() == 1,
-                "{settings:?}"
-            );
-            assert!(settings.sampler.is_sampled(None, TraceId::from(1)));
-        }
+        assert!(read_with_warning(&[("OTEL_TRACES_SAMPLER", "always_on")]).is_none());
     }
 
     #[test]
-    fn out_of_range_values_warn_and_use_the_default() {
-        for (name, value) in [
+    fn a_variable_without_effect_is_named_and_the_defaults_hold() {
+        for variable in [
+            ("OTEL_SDK_DISABLED", "1"),
+            ("OTEL_TRACES_EXPORTER", "otlp,zipkin"),
+            ("OTEL_METRICS_EXPORTER", "otlp"),
+            ("OTEL_PROPAGATORS", "tracecontext,b3"),
+            ("OTEL_TRACES_SAMPLER", "jaeger_remote"),
+            ("OTEL_TRACES_SAMPLER_ARG", "0"),
             ("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999"),
             ("OTEL_BSP_MAX_QUEUE_SIZE", "0"),
             ("OTEL_BSP_MAX_QUEUE_SIZE", "many"),
             ("OTEL_BSP_SCHEDULE_DELAY", "0"),
             ("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "0"),
+            ("OTEL_EXPORTER_OTLP_COMPRESSION", "zstd"),
+            ("OTEL_EXPORTER_OTLP_TIMEOUT", "10s"),
+            ("OTEL_EXPORTER_OTLP_CERTIFICATE", "ca.pem"),
+            ("OTEL_EXPORTER_OTLP_INSECURE", "true"),
+            ("OTEL_RESOURCE_ATTRIBUTES", "no-value"),
+            ("OTEL_SPAN_LINK_COUNT_LIMIT", "-1"),
+            ("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT", "100"),
+            ("OTEL_CONFIG_FILE", "otel.yaml"),
         ] {
-            let settings = read(&[ON, (name, value)]);
-            assert_eq!(settings.warnings.len(), 1, "{settings:?}");
+            let settings = read_with_warning(&[ON, variable]).unwrap();
+            assert_eq!(settings.sampler, Sampler::default());
             assert_eq!((settings.queue_spans, settings.batch_spans), (8192, 512));
             assert_eq!(settings.delay, Duration::from_secs(1));
+            assert_eq!(settings.collector.compression, None);
+            assert_eq!(settings.collector.timeout, Duration::from_secs(10));
         }
-        let settings = read(&[ON, ("OTEL_BSP_MAX_QUEUE_SIZE", "100")]);
+        for ratio in ["2", "x", "NaN"] {
+            let sampler = ("OTEL_TRACES_SAMPLER", "traceidratio");
+            let settings = read_with_warning(&[ON, sampler, ("OTEL_TRACES_SAMPLER_ARG", ratio)]);
+            assert!(settings.unwrap().sampler.is_sampled(None, TraceId::from(1)));
+        }
+    }
+
+    #[test]
+    fn the_variable_for_traces_overrides_the_general_one_unless_it_is_empty() {
+        let settings = read_without_warning(&[
+            ON,
+            ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
+            ("OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", "none"),
+            ("OTEL_EXPORTER_OTLP_HEADERS", "api-key = two%20words,"),
+            ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", ""),
+        ]);
+        let collector = settings.unwrap().collector;
+        assert_eq!(collector.compression, None);
+        assert_eq!(collector.headers["api-key"], "two words");
+    }
+
+    #[test]
+    fn a_warning_does_not_repeat_a_header() {
+        let headers = "a=1,Authorization: Bearer hunter2,b c=hunter2,d=hunter2%0A";
+        let (settings, warnings) = read(&[ON, ("OTEL_EXPORTER_OTLP_HEADERS", headers)]);
+        assert_eq!(settings.unwrap().collector.headers.len(), 1);
+        assert_eq!(warnings.len(), 3, "{warnings:?}");
+        assert!(!warnings.concat().contains("hunter2"), "{warnings:?}");
+    }
+
+    #[test]
+    fn the_shorter_timeout_counts_and_zero_means_none() {
+        let timeout = |exporter, processor| {
+            let settings = read_without_warning(&[
+                ON,
+                ("OTEL_EXPORTER_OTLP_TIMEOUT", exporter),
+                ("OTEL_BSP_EXPORT_TIMEOUT", processor),
+            ]);
+            settings.unwrap().collector.timeout
+        };
+        assert_eq!(timeout("60000", ""), Duration::from_mins(1));
+        assert_eq!(timeout("", "500"), Duration::from_millis(500));
+        assert_eq!(timeout("500", "0"), Duration::from_millis(500));
+        assert!(timeout("0", "") > Duration::from_hours(24));
+    }
+
+    #[test]
+    fn limits_apply_to_spans_and_batches() {
+        let settings = read_without_warning(&[
+            ON,
+            ("OTEL_BSP_MAX_QUEUE_SIZE", "100"),
+            ("OTEL_ATTRIBUTE_COUNT_LIMIT", "5"),
+            ("OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT", "7"),
+        ]);
+        let settings = settings.unwrap();
         assert_eq!((settings.queue_spans, settings.batch_spans), (100, 100));
-        assert!(!read(&[ON, ("OTEL_TRACES_SAMPLER", "always_off")]).is_enabled);
+        assert_eq!(settings.span_limits.max_attributes_per_span, 7);
+        assert_eq!(settings.span_limits.max_attributes_per_event, 5);
     }
 
     #[test]
-    fn the_standard_samplers_decide_as_they_are_named() {
-        let parent = |is_sampled| {
-            Some(TraceContext {
-                trace: TraceId::from(1),
-                span: 1,
-                is_sampled,
-            })
-        };
-        for (name, arg, alone, sampled, unsampled) in [
-            ("always_on", "", true, true, true),
-            ("always_off", "", false, false, false),
-            ("parentbased_always_on", "", true, true, false),
-            ("parentbased_always_off", "", false, true, false),
-            ("traceidratio", "0", false, false, false),
-            ("traceidratio", "1", true, true, true),
-            ("parentbased_traceidratio", "0", false, true, false),
+    fn a_file_that_is_no_certificate_is_named_by_its_variable() {
+        let text_file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+        let authorities = "OTEL_EXPORTER_OTLP_CERTIFICATE";
+        let certificate = ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", text_file);
+        let key = "OTEL_EXPORTER_OTLP_CLIENT_KEY";
+        for variables in [
+            vec![TLS, (authorities, "/no/such/file")],
+            vec![TLS, (authorities, text_file)],
+            vec![TLS, certificate, (key, text_file)],
+            vec![TLS, certificate, (key, "-----BEGIN hunter2")],
         ] {
-            let sampler = read(&[
-                ("OTEL_TRACES_SAMPLER", name),
-                ("OTEL_TRACES_SAMPLER_ARG", arg),
-            ])
-            .sampler;
-            let decisions = [None, parent(true), parent(false)];
-            let decisions =
-                decisions.map(|incoming| sampler.is_sampled(incoming, TraceId::from(1)));
-            assert_eq!(decisions, [alone, sampled, unsampled], "{name} {arg}");
+            let settings = read_without_warning(&variables).unwrap();
+            let error = settings.collector.client().unwrap_err().to_string();
+            let (name, _) = variables.last().unwrap();
+            assert!(error.contains(name), "{error}");
+            assert!(!error.contains("hunter2"), "{error}");
         }
-    }
-
-    #[test]
-    fn a_ratio_records_about_that_share_of_traces() {
-        let sampler = Sampler {
-            is_parent_based: true,
-            ratio: 0.01,
-        };
-        let random = bitacora_os::random::Random::from_seed(3);
-        let trace = || TraceId::from_bytes(random.next_bytes16());
-        let recorded = (0..100_000)
-            .filter(|_| sampler.is_sampled(None, trace()))
-            .count();
-        assert!((800..1200).contains(&recorded), "{recorded}");
     }
 }
