@@ -13,6 +13,23 @@ use support::process::command;
 use support::{BITACORA, WAIT_TIMEOUT, eventually};
 
 #[test]
+fn the_binary_has_the_options_of_its_allocator() {
+    let output = command(BITACORA)
+        .arg("--version")
+        .env("_RJEM_MALLOC_CONF", "stats_print:true")
+        .output()
+        .unwrap();
+    let statistics = String::from_utf8(output.stderr).unwrap();
+    for option in [
+        "opt.narenas: 1\n",
+        "opt.dirty_decay_ms: 1000 ",
+        "opt.lg_extent_max_active_fit: 32\n",
+    ] {
+        assert!(statistics.contains(option), "{option}: {statistics}");
+    }
+}
+
+#[test]
 fn the_first_node_leads_again_when_up_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
