@@ -56,6 +56,13 @@ fn the_response_header_names_the_member_that_received_the_request() {
 }
 
 #[test]
+fn an_empty_cluster_has_a_size_by_which_etcdctl_can_divide() {
+    let cluster = Cluster::start(1, &[]);
+    let (status, _) = call_ok(&cluster.nodes[0], "maintenance/status", &json!({}));
+    assert_eq!(status["dbSize"], "4096");
+}
+
+#[test]
 fn revision_etag_and_log_index_are_the_same_number_in_both_apis() {
     let cluster = Cluster::start_three();
     let [leader, follower] =

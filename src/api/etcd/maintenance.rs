@@ -37,6 +37,8 @@ use crate::store::{Consistency, ErrorCode, SpaceLevel, Store};
 /// progress of watches from 3.5.13 on.
 const VERSION: &str = "3.5.30";
 const CLUSTER_VERSION: &str = "3.5.0";
+/// One page, which an empty etcd has too. etcdctl 3.6 divides by the size.
+const DB_MIN_BYTES: u64 = 4096;
 /// Maximum body of a request that needs no token.
 const AUTHENTICATE_MAX_BYTES: u64 = 4 << 10;
 
@@ -61,7 +63,8 @@ pub(super) async fn status(call: Call, _: Empty) -> Result<Reply<StatusResponse>
         .map_or(0, |leader| leader.node.get());
     let own_id = store.identity().node;
     let usage = store.storage_usage();
-    let size = to_i64(store.state_bytes() + usage.value_table_bytes + usage.history_table_bytes);
+    let size_bytes = store.state_bytes() + usage.value_table_bytes + usage.history_table_bytes;
+    let size = to_i64(size_bytes.max(DB_MIN_BYTES));
     Ok(Reply::new(StatusResponse {
         header: Some(call.header()),
         version: VERSION.to_owned(),
