@@ -40,7 +40,7 @@ const ERROR_MAX_WORDS: usize = 100;
 
 /// Pairs of a symptom in the text of an error, and the advice for it. The text is searched because
 /// `object_store` has no types for these errors.
-const ADVICE: [(&str, &str); 6] = [
+const ADVICE: [(&str, &str); 7] = [
     (
         "scheme is not allowed",
         "An http:// endpoint needs AWS_ALLOW_HTTP=true, or the same variable of its provider",
@@ -65,6 +65,10 @@ const ADVICE: [(&str, &str); 6] = [
         "invalid path",
         "An object whose name has an empty part or a control character prevents the listing: move it \
          out of the folder",
+    ),
+    (
+        "?delete ",
+        "If the store does not implement DeleteObjects, set AWS_DISABLE_BULK_DELETE=true",
     ),
 ];
 
@@ -413,12 +417,39 @@ impl Drop for Multipart<'_> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
     use super::*;
 
     #[tokio::test]
     async fn a_task_may_drop_a_bucket() {
         let stop = bitacora_tasks::Tasks::new().stop_token();
         drop(Bucket::connect(Provider::S3, "bucket", "folder", &stop).unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_store_that_cannot_delete_in_bulk_gets_advice() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let store = AmazonS3Builder::new()
+            .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
+            .with_allow_http(true)
+            .with_bucket_name("bucket")
+            .with_access_key_id("id")
+            .with_secret_access_key("key");
+        bitacora_security::install_crypto_provider();
+        let store = store.build().unwrap();
+        let refuse = async {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            connection.read_u8().await.unwrap();
+            let response = b"HTTP/1.1 405 Method Not Allowed\r\nContent-Length: 0\r\n\r\n";
+            connection.write_all(response).await.unwrap();
+            connection
+        };
+        let mut deletes = store.delete_stream(stream::iter([Ok(Path::from("old"))]).boxed());
+        let (_connection, deleted) = tokio::join!(refuse, deletes.next());
+        let message = io_error(&deleted.unwrap().unwrap_err()).to_string();
+        assert!(message.contains("AWS_DISABLE_BULK_DELETE"), "{message}");
     }
 
     #[test]
