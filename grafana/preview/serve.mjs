@@ -21,6 +21,7 @@ const TYPES = {
 /** Prefixes of request paths, and the folder or file for each. The first match is used. */
 const places = (dashboards) => [
     ['/dashboards/', dashboards],
+    ['/datasources.yml', join(HERE, '../provisioning/datasources/datasources.yml')],
     ['/public/build/img/', join(HERE, 'node_modules/@grafana/ui/dist/public/img')],
     ['/public/fonts/inter/', join(HERE, 'node_modules/inter-ui/web')],
     [

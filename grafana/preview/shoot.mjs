@@ -8,7 +8,7 @@ import { dashboardNames, DASHBOARDS, serve } from './serve.mjs';
 
 const WIDTH = 1366;
 const SCREEN_HEIGHT = 768;
-const PATIENCE_MS = 60_000;
+const PATIENCE_MS = 120_000;
 const run = promisify(execFile);
 
 const [prometheus, out, minutes] = process.argv.slice(2);
@@ -30,11 +30,15 @@ const size = (page, height) =>
 
 async function finished(page) {
     const end = Date.now() + PATIENCE_MS;
+    let before;
     while (Date.now() < end) {
         const preview = await evaluate(page, 'window.preview');
         if (preview?.failure) throw new Error(`the page failed: ${preview.failure}`);
-        if (preview) return preview;
-        await new Promise((resolve) => setTimeout(resolve, 200));
+        // Icons arrive after the panels, so wait until the page has stopped changing.
+        const length = preview && (await evaluate(page, 'document.body.innerHTML.length'));
+        if (preview && length === before) return preview;
+        before = length;
+        await new Promise((resolve) => setTimeout(resolve, 500));
     }
     throw new Error(`the page was not ready in ${PATIENCE_MS / 1000} s`);
 }
@@ -100,7 +104,6 @@ try {
     for (const name of names) {
         const address = new URLSearchParams({ dashboard: name });
         if (minutes) address.set('minutes', minutes);
-        if (process.env.OPEN) address.set('open', '1');
         const file = join(out, `${name}.png`);
         const { height, findings } = await shoot(
             await chromium.page(),

@@ -19,12 +19,12 @@ export async function loadAnnotations(page: Page): Promise<Annotation[]> {
 }
 
 async function ask(query: AnnotationQuery, page: Page): Promise<Annotation[]> {
-    const expr = query.expr ?? query.target?.expr;
-    if (!expr) return [];
-    const step = Math.max(
-        rangeUtil.intervalToMs(query.step || query.target?.interval || '60s'),
-        1000,
-    );
+    const { expr, step: minStep = '60s' } = query;
+    if (!expr) throw new Error(`the annotation ${query.name} has no expr`);
+    const step = rangeUtil.calculateInterval(page.range, window.innerWidth, minStep).intervalMs;
+    // Grafana joins points that are one `minStep` apart, even if the query has longer steps. So in a
+    // long time range, a region falls into points (grafana/grafana#63687).
+    const joinedWithin = rangeUtil.intervalToMs(minStep);
     const [from, to] = [page.range.from.valueOf(), page.range.to.valueOf()];
     const color = page.theme.visualization.getColorByName(query.iconColor);
     const out: Annotation[] = [];
@@ -42,7 +42,7 @@ async function ask(query: AnnotationQuery, page: Page): Promise<Annotation[]> {
             );
         let last: Annotation | undefined;
         for (const time of times) {
-            if (last && time - last.to <= step) last.to = time;
+            if (last && time - last.to <= joinedWithin) last.to = time;
             else out.push((last = { title, color, from: time, to: time }));
         }
     }

@@ -9,8 +9,6 @@ export interface Target {
     instant?: boolean;
     range?: boolean;
     exemplar?: boolean;
-    interval?: string;
-    hide?: boolean;
 }
 
 export interface Panel {
@@ -23,25 +21,14 @@ export interface Panel {
     fieldConfig?: FieldConfigSource;
     options?: any;
     transformations?: DataTransformerConfig[];
-    transparent?: boolean;
-    interval?: string;
-    maxDataPoints?: number;
-    timeFrom?: string;
-    repeat?: string;
-    repeatDirection?: 'h' | 'v';
-    maxPerRow?: number;
     collapsed?: boolean;
-    panels?: Panel[];
-    /** The preview sets this on copies of a repeated panel: the value of the repeated variable. */
-    repeatValue?: { name: string; text: string; value: string };
 }
 
 export interface Variable {
     name: string;
     label?: string;
-    type: 'datasource' | 'query' | 'custom' | 'constant' | 'interval' | 'textbox' | 'adhoc';
-    query?: string | { query: string };
-    definition?: string;
+    type: string;
+    query: string;
     regex?: string;
     sort?: number;
     multi?: boolean;
@@ -57,10 +44,8 @@ export interface AnnotationQuery {
     builtIn?: number;
     iconColor: string;
     expr?: string;
-    target?: { expr?: string; interval?: string };
     step?: string;
     titleFormat?: string;
-    textFormat?: string;
     useValueForTime?: boolean | string;
 }
 
@@ -82,7 +67,9 @@ export interface Dashboard {
 export interface PanelData {
     series: DataFrame[];
     exemplars: Exemplar[];
-    step: number;
+    /** The panel's settings, with Grafana's defaults. */
+    options: any;
+    fieldConfig: FieldConfigSource;
 }
 
 export interface Exemplar {
@@ -116,64 +103,4 @@ export function boxOf(panel: Panel, pageWidth: number): Box {
 
 export function gridHeight(panels: Panel[]): number {
     return Math.max(0, ...panels.map((p) => p.gridPos.y + p.gridPos.h)) * (CELL + GAP);
-}
-
-/** Opens collapsed rows: puts their panels back and moves the panels below them down. */
-export function openRows(panels: Panel[]): Panel[] {
-    const out: Panel[] = [];
-    let shift = 0;
-    for (const panel of panels) {
-        const y = panel.gridPos.y + shift;
-        out.push({ ...panel, collapsed: false, panels: [], gridPos: { ...panel.gridPos, y } });
-        const inner = panel.collapsed ? (panel.panels ?? []) : [];
-        if (inner.length === 0) continue;
-        const first = Math.min(...inner.map((p) => p.gridPos.y));
-        const end = Math.max(...inner.map((p) => p.gridPos.y + p.gridPos.h));
-        for (const p of inner) {
-            out.push({ ...p, gridPos: { ...p.gridPos, y: y + 1 + p.gridPos.y - first } });
-        }
-        shift += end - first;
-    }
-    return out;
-}
-
-/**
- * Copies each repeated panel for every value of its variable, side by side or one below the other.
- */
-export function repeatPanels(
-    panels: Panel[],
-    valuesOf: (variable: string) => Array<{ text: string; value: string }>,
-): Panel[] {
-    const out: Panel[] = [];
-    let shift = 0;
-    for (const panel of panels) {
-        const moved = { ...panel, gridPos: { ...panel.gridPos, y: panel.gridPos.y + shift } };
-        const values = panel.repeat && panel.type !== 'row' ? valuesOf(panel.repeat) : [];
-        if (values.length === 0) {
-            out.push(moved);
-            continue;
-        }
-        const { x, y, w, h } = moved.gridPos;
-        const across =
-            panel.repeatDirection === 'v' ? 1 : Math.min(values.length, panel.maxPerRow ?? 4);
-        values.forEach((v, i) => {
-            const gridPos =
-                across === 1
-                    ? { x, y: y + i * h, w, h }
-                    : {
-                          x: (i % across) * (24 / across),
-                          y: y + Math.floor(i / across) * h,
-                          w: 24 / across,
-                          h,
-                      };
-            out.push({
-                ...moved,
-                gridPos,
-                id: panel.id * 1000 + i,
-                repeatValue: { name: panel.repeat!, ...v },
-            });
-        });
-        shift += (Math.ceil(values.length / across) - 1) * h;
-    }
-    return out;
 }

@@ -5,56 +5,64 @@ import {
     DataFrame,
     DataFrameType,
     FieldType,
-    formatLabels,
     renderLegendFormat,
 } from '@grafana/data';
 import { Target } from './dashboard';
-import { Labels, Sample, Series } from './prometheus';
+import { Labels, Series } from './prometheus';
 
 const number = (text: string): number =>
     text === '+Inf' ? Infinity : text === '-Inf' ? -Infinity : Number(text);
 
-/** In a graph, NaN is a gap. A single value shows it as NaN. */
-const valueOf = ([, text]: Sample, only: boolean): number | null =>
-    text === 'NaN' && !only ? null : number(text);
-
-function legendOf(target: Target, labels: Labels): string | undefined {
-    if (target.legendFormat === '__auto') return undefined;
-    if (target.legendFormat) return renderLegendFormat(target.legendFormat, labels);
-    const { __name__: name = '', ...rest } = labels;
-    return `${name}${formatLabels(rest)}` || target.expr;
+export interface Answer {
+    target: Target;
+    found: Series[];
+    step: number;
 }
 
-/** One frame for each series: a time field and a value field. */
-export function seriesFrames(target: Target, found: Series[], step: number): DataFrame[] {
-    return found.map(({ metric, values }) => {
-        const name = legendOf(target, metric);
-        const { __name__: _, ...labels } = metric;
-        return createDataFrame({
+/** The frames of all queries of a panel. An empty result is a frame without fields. */
+export function framesOf(answers: Answer[]): DataFrame[] {
+    // Only queries with rows count for the names of the columns (grafana/grafana#57855).
+    const ofSeveral = answers.filter(({ found }) => found.length > 0).length > 1;
+    return answers.flatMap(({ target, found, step }) => {
+        if (found.length === 0) return createDataFrame({ refId: target.refId, fields: [] });
+        return target.format === 'table'
+            ? tableFrame(target, found, ofSeveral)
+            : seriesFrames(target, found, step);
+    });
+}
+
+/** One frame for each series. The legend names the value field, not the frame. */
+function seriesFrames(target: Target, found: Series[], step: number): DataFrame[] {
+    return found.map(({ metric, values }) =>
+        createDataFrame({
             refId: target.refId,
-            name: name ?? (Object.keys(labels).length === 0 ? target.expr : undefined),
-            meta: { type: DataFrameType.TimeSeriesMulti },
+            meta: { type: DataFrameType.TimeSeriesMulti, typeVersion: [0, 1] },
             fields: [
                 {
                     name: 'Time',
                     type: FieldType.time,
-                    values: values.map(([t]) => t * 1000),
+                    values: values.map(([time]) => time * 1000),
                     config: { interval: step },
                 },
                 {
-                    name: 'Value',
+                    name: metric.__name__ ?? 'Value',
                     type: FieldType.number,
-                    labels,
-                    values: values.map((v) => valueOf(v, values.length === 1)),
-                    config: { displayNameFromDS: name },
+                    labels: metric,
+                    values: values.map(([, value]) => number(value)),
+                    config: { displayNameFromDS: legendOf(target, metric) },
                 },
             ],
-        });
-    });
+        }),
+    );
+}
+
+function legendOf({ legendFormat }: Target, labels: Labels): string | undefined {
+    if (!legendFormat || legendFormat === '__auto') return undefined;
+    return renderLegendFormat(legendFormat, labels);
 }
 
 /** One frame for each query: a row for each sample, a column for each label. */
-export function tableFrame(target: Target, found: Series[], ofSeveral: boolean): DataFrame {
+function tableFrame(target: Target, found: Series[], ofSeveral: boolean): DataFrame {
     const names = [...new Set(found.flatMap((s) => Object.keys(s.metric)))].sort();
     const rows = found.flatMap((s) => s.values.map((sample) => ({ labels: s.metric, sample })));
     return createDataFrame({

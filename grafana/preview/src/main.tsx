@@ -1,14 +1,14 @@
-// The page. `?dashboard=NAME&minutes=30&var-cluster=...&open=1` draws one dashboard. `window.preview`
-// tells when the page is complete, and which panels were empty or failed.
-import { createTheme, ThemeContext } from '@grafana/data';
+// The page. `?dashboard=NAME&minutes=30&var-cluster=...` draws one dashboard. `window.preview` tells
+// when the page is complete, and which panels were empty or failed.
+import { createTheme, rangeUtil, ThemeContext } from '@grafana/data';
 import { GlobalStyles, PortalContainer } from '@grafana/ui';
 import { createRoot } from 'react-dom/client';
 import { Annotation, loadAnnotations } from './annotations';
-import { boxOf, Dashboard, gridHeight, openRows, Panel, repeatPanels } from './dashboard';
+import { boxOf, Dashboard, gridHeight, Panel } from './dashboard';
 import { load, Page } from './data';
 import { Header } from './header';
 import { Finding, findingOf, Outcome, PanelView } from './panel';
-import { scrapeInterval } from './prometheus';
+import { refuseUnsupported } from './supported';
 import { lastMinutes, minutesOf } from './time';
 import { Variables } from './variables';
 
@@ -20,7 +20,6 @@ declare global {
 }
 
 const MARGIN = 16;
-const PADDING = 16;
 
 const address = new URLSearchParams(location.search);
 const pageWidth = document.documentElement.clientWidth - 2 * MARGIN;
@@ -34,6 +33,14 @@ async function fonts() {
     for (const face of faces) document.fonts.add(await face.load());
 }
 
+/** The scrape interval that the provisioning tells Grafana, in milliseconds. */
+async function scrapeInterval(): Promise<number> {
+    const provisioning = await (await fetch('/datasources.yml')).text();
+    const found = /^\s*timeInterval: (\w+)$/m.exec(provisioning);
+    if (!found) throw new Error('the data source has no timeInterval');
+    return rangeUtil.intervalToMs(found[1]);
+}
+
 async function openPage(): Promise<{ page: Page; minutes: number; panels: Panel[] }> {
     const dashboard: Dashboard = await (await fetch(`/dashboards/${address.get('dashboard')}.json`)).json();
     const minutes = Number(address.get('minutes')) || minutesOf(dashboard.time.from);
@@ -41,18 +48,15 @@ async function openPage(): Promise<{ page: Page; minutes: number; panels: Panel[
     const range = lastMinutes(minutes, Math.floor(Date.now() / 1000) * 1000);
     const variables = await Variables.of(dashboard, range, address);
     const theme = createTheme({ colors: { mode: 'dark' } });
-    const visible = address.get('open') ? openRows(dashboard.panels) : dashboard.panels;
-    const panels = repeatPanels(visible, (name) =>
-        variables.valuesOf(name).map((v) => ({ text: v, value: v })),
-    );
+    const { panels } = dashboard;
     return { page: { dashboard, variables, range, scrape, theme }, minutes, panels };
 }
 
 async function outcomeOf(panel: Panel, page: Page): Promise<Outcome> {
-    if (panel.type === 'row' || panel.type === 'text')
-        return { data: { series: [], exemplars: [], step: 0 } };
     try {
-        return { data: await load(panel, boxOf(panel, pageWidth).width - PADDING, page) };
+        refuseUnsupported(panel);
+        if (panel.type === 'row') return {};
+        return { data: await load(panel, boxOf(panel, pageWidth).width, page) };
     } catch (error) {
         return { error: String((error as Error).message ?? error) };
     }
@@ -99,7 +103,8 @@ async function main() {
         loadAnnotations(page),
     ]);
     const root = document.getElementById('root')!;
-    createRoot(root).render(
+    let crash: unknown;
+    createRoot(root, { onUncaughtError: (error) => (crash = error) }).render(
         <View
             page={page}
             minutes={minutes}
@@ -109,9 +114,10 @@ async function main() {
         />,
     );
     await settled();
+    if (crash) throw crash;
     const findings = panels
         .map((p, i) => findingOf(p, outcomes[i]))
-        .filter((_, i) => panels[i].type !== 'row');
+        .filter(({ state }, i) => panels[i].type !== 'row' || state === 'error');
     window.preview = { height: root.scrollHeight, findings };
 }
 

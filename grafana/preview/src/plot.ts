@@ -1,8 +1,25 @@
-// An empty Grafana plot with a time axis, for the panels that the preview draws itself.
-import { GrafanaTheme2, TimeRange } from '@grafana/data';
+// What the panels with a time axis share: gaps in their data, and an empty plot to draw on.
+import {
+    applyNullInsertThreshold,
+    DataFrame,
+    GrafanaTheme2,
+    nullToValue,
+    TimeRange,
+} from '@grafana/data';
 import { AxisPlacement, ScaleDirection, ScaleOrientation, VisibilityMode } from '@grafana/schema';
 import { UPlotConfigBuilder } from '@grafana/ui';
 import uPlot from 'uplot';
+
+/** The frames that have rows, with null for each missing step, or `noValue` if that is a number. */
+export function withGaps(series: DataFrame[], range: TimeRange): DataFrame[] {
+    const bounds = {
+        refFieldPseudoMin: range.from.valueOf(),
+        refFieldPseudoMax: range.to.valueOf(),
+    };
+    return series
+        .filter((frame) => frame.length > 0)
+        .map((frame) => nullToValue(applyNullInsertThreshold({ frame, ...bounds })));
+}
 
 export interface Rows {
     /** The vertical scale runs from 0 to this. */

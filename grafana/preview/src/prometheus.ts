@@ -57,21 +57,3 @@ export function queryExemplars(query: string, from: number, to: number): Promise
 export function series(match: string, from: number, to: number): Promise<Labels[]> {
     return get('series', { 'match[]': match, start: from / 1000, end: to / 1000 });
 }
-
-export function labelValues(label: string, from: number, to: number): Promise<string[]> {
-    return get(`label/${encodeURIComponent(label)}/values`, { start: from / 1000, end: to / 1000 });
-}
-
-/**
- * The shortest scrape interval of all targets, in milliseconds. A data source would use this value.
- */
-export async function scrapeInterval(): Promise<number> {
-    const { activeTargets } = await get<{
-        activeTargets: Array<{ scrapeInterval: string; labels: Labels }>;
-    }>('targets');
-    const all = activeTargets.map((t) => {
-        const found = /^(?:(\d+)m)?(?:(\d+)s)?$/.exec(t.scrapeInterval);
-        return found ? (Number(found[1] ?? 0) * 60 + Number(found[2] ?? 0)) * 1000 : 15_000;
-    });
-    return all.length > 0 ? Math.min(...all) : 15_000;
-}

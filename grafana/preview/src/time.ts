@@ -13,7 +13,8 @@ export function lastMinutes(minutes: number, now: number): TimeRange {
 /** `now-30m` -> 30. The preview supports only ranges that end now. */
 export function minutesOf(from: string): number {
     const found = /^now-(.+)$/.exec(from);
-    return found ? rangeUtil.intervalToMs(found[1]) / 60_000 : 30;
+    if (!found) throw new Error(`the preview does not implement the time ${from}`);
+    return rangeUtil.intervalToMs(found[1]) / 60_000;
 }
 
 export function describeMinutes(minutes: number): string {
@@ -30,16 +31,10 @@ export interface Steps {
     rateInterval: number;
 }
 
-/** `minStep` and `scrape` in milliseconds; `points` is the width of the panel in pixels. */
-export function stepsFor(
-    range: TimeRange,
-    points: number,
-    scrape: number,
-    minStep?: number,
-): Steps {
-    const least = minStep ?? scrape;
-    const { intervalMs } = rangeUtil.calculateInterval(range, points, `${least}ms`);
+/** `scrape` is in milliseconds; `points` is the width of the panel in pixels. */
+export function stepsFor(range: TimeRange, points: number, scrape: number): Steps {
+    const { intervalMs } = rangeUtil.calculateInterval(range, points, `${scrape}ms`);
     const span = range.to.valueOf() - range.from.valueOf();
     const interval = Math.max(intervalMs, Math.ceil(span / MOST_POINTS / 1000) * 1000);
-    return { interval, rateInterval: Math.max(interval + least, 4 * least) };
+    return { interval, rateInterval: Math.max(interval + scrape, 4 * scrape) };
 }

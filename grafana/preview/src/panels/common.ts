@@ -1,14 +1,12 @@
 // The properties that all panel types receive.
-import { FieldType, TimeRange } from '@grafana/data';
+import { FieldType } from '@grafana/data';
 import { Annotation } from '../annotations';
-import { Panel, PanelData } from '../dashboard';
+import { PanelData } from '../dashboard';
 import { Page } from '../data';
 
 export interface PanelProps {
-    panel: Panel;
     data: PanelData;
     page: Page;
-    range: TimeRange;
     annotations: Annotation[];
     width: number;
     height: number;

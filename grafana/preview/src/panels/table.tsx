@@ -1,21 +1,22 @@
 // Table: Grafana's TableNG.
 import { TableNG } from '@grafana/ui/unstable';
-import { fieldConfigOf } from '../fields';
 import { PanelProps } from './common';
+import { Message } from './message';
 
-export function TablePanel({ panel, data, range, width, height }: PanelProps) {
-    const options = panel.options ?? {};
-    const frame = data.series[options.frameIndex ?? 0] ?? data.series[0];
+export function TablePanel({ data, page, width, height }: PanelProps) {
+    const { options, fieldConfig } = data;
+    const frame = data.series[options.frameIndex];
+    if (!frame?.fields.length) return <Message text="No data" />;
     return (
         <TableNG
             data={frame}
             width={width}
             height={height}
-            noHeader={options.showHeader === false}
+            noHeader={!options.showHeader}
             sortBy={options.sortBy}
             cellHeight={options.cellHeight}
-            timeRange={range}
-            fieldConfig={fieldConfigOf(panel)}
+            timeRange={page.range}
+            fieldConfig={fieldConfig}
             structureRev={1}
             enableVirtualization={false}
             disableKeyboardEvents

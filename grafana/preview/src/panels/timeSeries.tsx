@@ -1,32 +1,11 @@
 // Time series: Grafana's TimeSeries, with our annotations and exemplars on top.
-import { applyNullInsertThreshold, DataFrame, TimeRange } from '@grafana/data';
 import { TimeSeries } from '@grafana/ui';
-import { LegendDisplayMode } from '@grafana/schema';
 import { useMemo } from 'react';
 import { Exemplar } from '../dashboard';
 import { Dot, Marks } from '../marks';
+import { withGaps } from '../plot';
 import { PanelProps } from './common';
-
-const LEGEND = {
-    displayMode: LegendDisplayMode.List,
-    placement: 'bottom',
-    showLegend: true,
-    calcs: [],
-};
-
-/**
- * Ends a line where its series has no points for longer than one step. The library does this only
- * for the first series.
- */
-function withGaps(series: DataFrame[], range: TimeRange): DataFrame[] {
-    return series.map((frame) =>
-        applyNullInsertThreshold({
-            frame,
-            refFieldPseudoMin: range.from.valueOf(),
-            refFieldPseudoMax: range.to.valueOf(),
-        }),
-    );
-}
+import { Message } from './message';
 
 interface Line {
     refId?: string;
@@ -43,16 +22,10 @@ function colorOf(exemplar: Exemplar, lines: Line[]): string | undefined {
     )?.color;
 }
 
-export function TimeSeriesPanel({
-    panel,
-    data,
-    page,
-    range,
-    annotations,
-    width,
-    height,
-}: PanelProps) {
+export function TimeSeriesPanel({ data, page, annotations, width, height }: PanelProps) {
+    const { range } = page;
     const frames = useMemo(() => withGaps(data.series, range), [data]);
+    if (frames.length === 0) return <Message text={data.fieldConfig.defaults.noValue ?? 'No data'} />;
     const dots = (yScale: string, lines: Line[]): Dot[] =>
         data.exemplars.map((e) => ({
             time: e.time,
@@ -71,11 +44,11 @@ export function TimeSeriesPanel({
             width={width}
             height={height}
             structureRev={1}
-            legend={{ ...LEGEND, ...panel.options?.legend }}
+            legend={data.options.legend}
         >
             {(config) => {
                 const lines = config.getSeries().flatMap(({ props }): Line[] => {
-                    const frame = data.series[props.dataFrameFieldIndex?.frameIndex ?? 0];
+                    const frame = frames[props.dataFrameFieldIndex?.frameIndex ?? 0];
                     if (!frame || !props.lineColor) return [];
                     const labels = frame.fields.find((f) => f.labels)?.labels ?? {};
                     return [{ refId: frame.refId, labels, color: props.lineColor }];
