@@ -6,6 +6,7 @@ import pathlib
 import shutil
 import string
 import subprocess
+import tempfile
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -81,11 +82,15 @@ class Prometheus(Process):
         return float(result[0]["value"][1]) if result else None
 
 
-def overview_panel(title):
-    """The JSON of a panel of the overview."""
-    panels = observability.dashboards()["overview"]["panels"]
+def dashboard_panel(dashboard, title):
+    """The JSON of a panel."""
+    panels = observability.dashboards()[dashboard]["panels"]
     (found,) = (panel for panel in panels if panel["title"] == title)
     return found
+
+
+def overview_panel(title):
+    return dashboard_panel("overview", title)
 
 
 def with_default_variables(expr):
@@ -102,3 +107,23 @@ def draw_dashboards(url, directory, first_screen_name=None):
         return
     subprocess.check_call(command, env=os.environ | {"FIRST_SCREEN": "overview"})
     (directory / "overview.png").rename(directory / f"overview-{first_screen_name}.png")
+
+
+def draw_timelines(url, directory, name):
+    """Draws the top row of the overview and the timelines of all dashboards as timelines-NAME.png."""
+    dashboards = observability.dashboards()
+    tiles = [panel for panel in dashboards["overview"]["panels"] if panel["gridPos"]["y"] == 0]
+    panels = [panel for dashboard in dashboards.values() for panel in dashboard["panels"]]
+    timelines = [panel for panel in panels if panel["type"] == "state-timeline"]
+    top, height = tiles[0]["gridPos"]["h"], 6
+    for n, panel in enumerate(timelines):
+        panel["id"] = len(panels) + n
+        panel["gridPos"] = {"x": 0, "y": top + n * height, "w": 24, "h": height}
+    page = dashboards["overview"] | {
+        "title": "The timelines of the three dashboards",
+        "panels": tiles + timelines,
+    }
+    with tempfile.TemporaryDirectory() as source:
+        pathlib.Path(source, f"timelines-{name}.json").write_text(json.dumps(page))
+        command = [ROOT / "grafana/preview/shoot", url, directory]
+        subprocess.check_call(command, env=os.environ | {"DASHBOARDS": source})

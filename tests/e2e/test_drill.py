@@ -1,10 +1,11 @@
-"""The drill: stops and starts nodes, and compares the tiles of the overview with the truth.
+"""The drill: stops and starts nodes, and compares the tiles and timelines with the truth.
 
 The truth is what the API says and what this test has counted itself. Prometheus has the intervals of
 the Compose stack. The steps run in order on one cluster. After each, all tiles must become true
 together. In between, no total may fall.
 
-BITACORA_DRILL_PICTURES  a directory for a picture of the first screen after each step
+BITACORA_DRILL_PICTURES  a directory for a picture of the first screen after each step, and
+                         of the timelines after a stopped node and a lost quorum
 """
 
 import collections
@@ -20,7 +21,14 @@ import time
 import pytest
 
 from cluster import ROOT, Cluster, Node, eventually
-from prometheus import Prometheus, draw_dashboards, overview_panel, with_default_variables
+from prometheus import (
+    Prometheus,
+    dashboard_panel,
+    draw_dashboards,
+    draw_timelines,
+    overview_panel,
+    with_default_variables,
+)
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -36,6 +44,8 @@ WINDOW_S = 300
 MISSES_PER_SCRAPE = 55
 # The lag of the backups grows between two scrapes too.
 BACKUP_LAG_TOLERANCE_S = 7
+# A shorter state has no room for its name in a picture.
+READABLE_STATE_S = 20
 WARNING_COLOURS = {"orange", "red", "dark-red"}
 MISSES = re.compile(r'^bitacora_heartbeat_misses_total\{peer="(\w+)".* (\d+)$', re.M)
 
@@ -99,6 +109,16 @@ class Screen:
 
     def values(self, title, label, query=0):
         return {row.labels.get(label): row.value for row in self.rows(title, query)}
+
+    def states(self, dashboard, title):
+        """The name of each node's current state in a timeline."""
+        panel = dashboard_panel(dashboard, title)
+        (mapping,) = panel["fieldConfig"]["defaults"]["mappings"]
+        expr = with_default_variables(panel["targets"][0]["expr"])
+        return {
+            series["metric"]["instance"]: mapping["options"][series["value"][1]]["text"]
+            for series in self.prometheus.api("query", query=expr, time=self.time)["result"]
+        }
 
     def value(self, title):
         """The only number of a tile, or None."""
@@ -180,6 +200,7 @@ class Drill:
         leader = self.cluster.leader()
         comparisons = [
             self.compare_leadership(screen, leader),
+            self.compare_timelines(screen, leader),
             self.compare_acks(screen, leader),
             self.compare_misses(screen, leader),
             self.compare_writes(screen),
@@ -208,8 +229,19 @@ class Drill:
         cluster = get_json(leader, "/v1/cluster")
         yield "the API's quorum", bool(cluster["writable"]), spare >= 0
         yield "Quorum", screen.value("Quorum"), spare
-        leaders = [leader.name] if spare >= 0 else []
+        leaders = [leader.name] if spare >= 0 else ["none"]
         yield "Leader", list(screen.values("Leader", "instance")), leaders
+
+    def compare_timelines(self, screen, leader):
+        def each_node(if_running):
+            return {node.name: if_running for node in self.running()} | down
+
+        down = dict.fromkeys(self.stopped, "down")
+        roles = each_node("follower") | {leader.name: "leader"}
+        ready = roles if len(self.running()) >= QUORUM else each_node("no leader")
+        yield "Nodes", screen.states("overview", "Nodes"), each_node("up")
+        yield "Role of each node", screen.states("replication", "Role of each node"), roles
+        yield "Ready to serve", screen.states("node", "Ready to serve"), ready
 
     def compare_acks(self, screen, leader):
         entries = {node.name: len(records(node)) for node in self.running()} | self.stopped
@@ -300,6 +332,16 @@ class Drill:
             if directory := os.environ.get("BITACORA_DRILL_PICTURES"):
                 draw_dashboards(self.prometheus.url, ROOT / directory, step)
 
+    def draw_timelines(self, step):
+        if not (directory := os.environ.get("BITACORA_DRILL_PICTURES")):
+            return
+        long_down = f"count(max_over_time(up[{READABLE_STATE_S}s]) == 0)"
+        wait_until(
+            "the states are readable",
+            lambda: self.prometheus.value(long_down) == len(self.stopped),
+        )
+        draw_timelines(self.prometheus.url, ROOT / directory, step)
+
     def check_statuses(self, *statuses):
         """Waits until the graph of the requests has a line for each of these statuses."""
 
@@ -357,6 +399,7 @@ def test_stop_a_follower(drill):
     drill.stop(drill.follower())
     drill.write_through_each_node()
     drill.check("2-follower-stopped")
+    drill.draw_timelines("2-follower-stopped")
 
 
 def test_start_the_follower(drill):
@@ -378,6 +421,7 @@ def test_stop_a_second_node(drill):
     assert status in (503, 504)
     drill.check_statuses(status)
     drill.check("5-no-quorum")
+    drill.draw_timelines("5-no-quorum")
 
 
 def test_start_all(drill):
