@@ -1,5 +1,5 @@
 # Prometheus for the three nodes of the compose file; paths are inside its container.
-# docs/guides/observability.md covers other deployments.
+# docs/monitoring.md covers other deployments.
 
 global:
   # Must match timeInterval of the Grafana data source, or rate graphs have gaps.

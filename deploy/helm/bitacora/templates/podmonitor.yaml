@@ -41,7 +41,7 @@ spec:
       # (timeInterval).
       interval: 10s
       scrapeTimeout: 5s
-      # The labels that rules and dashboards use: docs/guides/observability.md.
+      # The labels that rules and dashboards use: docs/monitoring.md.
       relabelings:
         - targetLabel: job
           replacement: bitacora
