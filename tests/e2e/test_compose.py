@@ -471,6 +471,20 @@ def test_first_use_a_stopped_follower_shows_as_rising_misses(stack):
     )
 
 
+# Before the load, as on the page: one step prints the whole log.
+def test_the_tour_works_with_compose(stack, monkeypatch):
+    for name, value in stack.environment.items():
+        monkeypatch.setenv(name, value)
+    # The shell reads its commands from stdin, so Compose must not get it.
+    function = command_block("README.md", "bitacora() { docker").replace("; }", " </dev/null; }")
+    # The page's second tour checks the files of `bitacora up`.
+    tour, _, _ = (ROOT / START_PAGE).read_text().partition("<!-- tour: end -->")
+    follow_text(
+        f"<!-- tour: begin -->\n```sh\n{function}```\n<!-- tour: end -->\n{tour}", PORT, ROOT
+    )
+    retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
+
+
 def check_exemplars_lead_to_traces(since):
     parameters = urllib.parse.urlencode({"query": '{job="bitacora"}', "start": since})
 
@@ -508,19 +522,6 @@ def test_first_use_undo_brings_the_former_value_back(stack):
     check_readme_lines(stack)
 
 
-def test_the_tour_works_with_compose(stack, monkeypatch):
-    for name, value in stack.environment.items():
-        monkeypatch.setenv(name, value)
-    # The shell reads its commands from stdin, so Compose must not get it.
-    function = command_block("README.md", "bitacora() { docker").replace("; }", " </dev/null; }")
-    # The page's second tour checks the files of `bitacora up`.
-    tour, _, _ = (ROOT / START_PAGE).read_text().partition("<!-- tour: end -->")
-    follow_text(
-        f"<!-- tour: begin -->\n```sh\n{function}```\n<!-- tour: end -->\n{tour}", PORT, ROOT
-    )
-    retry(ELECTION_TIMEOUT_S, lambda: check_nodes(stack))
-
-
 def test_the_readmes_function_works_while_the_leader_is_stopped(stack):
     stack.compose("stop", "node1")
     check_readme_undo(stack)
@@ -531,7 +532,7 @@ def test_the_stack_returns_from_its_backups(stack):
     assert put("node1", "colour", "white")[0] == 200
     run_readme(stack, "docker volume rm", page=CONTAINERS_PAGE)
     printed = run_readme(stack, "--kind restore", page=CONTAINERS_PAGE)
-    assert "\nwhite\n" in printed and "restore of a backup" in printed, printed
+    assert printed.startswith("white\n") and "restore of a backup" in printed, printed
     assert "ERROR" not in stack.compose("logs", *NODES)
     assert "price = 300 (was 3)" in stack.compose("run", "--rm", "cli", "log", "price")
     stack.compose("run", "--rm", "cli", "backup", "verify", "/var/backups/bitacora")
