@@ -71,7 +71,7 @@ async fn run_scenario(dir: &Path, args: &DemoArgs, stop: impl Future) -> Result<
         nodes: Some(NODES),
         base_port: Some(find_free_ports(args.base_port)?),
     };
-    let plan = ClusterPlan::load_or_create(dir, requested, vec!["--enable-faults".to_owned()])?;
+    let plan = ClusterPlan::load(dir, requested, vec!["--enable-faults".to_owned()])?;
     let mut cluster = DemoCluster::start(plan, args.pace)?;
     // Cancel-safe: everything that the scenario started ends with the nodes.
     let result = tokio::select! {

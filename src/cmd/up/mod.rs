@@ -53,7 +53,7 @@ pub struct UpArgs {
 /// Runs a cluster until Ctrl-C or SIGTERM.
 ///
 /// # Errors
-/// Fails if the cluster cannot be planned ([`ClusterPlan::load_or_create`]), if a port is in use,
+/// Fails if the cluster cannot be planned ([`ClusterPlan::load`]), if a port is in use,
 /// if the nodes cannot be started, if no node is left running, or if signals cannot be received.
 pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
     let mut stop = stop_signal().await;
@@ -61,8 +61,8 @@ pub async fn up(args: UpArgs) -> Result<Exit, CliError> {
         .skip(1)
         .map(|word| shell_quote(&word.to_string_lossy()));
     let restart_args = restart_args.collect::<Vec<_>>().join(" ");
-    let plan = ClusterPlan::load_or_create(&args.data_dir, args.topology, args.serve)?
-        .with_first_node_as_leader();
+    let plan =
+        ClusterPlan::load(&args.data_dir, args.topology, args.serve)?.with_first_node_as_leader();
     warn_ignored_variables();
     check_ports_free(&plan).await?;
     let supervisor = Supervisor::start(&plan)?;
@@ -191,7 +191,12 @@ async fn check_ports_free(plan: &ClusterPlan) -> Result<(), CliError> {
     if lines.is_empty() {
         return Ok(());
     }
-    lines.push("to use other ports, choose a new --data-dir and set --base-port".to_owned());
+    let advice = if plan.resumes {
+        "to use other ports, choose a new --data-dir and set --base-port"
+    } else {
+        "to use other ports, set --base-port"
+    };
+    lines.push(advice.to_owned());
     Err(CliError::Other(lines.join("\n")))
 }
 
@@ -248,7 +253,7 @@ mod tests {
             nodes: Some(nodes),
             base_port: Some(6000),
         };
-        ClusterPlan::load_or_create(dir.path(), options, Vec::new()).unwrap()
+        ClusterPlan::load(dir.path(), options, Vec::new()).unwrap()
     }
 
     #[test]

@@ -110,16 +110,17 @@ pub struct ClusterPlan {
     pub extra_args: Vec<String>,
     /// Whether the directory already contained this cluster.
     pub resumes: bool,
+    topology: Topology,
 }
 
 impl ClusterPlan {
-    /// Decides what to run in `dir`, and saves the decision there.
+    /// Decides what to run in `dir`. Writes nothing, so a start that is refused leaves no trace.
     ///
     /// # Errors
     /// [`CliError::Usage`] if `extra_args` name a cluster secret, if `dir` is the data directory of
     /// a single node, or if the requested topology needs ports above 65535 or differs from the
     /// saved one. Also fails if `dir` cannot be used, or `up.json` is corrupt.
-    pub fn load_or_create(
+    pub fn load(
         dir: &Path,
         requested: TopologyOptions,
         extra_args: Vec<String>,
@@ -142,22 +143,32 @@ impl ClusterPlan {
             )));
         }
 
-        let dir_error = |error| CliError::io(format!("cannot use {}", dir.display()), error);
-        SystemDisk.create_dir_all(dir).map_err(dir_error)?;
         let saved = load_topology(dir)?;
         let topology = Topology::resolve(requested, saved)
             .map_err(|why| CliError::Usage(format!("{}: {why}", dir.display())))?;
-        if saved.is_none() {
-            let text = format!("{}\n", serde_json::json!(topology));
-            replace_file(&SystemDisk, dir, TOPOLOGY_FILE, text.as_bytes()).map_err(dir_error)?;
-        }
         let nodes = plan_nodes(topology)?;
         Ok(Self {
             dir: dir.to_owned(),
             nodes,
             extra_args,
             resumes: saved.is_some(),
+            topology,
         })
+    }
+
+    /// Creates the directory of a new cluster, and saves its topology there.
+    ///
+    /// # Errors
+    /// The directory cannot be created or written.
+    pub fn save(&self) -> Result<(), CliError> {
+        if self.resumes {
+            return Ok(());
+        }
+        let dir = &self.dir;
+        let dir_error = |error| CliError::io(format!("cannot use {}", dir.display()), error);
+        SystemDisk.create_dir_all(dir).map_err(dir_error)?;
+        let text = format!("{}\n", serde_json::json!(self.topology));
+        replace_file(&SystemDisk, dir, TOPOLOGY_FILE, text.as_bytes()).map_err(dir_error)
     }
 
     /// Makes the first node lead whenever it runs, so that commands for the leader's port work
@@ -284,8 +295,7 @@ mod tests {
     fn a_cluster_secret_is_refused_with_the_command_to_use_instead() {
         let dir = tempfile::tempdir().unwrap();
         let secret = "--cluster-secret-file=s".to_owned();
-        let result =
-            ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), vec![secret]);
+        let result = ClusterPlan::load(dir.path(), TopologyOptions::default(), vec![secret]);
         assert!(matches!(result, Err(CliError::Usage(why)) if why.contains("bitacora serve")));
     }
 
@@ -334,17 +344,13 @@ mod tests {
     fn a_second_start_finds_what_the_first_one_wrote() {
         let dir = tempfile::tempdir().unwrap();
         let first =
-            ClusterPlan::load_or_create(dir.path(), requested(Some(2), Some(7000)), Vec::new())
-                .unwrap();
+            ClusterPlan::load(dir.path(), requested(Some(2), Some(7000)), Vec::new()).unwrap();
         assert!(!first.resumes);
-        let second =
-            ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), Vec::new())
-                .unwrap();
+        first.save().unwrap();
+        let second = ClusterPlan::load(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
         assert!(second.resumes);
         assert_eq!(second.nodes, first.nodes);
-        assert!(
-            ClusterPlan::load_or_create(dir.path(), requested(Some(3), None), Vec::new()).is_err()
-        );
+        assert!(ClusterPlan::load(dir.path(), requested(Some(3), None), Vec::new()).is_err());
     }
 
     #[test]
@@ -352,8 +358,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("identity"), "").unwrap();
         let refused =
-            ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), Vec::new())
-                .unwrap_err();
+            ClusterPlan::load(dir.path(), TopologyOptions::default(), Vec::new()).unwrap_err();
         assert!(
             refused.to_string().contains("first move it to DIR/node1"),
             "{refused}"
@@ -373,8 +378,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let extra_args = vec!["--log-level".to_owned(), "debug".to_owned()];
         let plan =
-            ClusterPlan::load_or_create(dir.path(), requested(Some(2), Some(5000)), extra_args)
-                .unwrap();
+            ClusterPlan::load(dir.path(), requested(Some(2), Some(5000)), extra_args).unwrap();
         let arguments = plan.node_arguments(&plan.nodes[1], 77);
         let expected = format!(
             "serve --node-id node2 --listen 127.0.0.1:5001 \
@@ -394,8 +398,7 @@ mod tests {
         let holder = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = holder.local_addr().unwrap().port();
         let plan =
-            ClusterPlan::load_or_create(dir.path(), requested(Some(1), Some(port)), Vec::new())
-                .unwrap();
+            ClusterPlan::load(dir.path(), requested(Some(1), Some(port)), Vec::new()).unwrap();
         assert_eq!(plan.nodes_with_port_in_use().len(), 1);
     }
 
@@ -419,8 +422,7 @@ mod tests {
     #[test]
     fn client_defaults_to_the_nodes_of_up() {
         let dir = tempfile::tempdir().unwrap();
-        let plan = ClusterPlan::load_or_create(dir.path(), TopologyOptions::default(), Vec::new())
-            .unwrap();
+        let plan = ClusterPlan::load(dir.path(), TopologyOptions::default(), Vec::new()).unwrap();
         assert_eq!(bitacora_client::tools::LOCAL_NODES, plan.addresses());
     }
 }

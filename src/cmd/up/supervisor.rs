@@ -102,13 +102,14 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts every node of the plan.
+    /// Saves the plan, and starts every node of it.
     ///
     /// # Errors
-    /// Fails if this program's executable is not found, the HTTP client cannot be created, a log
-    /// file cannot be opened, or a process cannot be started. The nodes that were started are then
-    /// killed.
+    /// Fails if the plan cannot be saved, this program's executable is not found, the HTTP client
+    /// cannot be created, a log file cannot be opened, or a process cannot be started. The nodes
+    /// that were started are then killed.
     pub fn start(plan: &ClusterPlan) -> Result<Self, CliError> {
+        plan.save()?;
         let binary = std::env::current_exe()
             .map_err(|error| CliError::io("cannot locate the current executable", error))?;
         let parent = std::process::id();
