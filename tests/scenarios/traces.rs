@@ -480,3 +480,41 @@ fn the_standard_variables_shape_the_export_and_an_unsupported_one_is_named() {
     assert_eq!(log.matches("traces_config").count(), 1, "{log}");
     assert!(log.contains("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT"), "{log}");
 }
+
+/// Writes a key, and returns the line with which the node reports the loss of its spans.
+fn line_about_lost_spans(cluster: &Cluster) -> String {
+    let node = &cluster.nodes[0];
+    node.send(&put("/v1/kv/colour", "blue")).expect_status(200);
+    eventually("the loss is logged", WAIT_TIMEOUT, || {
+        let log = node.log_text();
+        let line = log.lines().find(|line| line.contains("traces_lost"));
+        line.map(str::to_owned)
+    })
+}
+
+#[test]
+fn a_collector_with_an_unknown_certificate_is_reported_with_that_cause() {
+    let (collector, _) = Collector::start_with_tls(None);
+    let other = rcgen::generate_simple_self_signed(["other".to_owned()]).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, other.cert.pem()).unwrap();
+    let cluster = start_traced(
+        &collector.url().replace("http:", "https:"),
+        &[(
+            "OTEL_EXPORTER_OTLP_CERTIFICATE",
+            file.path().to_str().unwrap(),
+        )],
+    );
+    let line = line_about_lost_spans(&cluster);
+    assert!(line.contains("invalid peer certificate"), "{line}");
+}
+
+#[test]
+fn a_redirect_takes_no_spans_or_headers_to_another_address() {
+    let elsewhere = Collector::start();
+    let redirecting = Collector::redirecting_to(&elsewhere);
+    let cluster = start_traced(&redirecting.url(), &[]);
+    let line = line_about_lost_spans(&cluster);
+    assert!(line.contains("307"), "{line}");
+    assert!(elsewhere.spans().is_empty());
+}

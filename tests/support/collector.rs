@@ -17,6 +17,8 @@ use rustls::server::WebPkiClientVerifier;
 
 use super::{WAIT_TIMEOUT, eventually};
 
+const ACCEPTED: &str = "200 OK\r\nContent-Type: application/x-protobuf";
+
 /// A span as the collector received it. Ids are in hexadecimal.
 #[derive(Debug, Clone)]
 pub struct Span {
@@ -47,7 +49,16 @@ pub struct Collector {
 
 impl Collector {
     pub fn start() -> Self {
-        Self::listen(|stream| stream)
+        Self::listen(|stream| stream, ACCEPTED.to_owned())
+    }
+
+    /// A collector that sends each request on to `other`.
+    pub fn redirecting_to(other: &Self) -> Self {
+        let head = format!(
+            "307 Temporary Redirect\r\nLocation: {}/v1/traces",
+            other.url()
+        );
+        Self::listen(|stream| stream, head)
     }
 
     /// A collector with TLS, and its self-signed certificate for 127.0.0.1 as PEM.
@@ -81,11 +92,13 @@ impl Collector {
                 stream,
             )
         };
-        (Self::listen(accept), own.cert.pem())
+        (Self::listen(accept, ACCEPTED.to_owned()), own.cert.pem())
     }
 
+    /// `head` is the status and the headers of each response.
     fn listen<S: Read + Write + Send + 'static>(
         accept: impl Fn(TcpStream) -> S + Send + 'static,
+        head: String,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -94,7 +107,8 @@ impl Collector {
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok).map(accept) {
                 let spans = thread_spans.clone();
-                std::thread::spawn(move || serve(stream, &spans));
+                let head = head.clone();
+                std::thread::spawn(move || serve(stream, &spans, &head));
             }
         });
         Self { port, spans }
@@ -122,7 +136,7 @@ impl Collector {
 }
 
 /// Handles the requests of one connection, one after the other.
-fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>) {
+fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>, head: &str) {
     let mut reader = BufReader::new(stream);
     loop {
         let mut line = String::new();
@@ -154,8 +168,7 @@ fn serve(stream: impl Read + Write, spans: &Mutex<Vec<Span>>) {
             .lock()
             .unwrap()
             .extend(decode_spans(request, &headers));
-        let response =
-            "HTTP/1.1 200 OK\r\nContent-Type: application/x-protobuf\r\nContent-Length: 0\r\n\r\n";
+        let response = format!("HTTP/1.1 {head}\r\nContent-Length: 0\r\n\r\n");
         if reader.get_mut().write_all(response.as_bytes()).is_err() {
             return;
         }

@@ -1,7 +1,7 @@
 //! How to reach the trace collector: the variables `OTEL_EXPORTER_OTLP_*`, and the HTTP client.
 //!
 //! Their meaning: <https://opentelemetry.io/docs/specs/otel/protocol/exporter/>. The library reads
-//! the address itself. It reads no certificates, and reports no invalid value.
+//! no certificates, and it passes over an invalid value or repeats it with its password.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -12,7 +12,8 @@ use bitacora_os::disk::read_file;
 use opentelemetry_otlp::{Compression, OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT};
 use reqwest::blocking::Client;
 use reqwest::header::{HeaderName, HeaderValue};
-use reqwest::{Certificate, Identity};
+use reqwest::redirect::Policy;
+use reqwest::{Certificate, Identity, Url};
 
 use super::variables::{Variable, Variables};
 
@@ -27,12 +28,14 @@ macro_rules! option_names {
 }
 
 pub(super) const ENDPOINT_NAMES: &[&str] = option_names!("ENDPOINT");
+const DEFAULT_ENDPOINT: &str = "http://localhost:4318";
 const PROTOCOL: &str = "http/protobuf";
 /// The specification suggests this in place of a timeout of 0, which means none.
 const TIMEOUT_MAX_MS: u64 = i32::MAX as u64;
 
 /// The settings of the connection to the collector. Without `Debug`, because headers may be secret.
 pub(super) struct Collector {
+    pub url: Url,
     /// `None` for an `http://` address.
     tls: Option<Tls>,
     pub headers: HashMap<String, String>,
@@ -62,8 +65,8 @@ pub enum CollectorError {
          to the collector's HTTP port (4318 by default)"
     )]
     Protocol { name: String, value: String },
-    #[error("{name} must begin with http:// or https://")]
-    Scheme { name: String },
+    #[error("{name} must be a URL that begins with http:// or https://")]
+    Endpoint { name: String },
     #[error("{name} is set without {missing}; set both or neither")]
     HalfIdentity { name: String, missing: &'static str },
     /// Without the path, because people put the key itself into such a variable.
@@ -79,7 +82,11 @@ pub enum CollectorError {
          both as PEM and without a passphrase"
     )]
     NoIdentity { certificate: String, key: String },
-    #[error("cannot set up TLS to the collector: {}", .0.source().unwrap_or(.0))]
+    #[error(
+        "cannot set up TLS to the collector: {}. Check the files that the variables for its \
+         CERTIFICATE, CLIENT_CERTIFICATE and CLIENT_KEY name",
+        root_cause(.0)
+    )]
     Client(#[from] reqwest::Error),
 }
 
@@ -92,15 +99,10 @@ impl Collector {
         {
             return Err(CollectorError::Protocol { name, value });
         }
-        let has_scheme = |endpoint: &Variable, scheme| {
-            let address = endpoint.value.to_ascii_lowercase();
-            address.starts_with(scheme)
-        };
-        let tls = match variables.text(ENDPOINT_NAMES) {
-            None => None,
-            Some(endpoint) if has_scheme(&endpoint, "http://") => None,
-            Some(endpoint) if has_scheme(&endpoint, "https://") => Some(Tls::read(variables)?),
-            Some(Variable { name, .. }) => return Err(CollectorError::Scheme { name }),
+        let url = read_url(variables)?;
+        let tls = match url.scheme() {
+            "https" => Some(Tls::read(variables)?),
+            _ => None,
         };
         let headers = variables.pairs(option_names!("HEADERS"), |name, value| {
             HeaderName::try_from(name).is_ok() && HeaderValue::try_from(value).is_ok()
@@ -111,6 +113,7 @@ impl Collector {
         // The library's processor has no deadline of its own.
         let processor_timeout = read_timeout(variables, &["OTEL_BSP_EXPORT_TIMEOUT"]);
         Ok(Self {
+            url,
             tls,
             headers: headers.into_iter().collect(),
             compression: (compression == Some("gzip")).then_some(Compression::Gzip),
@@ -125,7 +128,11 @@ impl Collector {
     /// A file cannot be used, or `https://` finds no CA certificates.
     pub(super) fn client(&self) -> Result<Client, CollectorError> {
         bitacora_security::install_crypto_provider();
-        let mut builder = Client::builder().timeout(self.timeout);
+        // A redirect would take the headers to another host, and its login page would count as a
+        // success.
+        let mut builder = Client::builder()
+            .redirect(Policy::none())
+            .timeout(self.timeout);
         let Some(tls) = &self.tls else {
             // The machine may have no CA certificates, like a container with only this binary.
             return Ok(builder.tls_certs_only([]).build()?);
@@ -161,6 +168,38 @@ impl Tls {
             identity,
         })
     }
+}
+
+fn read_url(variables: &mut Variables) -> Result<Url, CollectorError> {
+    let Variable { name, mut value } = variables.text(ENDPOINT_NAMES).unwrap_or(Variable {
+        name: opentelemetry_otlp::OTEL_EXPORTER_OTLP_ENDPOINT.to_owned(),
+        value: DEFAULT_ENDPOINT.to_owned(),
+    });
+    if name == opentelemetry_otlp::OTEL_EXPORTER_OTLP_ENDPOINT {
+        value = format!("{}/v1/traces", value.trim_end_matches('/'));
+    }
+    let mut url = match Url::parse(&value) {
+        Ok(url) if matches!(url.scheme(), "http" | "https") => url,
+        _ => return Err(CollectorError::Endpoint { name }),
+    };
+    if !url.username().is_empty() || url.password().is_some() {
+        variables.warn(format!(
+            "the user and password in {name} have no effect: put an Authorization header into \
+             OTEL_EXPORTER_OTLP_HEADERS"
+        ));
+        // These fail only for a URL without a host.
+        let _ = url.set_username("");
+        let _ = url.set_password(None);
+    }
+    Ok(url)
+}
+
+/// The innermost error, which says what went wrong and has no URL.
+pub(super) fn root_cause(mut error: &dyn Error) -> String {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
 }
 
 fn read_timeout(variables: &mut Variables, names: &[&str]) -> Option<Duration> {

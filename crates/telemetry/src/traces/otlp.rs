@@ -3,13 +3,14 @@
 //! The OpenTelemetry libraries do the work. This file configures them and counts the spans.
 
 use std::panic::resume_unwind;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bitacora_types::NodeName;
 use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Context, InstrumentationScope, KeyValue};
+use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
@@ -18,8 +19,9 @@ use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, Span, SpanData,
     SpanExporter, SpanProcessor,
 };
+use reqwest::blocking::Client;
 
-use super::collector::Collector;
+use super::collector::{Collector, root_cause};
 use super::requests::{self, RequestLayer};
 use super::{Settings, TracesError};
 use crate::metrics::OutputMetrics;
@@ -38,6 +40,8 @@ struct Queue {
     waiting: AtomicUsize,
     capacity: usize,
     is_failing: AtomicBool,
+    /// Why the last request got no response.
+    network_error: Mutex<Option<String>>,
     metrics: OutputMetrics,
 }
 
@@ -48,13 +52,14 @@ impl Exporter {
         node: &NodeName,
         metrics: OutputMetrics,
     ) -> Result<Self, TracesError> {
-        let inner = otlp_exporter(&settings.collector)?;
         let queue = Arc::new(Queue {
             waiting: AtomicUsize::new(0),
             capacity: settings.queue_spans,
             is_failing: AtomicBool::new(false),
+            network_error: Mutex::new(None),
             metrics,
         });
+        let inner = otlp_exporter(&settings.collector, queue.clone())?;
         let config = BatchConfigBuilder::default()
             .with_max_queue_size(settings.queue_spans)
             .with_max_export_batch_size(settings.batch_spans)
@@ -100,7 +105,10 @@ impl Exporter {
     }
 }
 
-fn otlp_exporter(collector: &Collector) -> Result<opentelemetry_otlp::SpanExporter, TracesError> {
+fn otlp_exporter(
+    collector: &Collector,
+    queue: Arc<Queue>,
+) -> Result<opentelemetry_otlp::SpanExporter, TracesError> {
     let client = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("traces-client".to_owned());
         let handle = thread.spawn_scoped(scope, || collector.client())?;
@@ -109,13 +117,31 @@ fn otlp_exporter(collector: &Collector) -> Result<opentelemetry_otlp::SpanExport
     })?;
     let mut builder = opentelemetry_otlp::SpanExporter::builder()
         .with_http()
-        .with_http_client(client)
+        .with_http_client(CauseKeeping { client, queue })
+        .with_endpoint(collector.url.as_str())
         .with_headers(collector.headers.clone())
         .with_timeout(collector.timeout);
     if let Some(compression) = collector.compression {
         builder = builder.with_compression(compression);
     }
     Ok(builder.build()?)
+}
+
+/// Keeps the cause of a failed request, which the library reports only as a network error.
+#[derive(Debug)]
+struct CauseKeeping {
+    client: Client,
+    queue: Arc<Queue>,
+}
+
+#[async_trait::async_trait]
+impl HttpClient for CauseKeeping {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let response = self.client.send_bytes(request).await;
+        let cause = response.as_ref().err().map(|error| root_cause(&**error));
+        self.queue.replace_network_error(cause);
+        response
+    }
 }
 
 /// A processor or an exporter of the library. Counts the spans that pass through it.
@@ -182,6 +208,11 @@ impl SpanExporter for SpanCounting<opentelemetry_otlp::SpanExporter> {
 }
 
 impl Queue {
+    fn replace_network_error(&self, cause: Option<String>) -> Option<String> {
+        let slot = self.network_error.lock();
+        std::mem::replace(&mut slot.unwrap_or_else(PoisonError::into_inner), cause)
+    }
+
     /// Logs one line when the collector stops accepting spans, and one when it accepts them again.
     fn record_export(&self, spans: u64, exported: &OTelSdkResult) {
         let failed_before = self.is_failing.swap(exported.is_err(), Ordering::Relaxed);
@@ -194,12 +225,13 @@ impl Queue {
             }
             Err(error) => {
                 self.metrics.trace_spans_dropped.add(spans);
+                let cause = self.replace_network_error(None);
                 if !failed_before {
+                    let error = cause.unwrap_or_else(|| error.to_string());
                     tracing::warn!(
                         event = "traces_lost",
                         %error,
-                        "the collector does not accept spans; they are dropped until it does. Check \
-                         its address, and with https:// the certificates of both sides"
+                        "the collector does not accept spans; they are dropped until it does"
                     );
                 }
             }

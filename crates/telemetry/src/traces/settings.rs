@@ -280,6 +280,40 @@ mod tests {
     }
 
     #[test]
+    fn only_the_general_endpoint_gets_the_path_for_traces() {
+        let general = "OTEL_EXPORTER_OTLP_ENDPOINT";
+        for (name, value, url) in [
+            (general, " http://c:4318\r", "http://c:4318/v1/traces"),
+            (general, "https://c/otlp/", "https://c/otlp/v1/traces"),
+            (
+                "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+                "http://c",
+                "http://c/",
+            ),
+            (
+                "OTEL_TRACES_EXPORTER",
+                "otlp",
+                "http://localhost:4318/v1/traces",
+            ),
+        ] {
+            let settings = read_without_warning(&[(name, value)]).unwrap();
+            assert_eq!(settings.collector.url.as_str(), url);
+        }
+    }
+
+    #[test]
+    fn a_password_in_the_endpoint_is_neither_used_nor_repeated() {
+        for endpoint in ["http://me:hunter2^x@c", "http://me:hunter2@c:port"] {
+            let (settings, warnings) = read(&[("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint)]);
+            assert_eq!(warnings.len(), 1, "{warnings:?}");
+            assert!(!warnings[0].contains("hunter2"), "{warnings:?}");
+            if let Some(settings) = settings {
+                assert_eq!(settings.collector.url.as_str(), "http://c/v1/traces");
+            }
+        }
+    }
+
+    #[test]
     fn the_shorter_timeout_counts_and_zero_means_none() {
         let timeout = |exporter, processor| {
             let settings = read_without_warning(&[
