@@ -43,7 +43,7 @@ def now(dashboard):
     dashboard.timeline(
         "Ready to serve",
         "Whether each node is a leader or a follower. A node without a leader cannot serve writes. down: "
-        "Prometheus could not scrape the node.",
+        "Prometheus could not scrape the node. A deleted pod is down for an hour.",
         state_or_down(
             # A leader that is partitioned from the majority counts as "no leader".
             f"bitacora_raft_has_leader{{{NODE}}}"

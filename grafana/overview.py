@@ -2,6 +2,7 @@
 
 from style import (
     CLUSTER,
+    DOWN,
     NODE,
     NODE_COLOURS,
     PEER,
@@ -24,6 +25,7 @@ from style import (
     quantile,
     rate,
     secondary,
+    state_or_down,
     steps,
     total,
     value_mappings,
@@ -510,9 +512,9 @@ def machines(dashboard):
     )
     dashboard.timeline(
         "Nodes",
-        "Whether Prometheus can scrape each node. A gap means that Prometheus was not running.",
-        f"max by (instance) (up{{{NODE}}})",
-        {1: ("up", "green"), 0: ("down", "red")},
+        "Whether Prometheus can scrape each node. A pod that is deleted or pending is down for an hour.",
+        state_or_down(f"up{{{NODE}}}"),
+        {1: ("up", "green"), DOWN: ("down", "red")},
         w=8,
         h=8,
     )

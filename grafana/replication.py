@@ -49,7 +49,8 @@ def elections(dashboard):
         "Role of each node",
         "Normally one node is the leader and the others are followers. A candidate has lost contact with the "
         "leader and requests votes. An election takes up to about 2 seconds. A leader that has lost its "
-        "majority keeps its role. down: Prometheus could not scrape the node.",
+        "majority keeps its role. down: Prometheus could not scrape the node. A deleted pod is "
+        "down for an hour.",
         state_or_down(
             " + ".join(
                 f'sum by (instance) (bitacora_raft_state{{{NODE},state="{state}"}} * {number})'

@@ -100,7 +100,14 @@ def state_or_down(expr):
 
     A timeline continues a state until the next value, so a missing sample would not be a clear signal.
     """
-    return f"max by (instance) ({DOWN} + (up{{{NODE}}} == 0)) or max by (instance) ({expr})"
+    # A pod that is deleted or pending is no target, so it has no `up`. It counts as down for an
+    # hour, unless Prometheus did not run or has only just started.
+    is_scraping = f"up{{{CLUSTER}}} and up{{{CLUSTER}}} offset 15s"
+    vanished = (
+        f"(0 * last_over_time(up{{{NODE}}}[1h]) unless up{{{NODE}}}) and on () ({is_scraping})"
+    )
+    down = f"up{{{NODE}}} == 0 or {vanished}"
+    return f"max by (instance) ({DOWN} + ({down})) or max by (instance) ({expr})"
 
 
 # --- queries, thresholds, mappings, links ---------------------------------------------------------

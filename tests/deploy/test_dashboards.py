@@ -315,12 +315,34 @@ def test_panel_shows_the_state_of_the_nodes(tools_env, tmp_path, title, nodes, s
         for n, node in enumerate(nodes, 1)
         for name, value in (node | ({"term": 1} if "is_leader" in node else {})).items()
     ]
+    check_panel(tools_env, tmp_path, title, series, "0s", shown)
+
+
+@pytest.mark.parametrize(
+    ("node1", "node2", "shown"),
+    [
+        ("1x12", "1x6 stale", {"node1": 1, "node2": -1}),
+        ("1x2 stale", "1x2 stale", {}),
+        ("1x2 stale _x8 1", "1x2 stale", {"node1": 1}),
+    ],
+    ids=["a deleted pod", "Prometheus is stopped", "Prometheus has just started"],
+)
+def test_node_that_is_no_target_is_down(tools_env, tmp_path, node1, node2, shown):
+    series = [
+        {"series": f'up{{job="bitacora",cluster="c",instance="{name}"}}', "values": values}
+        for name, values in {"node1": node1, "node2": node2}.items()
+    ]
+    check_panel(tools_env, tmp_path, "overview: Nodes", series, "60s", shown)
+
+
+def check_panel(tools_env, tmp_path, title, series, time, shown):
+    """Checks the value that the panel's query gives for each instance at this time."""
     expr = dict(PANELS)[title]["targets"][0]["expr"]
     expr = expr.replace("$cluster", "c").replace("$instance", ".+")
     samples = [
         {"labels": f'{{instance="{name}"}}', "value": value} for name, value in shown.items()
     ]
-    check = {"expr": f"sum by (instance) ({expr})", "eval_time": "0s", "exp_samples": samples}
+    check = {"expr": f"sum by (instance) ({expr})", "eval_time": time, "exp_samples": samples}
     test = {
         "rule_files": [str(observability.RULES / "recording.yml")],
         "tests": [{"interval": "5s", "input_series": series, "promql_expr_test": [check]}],
