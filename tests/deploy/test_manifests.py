@@ -95,23 +95,17 @@ def check_variables(documents):
     """Checks that every variable is used, and that every $(NAME) stands below NAME."""
     stateful_set = kustomized.find(documents, "StatefulSet")
     known = options()
-    traces = (ROOT / "crates/telemetry/src/traces/settings.rs").read_text()
-    traces += (ROOT / "crates/telemetry/src/traces/otlp.rs").read_text()
+    traces = (ROOT / "docs/monitoring.md").read_text()
     used = " ".join(one.get("value", "") for one in kustomized.container(stateful_set)["env"])
     env = kustomized.environment(documents, "bitacora-0")
     for name, value in env.items():
         if name.startswith("BITACORA_"):
             assert name in known, "not an option in docs/reference/options.md"
         elif name.startswith("OTEL_"):
-            assert reads(name, traces), f"{name} is not read by bitacora"
+            assert f"`{name}`" in traces, "not a variable in docs/monitoring.md"
         elif name != "TMPDIR":
             assert f"$({name})" in used, f"{name} is unused"
         assert "$(" not in value, f"{name}: {value} has a name that is not known there"
-
-
-def reads(name, source):
-    # The OpenTelemetry library reads these two variables itself.
-    return f'"{name}"' in source or name in ("OTEL_SERVICE_NAME", "OTEL_RESOURCE_ATTRIBUTES")
 
 
 def check_members(documents):
@@ -482,6 +476,16 @@ def test_chart_mounts_the_backup_key_and_generates_none(render_subchart, cluster
     (secret,) = (one["secret"] for one in pod["volumes"] if one["name"] == mount["name"])
     items = [{"key": "backup.key", "path": file}]
     assert secret == {"secretName": "123", "items": items, "defaultMode": 0o440}
+
+
+def test_chart_overrides_no_variable_for_traces(render_subchart):
+    variables = {"OTEL_SERVICE_NAME": "orders", "OTEL_RESOURCE_ATTRIBUTES": "env=prod"}
+    rendered = render_subchart("app", options=variables)
+    documents = [one for one in yaml.safe_load_all(rendered.stdout) if one]
+    kustomized.find(documents, "StatefulSet")["metadata"]["namespace"] = "shop"
+    env = kustomized.environment(documents, "app-bitacora-0")
+    assert env["OTEL_SERVICE_NAME"] == "orders"
+    assert env["OTEL_RESOURCE_ATTRIBUTES"].endswith("k8s.pod.name=app-bitacora-0,env=prod")
 
 
 def test_chart_takes_the_options_of_a_node_and_refuses_mistakes(render_subchart):

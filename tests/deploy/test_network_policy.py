@@ -234,7 +234,7 @@ GCS = BUCKET | {"GKE's metadata service"}
         ({"backup": {"url": "gs://b"}, "networkPolicy": {"objectStoragePorts": [443]}}, {"HTTPS"}),
         ({"backup": {"url": "/mnt/backups"}}, set()),
         ({"restore": {"url": "gs://backups", "enabled": False}}, set()),
-        ({"monitoring": {"enabled": True}}, set()),
+        ({"monitoring": {"enabled": True}}, {"a collector"}),
         ({"extraEnv": [{"name": "OTEL_EXPORTER_OTLP_ENDPOINT"}]}, set()),
     ],
     ids=str,
@@ -254,6 +254,8 @@ def test_values_open_only_what_they_need(render, values, needed):
         ("https://traces.example.com/v1/traces", (INTERNET, 443), (INTERNET, 80)),
         ("http://collector.internal:4318", (INTERNET, 4318), (INTERNET, 443)),
         ("http://$(HOST_IP):4318", (CILIUM_HOST, 4318), (CILIUM_HOST, 10250)),
+        ("HTTP://otel.tracing.svc:4318", (Pod("tracing"), 4318), (INTERNET, 4318)),
+        ("http://otel.$(NS).svc:4318", (Pod("tracing"), 4318), (Pod("tracing"), 80)),
         ("http://[fd00::1]", ("fd00::1", 80), ("fd00::1", 1)),
     ],
 )

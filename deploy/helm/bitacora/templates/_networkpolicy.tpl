@@ -58,20 +58,20 @@
 {{- if .Values.restore.enabled }} {{ .Values.restore.url }}{{ end }}
 {{- end }}
 
-{{/* The egress rules for the trace collector, as a JSON list. It is empty if the nodes send no traces. */}}
+{{/* The egress rules for the trace collector, as a JSON list. */}}
 {{- define "bitacora.egressToCollector" -}}
 {{- $variables := include "bitacora.variables" . | fromJson -}}
-{{- $url := $variables.OTEL_EXPORTER_OTLP_TRACES_ENDPOINT | default $variables.OTEL_EXPORTER_OTLP_ENDPOINT | default "" -}}
+{{- $url := $variables.OTEL_EXPORTER_OTLP_TRACES_ENDPOINT | default $variables.OTEL_EXPORTER_OTLP_ENDPOINT | default "" | lower -}}
 {{- $rules := list -}}
-{{- /* For a URL that comes from a Secret, or a service whose port is not that of its pods. */ -}}
-{{- if and $url .Values.monitoring.enabled -}}
+{{- /* For a URL that comes from a Secret or an operator, or a service whose port is not that of its pods. */ -}}
+{{- if .Values.monitoring.enabled -}}
 {{- $rules = append $rules (include "bitacora.egressRule" (list .Values.monitoring.namespace 4318) | fromYaml) -}}
 {{- end -}}
 {{- with regexFind "^https?://[^/]+" $url -}}
 {{- $port := regexFind ":[0-9]+$" . | trimPrefix ":" | default (hasPrefix "https" . | ternary 443 80) -}}
 {{- $host := regexReplaceAll "^https?://|:[0-9]+$" . "" -}}
 {{- $namespace := "" -}}
-{{- if regexMatch (printf `^[^.]+\.([^.]+\.svc(\..*)?|%s)$` $.Values.monitoring.namespace) $host -}}
+{{- if regexMatch (printf `^[^.]+\.([a-z0-9-]+\.svc(\..*)?|%s)$` $.Values.monitoring.namespace) $host -}}
 {{- $namespace = index (splitList "." $host) 1 -}}
 {{- end -}}
 {{- $rules = append $rules (include "bitacora.egressRule" (list $namespace $port) | fromYaml) -}}

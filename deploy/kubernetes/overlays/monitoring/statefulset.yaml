@@ -138,12 +138,9 @@ spec:
                 http://bitacora-4.bitacora-peers.$(POD_NAMESPACE).svc:5000"
             - name: BITACORA_DATA_DIR
               value: /var/lib/bitacora
-            # Names the sender in traces. Traces are sent only if OTEL_EXPORTER_OTLP_ENDPOINT is
-            # set.
-            - name: OTEL_SERVICE_NAME
-              value: bitacora
+            # Names the sender in traces. The attributes from the ConfigMap follow, and override these.
             - name: OTEL_RESOURCE_ATTRIBUTES
-              value: service.namespace=$(POD_NAMESPACE),k8s.namespace.name=$(POD_NAMESPACE),k8s.pod.name=$(POD_NAME)
+              value: service.namespace=$(POD_NAMESPACE),k8s.namespace.name=$(POD_NAMESPACE),k8s.pod.name=$(POD_NAME),$(OTEL_RESOURCE_ATTRIBUTES)
           ports:
             - name: http
               containerPort: 5000
