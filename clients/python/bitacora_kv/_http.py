@@ -30,8 +30,7 @@ def prepare(
     token = token or login.get("token")
     ca_file = ca_file or os.environ.get("BITACORA_CA_FILE")
     ca = Path(ca_file).read_text() if ca_file else login.get("ca")
-    # Any user of this machine may listen on the ports after the default one.
-    nodes = nodes or login.get("urls") or (LOCAL[:1] if token else LOCAL)
+    nodes = nodes or login.get("urls") or ([_own_node()] if token else LOCAL)
     nodes = [_normalize_url(node, is_secure=bool(token or ca)) for node in nodes]
     options: Options = {
         # A watch and a client that waits for a lock each have a connection of their own.
@@ -43,6 +42,18 @@ def prepare(
     if ca:
         options["verify"] = ssl.create_default_context(cadata=ca)
     return Cluster(nodes, timeout), options
+
+
+def _own_node() -> str:
+    """The node that `BITACORA_LISTEN` names. Any user may listen on a guessed port."""
+    host, _, port = os.environ.get("BITACORA_LISTEN", "").rpartition(":")
+    if not host:
+        raise ValueError(
+            "there is a token, but no URL, and a token goes to no address that is only guessed. "
+            "Name the nodes, as in BITACORA_URL=127.0.0.1:5000"
+        )
+    host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)  # noqa: S104
+    return f"{host}:{port}"
 
 
 def _login_for(nodes: list[str]) -> dict[str, Any]:

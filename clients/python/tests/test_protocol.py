@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -184,6 +185,19 @@ def test_a_token_goes_to_other_machines_only_with_tls() -> None:
         ]
     with connect("a:5000,http://b") as kv:
         assert kv._cluster.urls == ["http://a:5000", "http://b"]
+
+
+def test_a_token_goes_to_no_address_that_is_only_guessed(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    for name in ("BITACORA_URL", "BITACORA_LISTEN"):
+        monkeypatch.delenv(name, raising=False)
+    with pytest.raises(ValueError, match="a token, but no URL"):
+        connect(token="bita_")
+    monkeypatch.setenv("BITACORA_LISTEN", "0.0.0.0:5007")
+    with connect(token="bita_") as kv:
+        assert kv._cluster.urls == ["http://127.0.0.1:5007"]
 
 
 def test_the_page_of_a_proxy_is_no_response(run: Run) -> None:
